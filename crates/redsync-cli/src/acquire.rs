@@ -28,7 +28,7 @@ use crate::show::slots::{HOLDS_THE_NAME, plain_holder};
 use crate::show::status_line::StatusLine;
 use crate::show::time::now_in_millis;
 use crate::show::withheld::Withheld;
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 use crate::store::origin::Origin;
 use crate::store::risks::{self, Warning};
 use crate::text::names;
@@ -66,15 +66,15 @@ impl AcquireArgs {
 /// Takes the lock, and waits for it as the arguments say. A signal ends the wait at once.
 /// Background tasks then leave the queue and release leases; `dispatch` waits for them.
 pub(crate) async fn acquire(
-    fleet: &Fleet,
+    client: &Client,
     name: &str,
     args: &AcquireArgs,
     policy: HoldPolicy,
     signals: &mut Signals,
     report: &Report,
 ) -> Result<Guard, Failure> {
-    let wait = Waiting::begin(fleet, vec![name], args, policy, signals).await?;
-    let lock = fleet.redsync.rw_mutex(name);
+    let wait = Waiting::begin(client, vec![name], args, policy, signals).await?;
+    let lock = client.redsync.rw_mutex(name);
     let mutex = if args.shared {
         lock.read()
     } else {
@@ -92,15 +92,15 @@ pub(crate) async fn acquire(
 
 /// Takes all locks called `names`, as [`acquire`] takes one.
 pub(crate) async fn acquire_all(
-    fleet: &Fleet,
+    client: &Client,
     names: Vec<&str>,
     args: &AcquireArgs,
     policy: HoldPolicy,
     signals: &mut Signals,
     report: &Report,
 ) -> Result<Guards, Failure> {
-    let wait = Waiting::begin(fleet, names, args, policy, signals).await?;
-    let locks = fleet.redsync.lock_all(&wait.names).with(wait.options()?);
+    let wait = Waiting::begin(client, names, args, policy, signals).await?;
+    let locks = client.redsync.lock_all(&wait.names).with(wait.options()?);
     let locking = async {
         match args.no_fence {
             true => locks.lock().await,
@@ -112,7 +112,7 @@ pub(crate) async fn acquire_all(
 
 /// Takes as many of the `slots` of a semaphore as the command needs.
 pub(crate) async fn acquire_slots(
-    fleet: &Fleet,
+    client: &Client,
     run: &RunArgs,
     slots: u32,
     policy: HoldPolicy,
@@ -122,14 +122,14 @@ pub(crate) async fn acquire_slots(
     let (name, args, permits) = (run.name.as_str(), &run.acquire, run.permits.unwrap_or(1));
     if args.wait.is_none() && !args.gives_up_at_once() {
         signals
-            .or_signal(nesting::refuse_full(fleet, name, (slots, permits)))
+            .or_signal(nesting::refuse_full(client, name, (slots, permits)))
             .await?;
     }
     let wait = Waiting {
         slots: Some(slots),
-        ..Waiting::begin(fleet, vec![name], args, policy, signals).await?
+        ..Waiting::begin(client, vec![name], args, policy, signals).await?
     };
-    let semaphore = fleet.redsync.semaphore(name, slots).with(wait.options()?);
+    let semaphore = client.redsync.semaphore(name, slots).with(wait.options()?);
     let acquiring = async {
         match args.no_fence {
             true => semaphore
@@ -153,7 +153,7 @@ pub(crate) async fn acquire_slots(
         }
         outcome => return outcome,
     };
-    let holder = timeout(INSPECT_INTERVAL, plain_holder(fleet, name))
+    let holder = timeout(INSPECT_INTERVAL, plain_holder(client, name))
         .await
         .ok()
         .flatten();
@@ -171,7 +171,7 @@ fn refused(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure {
     let will_vote = |node: &NodeError| matches!(node, NodeError::Withheld { wait: Some(_), .. });
     let will_pass = !error.nodes().is_empty() && error.nodes().iter().all(will_vote);
     let is_withheld = error.kind() == ErrorKind::NoQuorum && error.nodes().iter().any(will_vote);
-    let advice = fence::advice(&error, &wait.fleet.prefix)
+    let advice = fence::advice(&error, &wait.client.prefix)
         .or_else(|| wait.advice_on_long_guard().filter(|_| is_withheld));
     let failure = Failure::from(error).with(if is_withheld { wait.first_use() } else { "" });
     if let Some(advice) = advice {
@@ -247,7 +247,7 @@ impl OwnTokens {
 
 /// Locks that the client waits for.
 struct Waiting<'a> {
-    fleet: &'a Fleet,
+    client: &'a Client,
     /// In the order in which the client waits for them.
     names: Vec<&'a str>,
     args: &'a AcquireArgs,
@@ -262,7 +262,7 @@ struct Waiting<'a> {
 impl<'a> Waiting<'a> {
     /// Refuses a wait that would deadlock.
     async fn begin(
-        fleet: &'a Fleet,
+        client: &'a Client,
         mut names: Vec<&'a str>,
         args: &'a AcquireArgs,
         policy: HoldPolicy,
@@ -274,12 +274,12 @@ impl<'a> Waiting<'a> {
         if args.wait.is_none() && !args.gives_up_at_once() {
             for name in &names {
                 signals
-                    .or_signal(nesting::refuse_deadlock(fleet, name))
+                    .or_signal(nesting::refuse_deadlock(client, name))
                     .await?;
             }
         }
         Ok(Self {
-            fleet,
+            client,
             names,
             args,
             policy,
@@ -296,13 +296,13 @@ impl<'a> Waiting<'a> {
             HoldPolicy::Renewed { at_least, .. } => at_least.unwrap_or_default(),
             HoldPolicy::UntilExpiry => Duration::ZERO,
         };
-        self.fleet.restart_guard_for(self.lease().max(at_least))
+        self.client.restart_guard_for(self.lease().max(at_least))
     }
 
     /// If an option makes the restart guard longer than usual, returns that option, the guard's
     /// length, and the remedy.
     fn long_guard(&self) -> Option<(&'static str, Duration, &'static str)> {
-        let (guard, most) = (self.restart_guard()?, self.fleet.max_expiry);
+        let (guard, most) = (self.restart_guard()?, self.client.max_expiry);
         let lease = most.unwrap_or(self.lease());
         let (option, remedy) = match most {
             _ if guard > lease => {
@@ -335,7 +335,7 @@ impl<'a> Waiting<'a> {
 
     /// Returns a remark for a message about restarted nodes, if they may only be new to redsync.
     fn first_use(&self) -> &'static str {
-        match self.fleet.may_fail_over() {
+        match self.client.may_fail_over() {
             true => " (a server that redsync has not used before counts as restarted)",
             false => "",
         }
@@ -358,11 +358,11 @@ impl<'a> Waiting<'a> {
         let (tokens, renews) = (self.tokens.clone(), policy.renews(args.expiry()));
         let payload = args.payload.clone();
         let options = self
-            .fleet
+            .client
             .options(args.expiry())
             .barging(args.release.barging);
         let options = options.lock_delay(args.lock_delay.unwrap_or_default());
-        let (shares, origin) = (args.shared, self.fleet.origin());
+        let (shares, origin) = (args.shared, self.client.origin());
         let options =
             options.token_fn(move || tokens.draw(&owner, payload.as_ref(), renews, shares, origin));
         let options = match args.timeout_factor {
@@ -424,7 +424,7 @@ impl<'a> Waiting<'a> {
         let mut names = self.names.iter().copied();
         let mut name = names.next().unwrap_or_default();
         loop {
-            let inspection = self.fleet.redsync.inspect(name).await;
+            let inspection = self.client.redsync.inspect(name).await;
             let holder = inspection.as_ref().ok().and_then(Inspection::holder);
             name = match names
                 .next()
@@ -483,7 +483,7 @@ impl<'a> Waiting<'a> {
             return;
         }
 
-        let inspecting = timeout(INSPECT_INTERVAL, self.fleet.redsync.inspect(name.as_str()));
+        let inspecting = timeout(INSPECT_INTERVAL, self.client.redsync.inspect(name.as_str()));
         let Ok(Ok(inspection)) = inspecting.await else {
             return;
         };
@@ -530,11 +530,11 @@ impl<'a> Waiting<'a> {
     }
 
     fn subject_of_warning(&self, name: &str) -> String {
-        format!("{} {}{name}", self.fleet.origin(), self.fleet.prefix)
+        format!("{} {}{name}", self.client.origin(), self.client.prefix)
     }
 
     fn advice_on_foreign_key(&self, name: &str) -> String {
-        let key = format!("{}{name}", self.fleet.prefix);
+        let key = format!("{}{name}", self.client.prefix);
         format!(
             "the key {key:?} seems to be no lock; if it is other data, use another name or --prefix"
         )

@@ -20,7 +20,7 @@ use crate::process::reaper::Reaper;
 use crate::process::signals::{self, OnReload, Signals};
 use crate::process::watchdog;
 use crate::report::{Failure, Report};
-use crate::store::nodes::{self, Fleet, Nodes, Source};
+use crate::store::nodes::{self, Client, Nodes, Source};
 use crate::store::settings::Settings;
 use crate::store::{last_store, password_files};
 use crate::text::names;
@@ -143,9 +143,9 @@ async fn execute_with_nodes(cli: &mut Cli, report: &Report) -> Result<Exit, Fail
         return doctor::doctor(&cli.global, report).await;
     }
     if cli.command.acquire().is_none() {
-        let fleet = open(cli, report).await?;
-        let outcome = manage(&fleet, cli, report).await;
-        return finish(&fleet, &cli.command, outcome).await;
+        let client = open(cli, report).await?;
+        let outcome = manage(&client, cli, report).await;
+        return finish(&client, &cli.command, outcome).await;
     }
     // Before the first request to a node: from here on, no signal ends this process while it holds
     // a lock.
@@ -155,9 +155,9 @@ async fn execute_with_nodes(cli: &mut Cli, report: &Report) -> Result<Exit, Fail
         _ => OnReload::End,
     })?;
     let outcome = async {
-        let fleet = signals.or_signal(open_interruptibly(cli, report)).await?;
-        let outcome = take_lock(&fleet, &cli.command, &mut signals, report).await;
-        finish(&fleet, &cli.command, outcome).await
+        let client = signals.or_signal(open_interruptibly(cli, report)).await?;
+        let outcome = take_lock(&client, &cli.command, &mut signals, report).await;
+        finish(&client, &cli.command, outcome).await
     };
     match outcome.await {
         Ok(exit) => Ok(signals.blame_ctrl_c(exit)),
@@ -170,13 +170,13 @@ async fn execute_with_nodes(cli: &mut Cli, report: &Report) -> Result<Exit, Fail
 
 /// As [`open`], but a signal also ends a read that blocks, as of a nodes file or a certificate that
 /// is a pipe.
-async fn open_interruptibly(cli: &mut Cli, report: &Report) -> Result<Fleet, Failure> {
+async fn open_interruptibly(cli: &mut Cli, report: &Report) -> Result<Client, Failure> {
     let mut opening = pin!(open(cli, report));
     poll_fn(|context| signals::interruptible(|| opening.as_mut().poll(context))).await
 }
 
 /// Opens the nodes. The time that this waits for password files is taken from `--wait`.
-async fn open(Cli { command, global }: &mut Cli, report: &Report) -> Result<Fleet, Failure> {
+async fn open(Cli { command, global }: &mut Cli, report: &Report) -> Result<Client, Failure> {
     names::warn_of_unusual(&command.names(), report);
     let nodes = nodes::nodes(global)?;
     if let Nodes::Urls(_, Source::File(file)) = &nodes {
@@ -197,22 +197,22 @@ async fn open(Cli { command, global }: &mut Cli, report: &Report) -> Result<Flee
         .run()
         .filter(|_| !matches!(command, Command::Run(_)))
         .map(|run| &*run.name);
-    let fleet = nodes::open(nodes, &settings, owner.as_deref(), among_machines, report).await?;
+    let client = nodes::open(nodes, &settings, owner.as_deref(), among_machines, report).await?;
     if command.acquire().is_some() {
         last_store::remember(
             &command.names(),
-            &fleet,
-            fleet.is_named(global),
+            &client,
+            client.is_named(global),
             settings.prefix.is_some(),
             report,
         );
     }
-    Ok(fleet)
+    Ok(client)
 }
 
 /// Runs a subcommand that takes a lock.
 async fn take_lock(
-    fleet: &Fleet,
+    client: &Client,
     command: &Command,
     signals: &mut Signals,
     report: &Report,
@@ -220,17 +220,17 @@ async fn take_lock(
     let reaper = Reaper::new();
     let working = async {
         match command {
-            Command::Run(args) => run::run(fleet, args, &reaper, signals, report).await,
-            Command::Lead(args) => lead::lead(fleet, args, &reaper, signals, report).await,
-            Command::Once(args) => once::once(fleet, args, &reaper, signals, report).await,
-            Command::Lock(args) => lease::lock(fleet, args, signals, report).await,
-            Command::Hold(args) => hold::hold(fleet, args, signals, report).await,
+            Command::Run(args) => run::run(client, args, &reaper, signals, report).await,
+            Command::Lead(args) => lead::lead(client, args, &reaper, signals, report).await,
+            Command::Once(args) => once::once(client, args, &reaper, signals, report).await,
+            Command::Lock(args) => lease::lock(client, args, signals, report).await,
+            Command::Hold(args) => hold::hold(client, args, signals, report).await,
             _ => Ok(Exit::Success),
         }
     };
     let exit = tokio::select! {
         biased;
-        outcome = with_health_warnings(working, fleet, report) => outcome?,
+        outcome = with_health_warnings(working, client, report) => outcome?,
         // After `working`, which reaps the command itself.
         never = reaper.reap() => match never {},
     };
@@ -239,7 +239,7 @@ async fn take_lock(
         // node would let the job run again.
         let _ = signals
             .or_signal(
-                fleet
+                client
                     .wait_for_slow_nodes(&once.run.name, once.every.unwrap_or(Duration::MAX))
                     .map(Ok),
             )
@@ -250,21 +250,23 @@ async fn take_lock(
 
 /// Runs a subcommand that looks at locks, or changes one that it has not taken.
 async fn manage(
-    fleet: &Fleet,
+    client: &Client,
     Cli { command, global }: &Cli,
     report: &Report,
 ) -> Result<Exit, Failure> {
     match command {
-        Command::Leader(args) => leader::leader(fleet, args, report).await,
-        Command::Extend(args) => lease::extend(fleet, global, args, report).await,
-        Command::Unlock(args) if args.force => force_unlock::unlock(fleet, args, report).await,
-        Command::Unlock(args) => lease::unlock(fleet, global, args, report).await,
-        Command::Ask(args) => ask::ask(fleet, args, report).await,
-        Command::Jobs(args) => jobs::jobs(fleet, args, report).await,
+        Command::Leader(args) => leader::leader(client, args, report).await,
+        Command::Extend(args) => lease::extend(client, global, args, report).await,
+        Command::Unlock(args) if args.force => force_unlock::unlock(client, args, report).await,
+        Command::Unlock(args) => lease::unlock(client, global, args, report).await,
+        Command::Ask(args) => ask::ask(client, args, report).await,
+        Command::Jobs(args) => jobs::jobs(client, args, report).await,
         Command::Status(args) => {
-            with_health_warnings(status::status(fleet, args, report), fleet, report).await
+            with_health_warnings(status::status(client, args, report), client, report).await
         }
-        Command::Ls(args) => with_health_warnings(ls::ls(fleet, args, report), fleet, report).await,
+        Command::Ls(args) => {
+            with_health_warnings(ls::ls(client, args, report), client, report).await
+        }
         _ => Ok(Exit::Success),
     }
 }
@@ -272,34 +274,34 @@ async fn manage(
 /// Warns of unfit nodes beside `work`, which does not wait for that.
 async fn with_health_warnings<T>(
     work: impl Future<Output = T>,
-    fleet: &Fleet,
+    client: &Client,
     report: &Report,
 ) -> T {
     tokio::select! {
         // First, so that the warnings come before the result.
         biased;
-        never = fleet.report_health_warnings(report).then(|()| pending::<Infallible>()) => match never {},
+        never = client.report_health_warnings(report).then(|()| pending::<Infallible>()) => match never {},
         outcome = work => outcome,
     }
 }
 
 /// Gives the background tasks time to release leases, also those of a cancelled attempt.
 async fn finish(
-    fleet: &Fleet,
+    client: &Client,
     command: &Command,
     outcome: Result<Exit, Failure>,
 ) -> Result<Exit, Failure> {
     // A failed `unlock` has released nothing, so there is nothing to wait for.
     if !matches!((command, &outcome), (Command::Unlock(_), Err(_))) {
         let within = match &outcome {
-            Err(failure) if matches!(failure.exit, Exit::Signal(_)) && !fleet.is_local() => {
-                fleet.drain_limit().min(DRAIN_AFTER_SIGNAL)
+            Err(failure) if matches!(failure.exit, Exit::Signal(_)) && !client.is_local() => {
+                client.drain_limit().min(DRAIN_AFTER_SIGNAL)
             }
-            _ => fleet.drain_limit(),
+            _ => client.drain_limit(),
         };
-        fleet.redsync.drain(within).await;
+        client.redsync.drain(within).await;
     }
-    outcome.map_err(|failure| fleet.advise(failure))
+    outcome.map_err(|failure| client.advise(failure))
 }
 
 /// How long warnings may delay the exit. The manual states this value.

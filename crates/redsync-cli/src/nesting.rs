@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::exit::Exit;
 use crate::report::Failure;
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 
 /// The innermost lock.
 pub(crate) const NAME: &str = "REDSYNC_NAME";
@@ -78,13 +78,13 @@ impl Enclosing {
 }
 
 /// Fails if an enclosing `run` holds the lock on these nodes.
-pub(crate) async fn refuse_deadlock(fleet: &Fleet, name: &str) -> Result<(), Failure> {
+pub(crate) async fn refuse_deadlock(client: &Client, name: &str) -> Result<(), Failure> {
     let enclosing = Enclosing::from_environment();
     if !enclosing.0.iter().any(|(held, _)| held == name) {
         return Ok(());
     }
     // Without a quorum, the attempt to lock reports the error.
-    let Ok(inspection) = fleet.redsync.inspect(name).await else {
+    let Ok(inspection) = client.redsync.inspect(name).await else {
         return Ok(());
     };
     match inspection.holder() {
@@ -102,7 +102,7 @@ pub(crate) async fn refuse_deadlock(fleet: &Fleet, name: &str) -> Result<(), Fai
 /// Fails if enclosing `run` commands hold so many slots of a semaphore that `permits` can never be
 /// free.
 pub(crate) async fn refuse_full(
-    fleet: &Fleet,
+    client: &Client,
     name: &str,
     (slots, permits): (u32, u32),
 ) -> Result<(), Failure> {
@@ -113,7 +113,7 @@ pub(crate) async fn refuse_full(
     let mut held = 0;
     for slot in (0..slots).filter_map(|slot| name.slot(slot).ok()) {
         if enclosing.0.iter().any(|(held, _)| held == slot.as_str())
-            && let Ok(inspection) = fleet.redsync.inspect(&slot).await
+            && let Ok(inspection) = client.redsync.inspect(&slot).await
             && inspection
                 .holder()
                 .is_some_and(|holder| enclosing.has(slot.as_str(), holder.token()))

@@ -23,9 +23,9 @@ use crate::protocol::{Fence, LockName};
 
 /// A lock's name in a field of an event or span. A name may come from a request, so line breaks and
 /// hidden characters are escaped.
-pub(crate) struct Shown<'a>(pub(crate) &'a LockName);
+pub(crate) struct EscapedName<'a>(pub(crate) &'a LockName);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for EscapedName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&clean(self.0.as_str(), usize::MAX))
     }
@@ -42,37 +42,37 @@ pub(crate) fn acquired(
     remaining: impl Fn() -> Duration,
 ) {
     let (waited_ms, remaining_ms) = (|| millis(waited()), || millis(remaining()));
-    tracing::debug!(lock = %Shown(lock), outcome = "acquired", tries, waited_ms = waited_ms(), remaining_ms = remaining_ms(), "lock acquired");
+    tracing::debug!(lock = %EscapedName(lock), outcome = "acquired", tries, waited_ms = waited_ms(), remaining_ms = remaining_ms(), "lock acquired");
     metric::acquisition("acquired", waited);
 }
 
 /// A call ended without the lock.
 pub(crate) fn not_acquired(lock: &LockName, tries: u32, waited: Duration, error: &Error) {
     let outcome = outcome(error);
-    tracing::debug!(lock = %Shown(lock), outcome, tries, waited_ms = millis(waited), %error, "lock not acquired");
+    tracing::debug!(lock = %EscapedName(lock), outcome, tries, waited_ms = millis(waited), %error, "lock not acquired");
     metric::acquisition(outcome, || waited);
 }
 
 /// The caller cancelled its wait.
 pub(crate) fn cancelled(lock: &LockName, tries: u32, waited: Duration) {
-    tracing::debug!(lock = %Shown(lock), outcome = "cancelled", tries, waited_ms = millis(waited), "lock not acquired");
+    tracing::debug!(lock = %EscapedName(lock), outcome = "cancelled", tries, waited_ms = millis(waited), "lock not acquired");
     metric::acquisition("cancelled", || waited);
 }
 
 /// A caller waits until the votes of restarted nodes count.
 pub(crate) fn waits_for_restarted(lock: &LockName, wait: Duration, error: &Error) {
-    tracing::info!(lock = %Shown(lock), wait_ms = millis(wait), %error, "waiting for restarted nodes");
+    tracing::info!(lock = %EscapedName(lock), wait_ms = millis(wait), %error, "waiting for restarted nodes");
 }
 
 /// More callers arrive than the lock can serve. From now on, waiters leave its queue together.
 pub(crate) fn overload_began(lock: &LockName) {
-    tracing::warn!(lock = %Shown(lock), "lock is overloaded");
+    tracing::warn!(lock = %EscapedName(lock), "lock is overloaded");
 }
 
 /// No caller has given up on an overloaded lock for a while.
 pub(crate) fn overload_ended(lock: &LockName, overload: Overload) {
     tracing::info!(
-        lock = %Shown(lock),
+        lock = %EscapedName(lock),
         overloaded_ms = millis(overload.duration),
         missed_hand_overs = overload.missed_hand_overs,
         "lock is no longer overloaded",
@@ -86,7 +86,7 @@ pub(crate) fn missed_hand_over() {
 
 /// A task waits without a limit for a lock that it has acquired itself.
 pub(crate) fn waits_for_itself(lock: &LockName) {
-    tracing::warn!(lock = %Shown(lock), "lock is held by its own waiter");
+    tracing::warn!(lock = %EscapedName(lock), "lock is held by its own waiter");
 }
 
 /// Warns if a caller waits because of `refusal`, and the key is probably not a lock. Returns true
@@ -98,13 +98,13 @@ pub(crate) fn waits_behind_data(lock: &LockName, refusal: &Error) -> bool {
     let Some(node) = refusal.nodes().iter().find(has_data).map(NodeError::node) else {
         return false;
     };
-    tracing::warn!(lock = %Shown(lock), node, "waiting behind a key that seems to be no lock");
+    tracing::warn!(lock = %EscapedName(lock), node, "waiting behind a key that seems to be no lock");
     true
 }
 
 /// A node granted, but its vote does not count: it may have forgotten another lease.
 pub(crate) fn withheld(lock: &LockName, node: &dyn fmt::Display, wait: Option<Duration>) {
-    tracing::debug!(lock = %Shown(lock), %node, wait_ms = wait.map(millis), "vote withheld");
+    tracing::debug!(lock = %EscapedName(lock), %node, wait_ms = wait.map(millis), "vote withheld");
     metric::withheld(node);
 }
 
@@ -113,10 +113,10 @@ pub(crate) fn renewed(lock: &LockName, remaining: Duration, again: bool) {
     let remaining_ms = millis(remaining);
     match again {
         true => {
-            tracing::info!(lock = %Shown(lock), outcome = "renewed", remaining_ms, "lock renewed again")
+            tracing::info!(lock = %EscapedName(lock), outcome = "renewed", remaining_ms, "lock renewed again")
         }
         false => {
-            tracing::trace!(lock = %Shown(lock), outcome = "renewed", remaining_ms, "lock renewed")
+            tracing::trace!(lock = %EscapedName(lock), outcome = "renewed", remaining_ms, "lock renewed")
         }
     }
     metric::renewal("renewed");
@@ -127,10 +127,10 @@ pub(crate) fn not_renewed(lock: &LockName, remaining: Duration, error: &Error, i
     let (outcome, remaining_ms) = (outcome(error), millis(remaining));
     match is_first {
         true => {
-            tracing::warn!(lock = %Shown(lock), outcome, remaining_ms, %error, "lock not renewed")
+            tracing::warn!(lock = %EscapedName(lock), outcome, remaining_ms, %error, "lock not renewed")
         }
         false => {
-            tracing::debug!(lock = %Shown(lock), outcome, remaining_ms, %error, "lock not renewed")
+            tracing::debug!(lock = %EscapedName(lock), outcome, remaining_ms, %error, "lock not renewed")
         }
     }
     metric::renewal(outcome);
@@ -138,19 +138,19 @@ pub(crate) fn not_renewed(lock: &LockName, remaining: Duration, error: &Error, i
 
 /// A guard retook its lease on a node that had lost it.
 pub(crate) fn retaken(lock: &LockName, node: &dyn fmt::Display) {
-    tracing::info!(lock = %Shown(lock), %node, "lease taken again on a node that had lost it");
+    tracing::info!(lock = %EscapedName(lock), %node, "lease taken again on a node that had lost it");
 }
 
 /// The nodes' fence counters differ. The holder raises a majority to `number`.
 pub(crate) fn fences_differ(lock: &LockName, number: Fence) {
-    tracing::debug!(lock = %Shown(lock), fence = number.as_u64(), "fence counters differ");
+    tracing::debug!(lock = %EscapedName(lock), fence = number.as_u64(), "fence counters differ");
     metric::fences_differ();
 }
 
 /// A guard was lost. `error` is that of its last renewal, or of its release.
 pub(crate) fn lost(lock: &LockName, reason: LossReason, error: Option<&Error>, held: Duration) {
     let (reason, error) = (reason.text(), error.map(tracing::field::display));
-    tracing::error!(lock = %Shown(lock), reason, held_ms = millis(held), remaining_ms = 0, error, "lock lost");
+    tracing::error!(lock = %EscapedName(lock), reason, held_ms = millis(held), remaining_ms = 0, error, "lock lost");
     metric::loss();
 }
 
@@ -161,7 +161,7 @@ pub(crate) fn held(held: impl FnOnce() -> Duration) {
 
 /// A guard was converted to a lease without a release.
 pub(crate) fn handed_on(lock: &LockName) {
-    tracing::debug!(lock = %Shown(lock), outcome = "handed_on", "lock handed on");
+    tracing::debug!(lock = %EscapedName(lock), outcome = "handed_on", "lock handed on");
 }
 
 /// A held lock was adopted by its lease, or the adoption failed.
@@ -173,10 +173,10 @@ pub(crate) fn adopted(
     match result {
         Ok(()) => {
             let remaining_ms = || millis(remaining());
-            tracing::debug!(lock = %Shown(lock), outcome = "adopted", remaining_ms = remaining_ms(), "lock adopted");
+            tracing::debug!(lock = %EscapedName(lock), outcome = "adopted", remaining_ms = remaining_ms(), "lock adopted");
         }
         Err(error) => {
-            tracing::debug!(lock = %Shown(lock), outcome = outcome(error), %error, "lock not adopted");
+            tracing::debug!(lock = %EscapedName(lock), outcome = outcome(error), %error, "lock not adopted");
         }
     }
 }
@@ -184,9 +184,9 @@ pub(crate) fn adopted(
 /// A lock was released, or the release failed.
 pub(crate) fn released(lock: &LockName, result: Result<&(), &Error>) {
     match result {
-        Ok(_) => tracing::debug!(lock = %Shown(lock), outcome = "released", "lock released"),
+        Ok(_) => tracing::debug!(lock = %EscapedName(lock), outcome = "released", "lock released"),
         Err(error) => {
-            tracing::debug!(lock = %Shown(lock), outcome = outcome(error), %error, "lock not released");
+            tracing::debug!(lock = %EscapedName(lock), outcome = outcome(error), %error, "lock not released");
         }
     }
 }
@@ -194,23 +194,23 @@ pub(crate) fn released(lock: &LockName, result: Result<&(), &Error>) {
 /// The release after a caller's work failed. The caller gets the work's result, so only this event
 /// shows the error.
 pub(crate) fn done_unreleased(error: &Error) {
-    tracing::warn!(lock = error.name().map(|name| tracing::field::display(Shown(name))), %error, "work is done, but its release failed");
+    tracing::warn!(lock = error.name().map(|name| tracing::field::display(EscapedName(name))), %error, "work is done, but its release failed");
 }
 
 /// The work of a job returned an error, which its caller may overlook. The error can be of any
 /// type, so the event cannot show it.
 pub(crate) fn job_failed(lock: &LockName) {
-    tracing::warn!(lock = %Shown(lock), "job failed");
+    tracing::warn!(lock = %EscapedName(lock), "job failed");
 }
 
 /// The nodes cannot say whether a job has run, and it `runs` or is skipped all the same.
 pub(crate) fn job_in_doubt(lock: &LockName, runs: bool) {
-    tracing::warn!(lock = %Shown(lock), runs, "job is in doubt");
+    tracing::warn!(lock = %EscapedName(lock), runs, "job is in doubt");
 }
 
 /// A call is skipped because of a run under another schedule.
 pub(crate) fn job_has_two_schedules(lock: &LockName) {
-    tracing::warn!(lock = %Shown(lock), "job ran under another schedule");
+    tracing::warn!(lock = %EscapedName(lock), "job ran under another schedule");
 }
 
 /// Names a job whose loop runs in this process. A program has few loops, so their metrics can have
@@ -243,19 +243,19 @@ pub(crate) fn job_due(job: &JobLabels, due: u64) {
 
 #[cfg(feature = "schedule")]
 pub(crate) fn job_started(job: &JobLabels, scheduled: u64) {
-    tracing::info!(lock = %Shown(&job.name), scheduled, "job started");
+    tracing::info!(lock = %EscapedName(&job.name), scheduled, "job started");
 }
 
 #[cfg(feature = "schedule")]
 pub(crate) fn job_succeeded(job: &JobLabels, time: ScheduledTime, took: Duration) {
-    tracing::info!(lock = %Shown(&job.name), scheduled = time.time, took_ms = millis(took), "job succeeded");
+    tracing::info!(lock = %EscapedName(&job.name), scheduled = time.time, took_ms = millis(took), "job succeeded");
     metric::job_run(job, "succeeded");
     metric::job_due(job, time.until);
 }
 
 #[cfg(feature = "schedule")]
 pub(crate) fn scheduled_run_failed(job: &JobLabels, scheduled: Duration, error: &str) {
-    tracing::warn!(lock = %Shown(&job.name), scheduled = scheduled.as_secs(), ?error, "job failed");
+    tracing::warn!(lock = %EscapedName(&job.name), scheduled = scheduled.as_secs(), ?error, "job failed");
     metric::job_run(job, "failed");
 }
 
@@ -272,7 +272,7 @@ pub(crate) fn certificate_file_unusable(error: &str) {
 /// The runtime has ended, and no majority has confirmed the release of a lock in time.
 pub(crate) fn unsent(lock: &LockName, expiry: Duration) {
     tracing::warn!(
-        lock = %Shown(lock),
+        lock = %EscapedName(lock),
         expiry_ms = millis(expiry),
         "no runtime is left to release this lock in; it stays taken until it expires",
     );

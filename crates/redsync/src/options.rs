@@ -87,7 +87,7 @@ impl OnLost {
     pub(crate) fn call(&self, lost: &Lost) {
         let called = catch_unwind(AssertUnwindSafe(|| (self.0)(lost)));
         if called.is_err() {
-            tracing::error!(lock = %crate::events::Shown(lost.name()), "the on_lost function panicked");
+            tracing::error!(lock = %crate::events::EscapedName(lost.name()), "the on_lost function panicked");
         }
     }
 }

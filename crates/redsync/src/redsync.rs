@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use crate::clock::{Clock, SystemClock, TokioClock, until};
+use crate::clock::{Clock, SystemClock, TokioClock, timeout_at};
 use crate::engine::Engine;
-use crate::engine::broadcast::Returned;
+use crate::engine::broadcast::NodeResult;
 use crate::engine::node_clocks::NodeClocks;
 use crate::engine::renewer::Renewer;
 use crate::engine::waiters::Waiters;
@@ -146,12 +146,14 @@ impl Redsync {
         let identify = |node: Arc<dyn Node>| async move { node.identity().await };
         let mut replies = engine.broadcast(
             RequestKind::Look,
-            engine.everyone(),
+            engine.all_nodes(),
             Self::QUERY_TIMEOUT,
             identify,
         );
         let (mut known, mut errors, mut end) = (0, Vec::new(), None);
-        while let Some((index, reply)) = until(&*engine.clock, end, replies.next()).await.flatten()
+        while let Some((index, reply)) = timeout_at(&*engine.clock, end, replies.next())
+            .await
+            .flatten()
         {
             let Ok(identity) = reply.map_err(|error| errors.push(error)) else {
                 continue;
@@ -201,14 +203,15 @@ impl Redsync {
     pub(crate) async fn query_all<T, F: Future<Output = Result<T, NodeFault>> + Send + 'static>(
         &self,
         request: impl Fn(Arc<dyn Node>) -> F,
-    ) -> Vec<Returned<T>> {
+    ) -> Vec<NodeResult<T>> {
         let mut pending = self.engine.broadcast(
             RequestKind::Look,
-            self.engine.everyone(),
+            self.engine.all_nodes(),
             Self::QUERY_TIMEOUT,
             request,
         );
-        let mut replies: Vec<(usize, Returned<T>)> = Vec::with_capacity(self.engine.quorum.nodes());
+        let mut replies: Vec<(usize, NodeResult<T>)> =
+            Vec::with_capacity(self.engine.quorum.nodes());
         while let Some(reply) = pending.next().await {
             replies.push(reply);
         }
@@ -391,11 +394,11 @@ impl Builder {
             clock,
             tasks,
             pending_releases: Arc::default(),
-            rescues: Arc::default(),
+            orphaned_releases: Arc::default(),
             renewer,
             client,
             node_clocks,
-            paces: (0..quorum.nodes()).map(|_| Arc::default()).collect(),
+            latencies: (0..quorum.nodes()).map(|_| Arc::default()).collect(),
             defaults,
             is_described,
         };

@@ -12,9 +12,9 @@ use crate::sync::Mutex;
 ///
 /// It is allocated on first use, because most calls find their lock free.
 #[derive(Debug, Default)]
-pub(crate) struct CallWitness(OnceLock<Arc<Mutex<Witness>>>);
+pub(crate) struct RestartDetector(OnceLock<Arc<Mutex<Witness>>>);
 
-impl CallWitness {
+impl RestartDetector {
     /// Records that `node` has just named `holder`.
     pub(crate) fn saw(&self, holder: &Holder, node: &dyn Node) {
         node.server_run()
@@ -35,7 +35,7 @@ impl CallWitness {
     }
 }
 
-impl Clone for CallWitness {
+impl Clone for RestartDetector {
     fn clone(&self) -> Self {
         Self(Arc::clone(self.shared()).into())
     }

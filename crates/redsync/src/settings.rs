@@ -15,7 +15,7 @@ use crate::protocol::{
     Drift, DriftFactor, Expiry, Fence, InvalidOption, LeaseEnds, LockName, OwnerLabel, Payload,
     Proposal, Quarantine, RequestTimeout, Ticket, TimeoutFactor, Token,
 };
-use crate::restart_detector::CallWitness;
+use crate::restart_detector::RestartDetector;
 use crate::tokens::{drawn_reader_token, drawn_token};
 use crate::wait::{WaitLimit, WaitMode};
 
@@ -39,7 +39,7 @@ pub(crate) struct Settings {
     /// How long the votes of a restarted node are withheld, if they are.
     pub(crate) quarantine: Option<Quarantine>,
     /// Present if the restart guard is off by default, and not by the program's choice.
-    pub(crate) witness: Option<CallWitness>,
+    pub(crate) witness: Option<RestartDetector>,
     max_expiry: Option<Expiry>,
     timing: Timing,
     owner: OwnerLabel,
@@ -73,7 +73,7 @@ impl Settings {
             restart_guard,
             confirm_grants: options.confirm_grants.unwrap_or(defaults.confirm_grants),
             quarantine: (choice != Some(false)).then(|| options.quarantine(timing, max_expiry)),
-            witness: choice.is_none().then(CallWitness::default),
+            witness: choice.is_none().then(RestartDetector::default),
             max_expiry,
             timing,
             owner: options

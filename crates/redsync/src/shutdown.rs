@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::clock::{Clock, SystemClock, until};
+use crate::clock::{Clock, SystemClock, timeout_at};
 use crate::redsync::Redsync;
 
 /// # Shutting down
@@ -56,7 +56,10 @@ impl Redsync {
             self.engine.renewer.drain().await;
             self.engine.tasks.drain().await;
         };
-        until(&*self.engine.clock, Some(end), done).await.is_some() && guards == 0
+        timeout_at(&*self.engine.clock, Some(end), done)
+            .await
+            .is_some()
+            && guards == 0
     }
 
     /// Waits until background tasks have released the leases of all dropped guards and cancelled
@@ -71,11 +74,11 @@ impl Redsync {
     /// May be dropped at any point. The work goes on as long as the runtime does.
     pub async fn drain(&self, within: Duration) -> bool {
         let end = self.engine.clock.now() + within;
-        let is_done = until(&*self.engine.clock, Some(end), self.engine.tasks.drain())
+        let is_done = timeout_at(&*self.engine.clock, Some(end), self.engine.tasks.drain())
             .await
             .is_some();
         if !is_done {
-            self.engine.rescues.set_given_up(true);
+            self.engine.orphaned_releases.set_given_up(true);
         }
         is_done
     }

@@ -9,13 +9,13 @@ use crate::exit::Exit;
 use crate::report::{Failure, Report};
 use crate::show::holder;
 use crate::show::slots::refuse_semaphore;
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 
-pub(crate) async fn ask(fleet: &Fleet, args: &AskArgs, report: &Report) -> Result<Exit, Failure> {
+pub(crate) async fn ask(client: &Client, args: &AskArgs, report: &Report) -> Result<Exit, Failure> {
     let name = args.name.as_str();
-    refuse_semaphore(fleet, name).await?;
-    let holder = holder_of(fleet, name, &fleet.redsync.inspect(name).await?)?;
-    let mutex = fleet.mutex(name, LockOptions::DEFAULT_EXPIRY);
+    refuse_semaphore(client, name).await?;
+    let holder = holder_of(client, name, &client.redsync.inspect(name).await?)?;
+    let mutex = client.mutex(name, LockOptions::DEFAULT_EXPIRY);
     let (text, outcome) = match mutex.request_release(&holder, &args.reason).await? {
         true => (format!("asked {holder} to release lock {name:?}"), "asked"),
         false => (

@@ -17,10 +17,10 @@ use crate::show::queue::Queue;
 use crate::show::run_records::ScheduledRun;
 use crate::show::slots::refuse_semaphore;
 use crate::show::time::utc;
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 
 pub(crate) async fn unlock(
-    fleet: &Fleet,
+    client: &Client,
     args: &UnlockArgs,
     report: &Report,
 ) -> Result<Exit, Failure> {
@@ -30,9 +30,9 @@ pub(crate) async fn unlock(
             "--force takes a lock's name, but this is a lease; release it with `redsync unlock LEASE`, without --force",
         ));
     }
-    refuse_semaphore(fleet, name).await?;
-    let inspection = fleet.redsync.inspect(name).await?;
-    let holder = holder_of(fleet, name, &inspection)?;
+    refuse_semaphore(client, name).await?;
+    let inspection = client.redsync.inspect(name).await?;
+    let holder = holder_of(client, name, &inspection)?;
     if !args.yes {
         let (held, fence, queue) = (
             holder::in_words_of(&holder),
@@ -41,13 +41,13 @@ pub(crate) async fn unlock(
         );
         confirm(name, &format!("lock {name:?} is {held}{fence}; {queue}"))?;
     }
-    let mutex = fleet
+    let mutex = client
         .mutex(name, redsync::LockOptions::DEFAULT_EXPIRY)
         .barging(args.release.barging);
     // Takes the lock only from the holder that redsync has shown.
     let stale_from = mutex.force_unlock(&holder).await?;
     // The inspection waits for all nodes, so the release has then reached the slow ones too.
-    let next = fleet
+    let next = client
         .redsync
         .inspect(name)
         .await
@@ -72,7 +72,7 @@ pub(crate) async fn unlock(
         },
         notice_to_former_holder(&holder),
     );
-    let text = after_record(fleet, name, &holder).await.unwrap_or(text);
+    let text = after_record(client, name, &holder).await.unwrap_or(text);
     report.result(text, || {
         let mut object = json!({ "name": name, "outcome": "forced" });
         holder::add_to(&mut object, Some(&holder));
@@ -85,7 +85,7 @@ pub(crate) async fn unlock(
 }
 
 /// If `name` was the record of a job's run, returns what its removal means.
-async fn after_record(fleet: &Fleet, name: &str, holder: &Holder) -> Option<String> {
+async fn after_record(client: &Client, name: &str, holder: &Holder) -> Option<String> {
     let name = LockName::new(name)
         .ok()
         .filter(|_| holder.renews() != Some(true))?;
@@ -100,7 +100,7 @@ async fn after_record(fleet: &Fleet, name: &str, holder: &Holder) -> Option<Stri
         "the record of the run of {job:?} for {} is removed",
         utc(time.saturating_mul(1_000))
     );
-    let runs = ScheduledRun::all(fleet, job).await;
+    let runs = ScheduledRun::all(client, job).await;
     if let Some(later) = runs.last().filter(|last| last.time.time > time) {
         return Some(format!(
             "{removed}; the job is not due, because {:?} records a later run",
@@ -109,7 +109,7 @@ async fn after_record(fleet: &Fleet, name: &str, holder: &Holder) -> Option<Stri
     }
     // A node that has missed a run has this one under the other name.
     for run in runs.iter().filter(|run| run.time.time == time) {
-        let _ = fleet
+        let _ = client
             .mutex(run.name.as_str(), redsync::LockOptions::DEFAULT_EXPIRY)
             .force_unlock(&run.holder)
             .await;
@@ -119,7 +119,7 @@ async fn after_record(fleet: &Fleet, name: &str, holder: &Holder) -> Option<Stri
 
 /// The holder of the lock, or why there is none.
 pub(crate) fn holder_of(
-    fleet: &Fleet,
+    client: &Client,
     name: &str,
     inspection: &Inspection,
 ) -> Result<Holder, Failure> {
@@ -127,7 +127,7 @@ pub(crate) fn holder_of(
         LockState::Held(holder) => Ok(holder),
         LockState::Free => {
             let message = format!("lock {name:?} is free; there is nothing to release");
-            Err(fleet.with_location(Failure::new(Exit::Failure, "not_held", message)))
+            Err(client.with_location(Failure::new(Exit::Failure, "not_held", message)))
         }
         LockState::Unknown => {
             let errors = inspection

@@ -23,11 +23,11 @@ use crate::exit::Exit;
 use crate::process::run_lock::{Margins, cause, until_left};
 use crate::process::signals::Signals;
 use crate::report::{Failure, RUN_DOCTOR, Report, millis, print, with_next_step};
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 use crate::text::lease_text::bare;
 
 pub(crate) async fn hold(
-    fleet: &Fleet,
+    client: &Client,
     HoldArgs {
         lock: args,
         max_hold,
@@ -48,7 +48,7 @@ pub(crate) async fn hold(
             let message = format!("stdin closed, or said `release`, before redsync held lock {name:?}");
             return Err(Failure::new(Exit::Failure, "stdin_closed", message));
         }
-        guard = acquire(fleet, name, &args.acquire, policy, signals, report) => guard?,
+        guard = acquire(client, name, &args.acquire, policy, signals, report) => guard?,
     };
     let began = SystemClock.now();
     let (lease, guards) = (guard.lease(), Guards::from(guard));
@@ -64,9 +64,9 @@ pub(crate) async fn hold(
     held["token"] = json!(lease.token().as_str());
     held["fence"] = json!(lease.fence());
     held["expiry_ms"] = millis(expiry);
-    held["scope"] = json!(fleet.scope());
-    held["nodes"] = json!(fleet.addresses());
-    held["prefix"] = json!(fleet.prefix);
+    held["scope"] = json!(client.scope());
+    held["nodes"] = json!(client.addresses());
+    held["prefix"] = json!(client.prefix);
     print(&format!("{held}\n"))?;
 
     let mut may_have_crashed = false;

@@ -10,18 +10,22 @@ use crate::cli::JobsArgs;
 use crate::exit::Exit;
 use crate::report::{Failure, Report, print};
 use crate::show::jobs;
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 
-pub(crate) async fn jobs(fleet: &Fleet, args: &JobsArgs, report: &Report) -> Result<Exit, Failure> {
+pub(crate) async fn jobs(
+    client: &Client,
+    args: &JobsArgs,
+    report: &Report,
+) -> Result<Exit, Failure> {
     if let Some(name) = &args.forget {
-        return forget(fleet, name, report).await;
+        return forget(client, name, report).await;
     }
 
-    let (mut found, unmatched) = find(fleet, &args.patterns).await?;
+    let (mut found, unmatched) = find(client, &args.patterns).await?;
     found.sort_by_key(|job| jobs::urgency(job.state(args.grace)));
 
     if args.prometheus {
-        print(&jobs::in_prometheus_format(&found, &fleet.prefix))?;
+        print(&jobs::in_prometheus_format(&found, &client.prefix))?;
     } else if report.json || !found.is_empty() {
         let in_json = || {
             let found: Value = found
@@ -38,7 +42,7 @@ pub(crate) async fn jobs(fleet: &Fleet, args: &JobsArgs, report: &Report) -> Res
             EVERYTHING => "there is no scheduled job".to_owned(),
             pattern => format!("no scheduled job matches {pattern:?}"),
         };
-        let message = format!("{problem}; redsync asked {}", fleet.location());
+        let message = format!("{problem}; redsync asked {}", client.location());
         // A check that fails always says why.
         if args.check {
             report.warning("no_job", &message);
@@ -58,7 +62,7 @@ pub(crate) async fn jobs(fleet: &Fleet, args: &JobsArgs, report: &Report) -> Res
 }
 
 /// Returns the jobs that match any of `patterns`, sorted by name, and the patterns that match none.
-async fn find(fleet: &Fleet, patterns: &[String]) -> Result<(Vec<Job>, Vec<String>), Error> {
+async fn find(client: &Client, patterns: &[String]) -> Result<(Vec<Job>, Vec<String>), Error> {
     let everything = [EVERYTHING.to_owned()];
     let patterns = if patterns.is_empty() {
         &everything
@@ -69,7 +73,7 @@ async fn find(fleet: &Fleet, patterns: &[String]) -> Result<(Vec<Job>, Vec<Strin
     let mut found = BTreeMap::new();
     let mut unmatched = Vec::new();
     for pattern in patterns {
-        let jobs = fleet.redsync.jobs(&Search::matching(pattern)?).await?;
+        let jobs = client.redsync.jobs(&Search::matching(pattern)?).await?;
         if jobs.is_empty() {
             unmatched.push(pattern.clone());
         }
@@ -78,14 +82,14 @@ async fn find(fleet: &Fleet, patterns: &[String]) -> Result<(Vec<Job>, Vec<Strin
     Ok((found.into_values().collect(), unmatched))
 }
 
-async fn forget(fleet: &Fleet, name: &str, report: &Report) -> Result<Exit, Failure> {
-    if !fleet.redsync.forget_job(name).await? {
+async fn forget(client: &Client, name: &str, report: &Report) -> Result<Exit, Failure> {
+    if !client.redsync.forget_job(name).await? {
         let failure = Failure::new(
             Exit::Failure,
             "no_job",
             format!("there is no scheduled job {name:?}"),
         );
-        return Err(fleet.with_location(failure));
+        return Err(client.with_location(failure));
     }
 
     if report.json || !report.quiet {

@@ -20,12 +20,12 @@ use crate::process::supervisor::Ended;
 use crate::process::terminal::restore_signal_mask;
 use crate::process::terminate::TerminationResult;
 use crate::report::{Failure, Report};
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 
 /// Campaigns and runs the command, again and again. See
 /// `docs/internals/decisions.md#a-leader-whose-command-ends`.
 pub(crate) async fn lead(
-    fleet: &Fleet,
+    client: &Client,
     args: &LeadArgs,
     reaper: &Reaper,
     signals: &mut Signals,
@@ -38,12 +38,12 @@ pub(crate) async fn lead(
 
     loop {
         let guard = match stop_requests
-            .obey_during(campaign(fleet, args, signals, report))
+            .obey_during(campaign(client, args, signals, report))
             .await
         {
             // A candidate keeps campaigning through an outage of the nodes.
             Err(failure) if failure.exit == Exit::NoQuorum && !args.once => {
-                report.failure(&fleet.advise(failure));
+                report.failure(&client.advise(failure));
                 stop_requests
                     .obey_during(wait(Pause::SHORTEST, signals))
                     .await?;
@@ -114,7 +114,7 @@ pub(crate) async fn lead(
 
 /// Waits until this candidate leads.
 async fn campaign(
-    fleet: &Fleet,
+    client: &Client,
     args: &LeadArgs,
     signals: &mut Signals,
     report: &Report,
@@ -126,7 +126,7 @@ async fn campaign(
     };
     // A candidate may wait for months, so the progress stays out of logs.
     acquire(
-        fleet,
+        client,
         &run.name,
         &run.acquire,
         policy,

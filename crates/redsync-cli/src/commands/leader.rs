@@ -6,15 +6,15 @@ use serde_json::{Value, json};
 use crate::cli::LeaderArgs;
 use crate::exit::Exit;
 use crate::report::{Failure, Report};
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 
 pub(crate) async fn leader(
-    fleet: &Fleet,
+    client: &Client,
     args: &LeaderArgs,
     report: &Report,
 ) -> Result<Exit, Failure> {
     let name = &args.name;
-    let mut observer = fleet.redsync.election(name).observe();
+    let mut observer = client.redsync.election(name).observe();
     loop {
         let state = observer.next().await?;
         let label = if let LeaderState::Led(leader) = &state {
@@ -36,7 +36,7 @@ pub(crate) async fn leader(
                 Exit::Failure
             }
             _ => {
-                let inspection = fleet.redsync.inspect(name).await?;
+                let inspection = client.redsync.inspect(name).await?;
                 let failures = inspection
                     .nodes()
                     .iter()

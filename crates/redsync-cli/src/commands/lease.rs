@@ -15,19 +15,19 @@ use crate::cli::{ExtendArgs, Global, LockArgs, UnlockArgs};
 use crate::exit::Exit;
 use crate::process::signals::Signals;
 use crate::report::{Failure, Report, millis};
-use crate::store::nodes::{self, Fleet};
+use crate::store::nodes::{self, Client};
 use crate::store::origin::Origin;
 use crate::text::lease_text::read;
 
 pub(crate) async fn lock(
-    fleet: &Fleet,
+    client: &Client,
     args: &LockArgs,
     signals: &mut Signals,
     report: &Report,
 ) -> Result<Exit, Failure> {
     refuse_closed_stdout()?;
     let guard = acquire(
-        fleet,
+        client,
         &args.name,
         &args.acquire,
         HoldPolicy::UntilExpiry,
@@ -46,15 +46,15 @@ pub(crate) async fn lock(
 }
 
 pub(crate) async fn extend(
-    fleet: &Fleet,
+    client: &Client,
     given: &Global,
     args: &ExtendArgs,
     report: &Report,
 ) -> Result<Exit, Failure> {
     let lease = read(&args.lease)?;
     let own_store = nodes::own_store(given, &lease, report);
-    let fleet = own_store.as_ref().unwrap_or(fleet);
-    let mutex = fleet.mutex(lease.name().as_str(), args.expiry.unwrap_or(lease.expiry()));
+    let client = own_store.as_ref().unwrap_or(client);
+    let mutex = client.mutex(lease.name().as_str(), args.expiry.unwrap_or(lease.expiry()));
     let mutex = if lease.token().is_shared() {
         mutex.shared()
     } else {
@@ -63,7 +63,7 @@ pub(crate) async fn extend(
     let guard = mutex
         .adopt(&lease)
         .await
-        .map_err(|error| not_there(error, &lease, fleet))?;
+        .map_err(|error| not_there(error, &lease, client))?;
     let lease = guard.lease();
     let mut description = description(&guard, &lease);
     // Keeps the lock even if redsync cannot print the line, because the caller still has the old
@@ -75,7 +75,7 @@ pub(crate) async fn extend(
 }
 
 pub(crate) async fn unlock(
-    fleet: &Fleet,
+    client: &Client,
     given: &Global,
     args: &UnlockArgs,
     report: &Report,
@@ -86,16 +86,16 @@ pub(crate) async fn unlock(
         false => failure.with("; to end a lock by its name, write `redsync unlock --force NAME`"),
     })?;
     let own_store = nodes::own_store(given, &lease, report);
-    let fleet = own_store.as_ref().unwrap_or(fleet);
+    let client = own_store.as_ref().unwrap_or(client);
     // The time-outs of each request, and of the whole release, derive from the expiry.
-    let mutex = fleet
+    let mutex = client
         .mutex(lease.name().as_str(), lease.expiry())
         .barging(args.release.barging);
     mutex
         .release(&lease)
         .await
-        .map_err(|error| not_there(error, &lease, fleet))?;
-    fleet
+        .map_err(|error| not_there(error, &lease, client))?;
+    client
         .wait_for_slow_nodes(
             lease.name().as_str(),
             lease.expiry().saturating_add(lease.lock_delay()),
@@ -152,14 +152,14 @@ fn refuse_closed_stdout() -> Result<(), Failure> {
 
 /// The failure to extend or release `lease`. Names the nodes that redsync queried, because the
 /// lease may be from others.
-fn not_there(error: Error, lease: &Lease, fleet: &Fleet) -> Failure {
+fn not_there(error: Error, lease: &Lease, client: &Client) -> Failure {
     let (Error::AlreadyExpired { operation, .. } | Error::Taken { operation, .. }) = &error else {
         return error.into();
     };
     let origin = Origin::in_token(lease.token().as_str());
-    if origin.is_none_or(|origin| origin == fleet.origin()) {
+    if origin.is_none_or(|origin| origin == client.origin()) {
         if !matches!(error, Error::AlreadyExpired { .. }) {
-            return fleet.with_location(error.into());
+            return client.with_location(error.into());
         }
         // A lease does not contain its prefix.
         let message = format!(
@@ -167,16 +167,16 @@ fn not_there(error: Error, lease: &Lease, fleet: &Fleet) -> Failure {
              `redsync lock` with another --prefix",
             lease.name()
         );
-        return fleet.with_location(Failure::from(error).with_message(message));
+        return client.with_location(Failure::from(error).with_message(message));
     }
     let message = format!(
         "cannot {operation} lock {:?}: its lease is not on {}; it is from other nodes, or these had other addresses then: use \
          the --node, --machine or REDSYNC_NODES of its `redsync lock`",
         lease.name(),
-        fleet.location()
+        client.location()
     );
     Failure::from(error)
         .with_message(message)
-        .fact("asked", json!(fleet.addresses()))
+        .fact("asked", json!(client.addresses()))
         .fact("from_other_nodes", json!(true))
 }

@@ -10,10 +10,10 @@ use crate::report::{Failure, Report, node_json, print};
 use crate::show::holder;
 use crate::show::run_records::RunRecord;
 use crate::show::time::{elapsed, now_in_millis};
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 use crate::text::names;
 
-pub(crate) async fn ls(fleet: &Fleet, args: &LsArgs, report: &Report) -> Result<Exit, Failure> {
+pub(crate) async fn ls(client: &Client, args: &LsArgs, report: &Report) -> Result<Exit, Failure> {
     let search = match &args.pattern {
         Some(pattern) => Search::matching(pattern).map_err(redsync::Error::from)?,
         None => Search::everything(),
@@ -23,7 +23,7 @@ pub(crate) async fn ls(fleet: &Fleet, args: &LsArgs, report: &Report) -> Result<
     } else {
         search
     };
-    let mut listing = fleet.redsync.list(&search).await?;
+    let mut listing = client.redsync.list(&search).await?;
     // The notes of jobs are for `redsync jobs`. They show here only for a pattern that asks for
     // them.
     if !search.pattern.as_str().contains(":redsync-") {
@@ -31,11 +31,11 @@ pub(crate) async fn ls(fleet: &Fleet, args: &LsArgs, report: &Report) -> Result<
             .locks
             .retain(|lock| !RunRecord::of(lock).is_some_and(|record| record.is_note));
     }
-    let has_quorum = listing.failures.len() <= fleet.tolerated();
+    let has_quorum = listing.failures.len() <= client.tolerated();
     if report.json {
         print(&in_json(
             search.pattern.as_str(),
-            fleet.addresses(),
+            client.addresses(),
             &listing,
         ))?;
     } else {
@@ -62,7 +62,7 @@ pub(crate) async fn ls(fleet: &Fleet, args: &LsArgs, report: &Report) -> Result<
             None => "no lock is held",
         };
         let none = (lines.is_empty() && has_quorum)
-            .then(|| format!("{none}; redsync asked {}", fleet.location()));
+            .then(|| format!("{none}; redsync asked {}", client.location()));
         report_summary(&listing, none.as_deref(), report);
     }
     if has_quorum {

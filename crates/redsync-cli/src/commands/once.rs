@@ -25,11 +25,11 @@ use crate::report::{Failure, Report, millis, with_next_step};
 use crate::show::holder;
 use crate::show::time::{ago, now_in_millis};
 use crate::show::withheld::Withheld;
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 use crate::store::risks;
 
 pub(crate) async fn once(
-    fleet: &Fleet,
+    client: &Client,
     args: &OnceArgs,
     reaper: &Reaper,
     signals: &mut Signals,
@@ -58,14 +58,14 @@ pub(crate) async fn once(
             return Err(Failure::usage(why));
         }
     }
-    let job = job(fleet, args).for_this_call()?;
-    let refused = |error| refused(error, fleet, args);
+    let job = job(client, args).for_this_call()?;
+    let refused = |error| refused(error, client, args);
     // If the job is done already, this call does not wait for the lock.
     let Some(call) = signals
         .or_signal(async { job.call().await.map_err(refused) })
         .await?
     else {
-        return signals.or_signal(skipped(&job, fleet, args, report)).await;
+        return signals.or_signal(skipped(&job, client, args, report)).await;
     };
     let policy = HoldPolicy::Renewed {
         at_least: None,
@@ -73,10 +73,10 @@ pub(crate) async fn once(
     };
     let guard = tokio::select! {
         biased;
-        guard = acquire(fleet, &run.name, &run.acquire, policy, signals, report) => {
-            Some(guard.map_err(|failure| with_advice_to_wait(failure, fleet, args))?)
+        guard = acquire(client, &run.name, &run.acquire, policy, signals, report) => {
+            Some(guard.map_err(|failure| with_advice_to_wait(failure, client, args))?)
         }
-        () = end_of_wait(fleet, args, job.time_until_next().or(args.every).unwrap_or_default()) => None,
+        () = end_of_wait(client, args, job.time_until_next().or(args.every).unwrap_or_default()) => None,
     };
     let begun = async {
         // The record of --at-most-once would stand for a run that cannot begin.
@@ -97,7 +97,7 @@ pub(crate) async fn once(
         }
     };
     let Some(mut turn) = signals.or_signal(begun).await? else {
-        return signals.or_signal(skipped(&job, fleet, args, report)).await;
+        return signals.or_signal(skipped(&job, client, args, report)).await;
     };
     if let Some(guess) = turn.guess() {
         let why = match guess {
@@ -167,7 +167,7 @@ fn why_it_failed(ended: &Result<Ended, Failure>) -> Option<(Option<i32>, String)
 }
 
 /// Tells a scheduled call that gave up during an outage how it could outlast the next one.
-fn with_advice_to_wait(failure: Failure, fleet: &Fleet, args: &OnceArgs) -> Failure {
+fn with_advice_to_wait(failure: Failure, client: &Client, args: &OnceArgs) -> Failure {
     let has_limit = args.run.acquire.wait.is_some() || args.run.acquire.gives_up_at_once();
     if has_limit
         || args.schedule.is_none()
@@ -176,13 +176,13 @@ fn with_advice_to_wait(failure: Failure, fleet: &Fleet, args: &OnceArgs) -> Fail
     {
         return failure;
     }
-    fleet
+    client
         .advise(failure)
         .with(", and pass --wait so that a job outlasts an outage")
 }
 
-fn job(fleet: &Fleet, args: &OnceArgs) -> Once {
-    let mut options = fleet.options(args.run.acquire.expiry());
+fn job(client: &Client, args: &OnceArgs) -> Once {
+    let mut options = client.options(args.run.acquire.expiry());
     if let Some(owner) = &args.run.acquire.owner {
         options = options.owner(owner);
     }
@@ -199,8 +199,8 @@ fn job(fleet: &Fleet, args: &OnceArgs) -> Once {
         options = options.wait(Wait::up_to(limit).with_whole_first_try());
     }
     let job = match &args.schedule {
-        Some(schedule) => fleet.redsync.once_at(&args.run.name, schedule),
-        None => fleet
+        Some(schedule) => client.redsync.once_at(&args.run.name, schedule),
+        None => client
             .redsync
             .once(&args.run.name, args.every.unwrap_or_default()),
     };
@@ -216,22 +216,22 @@ fn job(fleet: &Fleet, args: &OnceArgs) -> Once {
 
 /// Completes when this call has waited behind others for `limit`. The next callers then take over,
 /// so that processes do not pile up while a job fails or hangs. `--wait` replaces this limit.
-async fn end_of_wait(fleet: &Fleet, args: &OnceArgs, limit: Duration) {
+async fn end_of_wait(client: &Client, args: &OnceArgs, limit: Duration) {
     if args.run.acquire.wait.is_some() || args.run.acquire.gives_up_at_once() {
         return pending().await;
     }
     sleep(limit).await;
     // A wait for failed or restarted nodes ends by itself, and names its own cause.
-    while let Ok(inspection) = fleet.redsync.inspect(&args.run.name).await {
+    while let Ok(inspection) = client.redsync.inspect(&args.run.name).await {
         let withheld = Withheld::of(
             &inspection,
-            fleet.restart_guard_for(args.run.acquire.expiry()),
+            client.restart_guard_for(args.run.acquire.expiry()),
         );
         let voters = inspection
             .nodes()
             .iter()
             .filter(|node| node.answer.is_ok() && withheld.vote(node).is_none());
-        if voters.count() >= fleet.majority() && !matches!(inspection.state(), LockState::Free) {
+        if voters.count() >= client.majority() && !matches!(inspection.state(), LockState::Free) {
             return;
         }
         sleep(Duration::from_secs(1)).await;
@@ -261,7 +261,7 @@ fn left_to_next_call(args: &OnceArgs) -> Failure {
 }
 
 /// Explains `error`. Nodes that lost their data get one sentence together.
-fn refused(error: Error, fleet: &Fleet, args: &OnceArgs) -> Failure {
+fn refused(error: Error, client: &Client, args: &OnceArgs) -> Failure {
     if matches!(
         error,
         Error::NoQuorum {
@@ -277,7 +277,7 @@ fn refused(error: Error, fleet: &Fleet, args: &OnceArgs) -> Failure {
     };
     let mut waits: Vec<Duration> = error.nodes().iter().filter_map(wait).collect();
     waits.sort_unstable();
-    let (total, tolerated) = (fleet.size(), fleet.tolerated());
+    let (total, tolerated) = (client.size(), client.tolerated());
     // This many restarted nodes must vote again for a quorum. If fewer have restarted, other nodes
     // are the cause.
     let lacking = error.nodes().len().saturating_sub(tolerated);
@@ -305,7 +305,7 @@ fn refused(error: Error, fleet: &Fleet, args: &OnceArgs) -> Failure {
 /// Says why the command does not run.
 async fn skipped(
     job: &Once,
-    fleet: &Fleet,
+    client: &Client,
     args: &OnceArgs,
     report: &Report,
 ) -> Result<Exit, Failure> {
@@ -343,8 +343,8 @@ async fn skipped(
     let is_news = is_doubtful && {
         let subject = format!(
             "{} {}{name} {:?}",
-            fleet.location(),
-            fleet.prefix,
+            client.location(),
+            client.prefix,
             args.schedule
         );
         let skip = format!("{is_guess} {:?}", number_of_run(job, args));

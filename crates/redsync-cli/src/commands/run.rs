@@ -19,10 +19,10 @@ use crate::process::signals::{JobSignals, Signals};
 use crate::process::supervisor::{Ended, supervise};
 use crate::process::watchdog::Watchdog;
 use crate::report::{Failure, Report, with_next_step};
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 
 pub(crate) async fn run(
-    fleet: &Fleet,
+    client: &Client,
     args: &RunArgs,
     reaper: &Reaper,
     signals: &mut Signals,
@@ -33,24 +33,24 @@ pub(crate) async fn run(
             "--shared takes one lock; it cannot be used with --and",
         ));
     }
-    let (guards, watchdog) = lock(fleet, args, signals, report).await?;
+    let (guards, watchdog) = lock(client, args, signals, report).await?;
     let held = RunLock::new(&guards, watchdog, args, report);
     let ended = run_under(held, args, &[], reaper, signals).await;
     // redsync releases the locks only after the command has ended, or has not started.
     let lost = guards.lost();
     let released = match &ended {
         // The command has not run, so another machine may run it at once.
-        Err(_) if args.at_least.is_some() => release_at_once(fleet, guards).await,
+        Err(_) if args.at_least.is_some() => release_at_once(client, guards).await,
         _ => release(guards, args, &ended).await,
     };
     exit(lost, args, ended?, released, report).await
 }
 
 /// Releases the locks although `--at-least` would keep them closed.
-async fn release_at_once(fleet: &Fleet, guards: Guards) -> Result<(), Error> {
+async fn release_at_once(client: &Client, guards: Guards) -> Result<(), Error> {
     let mut released = Ok(());
     for lease in guards.into_leases() {
-        released = released.and(fleet.redsync.mutex(lease.name()).release(&lease).await);
+        released = released.and(client.redsync.mutex(lease.name()).release(&lease).await);
     }
     released
 }
@@ -156,7 +156,7 @@ pub(crate) async fn exit(
 /// Takes the locks. Starts the watchdog while the first request is in flight, because starting a
 /// program takes about as long.
 async fn lock(
-    fleet: &Fleet,
+    client: &Client,
     args: &RunArgs,
     signals: &mut Signals,
     report: &Report,
@@ -167,13 +167,13 @@ async fn lock(
     };
     let mut locking = pin!(async {
         match args.slots {
-            Some(slots) => acquire_slots(fleet, args, slots, policy, signals, report).await,
+            Some(slots) => acquire_slots(client, args, slots, policy, signals, report).await,
             None if args.and.is_empty() => {
-                acquire(fleet, &args.name, &args.acquire, policy, signals, report)
+                acquire(client, &args.name, &args.acquire, policy, signals, report)
                     .await
                     .map(Guards::from)
             }
-            None => acquire_all(fleet, args.names(), &args.acquire, policy, signals, report).await,
+            None => acquire_all(client, args.names(), &args.acquire, policy, signals, report).await,
         }
     });
     let early = match poll_fn(|context| Poll::Ready(locking.as_mut().poll(context))).await {

@@ -17,24 +17,24 @@ use crate::show::slots::Slots;
 use crate::show::withheld::{Vote, Withheld};
 use crate::show::{holder, jobs};
 use crate::store::local_store::LocalStore;
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 use crate::text::names;
 
 pub(crate) async fn status(
-    fleet: &Fleet,
+    client: &Client,
     args: &StatusArgs,
     report: &Report,
 ) -> Result<Exit, Failure> {
     let (inspection, slots, (last_run, runs)) = tokio::join!(
-        fleet.redsync.inspect(&args.name),
-        Slots::of(fleet, &args.name),
-        job_history(fleet, args, report)
+        client.redsync.inspect(&args.name),
+        Slots::of(client, &args.name),
+        job_history(client, args, report)
     );
     let inspection = inspection?;
     // The expiry of the next client is unknown. Assumes the default.
     let withheld = Withheld::of(
         &inspection,
-        fleet.restart_guard_for(LockOptions::DEFAULT_EXPIRY),
+        client.restart_guard_for(LockOptions::DEFAULT_EXPIRY),
     );
     let state = match &slots {
         Some(slots) => State::of(&inspection, &withheld).with(slots),
@@ -45,18 +45,18 @@ pub(crate) async fn status(
         None => in_text(&args.name, &inspection, &withheld),
     };
     text.push_str(&runs);
-    if let Some(store) = fleet.store() {
+    if let Some(store) = client.store() {
         text.push_str(&format!("\n  {store}"));
-    } else if state == State::Free && fleet.size() == 1 {
+    } else if state == State::Free && client.size() == 1 {
         // The lock may be held on other nodes. Several nodes have a line each.
-        text.push_str(&format!("\n  {}", fleet.location()));
+        text.push_str(&format!("\n  {}", client.location()));
     }
     report.result(text, || {
         let mut object = in_json(&args.name, &inspection, &withheld);
         object["state"] = json!(state.in_json());
         object["slots"] = slots.as_ref().map_or(Value::Null, Slots::in_json);
         object["last_run"] = last_run.as_ref().map_or(Value::Null, ScheduledRun::in_json);
-        object["store"] = fleet.store().map_or(Value::Null, LocalStore::in_json);
+        object["store"] = client.store().map_or(Value::Null, LocalStore::in_json);
         object
     })?;
     Ok(match state {
@@ -70,7 +70,7 @@ pub(crate) async fn status(
 
 /// Returns the last run of the job with this name, and the lines about that job.
 async fn job_history(
-    fleet: &Fleet,
+    client: &Client,
     args: &StatusArgs,
     report: &Report,
 ) -> (Option<ScheduledRun>, String) {
@@ -80,10 +80,10 @@ async fn job_history(
         if is_for_script {
             None
         } else {
-            fleet.redsync.job(&args.name).await.ok()
+            client.redsync.job(&args.name).await.ok()
         }
     };
-    let (mut records, job) = tokio::join!(ScheduledRun::all(fleet, &args.name), job);
+    let (mut records, job) = tokio::join!(ScheduledRun::all(client, &args.name), job);
     let last_run = records.pop();
 
     let text = match (&last_run, job) {
@@ -100,10 +100,10 @@ async fn job_history(
         (None, Some(Some(job))) => jobs::status_lines(&job),
         (Some(run), None) => run.in_text(run.time.until),
         (None, _) if is_for_script => String::new(),
-        (None, _) => run_records::last_runs(fleet, &args.name).await,
+        (None, _) => run_records::last_runs(client, &args.name).await,
         // The job was taken off the list, perhaps because it has moved to --every.
         (Some(run), Some(None)) => {
-            let runs = run_records::last_runs(fleet, &args.name).await;
+            let runs = run_records::last_runs(client, &args.name).await;
             if runs.is_empty() {
                 run.in_text(run.time.until)
             } else {

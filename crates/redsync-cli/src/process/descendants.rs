@@ -35,7 +35,7 @@ pub(crate) fn random_digits(token: &Token) -> RandomDigits {
 /// What the scans have found out about the command's processes. Threads share it, and none holds
 /// its mutex during a scan.
 #[derive(Debug)]
-pub(crate) struct Strays {
+pub(crate) struct DescendantScanner {
     redsync: Option<Pid>,
     token: RandomDigits,
     known: Mutex<Known>,
@@ -51,7 +51,7 @@ struct Known {
     processes: Vec<Process>,
 }
 
-impl Strays {
+impl DescendantScanner {
     pub(crate) fn new(redsync: Option<Pid>, token: RandomDigits) -> Self {
         Self {
             redsync,
@@ -198,7 +198,7 @@ mod tests {
                 .unwrap()
         });
         let [leader, orphan] = children.each_ref().map(Pid::from_child);
-        let strays = Strays::new(None, NO_TOKEN);
+        let strays = DescendantScanner::new(None, NO_TOKEN);
         strays.set_group(Group::of(leader));
         strays.record(vec![Process::of(orphan).unwrap()]);
 

@@ -18,7 +18,7 @@ use crate::process::group::{Group, named};
 use crate::process::run_lock::RunLock;
 use crate::process::signals::{JobSignal, JobSignals, name};
 use crate::process::terminal::Terminal;
-use crate::process::terminal_signals::{KeyListener, TERMINAL_SIGNALS};
+use crate::process::terminal_signals::{TERMINAL_SIGNALS, TerminalSignalListener};
 use crate::process::tree::Tree;
 use crate::report::Report;
 use crate::sys;
@@ -32,7 +32,7 @@ pub(crate) struct Job {
     is_command_only: bool,
     signals: JobSignals,
     terminal: Option<Terminal>,
-    listener: Option<KeyListener>,
+    listener: Option<TerminalSignalListener>,
     /// When the key listener starts. The delay saves short commands the cost of that process.
     listens_from: Option<Instant>,
     /// The signals that redsync has forwarded, and that may have ended the command before its
@@ -202,7 +202,7 @@ impl Job {
                 biased;
                 signal = self.signals.next() => signal,
                 () = sleep_until(self.listens_from.unwrap_or_else(Instant::now)), if self.listens_from.is_some() => {
-                    (self.listener, self.listens_from) = (KeyListener::start(self.command), None);
+                    (self.listener, self.listens_from) = (TerminalSignalListener::start(self.command), None);
                     continue;
                 }
                 never = self.daemons.look() => match never {},
@@ -308,7 +308,9 @@ impl Job {
     /// Takes the terminal back after the command has ended. Returns `None` if it ended by itself.
     pub(crate) fn ended(&mut self, status: ExitStatus) -> Option<Cause> {
         let fatal = status.signal().and_then(Signal::from_named_raw);
-        self.listener.iter().for_each(KeyListener::catch_up);
+        self.listener
+            .iter()
+            .for_each(TerminalSignalListener::catch_up);
         self.relay();
         let has_listened = self.listener.is_some();
         self.stop_listening();
@@ -364,7 +366,11 @@ impl Job {
     /// Passes a signal of the terminal on to the processes outside the group. Returns false if
     /// there was none.
     fn relay(&mut self) -> bool {
-        let Some(signal) = self.listener.as_ref().and_then(KeyListener::received) else {
+        let Some(signal) = self
+            .listener
+            .as_ref()
+            .and_then(TerminalSignalListener::received)
+        else {
             return false;
         };
         let command = self.command.leader;
@@ -381,7 +387,7 @@ impl Job {
 
     fn replace_listener(&mut self) {
         if self.listener.is_some() {
-            self.listener = KeyListener::start(self.command);
+            self.listener = TerminalSignalListener::start(self.command);
         }
     }
 

@@ -12,7 +12,7 @@ use std::thread;
 use redsync::clock::{Clock, Instant, SystemClock};
 use rustix::process::Signal;
 
-use crate::process::descendants::Strays;
+use crate::process::descendants::DescendantScanner;
 use crate::process::group::send_to;
 use crate::process::process_table::{Identity, Process};
 
@@ -22,7 +22,7 @@ pub(crate) struct Stopped(Vec<Identity>);
 impl Stopped {
     /// Stops the group and the known processes. Then scans, and stops new processes, until a scan
     /// finds none.
-    pub(crate) fn stop_all(strays: &Strays) -> Self {
+    pub(crate) fn stop_all(strays: &DescendantScanner) -> Self {
         strays.send(&[], Signal::STOP);
         let (mut seen, mut stopped) = (HashSet::new(), Vec::new());
         let mut stop = |processes: Vec<Process>| {
@@ -51,7 +51,7 @@ impl Stopped {
 
     /// Continues the processes. Children come first, because some parents stop when they see a
     /// stopped child.
-    pub(crate) fn resume(mut self, strays: &Strays) {
+    pub(crate) fn resume(mut self, strays: &DescendantScanner) {
         self.0.reverse();
         send_to(&self.0, Signal::CONT);
         strays.send(&[], Signal::CONT);
@@ -62,7 +62,7 @@ impl Stopped {
 /// `request_scan` at `scan_at`, and stops the command at `deadline`.
 pub(crate) fn with_stop_timer(
     deadline: Instant,
-    strays: &Strays,
+    strays: &DescendantScanner,
     (scan_at, request_scan): (Instant, &(dyn Fn() + Sync)),
     work: impl FnOnce(),
 ) {
@@ -109,7 +109,7 @@ mod tests {
             .process_group(0)
             .spawn()
             .unwrap()];
-        let strays = Strays::new(None, NO_TOKEN);
+        let strays = DescendantScanner::new(None, NO_TOKEN);
         strays.set_group(Group::of(Pid::from_child(&children[0])));
         wait_until("one has left the group", Duration::from_secs(10), || {
             strays

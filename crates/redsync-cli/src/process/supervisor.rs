@@ -102,11 +102,11 @@ struct Supervisor<'a> {
     job: &'a mut Job,
     held: &'a RunLock<'a>,
     signals: &'a mut Signals,
-    chores: FuturesUnordered<Chore<'a>>,
+    chores: FuturesUnordered<SideTask<'a>>,
 }
 
 /// Something that goes on beside the command. It may end with a signal for the command.
-type Chore<'a> = LocalBoxFuture<'a, Option<Signal>>;
+type SideTask<'a> = LocalBoxFuture<'a, Option<Signal>>;
 
 impl Supervisor<'_> {
     /// Waits for `event`. Returns `None` if the command has to end first, because its lock does.
@@ -191,9 +191,9 @@ impl Supervisor<'_> {
 
 /// What goes on beside the command from its start. `has_warned` is set at a loss under
 /// `--on-lost warn`.
-fn chores<'a>(held: &'a RunLock<'_>, has_warned: &'a Cell<bool>) -> FuturesUnordered<Chore<'a>> {
+fn chores<'a>(held: &'a RunLock<'_>, has_warned: &'a Cell<bool>) -> FuturesUnordered<SideTask<'a>> {
     let RunLock { guards, report, .. } = *held;
-    let chores = FuturesUnordered::<Chore<'a>>::new();
+    let chores = FuturesUnordered::<SideTask<'a>>::new();
     chores.push(Box::pin(held.update_watchdog().map(|never| match never {})));
     if let Some(signal) = held.warn_signal {
         chores.push(Box::pin(guards.at_risk().map(move |()| Some(signal))));

@@ -17,14 +17,14 @@ use crate::process::process_table::{Identity, Process};
 use crate::sys;
 
 /// redsync's handle of the listener. Dropping it ends the process.
-pub(crate) struct KeyListener {
+pub(crate) struct TerminalSignalListener {
     process: Identity,
     /// The listener ends when this closes, so it does not outlive redsync.
     _pipe: Option<ChildStdin>,
     output: ChildStdout,
 }
 
-impl KeyListener {
+impl TerminalSignalListener {
     /// Returns `None` if the system shows no processes, or if the group is gone.
     pub(crate) fn start(command: Group) -> Option<Self> {
         let mut child = Command::new(sys::this_program().filter(|_| sys::shows_any_process())?)
@@ -63,7 +63,7 @@ impl KeyListener {
     }
 }
 
-impl Drop for KeyListener {
+impl Drop for TerminalSignalListener {
     fn drop(&mut self) {
         if let Some(process) = Process::if_alive(&self.process)
             && kill_process(process.pid, Signal::KILL).is_ok()

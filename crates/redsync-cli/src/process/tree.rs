@@ -19,7 +19,7 @@ use nix::unistd::{self, getsid};
 use rustix::process::{Pid, Signal, getpid};
 use tokio::time::sleep;
 
-use crate::process::descendants::{RandomDigits, Strays};
+use crate::process::descendants::{DescendantScanner, RandomDigits};
 use crate::process::forwarders::without_forwarded;
 use crate::process::group::{Group, is_forbidden, send_to};
 use crate::process::process_table::{Identity, Process};
@@ -41,7 +41,7 @@ pub(crate) enum Search {
     /// command: the watchdog, and those of a program that became redsync by exec(2).
     Children { others: Vec<Identity> },
     /// Among all processes, because init adopts the orphans.
-    Everywhere(Arc<Strays>),
+    Everywhere(Arc<DescendantScanner>),
 }
 
 impl Search {
@@ -55,7 +55,7 @@ impl Search {
                     .map(Process::identity)
                     .collect(),
             },
-            false => Self::Everywhere(Arc::new(Strays::new(None, token))),
+            false => Self::Everywhere(Arc::new(DescendantScanner::new(None, token))),
         }
     }
 
@@ -76,7 +76,7 @@ impl Search {
 }
 
 /// Scans with back-off until the tree is dropped. Most commands start their workers early.
-fn keep_scanning(strays: &Weak<Strays>) {
+fn keep_scanning(strays: &Weak<DescendantScanner>) {
     let mut pause = FIRST_PAUSE;
     loop {
         thread::sleep(pause);

@@ -35,13 +35,13 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 
 use crate::exit::Exit;
-use crate::process::descendants::{NO_TOKEN, Strays, random_digits};
+use crate::process::descendants::{DescendantScanner, NO_TOKEN, random_digits};
 use crate::process::forwarders::without_forwarded;
 use crate::process::group::{Group, send_to};
-use crate::process::key_listener;
 use crate::process::process_table::Process;
 use crate::process::reaper::Reaper;
 use crate::process::stop_timer::{Stopped, with_stop_timer};
+use crate::process::terminal_signals;
 use crate::report::Report;
 use crate::sys;
 
@@ -244,7 +244,7 @@ const TERMINATED: u64 = u64::MAX - 1;
 #[derive(Debug)]
 pub(crate) enum InternalProcess {
     Watchdog,
-    KeyListener,
+    TerminalSignalListener,
 }
 
 impl InternalProcess {
@@ -252,7 +252,7 @@ impl InternalProcess {
     pub(crate) fn from_arguments() -> Option<Self> {
         match env::args_os().nth(1)?.to_str()? {
             ARGUMENT => Some(Self::Watchdog),
-            terminal_signals::ARGUMENT => Some(Self::KeyListener),
+            terminal_signals::ARGUMENT => Some(Self::TerminalSignalListener),
             _ => None,
         }
     }
@@ -261,7 +261,7 @@ impl InternalProcess {
     pub(crate) fn begin(self) -> Exit {
         match self {
             Self::Watchdog => _ = watch(),
-            Self::KeyListener => terminal_signals::listen(),
+            Self::TerminalSignalListener => terminal_signals::listen(),
         }
         Exit::Success
     }
@@ -287,7 +287,7 @@ fn watch() -> Option<()> {
     let mut token = NO_TOKEN;
     // Fails if redsync got no lock.
     pipe.read_exact(&mut token).ok()?;
-    let strays = Strays::new(redsync, token);
+    let strays = DescendantScanner::new(redsync, token);
     let first = Instant::from_nanos(read_word(&mut pipe)?);
     let (had_handler, is_terminated) = (AtomicBool::new(false), Cell::new(false));
     let program = redsync.and_then(sys::name_of);
@@ -354,7 +354,7 @@ fn enforce_deadlines(
     pipe: &mut File,
     mut deadline: Instant,
     expiry: Duration,
-    strays: &Strays,
+    strays: &DescendantScanner,
     is_terminated: &Cell<bool>,
     request_scan: &dyn Fn(),
 ) -> Option<Instant> {
@@ -464,7 +464,7 @@ fn handles_sigterm(command: Group) -> bool {
 /// process that started after `clean_up` may belong to a signal handler's clean-up, and gets none.
 fn terminate(
     command: Group,
-    strays: &Strays,
+    strays: &DescendantScanner,
     program: Option<&str>,
     clean_up: Option<Instant>,
     deadline: Instant,
@@ -510,7 +510,7 @@ fn terminate(
 }
 
 /// Kills the remaining processes after redsync's death.
-fn kill(strays: &Strays) {
+fn kill(strays: &DescendantScanner) {
     Stopped::stop_all(strays);
     for _ in 0..KILLS {
         // Scans first: once a parent has ended, its children can no longer be traced to the
@@ -528,7 +528,7 @@ fn kill(strays: &Strays) {
 
 /// SIGCONT follows, because su and sudo stop when their child does, and the watchdog may lack the
 /// permission to kill them.
-fn send_sigkill(strays: &Strays, processes: &[Process]) {
+fn send_sigkill(strays: &DescendantScanner, processes: &[Process]) {
     strays.send(&[], Signal::KILL);
     // Also by pid, because a process may have left the group since the scan.
     send_to(
@@ -591,7 +591,7 @@ mod tests {
             drop(writer);
             let (mut pipe, strays) = (
                 File::from(std::os::fd::OwnedFd::from(reader)),
-                Strays::new(None, NO_TOKEN),
+                DescendantScanner::new(None, NO_TOKEN),
             );
             let deadline = enforce_deadlines(
                 &mut pipe,

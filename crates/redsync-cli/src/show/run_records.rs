@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::show::holder;
 use crate::show::time::{ago, now_in_millis, utc};
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 use crate::text::names;
 
 /// A record of a job with a schedule, on at least one node.
@@ -24,14 +24,14 @@ pub(crate) struct ScheduledRun {
 
 impl ScheduledRun {
     /// The records of `job`, the latest last. Leaves out those of nodes that fail.
-    pub(crate) async fn all(fleet: &Fleet, job: &str) -> Vec<Self> {
+    pub(crate) async fn all(client: &Client, job: &str) -> Vec<Self> {
         let names = LockName::new(job).and_then(|job| ScheduledTime::names(&job));
         let mut runs = Vec::new();
         let inspections = join_all(
             names
                 .into_iter()
                 .flatten()
-                .map(async |name| (fleet.redsync.inspect(&name).await, name)),
+                .map(async |name| (client.redsync.inspect(&name).await, name)),
         );
         for (inspection, name) in inspections.await {
             let nodes = inspection.iter().flat_map(Inspection::nodes);
@@ -76,7 +76,7 @@ impl ScheduledRun {
 ///
 /// The period is only in the records' names, so this scans the keys. It returns nothing if the scan
 /// fails or times out.
-pub(crate) async fn last_runs(fleet: &Fleet, name: &str) -> String {
+pub(crate) async fn last_runs(client: &Client, name: &str) -> String {
     let escaped = |c: char| {
         matches!(c, '*' | '?' | '[' | ']' | '\\')
             .then_some('\\')
@@ -90,7 +90,7 @@ pub(crate) async fn last_runs(fleet: &Fleet, name: &str) -> String {
     )) else {
         return String::new();
     };
-    let Ok(Ok(listing)) = timeout(LONGEST_SCAN, fleet.redsync.list(&search)).await else {
+    let Ok(Ok(listing)) = timeout(LONGEST_SCAN, client.redsync.list(&search)).await else {
         return String::new();
     };
     let mut records: Vec<RunRecord<'_>> = listing

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::report::Failure;
 use crate::show::holder;
 use crate::show::queue::Queue;
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 use crate::text::names;
 
 /// The slots of a semaphore.
@@ -17,8 +17,8 @@ pub(crate) struct Slots {
 
 impl Slots {
     /// Inspects the slots of `name`. Returns `None` if it is not a semaphore in use.
-    pub(crate) async fn of(fleet: &Fleet, name: &str) -> Option<Self> {
-        let inspection = fleet.redsync.inspect_semaphore(name).await.ok()??;
+    pub(crate) async fn of(client: &Client, name: &str) -> Option<Self> {
+        let inspection = client.redsync.inspect_semaphore(name).await.ok()??;
         Some(Self { inspection })
     }
 
@@ -70,18 +70,18 @@ impl Slots {
 
 /// Returns the holder of the lock `name` if a slot is free. It probably runs without `--slots`,
 /// because a waiter of the semaphore would have taken that slot.
-pub(crate) async fn plain_holder(fleet: &Fleet, name: &str) -> Option<Holder> {
-    let holder = fleet.redsync.inspect(name).await.ok()?.holder()?;
-    (!Slots::of(fleet, name).await?.are_all_taken()).then_some(holder)
+pub(crate) async fn plain_holder(client: &Client, name: &str) -> Option<Holder> {
+    let holder = client.redsync.inspect(name).await.ok()?.holder()?;
+    (!Slots::of(client, name).await?.are_all_taken()).then_some(holder)
 }
 
 /// Fails if `name` is a semaphore in use. Its holders have locks of their own, and the lock `name`
 /// belongs to a waiter.
-pub(crate) async fn refuse_semaphore(fleet: &Fleet, name: &str) -> Result<(), Failure> {
+pub(crate) async fn refuse_semaphore(client: &Client, name: &str) -> Result<(), Failure> {
     let Ok(name) = LockName::new(name) else {
         return Ok(());
     };
-    let (Some(number), Ok(slot)) = (number_of(fleet, &name).await, name.slot(0)) else {
+    let (Some(number), Ok(slot)) = (number_of(client, &name).await, name.slot(0)) else {
         return Ok(());
     };
     Err(Failure::usage(format!(
@@ -92,8 +92,8 @@ pub(crate) async fn refuse_semaphore(fleet: &Fleet, name: &str) -> Result<(), Fa
 }
 
 /// How many slots the semaphore has, if `name` is one in use.
-async fn number_of(fleet: &Fleet, name: &LockName) -> Option<u32> {
-    let capacity = fleet.redsync.inspect(name.slots_mark().ok()?).await.ok()?;
+async fn number_of(client: &Client, name: &LockName) -> Option<u32> {
+    let capacity = client.redsync.inspect(name.slots_mark().ok()?).await.ok()?;
     Some(inspect::Slots::in_token(capacity.holder()?.token())?.number())
 }
 

@@ -10,14 +10,14 @@ use std::path::Path;
 
 use crate::report::Report;
 use crate::store::local_store::{LocalStore, Scope};
-use crate::store::nodes::Fleet;
+use crate::store::nodes::Client;
 use crate::store::origin::hash;
 
 /// Records that this user takes the locks `names` here. If the user did not name the nodes, or no
 /// prefix, warns of each lock that was last taken elsewhere.
 pub(crate) fn remember(
     names: &[&str],
-    fleet: &Fleet,
+    client: &Client,
     are_named: bool,
     is_prefix_named: bool,
     report: &Report,
@@ -31,13 +31,13 @@ pub(crate) fn remember(
         )
     };
     let directory =
-        LocalStore::directory_of_this_user().or_else(|| fleet.store().is_none().then(created)?);
+        LocalStore::directory_of_this_user().or_else(|| client.store().is_none().then(created)?);
     let Some(directory) = directory else { return };
     for name in names {
         // `backup-2026-12-24` and `backup-2026-12-25` count as one name.
         let job = name.replace(|c: char| c.is_ascii_digit(), "");
-        if has_moved(&job, fleet.origin().as_number(), are_named, &directory) {
-            let why = match fleet.store() {
+        if has_moved(&job, client.origin().as_number(), are_named, &directory) {
+            let why = match client.store() {
                 Some(LocalStore {
                     scope: Scope::User, ..
                 }) => "is REDSYNC_NODES missing?",
@@ -45,15 +45,15 @@ pub(crate) fn remember(
                     "the `run` around it uses these nodes; to lock on this machine, unset REDSYNC_NODES and REDSYNC_MACHINE"
                 }
             };
-            let location = fleet.location();
+            let location = client.location();
             let message = format!(
                 "lock {name:?} is now in {location}, but this user took it elsewhere last: {why}"
             );
             report.warning("moved", &message);
         }
-        let has_prefix = (!fleet.prefix.is_empty()).into();
+        let has_prefix = (!client.prefix.is_empty()).into();
         if has_moved(
-            &format!("{job} {}", fleet.origin()),
+            &format!("{job} {}", client.origin()),
             has_prefix,
             is_prefix_named,
             &directory,

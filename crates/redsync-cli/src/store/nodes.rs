@@ -1,4 +1,4 @@
-//! Chooses the nodes and opens them as a [`Fleet`]. They come from the command line, else from the
+//! Chooses the nodes and opens them as a [`Client`]. They come from the command line, else from the
 //! environment, else from the file of nodes. Without any of these, redsync uses a store on this
 //! machine.
 
@@ -26,7 +26,7 @@ use crate::store::{prefix, risks};
 use crate::text::variables;
 
 /// The nodes that keep the locks.
-pub(crate) struct Fleet {
+pub(crate) struct Client {
     pub(crate) redsync: Redsync,
     /// The addresses of the nodes, without secrets.
     addresses: Vec<String>,
@@ -100,7 +100,7 @@ pub(crate) async fn open(
     owner: Option<&str>,
     among_machines: Option<&str>,
     report: &Report,
-) -> Result<Fleet, Failure> {
+) -> Result<Client, Failure> {
     let (mut builder, max_expiry) = (settings.builder(), settings.max_expiry);
     let prefix = settings.prefix.clone().unwrap_or_default();
     if let Some(owner) = owner {
@@ -117,14 +117,14 @@ pub(crate) async fn open(
     }
     let (store, node) = match nodes {
         Nodes::Urls(urls, source) => {
-            let fleet = open_urls(urls, &source, builder, report)
+            let client = open_urls(urls, &source, builder, report)
                 .await
                 .map_err(|failure| source.locate(failure))?;
-            return Ok(Fleet {
+            return Ok(Client {
                 source: Some(source),
                 max_expiry,
                 prefix,
-                ..fleet
+                ..client
             });
         }
         Nodes::Machine => LocalStore::of_this_machine(),
@@ -139,7 +139,7 @@ pub(crate) async fn open(
         among_machines.is_some() && store.scope == Scope::User,
         report,
     );
-    Ok(Fleet {
+    Ok(Client {
         prefix,
         ..open_store(store, node, builder)?
     })
@@ -162,10 +162,10 @@ fn report_scope(store: &LocalStore, is_reported: bool, report: &Report) {
     }
 }
 
-fn open_store(store: LocalStore, node: SqliteNode, builder: Builder) -> Result<Fleet, Failure> {
+fn open_store(store: LocalStore, node: SqliteNode, builder: Builder) -> Result<Client, Failure> {
     let redsync = builder.nodes(node).build()?;
     let addresses = vec![format!("sqlite://{}", store.path.display())];
-    Ok(Fleet {
+    Ok(Client {
         redsync,
         addresses,
         store: Some(store),
@@ -180,7 +180,7 @@ fn open_store(store: LocalStore, node: SqliteNode, builder: Builder) -> Result<F
 
 /// Returns this user's store if it granted `lease`, and the current nodes are only inherited from
 /// an enclosing `run`.
-pub(crate) fn own_store(given: &Global, lease: &Lease, report: &Report) -> Option<Fleet> {
+pub(crate) fn own_store(given: &Global, lease: &Lease, report: &Report) -> Option<Client> {
     Inherited::by(given)?;
     let origin = Origin::in_token(lease.token().as_str())?;
     LocalStore::directory_of_this_user()?;
@@ -188,7 +188,7 @@ pub(crate) fn own_store(given: &Global, lease: &Lease, report: &Report) -> Optio
     let node = SqliteNode::new(&store.path);
     let prefix = prefix::own(given).unwrap_or_default();
     let own = open_store(store, node, Redsync::builder().prefix(&prefix)).ok()?;
-    (own.origin() == origin).then_some(Fleet { prefix, ..own })
+    (own.origin() == origin).then_some(Client { prefix, ..own })
 }
 
 async fn open_urls(
@@ -196,7 +196,7 @@ async fn open_urls(
     source: &Source,
     mut builder: Builder,
     report: &Report,
-) -> Result<Fleet, Failure> {
+) -> Result<Client, Failure> {
     for url in &urls {
         refuse_memory(url)?;
         builder = builder.urls([url]);
@@ -215,7 +215,7 @@ async fn open_urls(
         &format!("{quorum}: {} (from {source})", addresses.join(", ")),
     );
     let (redsync, is_local) = (builder.build()?, are_files(&urls));
-    let mut fleet = Fleet {
+    let mut client = Client {
         redsync,
         addresses,
         store: None,
@@ -226,11 +226,11 @@ async fn open_urls(
         max_expiry: None,
         prefix: String::new(),
     };
-    fleet.refuse_duplicates().await?;
-    Ok(fleet)
+    client.refuse_duplicates().await?;
+    Ok(client)
 }
 
-impl Fleet {
+impl Client {
     /// The store on this machine, if no nodes are named.
     pub(crate) fn store(&self) -> Option<&LocalStore> {
         self.store.as_ref()

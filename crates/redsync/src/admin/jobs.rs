@@ -242,7 +242,7 @@ impl Redsync {
         let engine = &self.engine;
         engine.connect(Some(name)).await;
 
-        let mut replies = engine.look(name, engine.everyone(), Self::QUERY_TIMEOUT);
+        let mut replies = engine.inspect(name, engine.all_nodes(), Self::QUERY_TIMEOUT);
         let mut holders = Vec::new();
         let mut errors = Vec::new();
         while holders.len() < engine.quorum.majority() {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashSet};
 use tokio::task::JoinSet;
 
 use crate::admin::inspect::{LockState, agreed_fence};
-use crate::clock::{Clock, until};
+use crate::clock::{Clock, timeout_at};
 use crate::error::{Error, NodeError};
 use crate::node::{Holder, Listed, Node, NodeFault, Remedy, Search};
 use crate::protocol::{Fence, LockName, Quorum};
@@ -170,7 +170,7 @@ impl Redsync {
         for name in votes.unclear(MAX_RECHECKS) {
             let mut answers =
                 self.engine
-                    .look(&name, votes.answered.iter().copied(), Self::QUERY_TIMEOUT);
+                    .inspect(&name, votes.answered.iter().copied(), Self::QUERY_TIMEOUT);
             while let Some((index, answer)) = answers.next().await {
                 // If the node fails now, its earlier answer counts.
                 let Ok(snapshot) = answer else { continue };
@@ -197,7 +197,7 @@ async fn scan(
     let mut locks = Vec::new();
     let mut from = String::new();
     for _ in 0..MAX_PAGES {
-        let page = until(
+        let page = timeout_at(
             clock,
             Some(clock.now() + Redsync::QUERY_TIMEOUT),
             node.list(search, &from),

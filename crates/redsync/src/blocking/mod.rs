@@ -45,7 +45,7 @@ pub use self::rw_mutex::RwMutex;
 pub use self::semaphore::{Permit, Semaphore};
 use crate::admin::inspect::{HealthWarning, Inspection};
 use crate::admin::list::Listing;
-use crate::clock::until;
+use crate::clock::timeout_at;
 use crate::engine::caller::Caller;
 use crate::engine::state::TokenState;
 use crate::error::{Error, Lost};
@@ -507,8 +507,9 @@ impl<F> Guard<F> {
         request: impl Future<Output = T> + Send + 'static,
     ) -> Result<Option<T>, Error> {
         let clock = Arc::clone(&self.guard.state.engine.clock);
-        self.thread
-            .wait_for(async move { Ok(until(&*clock, Some(clock.now() + within), request).await) })
+        self.thread.wait_for(async move {
+            Ok(timeout_at(&*clock, Some(clock.now() + within), request).await)
+        })
     }
 
     /// The lock as a value; see [`redsync::Guard::lease`](crate::Guard::lease).

@@ -65,7 +65,7 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
 }
 
 /// Runs `work` until `end`, if there is one. `None` if the time is over first.
-pub(crate) async fn until<W: Future>(
+pub(crate) async fn timeout_at<W: Future>(
     clock: &dyn Clock,
     end: Option<Instant>,
     work: W,

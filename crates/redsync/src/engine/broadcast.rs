@@ -18,7 +18,7 @@ use crate::node::{Answer, Look, Node, NodeFault, Uptime};
 use crate::protocol::{Instant, LockName, Quorum, Tally, Verdict};
 
 /// The result of one node.
-pub(crate) type Returned<T> = Result<T, NodeError>;
+pub(crate) type NodeResult<T> = Result<T, NodeError>;
 
 impl Engine {
     /// Prepares a request to the nodes with the indexes `voters`. The `timeout` runs from now, but
@@ -49,7 +49,7 @@ impl Engine {
     }
 
     /// Prepares a request that inspects the lock `name`.
-    pub(crate) fn look(
+    pub(crate) fn inspect(
         self: &Arc<Self>,
         name: &LockName,
         voters: impl IntoIterator<Item = usize>,
@@ -90,7 +90,7 @@ pub(crate) struct Answers<T> {
 
 enum Request<T> {
     Open(Answer<'static, T>),
-    Returned(Returned<T>),
+    Returned(NodeResult<T>),
 }
 
 impl<T> Answers<T> {
@@ -98,7 +98,7 @@ impl<T> Answers<T> {
     /// [`Timeout`](NodeError::Timeout) for each remaining node. Returns `None` after the last node.
     ///
     /// Cancel safe: no reply is lost.
-    pub(crate) fn next(&mut self) -> impl Future<Output = Option<(usize, Returned<T>)>> {
+    pub(crate) fn next(&mut self) -> impl Future<Output = Option<(usize, NodeResult<T>)>> {
         poll_fn(|context| self.poll_next(context))
     }
 
@@ -131,7 +131,7 @@ impl<T> Answers<T> {
         }
     }
 
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<(usize, Returned<T>)>> {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<(usize, NodeResult<T>)>> {
         if let Some(returned) = self.take_returned() {
             return Poll::Ready(Some(returned));
         }
@@ -142,10 +142,10 @@ impl<T> Answers<T> {
             timeout,
             ..
         } = self;
-        let returned = |index: usize, reply: Returned<T>| {
+        let returned = |index: usize, reply: NodeResult<T>| {
             let took = engine.clock.now().saturating_since(*started);
             if reply.is_ok() {
-                engine.paces[index].record_reply(took);
+                engine.latencies[index].record_reply(took);
             }
             events::answered(&*engine.nodes[index], *kind, took, reply.as_ref().err());
             Request::Returned(reply)
@@ -184,7 +184,7 @@ impl<T> Answers<T> {
     }
 
     /// Takes a reply that has already arrived.
-    fn take_returned(&mut self) -> Option<(usize, Returned<T>)> {
+    fn take_returned(&mut self) -> Option<(usize, NodeResult<T>)> {
         let at = self
             .requests
             .iter()
@@ -198,11 +198,11 @@ impl<T> Answers<T> {
 
 /// Gets a node's index and reply, records the reply, and returns the node's vote.
 pub(crate) trait OnReply<T>:
-    FnMut(usize, Returned<T>) -> Returned<()> + Send + 'static
+    FnMut(usize, NodeResult<T>) -> NodeResult<()> + Send + 'static
 {
 }
 
-impl<T, H: FnMut(usize, Returned<T>) -> Returned<()> + Send + 'static> OnReply<T> for H {}
+impl<T, H: FnMut(usize, NodeResult<T>) -> NodeResult<()> + Send + 'static> OnReply<T> for H {}
 
 /// A request that needs a majority.
 pub(crate) struct QuorumCall<T, H> {

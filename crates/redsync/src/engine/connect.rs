@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::clock::until;
+use crate::clock::timeout_at;
 use crate::engine::Engine;
 use crate::error::{Error, NodeError, Operation};
-use crate::node::latency::Pace;
+use crate::node::latency::LatencyEstimate;
 use crate::node::{FaultKind, NodeFault};
 use crate::protocol::{Instant, LockName};
 use crate::settings::Settings;
@@ -46,10 +46,10 @@ impl Engine {
         let connecting = self
             .nodes
             .iter()
-            .zip(&self.paces)
-            .filter_map(|(node, pace)| {
-                Some(Box::pin(Pace::scope(
-                    Some(Arc::clone(pace)),
+            .zip(&self.latencies)
+            .filter_map(|(node, latency)| {
+                Some(Box::pin(LatencyEstimate::scope(
+                    Some(Arc::clone(latency)),
                     node.connecting(name)?,
                 )))
             });
@@ -86,21 +86,25 @@ impl Engine {
         let (name, began) = (Some(&settings.name), self.clock.now());
         let mut connecting = pin!(self.connect(name));
         let mut end = limit.end();
-        while until(&*self.clock, end, &mut connecting).await.is_none() && !self.is_connected(name)
+        while timeout_at(&*self.clock, end, &mut connecting)
+            .await
+            .is_none()
+            && !self.is_connected(name)
         {
             let now = self.clock.now();
             let after = now.saturating_since(began);
             let missing = self
-                .everyone()
+                .all_nodes()
                 .filter(|index| self.nodes[*index].connecting(name).is_some());
-            let patience_left = |pace: &Pace| {
-                pace.patience()
+            let patience_left = |latency: &LatencyEstimate| {
+                latency
+                    .reply_timeout()
                     .min(settings.timeout())
-                    .saturating_sub(pace.since_last_step().min(after))
+                    .saturating_sub(latency.since_last_step().min(after))
             };
             let left = missing
                 .clone()
-                .map(|index| patience_left(&self.paces[index]))
+                .map(|index| patience_left(&self.latencies[index]))
                 .max();
             let Some(left) = left.filter(|left| limit.is_first() && !left.is_zero()) else {
                 let late = |index: usize| NodeError::Timeout {
@@ -122,15 +126,19 @@ impl Engine {
     pub(crate) fn time_for(&self, settings: &Settings, limit: TryLimit) -> Duration {
         let left = self.time_until(limit.end());
         if left < settings.timeout() {
-            left.max(self.patience(settings, limit))
+            left.max(self.reply_timeout(settings, limit))
         } else {
             left
         }
     }
 
     /// How long a majority may take to answer a request of the first try, even after the deadline.
-    pub(crate) fn patience(&self, settings: &Settings, limit: TryLimit) -> Duration {
-        let mut patience: Vec<_> = self.paces.iter().map(|pace| pace.patience()).collect();
+    pub(crate) fn reply_timeout(&self, settings: &Settings, limit: TryLimit) -> Duration {
+        let mut patience: Vec<_> = self
+            .latencies
+            .iter()
+            .map(|latency| latency.reply_timeout())
+            .collect();
         // A node that has never answered says nothing about the others.
         patience.retain(|patience| limit.is_first() && !patience.is_zero());
         patience.sort_unstable();
@@ -173,10 +181,10 @@ impl Engine {
         if is_connected() {
             // Another caller may have reconnected already.
             let has_new_connection = |label: &str| {
-                let mut paces = self.nodes.iter().zip(&self.paces);
+                let mut latencies = self.nodes.iter().zip(&self.latencies);
                 let waited = self.clock.now().saturating_since(sent);
-                paces.any(|(node, pace)| {
-                    pace.has_connected_within(waited) && node.to_string() == label
+                latencies.any(|(node, latency)| {
+                    latency.has_connected_within(waited) && node.to_string() == label
                 })
             };
             return nodes.iter().any(|node| match node {

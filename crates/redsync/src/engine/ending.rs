@@ -19,7 +19,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::{Clock, SystemClock, until};
+use crate::clock::{Clock, SystemClock, timeout_at};
 use crate::engine::release::{BackgroundRelease, OnOutcome};
 use crate::engine::rescue::RescueScope;
 use crate::engine::state::TokenState;
@@ -33,12 +33,12 @@ use crate::runtime::tasks::is_refused_by_closing_runtime;
 
 /// What is known about the work under a token when it is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Work {
+pub(crate) enum WorkState {
     /// The token never became the caller's guard.
     NotBegun,
     Ended,
     /// A `run` future was dropped at this time, before its work had ended.
-    CutOff(Instant),
+    Cancelled(Instant),
     /// The work was cut off if a closing runtime has dropped the guard.
     Unknown,
 }
@@ -73,12 +73,12 @@ pub(crate) enum LeaseEnd {
 impl EndOfGuard {
     /// Decides how the lock ends. Also returns what is known about the work, which says when the
     /// request is sent.
-    fn decide(self) -> (LeaseEnd, Work) {
+    fn decide(self) -> (LeaseEnd, WorkState) {
         let cut_off = self.cut_off.filter(|_| !self.has_work_ended);
         let work = match cut_off {
-            _ if self.has_work_ended => Work::Ended,
-            Some(at) if self.now < at + CUT_OFF_GRACE => Work::CutOff(at),
-            _ => Work::Unknown,
+            _ if self.has_work_ended => WorkState::Ended,
+            Some(at) if self.now < at + CUT_OFF_GRACE => WorkState::Cancelled(at),
+            _ => WorkState::Unknown,
         };
 
         let delay_until = cut_off.map(|at| at + self.lock_delay);
@@ -102,7 +102,7 @@ impl EndOfGuard {
 /// The facts about a background release that its runtime has dropped unfinished.
 #[derive(Clone, Copy, Debug)]
 struct EndOfRuntime {
-    work: Work,
+    work: WorkState,
     /// True if the runtime was closing already when the guard was dropped.
     was_closing: bool,
     /// True if the leases must last longer than they do, for `hold_at_least`.
@@ -123,11 +123,13 @@ impl EndOfRuntime {
     const fn decide(self) -> Rescue {
         match (self.work, self.was_closing) {
             // A closing runtime drops its waiters one by one, and must not wait for each.
-            (Work::NotBegun, true) => Rescue::Now,
-            (Work::NotBegun | Work::Ended, _) | (Work::Unknown, false) => Rescue::NowAndWait,
+            (WorkState::NotBegun, true) => Rescue::Now,
+            (WorkState::NotBegun | WorkState::Ended, _) | (WorkState::Unknown, false) => {
+                Rescue::NowAndWait
+            }
             _ if self.must_extend => Rescue::NowAndWait,
             // SAFETY RULE (protocol §8): threads of the work may run until the process exits.
-            (Work::CutOff(_), _) | (Work::Unknown, true) => Rescue::AfterThreads,
+            (WorkState::Cancelled(_), _) | (WorkState::Unknown, true) => Rescue::AfterThreads,
         }
     }
 }
@@ -145,12 +147,12 @@ impl TokenState {
     /// Releases the token in the background, for attempts that failed or were dropped. Never
     /// blocks.
     pub(crate) fn abandon(self: &Arc<Self>) {
-        self.release_in_background(Work::NotBegun, |_| {});
+        self.release_in_background(WorkState::NotBegun, |_| {});
     }
 
     /// Decides how the lock ends if its guard ends now. Also returns whether the guard is lost.
     #[inline]
-    pub(crate) fn plan_end(&self, has_work_ended: bool) -> (LeaseEnd, Work, bool) {
+    pub(crate) fn plan_end(&self, has_work_ended: bool) -> (LeaseEnd, WorkState, bool) {
         let hold_until = self
             .config
             .options()
@@ -178,7 +180,7 @@ impl TokenState {
 
     /// Ends the lock of a dropped guard in the background, and records the outcome as an event.
     /// Never blocks.
-    pub(crate) fn abandon_guard(self: &Arc<Self>, has_work_ended: bool) {
+    pub(crate) fn release_on_drop(self: &Arc<Self>, has_work_ended: bool) {
         // A shutdown must find either the guard or its release.
         let _counted = self.engine.tasks.count_task();
         let (end, work, is_lost) = self.plan_end(has_work_ended);
@@ -191,7 +193,7 @@ impl TokenState {
                 self.begin_minimum_hold(until)
             }
             LeaseEnd::Expire => {
-                self.hand_on();
+                self.detach();
                 return events::released(
                     &self.config.claim.name,
                     lost.as_ref().map_or(Ok(&()), Err),
@@ -216,7 +218,7 @@ impl TokenState {
         let state = Arc::clone(self);
         self.engine.tasks.run_uncounted(async move {
             state.engine.clock.sleep_until(opens).await;
-            state.send_release(state.engine.everyone()).finish().await;
+            state.send_release(state.engine.all_nodes()).finish().await;
         });
     }
 
@@ -227,21 +229,21 @@ impl TokenState {
 
 /// A background release in one of the program's runtimes. If that runtime drops it unfinished, it
 /// moves to the spare runtime: at once, or at the exit.
-pub(super) struct Ending<D: OnOutcome> {
+pub(super) struct ReleaseTask<D: OnOutcome> {
     release: Option<BackgroundRelease<D>>,
-    work: Work,
+    work: WorkState,
     /// The end of the runtime waits for the rescued releases when it drops the last reference to
     /// this.
     scope: Arc<RescueScope>,
 }
 
-impl<D: OnOutcome> Ending<D> {
+impl<D: OnOutcome> ReleaseTask<D> {
     /// Spawns `release`.
-    pub(super) fn spawn(release: BackgroundRelease<D>, work: Work) {
+    pub(super) fn spawn(release: BackgroundRelease<D>, work: WorkState) {
         let state = Arc::clone(&release.state);
         let engine = &state.engine;
         let scope = engine
-            .rescues
+            .orphaned_releases
             .scope(engine.tasks.runtime().map(|runtime| runtime.id()));
         let sending = Self {
             release: Some(release),
@@ -250,7 +252,7 @@ impl<D: OnOutcome> Ending<D> {
         }
         .send();
         let sending = engine.pending_releases.track(state.name(), sending);
-        let Work::CutOff(at) = work else {
+        let WorkState::Cancelled(at) = work else {
             return engine.tasks.run(sending);
         };
         // The system's clock ends the pause too, because that of a test may stand still.
@@ -259,13 +261,13 @@ impl<D: OnOutcome> Ending<D> {
             SystemClock.now() + CUT_OFF_GRACE,
         );
         engine.tasks.run(async move {
-            until(&SystemClock, Some(end), pause).await;
+            timeout_at(&SystemClock, Some(end), pause).await;
             sending.await;
         });
     }
 
     async fn send(mut self) {
-        self.work = Work::Ended;
+        self.work = WorkState::Ended;
         if let Some(release) = &mut self.release {
             release.send(None).await;
             // The follow-up needs the rescue too: an ending runtime may close the connection on one
@@ -276,7 +278,7 @@ impl<D: OnOutcome> Ending<D> {
     }
 }
 
-impl<D: OnOutcome> Drop for Ending<D> {
+impl<D: OnOutcome> Drop for ReleaseTask<D> {
     fn drop(&mut self) {
         let Some(mut release) = self.release.take() else {
             return;
@@ -291,19 +293,19 @@ impl<D: OnOutcome> Drop for Ending<D> {
             must_extend: release.closed_until() > state.valid_until().map(|end| end + delay),
         };
 
-        let rescues = Arc::clone(&state.engine.rescues);
+        let orphaned_releases = Arc::clone(&state.engine.orphaned_releases);
         let ended = self.scope.runtime;
         match facts.decide() {
             Rescue::NowAndWait => {
-                rescues.start(ended, release);
+                orphaned_releases.start(ended, release);
                 self.scope.wait_on_drop();
             }
-            Rescue::Now => rescues.start(ended, release),
+            Rescue::Now => orphaned_releases.start(ended, release),
             Rescue::AfterThreads => {
                 let deferred = at_exit(state.expiry().as_duration(), move || {
                     // A last query of the work may still be in flight.
                     release.keep_closed_for(delay);
-                    rescues.start(ended, release);
+                    orphaned_releases.start(ended, release);
                 });
                 start_after_this_runtime(deferred);
             }
@@ -343,23 +345,23 @@ mod tests {
             lock_delay,
             ..cut_off
         };
-        let just_cut_off = Work::CutOff(at(990));
+        let just_cut_off = WorkState::Cancelled(at(990));
 
         for (facts, expected) in [
-            (dropped, (Release, Work::Unknown)),
+            (dropped, (Release, WorkState::Unknown)),
             (
                 EndOfGuard {
                     lock_delay,
                     ..dropped
                 },
-                (Release, Work::Unknown),
+                (Release, WorkState::Unknown),
             ),
             (
                 EndOfGuard {
                     has_work_ended: true,
                     ..delayed
                 },
-                (Release, Work::Ended),
+                (Release, WorkState::Ended),
             ),
             (cut_off, (Release, just_cut_off)),
             (
@@ -367,7 +369,7 @@ mod tests {
                     now: at(1_010),
                     ..cut_off
                 },
-                (Release, Work::Unknown),
+                (Release, WorkState::Unknown),
             ),
             (delayed, (DelayUntil(at(2_990)), just_cut_off)),
             (
@@ -375,21 +377,21 @@ mod tests {
                     now: at(2_990),
                     ..delayed
                 },
-                (Release, Work::Unknown),
+                (Release, WorkState::Unknown),
             ),
             (
                 EndOfGuard {
                     hold_until: Some(at(1_000)),
                     ..dropped
                 },
-                (Release, Work::Unknown),
+                (Release, WorkState::Unknown),
             ),
             (
                 EndOfGuard {
                     hold_until: Some(at(5_000)),
                     ..dropped
                 },
-                (HoldUntil(at(5_000)), Work::Unknown),
+                (HoldUntil(at(5_000)), WorkState::Unknown),
             ),
             (
                 EndOfGuard {
@@ -411,7 +413,7 @@ mod tests {
                     hold_until: Some(at(5_000)),
                     ..dropped
                 },
-                (Release, Work::Unknown),
+                (Release, WorkState::Unknown),
             ),
             (
                 EndOfGuard {
@@ -419,7 +421,7 @@ mod tests {
                     has_work_ended: true,
                     ..delayed
                 },
-                (Expire, Work::Ended),
+                (Expire, WorkState::Ended),
             ),
         ] {
             assert_eq!(facts.decide(), expected, "{facts:?}");
@@ -432,11 +434,15 @@ mod tests {
 
         // The columns: the guard was dropped before its runtime closed, or by the closing runtime.
         for (work, must_extend, expected) in [
-            (Work::NotBegun, false, [NowAndWait, Now]),
-            (Work::Ended, false, [NowAndWait, NowAndWait]),
-            (Work::Unknown, false, [NowAndWait, AfterThreads]),
-            (Work::CutOff(at(0)), false, [AfterThreads, AfterThreads]),
-            (Work::CutOff(at(0)), true, [NowAndWait, NowAndWait]),
+            (WorkState::NotBegun, false, [NowAndWait, Now]),
+            (WorkState::Ended, false, [NowAndWait, NowAndWait]),
+            (WorkState::Unknown, false, [NowAndWait, AfterThreads]),
+            (
+                WorkState::Cancelled(at(0)),
+                false,
+                [AfterThreads, AfterThreads],
+            ),
+            (WorkState::Cancelled(at(0)), true, [NowAndWait, NowAndWait]),
         ] {
             let decide = |was_closing| {
                 EndOfRuntime {

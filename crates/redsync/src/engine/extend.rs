@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::until;
-use crate::engine::broadcast::{Answers, OnReply, QuorumCall, Returned, uptime_if};
+use crate::clock::timeout_at;
+use crate::engine::broadcast::{Answers, NodeResult, OnReply, QuorumCall, uptime_if};
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
@@ -34,7 +34,7 @@ impl TokenState {
             // and then it could not be repeated.
             if !self.engine.is_connected(Some(&self.config.claim.name)) {
                 // Boxed, to keep the future small.
-                Box::pin(until(clock, Some(deadline), self.wait_for_restart())).await;
+                Box::pin(timeout_at(clock, Some(deadline), self.wait_for_restart())).await;
             }
 
             let extended = self.extend(expiry).await;
@@ -91,7 +91,7 @@ impl TokenState {
         self.engine.begin_call()?;
         self.engine.connect(Some(&self.config.claim.name)).await;
         let sent = self.engine.clock.now();
-        self.presume(pending_expiry);
+        self.mark_adopted(pending_expiry);
         let Some(fence) = fence else {
             self.extend_with(self.config.clone()).await?;
             return self.refuse_after_failover(sent).await;
@@ -126,7 +126,7 @@ impl TokenState {
         let (mut votes, mut withheld) = (0, Vec::new());
         let voters = self
             .engine
-            .everyone()
+            .all_nodes()
             .filter(|index| self.is_granted_on(*index));
         let mut uptimes = self.engine.broadcast(
             RequestKind::Look,
@@ -189,7 +189,7 @@ impl TokenState {
             }
             if votes.is_reached() {
                 let more = async { while !is_enough() && votes.next().await.is_some() {} };
-                until(
+                timeout_at(
                     &**clock,
                     extra_wait.map(|extra_wait| clock.now() + extra_wait),
                     more,
@@ -301,7 +301,7 @@ impl TokenState {
         self: &Arc<Self>,
         index: usize,
         number: RequestNumber,
-        returned: Returned<Extended>,
+        returned: NodeResult<Extended>,
     ) -> Result<(), NodeError> {
         let returned = match returned {
             Err(error) if self.outlasts_rivals(index, &error) => Ok(Extended::Extended(None)),

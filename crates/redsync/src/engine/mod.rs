@@ -74,11 +74,11 @@ use crate::clock::Clock;
 use crate::engine::node_clocks::NodeClocks;
 use crate::engine::release::PendingReleases;
 use crate::engine::renewer::Renewer;
-use crate::engine::rescue::Rescues;
+use crate::engine::rescue::OrphanedReleases;
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
 use crate::node::identities::Identities;
-use crate::node::latency::Pace;
+use crate::node::latency::LatencyEstimate;
 use crate::node::{ClientId, Node};
 use crate::protocol::{Instant, LockName, Quorum};
 use crate::runtime::closed::finish_closed_runtime;
@@ -96,13 +96,13 @@ pub(crate) struct Engine {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) tasks: TaskTracker,
     pub(crate) pending_releases: Arc<PendingReleases>,
-    pub(crate) rescues: Arc<Rescues>,
+    pub(crate) orphaned_releases: Arc<OrphanedReleases>,
     pub(crate) renewer: Arc<Renewer>,
     /// The name of this process's channel on the nodes.
     pub(crate) client: ClientId,
     pub(crate) node_clocks: NodeClocks,
     /// One for each node.
-    pub(crate) paces: Box<[Arc<Pace>]>,
+    pub(crate) latencies: Box<[Arc<LatencyEstimate>]>,
     pub(crate) defaults: Defaults,
     /// True once the first call has described the metrics again. The program may have installed its
     /// recorder after it built the client.
@@ -168,7 +168,7 @@ impl Engine {
     }
 
     /// The indexes of all nodes.
-    pub(crate) fn everyone(&self) -> Range<usize> {
+    pub(crate) fn all_nodes(&self) -> Range<usize> {
         0..self.nodes.len()
     }
 

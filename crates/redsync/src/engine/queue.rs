@@ -435,7 +435,7 @@ impl Queue {
                 engine
                     .node_clocks
                     .record_reply(index, sent, now, entered.micros);
-                engine.paces[index].record_reply(now.saturating_since(sent));
+                engine.latencies[index].record_reply(now.saturating_since(sent));
                 self.handle_entered(engine, request, entered, uptime, now);
             }
             Err(error) => self.handle_failure(request, error, sent, now),

@@ -23,7 +23,7 @@ impl Engine {
         claim: &Claim,
         timeout: Duration,
     ) -> Answers<Acquired> {
-        self.broadcast(RequestKind::Acquire, self.everyone(), timeout, |node| {
+        self.broadcast(RequestKind::Acquire, self.all_nodes(), timeout, |node| {
             let claim = claim.clone();
             async move { node.acquire(&claim).await }
         })

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::clock::until;
-use crate::engine::broadcast::{Answers, OnReply, QuorumCall, Returned};
-use crate::engine::ending::{Ending, Work};
+use crate::clock::timeout_at;
+use crate::engine::broadcast::{Answers, NodeResult, OnReply, QuorumCall};
+use crate::engine::ending::{ReleaseTask, WorkState};
 use crate::engine::rescue::RescueReport;
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
@@ -55,7 +55,7 @@ impl TokenState {
     pub(crate) async fn undo(self: &Arc<Self>, end: Option<Instant>) {
         let clock = &*self.engine.clock;
         let mut votes = self.prepare_release(true, clock.now());
-        until(clock, end, async { while votes.next().await.is_some() {} }).await;
+        timeout_at(clock, end, async { while votes.next().await.is_some() {} }).await;
 
         if votes.is_open() && self.lock().queue_visit.is_some() {
             // Only these replies show a missed hand-over. A second release would find nothing.
@@ -89,7 +89,11 @@ impl TokenState {
 
     /// Spawns the release. Calls `on_outcome` once the outcome is certain, unless the process exits
     /// first.
-    pub(super) fn release_in_background(self: &Arc<Self>, work: Work, on_outcome: impl OnOutcome) {
+    pub(super) fn release_in_background(
+        self: &Arc<Self>,
+        work: WorkState,
+        on_outcome: impl OnOutcome,
+    ) {
         let now = self.engine.clock.now();
         let is_open = {
             let leases = &mut self.lock().leases;
@@ -99,7 +103,7 @@ impl TokenState {
         self.stop_renewing();
         if !is_open {
             self.expect_no_grants();
-            let nodes = self.engine.everyone().map(|index| NodeError::NotHeld {
+            let nodes = self.engine.all_nodes().map(|index| NodeError::NotHeld {
                 node: self.node_name(index),
             });
             on_outcome(Err(Error::AlreadyExpired {
@@ -114,7 +118,7 @@ impl TokenState {
             hold: None,
             on_outcome: Some(on_outcome),
         };
-        Ending::spawn(release, work);
+        ReleaseTask::spawn(release, work);
     }
 
     /// Prepares the release. `only_known` skips nodes that have not confirmed a lease or a queue
@@ -249,7 +253,7 @@ impl Release {
     fn record_reply(
         &mut self,
         index: usize,
-        returned: Returned<Released>,
+        returned: NodeResult<Released>,
     ) -> Result<(), NodeError> {
         self.pending.retain(|other| *other != index);
         let released = returned.inspect_err(|_| self.state.lock().leases.release_lost(index))?;
@@ -366,7 +370,8 @@ impl<D: OnOutcome> BackgroundRelease<D> {
             }
             Some(hold) => {
                 let fail_fast = state.config.options().fail_fast;
-                let on_reply = move |index, returned: Returned<_>| state.vote_of(index, returned?);
+                let on_reply =
+                    move |index, returned: NodeResult<_>| state.vote_of(index, returned?);
                 let votes = hold.send().quorum_call(Operation::Unlock, on_reply);
                 self.await_replies(votes, fail_fast, progress).await;
             }
@@ -434,9 +439,9 @@ pub(crate) struct MinimumHold {
 impl MinimumHold {
     /// Sends the extension in the background. Calls `on_outcome` once the outcome is certain,
     /// unless the process exits first.
-    pub(crate) fn run(self, work: Work, on_outcome: impl OnOutcome) {
+    pub(crate) fn run(self, work: WorkState, on_outcome: impl OnOutcome) {
         let state = Arc::clone(&self.state);
-        Ending::spawn(
+        ReleaseTask::spawn(
             BackgroundRelease {
                 state,
                 hold: Some(self),

@@ -180,7 +180,7 @@ impl TokenState {
     /// unconfirmed, the extension makes them count. If the guard is not renewed and has used up a
     /// tenth of its time in the queue, a background extension restores its full expiry. A failure
     /// is not returned; it shows in the guard's validity.
-    pub(crate) async fn top_up(self: &Arc<Self>) {
+    pub(crate) async fn extend_after_wait(self: &Arc<Self>) {
         let expiry = self.config.timing.expiry;
         let has_unconfirmed = self.lock().leases.has_unconfirmed();
         // If nodes must confirm pushed grants, they are doing so already.
@@ -378,7 +378,7 @@ impl TokenState {
     }
 
     /// True if `caller` acquired this guard of the lock `name` and it is still valid.
-    pub(crate) fn is_of(&self, caller: Caller, name: &LockName) -> bool {
+    pub(crate) fn is_held_by(&self, caller: Caller, name: &LockName) -> bool {
         let is_callers = self.config.claim.name == *name && self.lock().renewal.caller == caller;
         is_callers && self.is_valid()
     }
@@ -400,9 +400,9 @@ impl TokenState {
 
 /// Exists while a thread works under a guard. The guard is then renewed even through a shutdown,
 /// and through the end of its runtime.
-pub(crate) struct ThreadAtWork(Arc<TokenState>);
+pub(crate) struct BlockingWork(Arc<TokenState>);
 
-impl ThreadAtWork {
+impl BlockingWork {
     pub(crate) fn under(state: Arc<TokenState>) -> Self {
         state.lock().renewal.threads += 1;
         // The runtime may have ended since the lock was acquired.
@@ -411,7 +411,7 @@ impl ThreadAtWork {
     }
 }
 
-impl Drop for ThreadAtWork {
+impl Drop for BlockingWork {
     fn drop(&mut self) {
         self.0.lock().renewal.threads -= 1;
     }

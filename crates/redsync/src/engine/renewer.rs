@@ -18,13 +18,13 @@ use tokio::runtime::{Handle, Id};
 use tokio::sync::Notify;
 use tracing::instrument::WithSubscriber;
 
-use crate::clock::{Clock, until};
+use crate::clock::{Clock, timeout_at};
 use crate::engine::renew::{Due, PendingLoss};
 use crate::engine::state::TokenState;
 use crate::events;
 use crate::protocol::Instant;
 use crate::runtime::closed::mark_dropping_thread;
-use crate::runtime::fallback::{is_spare, spare_runtime};
+use crate::runtime::fallback::{fallback_runtime, is_fallback};
 use crate::runtime::off_worker::run_off_worker;
 use crate::runtime::tasks::{Running, TaskCount};
 use crate::runtime::tasks::{is_refused_by_closing_runtime, spawn_on};
@@ -103,7 +103,7 @@ impl Renewer {
         let task = Task {
             renewer: Arc::downgrade(self),
             wake_up,
-            is_spare: is_spare(id),
+            is_fallback: is_fallback(id),
             has_started: false,
         };
         let handle = runtime.clone();
@@ -194,7 +194,9 @@ impl Renewer {
     /// Warns if guards outlive the last runtime. A runtime drops its tasks in any order, so the
     /// guards that exist now may be about to end too. Therefore this checks a little later.
     fn warn_of_surviving_guards(self: &Arc<Self>) {
-        let Some(spare) = spare_runtime() else { return };
+        let Some(spare) = fallback_runtime() else {
+            return;
+        };
         let renewer = Arc::downgrade(self);
 
         let check = async move {
@@ -292,7 +294,7 @@ struct Task {
     renewer: Weak<Renewer>,
     wake_up: Arc<Notify>,
     /// The spare runtime serves only while a thread works under some guard.
-    is_spare: bool,
+    is_fallback: bool,
     has_started: bool,
 }
 
@@ -300,7 +302,7 @@ impl Task {
     async fn run(mut self) {
         self.has_started = true;
         while let Some((clock, next)) = self.pass() {
-            until(&*clock, next, self.wake_up.notified()).await;
+            timeout_at(&*clock, next, self.wake_up.notified()).await;
         }
     }
 
@@ -312,7 +314,7 @@ impl Task {
         renewer.run_due(now);
         let mut deadlines = renewer.deadlines.lock();
         let index = self.index_in(&deadlines)?;
-        if self.is_spare && !deadlines.guards.values().any(|guard| guard.is_on_thread()) {
+        if self.is_fallback && !deadlines.guards.values().any(|guard| guard.is_on_thread()) {
             deadlines.alarms.swap_remove(index);
             return None;
         }
@@ -359,7 +361,7 @@ impl Drop for Task {
 
         if let Some(spare) = renewer
             .any(TokenState::is_on_thread)
-            .then(spare_runtime)
+            .then(fallback_runtime)
             .flatten()
         {
             renewer.serve_in(spare);

@@ -16,12 +16,12 @@ use crate::events;
 use crate::protocol::LockName;
 use crate::runtime::connection_owners;
 use crate::runtime::exit::{self, Unfinished};
-use crate::runtime::fallback::spare_runtime;
+use crate::runtime::fallback::fallback_runtime;
 use crate::sync::Mutex;
 
 /// The rescued releases of one [`Redsync`](crate::Redsync).
 #[derive(Debug, Default)]
-pub(crate) struct Rescues {
+pub(crate) struct OrphanedReleases {
     scopes: Mutex<Vec<Weak<RescueScope>>>,
     state: Mutex<State>,
     changed: Condvar,
@@ -42,7 +42,7 @@ struct State {
     burst: Option<Burst>,
 }
 
-/// Rescues that follow each other closely. The waits for them share their time limits.
+/// OrphanedReleases that follow each other closely. The waits for them share their time limits.
 #[derive(Clone, Copy, Debug)]
 struct Burst {
     runtime: Option<runtime::Id>,
@@ -53,7 +53,7 @@ struct Burst {
     active: Instant,
 }
 
-impl Rescues {
+impl OrphanedReleases {
     /// Returns the scope for a release whose task is spawned in `runtime`.
     pub(super) fn scope(self: &Arc<Self>, runtime: Option<runtime::Id>) -> Arc<RescueScope> {
         self.set_given_up(false);
@@ -66,7 +66,7 @@ impl Rescues {
             .cloned()
             .unwrap_or_else(|| {
                 let scope = Arc::new(RescueScope {
-                    rescues: Arc::clone(self),
+                    orphaned_releases: Arc::clone(self),
                     runtime,
                     waits: false.into(),
                 });
@@ -92,14 +92,14 @@ impl Rescues {
         let unreported = release
             .is_unreported()
             .then(|| (token.name(), token.config.claim.expiry.as_duration()));
-        let Some(spare) = spare_runtime() else {
+        let Some(spare) = fallback_runtime() else {
             unreported.inspect(|(name, expiry)| events::unsent(name, *expiry));
             return;
         };
         let number = self.state.lock().add(ended, unreported);
         exit::wait_for(Arc::<Self>::downgrade(&self));
         let progress = RescueReport {
-            rescues: self,
+            orphaned_releases: self,
             number,
             is_decided: false,
         };
@@ -146,7 +146,7 @@ impl Rescues {
     }
 }
 
-impl Unfinished for Rescues {
+impl Unfinished for OrphanedReleases {
     fn finish(&self) {
         self.wait(MAX_WAIT);
     }
@@ -196,7 +196,7 @@ impl State {
 
 /// Shared by the unfinished releases of one runtime.
 pub(super) struct RescueScope {
-    rescues: Arc<Rescues>,
+    orphaned_releases: Arc<OrphanedReleases>,
     pub(super) runtime: Option<runtime::Id>,
     waits: AtomicBool,
 }
@@ -211,7 +211,7 @@ impl RescueScope {
 impl Drop for RescueScope {
     fn drop(&mut self) {
         if *self.waits.get_mut() {
-            self.rescues.wait(SILENCE_TIMEOUT);
+            self.orphaned_releases.wait(SILENCE_TIMEOUT);
         }
     }
 }
@@ -219,7 +219,7 @@ impl Drop for RescueScope {
 /// Reports the progress of a rescued release to the blocked thread. Drop it when all nodes have
 /// replied.
 pub(super) struct RescueReport {
-    rescues: Arc<Rescues>,
+    orphaned_releases: Arc<OrphanedReleases>,
     number: u64,
     is_decided: bool,
 }
@@ -227,7 +227,7 @@ pub(super) struct RescueReport {
 impl RescueReport {
     /// Records that the outcome is certain, and whether a majority `has_answered`.
     pub(super) fn decided(&mut self, has_answered: bool) {
-        let mut state = self.rescues.state.lock();
+        let mut state = self.orphaned_releases.state.lock();
         state.undecided -= usize::from(!std::mem::replace(&mut self.is_decided, true));
         if has_answered {
             state.unconfirmed.remove(&self.number);
@@ -237,7 +237,7 @@ impl RescueReport {
                 .for_each(|burst| burst.confirmed = Instant::now());
         }
         if state.undecided == 0 {
-            self.rescues.changed.notify_all();
+            self.orphaned_releases.changed.notify_all();
         }
     }
 }
@@ -245,10 +245,10 @@ impl RescueReport {
 impl Drop for RescueReport {
     fn drop(&mut self) {
         self.decided(false);
-        let mut state = self.rescues.state.lock();
+        let mut state = self.orphaned_releases.state.lock();
         state.unfinished -= 1;
         if state.unfinished == 0 {
-            self.rescues.changed.notify_all();
+            self.orphaned_releases.changed.notify_all();
         }
     }
 }

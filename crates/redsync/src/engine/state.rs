@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::until;
+use crate::clock::timeout_at;
 use crate::engine::Engine;
 use crate::engine::overload::QueueVisit;
 use crate::engine::renew::{LossWakers, RenewalState};
@@ -99,7 +99,7 @@ impl TokenState {
 
     /// Records that another process acquired the token, so any node may have the lease.
     /// `pending_expiry` is what [`pending_expiry`](Self::pending_expiry) returned in that process.
-    pub(crate) fn presume(&self, pending_expiry: Option<Expiry>) {
+    pub(crate) fn mark_adopted(&self, pending_expiry: Option<Expiry>) {
         let (pending, now) = (
             pending_expiry.map(Expiry::as_duration),
             self.engine.clock.now(),
@@ -126,7 +126,7 @@ impl TokenState {
         let name = Some(&self.config.claim.name);
         if !self.engine.is_connected(name) && self.engine.begin_call().is_ok() {
             // Boxed, to keep the future small.
-            Box::pin(until(
+            Box::pin(timeout_at(
                 &*self.engine.clock,
                 self.valid_until(),
                 self.engine.connect(name),
@@ -171,7 +171,7 @@ impl TokenState {
 
     /// Stops managing the token without releasing it. Another process may take it over; otherwise
     /// its leases expire.
-    pub(crate) fn hand_on(self: &Arc<Self>) {
+    pub(crate) fn detach(self: &Arc<Self>) {
         let now = self.engine.clock.now();
         self.lock().leases.hand_on(now);
         self.expect_no_grants();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use crate::clock::until;
+use crate::clock::timeout_at;
 use crate::engine::Engine;
 use crate::engine::queue::{Queue, Waiter};
 use crate::engine::state::TokenState;
@@ -140,7 +140,7 @@ impl Waiters {
 
     /// Sleeps until `end`, for a caller that has left an overloaded queue. Fails at a shutdown.
     pub(crate) async fn stay_away_until(&self, end: Instant) -> Result<(), Error> {
-        match until(&*self.engine.clock, Some(end), self.shutdown()).await {
+        match timeout_at(&*self.engine.clock, Some(end), self.shutdown()).await {
             Some(()) => Err(Error::ShutDown),
             None => Ok(()),
         }
@@ -203,7 +203,7 @@ impl Listener for GrantListener {
         );
         engine.tasks.run(async move {
             let release = node.release(&grant.name, &grant.token, Succession::HandOver);
-            until(&*clock, Some(deadline), release).await;
+            timeout_at(&*clock, Some(deadline), release).await;
         });
     }
 

@@ -8,9 +8,9 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::until;
+use crate::clock::timeout_at;
 use crate::engine::Engine;
-use crate::engine::broadcast::{OnReply, QuorumCall, Returned, uptime_if};
+use crate::engine::broadcast::{NodeResult, OnReply, QuorumCall, uptime_if};
 use crate::engine::caller::Caller;
 use crate::engine::state::TokenState;
 use crate::engine::waiters::Waiters;
@@ -86,7 +86,10 @@ pub(crate) async fn attempt(
 pub(crate) async fn wait_for_releases(engine: &Engine, settings: &Settings, end: Option<Instant>) {
     if let Some(sent) = engine.pending_releases.sent(&settings.name) {
         let limit = engine.clock.now() + settings.timeout().min(engine.time_until(end) / 2);
-        if until(&*engine.clock, Some(limit), sent).await.is_none() {
+        if timeout_at(&*engine.clock, Some(limit), sent)
+            .await
+            .is_none()
+        {
             engine.pending_releases.forget(&settings.name);
         }
     }
@@ -220,7 +223,7 @@ async fn request_leases(state: &Arc<TokenState>, at_most: Duration) -> Result<()
     let (engine, config) = (&state.engine, &state.config);
     let timeout = config.timing.timeout.min(at_most);
     let number = state.register_acquire();
-    let answers = engine.broadcast(RequestKind::Acquire, engine.everyone(), timeout, |node| {
+    let answers = engine.broadcast(RequestKind::Acquire, engine.all_nodes(), timeout, |node| {
         let state = Arc::clone(state);
         async move {
             let acquired = node.acquire(&state.config.claim).await?;
@@ -247,7 +250,7 @@ fn record_reply(
     state: &TokenState,
     index: usize,
     number: RequestNumber,
-    returned: Returned<Vote>,
+    returned: NodeResult<Vote>,
 ) -> Result<(), NodeError> {
     let (acquired, uptime) = returned.inspect_err(|error| state.failed(index, number, error))?;
     let now = state.engine.clock.now();
@@ -605,7 +608,12 @@ impl<'a> QueueWait<'a> {
             Err(error) => return Err((attempt.give_up(error).await, None)),
         };
         let guard = attempt.finish(step).await?;
-        until(&*self.waiters.engine.clock, self.end, guard.state.top_up()).await;
+        timeout_at(
+            &*self.waiters.engine.clock,
+            self.end,
+            guard.state.extend_after_wait(),
+        )
+        .await;
         Ok(guard)
     }
 
@@ -653,7 +661,7 @@ impl<'a> QueueWait<'a> {
                 && std::mem::take(&mut may_wait_for_itself)
             {
                 let (caller, name) = (Caller::waiting(), &self.settings.name);
-                if engine.renewer.any(|state| state.is_of(caller, name)) {
+                if engine.renewer.any(|state| state.is_held_by(caller, name)) {
                     events::waits_for_itself(name);
                 }
             }
@@ -825,13 +833,13 @@ pub(crate) fn at_the_limit(engine: &Engine, settings: &Arc<Settings>, error: Err
     let is_cut_short = |error: &NodeError| match error {
         NodeError::Timeout { after, .. } if *after < timeout => {
             engine.index_of(error).is_some_and(|index| {
-                let (pace, is_connected) = (
-                    &engine.paces[index],
+                let (latency, is_connected) = (
+                    &engine.latencies[index],
                     engine.nodes[index].connecting(Some(&name)).is_none(),
                 );
                 is_connected
-                    && pace.has_replied()
-                    && *after < pace.patience().max(RequestTimeout::LEAST)
+                    && latency.has_replied()
+                    && *after < latency.reply_timeout().max(RequestTimeout::LEAST)
             })
         }
         _ => false,

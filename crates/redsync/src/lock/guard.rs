@@ -15,9 +15,9 @@ use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use crate::engine::caller::Caller;
-use crate::engine::ending::{LeaseEnd, Work};
+use crate::engine::ending::{LeaseEnd, WorkState};
 use crate::engine::release::MinimumHold;
-use crate::engine::renew::ThreadAtWork;
+use crate::engine::renew::BlockingWork;
 use crate::engine::state::TokenState;
 use crate::error::{Error, Lost};
 use crate::events;
@@ -198,10 +198,10 @@ impl<F> Guard<F> {
 
     /// Call this before a blocking thread gets the guard. If the caller that acquired it locks
     /// again, it is then not reported as waiting for itself.
-    pub(crate) fn move_to_thread(&mut self) -> ThreadAtWork {
+    pub(crate) fn move_to_thread(&mut self) -> BlockingWork {
         self.on_drop.work_has_ended();
         self.state.belongs_to(Caller::NONE);
-        ThreadAtWork::under(self.state())
+        BlockingWork::under(self.state())
     }
 
     /// Releases the lock. An error means that the lock had already ended, or that too few nodes
@@ -242,12 +242,12 @@ impl<F> Guard<F> {
         let result = if is_lost {
             Err(Error::Lost(self.state.lost()))
         } else {
-            let span = tracing::debug_span!("unlock", lock = %events::Shown(self.name()));
+            let span = tracing::debug_span!("unlock", lock = %events::EscapedName(self.name()));
             self.state.release().instrument(span).await
         };
         self.on_drop = match &result {
             _ if end == LeaseEnd::Expire => {
-                self.state.hand_on();
+                self.state.detach();
                 OnDrop::Nothing
             }
             // No request was sent, so the drop releases what is left in the background.
@@ -265,7 +265,7 @@ impl<F> Guard<F> {
         self.on_drop = OnDrop::Nothing;
         let (sender, outcome) = oneshot::channel();
         let state = self.state();
-        hold.run(Work::Ended, move |closed| {
+        hold.run(WorkState::Ended, move |closed| {
             state.report_release(&closed);
             // The caller may have dropped its future.
             let _ = sender.send(closed);
@@ -482,7 +482,7 @@ impl<F> Guard<F> {
     /// extend or release the lock by this lease. Otherwise the lock expires.
     pub fn into_lease(mut self) -> Lease {
         self.on_drop = OnDrop::Nothing;
-        self.state.hand_on();
+        self.state.detach();
         events::handed_on(self.name());
         self.lease()
     }
@@ -505,8 +505,8 @@ impl<F> Drop for Guard<F> {
     fn drop(&mut self) {
         match self.on_drop {
             OnDrop::Undo => self.state.abandon(),
-            OnDrop::End => self.state.abandon_guard(false),
-            OnDrop::EndAfterWork => self.state.abandon_guard(true),
+            OnDrop::End => self.state.release_on_drop(false),
+            OnDrop::EndAfterWork => self.state.release_on_drop(true),
             OnDrop::Nothing => {}
         }
     }

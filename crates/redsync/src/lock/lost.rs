@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use crate::clock::Sleep;
-use crate::engine::renew::ThreadAtWork;
+use crate::engine::renew::BlockingWork;
 use crate::engine::state::TokenState;
 use crate::error::Lost;
 use crate::protocol::Instant;
@@ -68,14 +68,14 @@ impl LostSignal {
 
     /// Calls `work` on this thread if the guard is exclusive, and checks again when it returns.
     pub(crate) fn run<T>(&self, work: impl FnOnce(&Self) -> T) -> Result<T, Lost> {
-        let _at_work = self.thread_at_work();
+        let _at_work = self.blocking_work();
         self.check()?;
         let output = work(self);
         self.check().map(|()| output)
     }
 
-    pub(crate) fn thread_at_work(&self) -> ThreadAtWork {
-        ThreadAtWork::under(Arc::clone(&self.state))
+    pub(crate) fn blocking_work(&self) -> BlockingWork {
+        BlockingWork::under(Arc::clone(&self.state))
     }
 }
 

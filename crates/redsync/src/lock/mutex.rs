@@ -241,7 +241,7 @@ impl<F: MaybeFence> Mutex<F> {
     ) -> Result<Guard<F>, Error> {
         let began = began.unwrap_or(self.redsync.engine.begin_call()?);
         let mut acquiring = Acquiring::begin(&self.redsync.engine, &settings.name, began);
-        let span = tracing::debug_span!("lock", lock = %events::Shown(&settings.name));
+        let span = tracing::debug_span!("lock", lock = %events::EscapedName(&settings.name));
         let locked = wait_and_lock(&self.redsync.waiters, &settings, None, &mut acquiring)
             .instrument(span)
             .await;
@@ -316,7 +316,7 @@ impl<F: MaybeFence> Mutex<F> {
             self.redsync.engine.clock.now(),
         );
         acquiring.tries = 1;
-        let span = tracing::debug_span!("lock", lock = %events::Shown(&settings.name));
+        let span = tracing::debug_span!("lock", lock = %events::EscapedName(&settings.name));
         let tried = try_once(&self.redsync.engine, &settings, TryLimit::None)
             .instrument(span)
             .await;
@@ -576,7 +576,7 @@ impl<F: MaybeFence> Mutex<F> {
         );
         self.redsync.engine.begin_call()?;
         self.redsync.engine.connect(Some(lease.name())).await;
-        state.presume(lease.pending_expiry());
+        state.mark_adopted(lease.pending_expiry());
         let released = state.release().await;
         events::released(lease.name(), released.as_ref());
         released

@@ -57,7 +57,7 @@ pub(crate) async fn release_requested(state: Arc<TokenState>) -> ReleaseRequest 
         return pending().await;
     };
     while state.is_valid() {
-        let mut replies = engine.look(&name, engine.everyone(), POLL_INTERVAL);
+        let mut replies = engine.inspect(&name, engine.all_nodes(), POLL_INTERVAL);
         while let Some((_, reply)) = replies.next().await {
             if let Some(requester) = reply.ok().and_then(|snapshot| snapshot.holder) {
                 return ReleaseRequest {

@@ -1,7 +1,7 @@
 //! How fast a node answers, so that a wait with a limit can tell a distant server from a silent
 //! one.
 //!
-//! The engine has a [`Pace`] for each node, and connects within its [scope](Pace::scope). The node
+//! The engine has a [`LatencyEstimate`] for each node, and connects within its [scope](LatencyEstimate::scope). The node
 //! times the steps of a new connection there: the look-up, TCP, TLS and each round trip of the
 //! handshake.
 
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use crate::sync::Mutex;
 
 #[derive(Debug, Default)]
-pub(crate) struct Pace {
+pub(crate) struct LatencyEstimate {
     /// In microseconds: the faster of the last two replies, so that one slow reply changes nothing.
     /// While the node connects, the slowest step.
     round_trip: AtomicU64,
@@ -24,19 +24,19 @@ pub(crate) struct Pace {
 }
 
 tokio::task_local! {
-    static CURRENT: Option<Arc<Pace>>;
+    static CURRENT: Option<Arc<LatencyEstimate>>;
 }
 
-impl Pace {
-    /// Runs `connecting`, and records its steps in `pace`.
+impl LatencyEstimate {
+    /// Runs `connecting`, and records its steps in `latency`.
     pub(crate) fn scope<F: Future>(
-        pace: Option<Arc<Self>>,
+        latency: Option<Arc<Self>>,
         connecting: F,
     ) -> impl Future<Output = F::Output> {
-        CURRENT.scope(pace, connecting)
+        CURRENT.scope(latency, connecting)
     }
 
-    /// The pace of the present scope, for a task that connects on behalf of this one.
+    /// The estimate of the present scope, for a task that connects on behalf of this one.
     #[cfg(feature = "redis")]
     pub(crate) fn current() -> Option<Arc<Self>> {
         CURRENT.try_with(Clone::clone).ok().flatten()
@@ -47,10 +47,11 @@ impl Pace {
     pub(crate) async fn step<T, E>(step: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         let began = Instant::now();
         let answer = step.await?;
-        if let Some(pace) = Self::current() {
-            pace.round_trip
+        if let Some(latency) = Self::current() {
+            latency
+                .round_trip
                 .fetch_max(began.elapsed().as_micros() as u64, Relaxed);
-            *pace.last_step.lock() = Some(Instant::now());
+            *latency.last_step.lock() = Some(Instant::now());
         }
         Ok(answer)
     }
@@ -86,7 +87,7 @@ impl Pace {
 
     /// How long the node's next answer may take without a sign of trouble: a few round trips. Zero
     /// if it has never answered.
-    pub(crate) fn patience(&self) -> Duration {
+    pub(crate) fn reply_timeout(&self) -> Duration {
         Duration::from_micros(self.round_trip.load(Relaxed)) * ROUND_TRIPS
     }
 

@@ -96,10 +96,10 @@ impl Guards {
         }
     }
 
-    /// Extends the leases that need it after a wait in the queue. See [`TokenState::top_up`].
-    pub(crate) async fn top_up(&self) {
+    /// Extends the leases that need it after a wait in the queue. See [`TokenState::extend_after_wait`].
+    pub(crate) async fn extend_after_wait(&self) {
         let states = self.iter().map(Guard::state);
-        join_all(states.map(|state| async move { state.top_up().await })).await;
+        join_all(states.map(|state| async move { state.extend_after_wait().await })).await;
     }
 
     /// Renews all locks together from now on, for `caller`.
@@ -360,7 +360,7 @@ impl LostSignals {
 
     /// Calls `work` on this thread if all guards are exclusive, and checks again when it returns.
     pub(crate) fn run<T>(&self, work: impl FnOnce(&Self) -> T) -> Result<T, Lost> {
-        let _at_work: Vec<_> = self.0.iter().map(LostSignal::thread_at_work).collect();
+        let _at_work: Vec<_> = self.0.iter().map(LostSignal::blocking_work).collect();
         self.check()?;
         let output = work(self);
         self.check().map(|()| output)

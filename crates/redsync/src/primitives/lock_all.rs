@@ -312,7 +312,7 @@ impl OrderedAcquisition {
              }| {
                 acquiring.tries = 1;
                 let span =
-                    tracing::debug_span!("lock", lock = %crate::events::Shown(&settings.name));
+                    tracing::debug_span!("lock", lock = %crate::events::EscapedName(&settings.name));
                 call.attempt(settings).instrument(span)
             },
         );
@@ -345,7 +345,8 @@ impl OrderedAcquisition {
             else {
                 break;
             };
-            let span = tracing::debug_span!("lock", lock = %crate::events::Shown(&settings.name));
+            let span =
+                tracing::debug_span!("lock", lock = %crate::events::EscapedName(&settings.name));
             let waiting = wait_and_lock(
                 &self.call.waiters,
                 settings,
@@ -376,7 +377,7 @@ impl OrderedAcquisition {
             };
             held.push(locked);
         }
-        self.call.top_up(held).await;
+        self.call.extend_after_wait(held).await;
         Ok(())
     }
 
@@ -413,7 +414,7 @@ impl OrderedAcquisition {
             let name = &state.config.claim.name;
             if let Ok(at) =
                 missing.binary_search_by(|wanted| wanted.settings.name.as_str().cmp(name.as_str()))
-                && state.is_of(self.call.caller, name)
+                && state.is_held_by(self.call.caller, name)
             {
                 own.set(own.get().min(at));
             }

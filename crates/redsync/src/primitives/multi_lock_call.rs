@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::clock::until;
+use crate::clock::timeout_at;
 use crate::engine::Engine;
 use crate::engine::caller::Caller;
 use crate::engine::waiters::Waiters;
@@ -85,14 +85,14 @@ impl MultiLockCall {
         // caller whose turn it is. So a few round trips are time enough.
         let least = self
             .engine
-            .patience(settings, self.limit)
+            .reply_timeout(settings, self.limit)
             .max(RequestTimeout::LEAST);
         self.time_left() > least && self.waiters.is_overloaded(&settings.name, self.began)
     }
 
     /// Extends the leases that need it after a wait in the queue, as far as the deadline allows.
-    pub(crate) async fn top_up(&self, held: &Guards) {
-        until(&*self.engine.clock, self.end, held.top_up()).await;
+    pub(crate) async fn extend_after_wait(&self, held: &Guards) {
+        timeout_at(&*self.engine.clock, self.end, held.extend_after_wait()).await;
     }
 
     /// Enables `on_lost`, and starts renewing the locks together on behalf of the caller.

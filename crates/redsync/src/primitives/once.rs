@@ -22,7 +22,7 @@ use std::time::Duration;
 use self::notes::AttemptLog;
 use self::run_records::{Arrival, JobStatus, Rule, RunRecords, Undecided};
 pub use self::run_records::{Guess, LastRun};
-use crate::clock::until;
+use crate::clock::timeout_at;
 use crate::error::{Error, Lost};
 use crate::events;
 use crate::inspect::LockState;
@@ -232,7 +232,7 @@ impl Once {
             .time_until_next()
             .filter(|_| wait.is_unbounded())
             .map(|left| clock.now() + left);
-        let guard = match until(
+        let guard = match timeout_at(
             clock,
             next,
             self.mutex.lock_with(self.lock().settings()?, Some(began)),
@@ -555,7 +555,7 @@ impl Once {
             // most of the lock's validity to the record and the work.
             let clock = &*records.engine.clock;
             let deadline = clock.now() + guard.remaining() / 4;
-            until(clock, Some(deadline), log.started(&self.schedule_text)).await;
+            timeout_at(clock, Some(deadline), log.started(&self.schedule_text)).await;
         } else {
             let log = log.clone();
             let schedule = Arc::clone(&self.schedule_text);

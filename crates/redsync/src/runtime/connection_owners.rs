@@ -12,13 +12,13 @@ use crate::fork::PerProcess;
 use crate::sync::Mutex;
 
 /// The owner of a connection.
-pub(crate) trait Resident: Send + Sync {
+pub(crate) trait ConnectionOwner: Send + Sync {
     /// Abandons the connection, or the attempt to connect, if its task runs in `runtime`.
     fn leave(&self, runtime: runtime::Id);
 }
 
 /// Records that `resident` connects in `runtime`. Replaces any earlier entry for it.
-pub(crate) fn register(runtime: runtime::Id, resident: Weak<dyn Resident>) {
+pub(crate) fn register(runtime: runtime::Id, resident: Weak<dyn ConnectionOwner>) {
     let mut residents = residents().lock();
     residents.retain(|(_, other)| other.strong_count() > 0 && !other.ptr_eq(&resident));
     residents.push((runtime, resident));
@@ -38,7 +38,7 @@ pub(crate) fn evict(runtime: runtime::Id) {
     }
 }
 
-type Residents = Mutex<Vec<(runtime::Id, Weak<dyn Resident>)>>;
+type Residents = Mutex<Vec<(runtime::Id, Weak<dyn ConnectionOwner>)>>;
 
 fn residents() -> &'static Residents {
     static RESIDENTS: PerProcess<Residents> = PerProcess::new();

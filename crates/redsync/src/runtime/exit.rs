@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{process, thread};
 
 use crate::fork::PerProcess;
-use crate::runtime::fallback::spare_runtime;
+use crate::runtime::fallback::fallback_runtime;
 use crate::sync::Mutex;
 use crate::sys;
 
@@ -31,7 +31,7 @@ pub(crate) fn at_exit(within: Duration, start: impl FnOnce() + Send + 'static) -
     pending.starts.insert(id, Box::new(start));
     drop(pending);
 
-    if let Some(spare) = spare_runtime() {
+    if let Some(spare) = fallback_runtime() {
         spare.spawn(async move {
             tokio::time::sleep(within).await;
             let too_late = exit().pending.lock().starts.remove(&id);

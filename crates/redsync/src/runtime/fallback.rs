@@ -12,7 +12,7 @@ use crate::fork::PerProcess;
 /// Returns the spare runtime, and starts it at the first call. It never ends, because the program
 /// may go on using connections that were opened in it. `None` if the system refuses a thread or
 /// file descriptors.
-pub(crate) fn spare_runtime() -> Option<&'static Handle> {
+pub(crate) fn fallback_runtime() -> Option<&'static Handle> {
     let start = || {
         let (started, handle) = mpsc::channel();
         let run = move || {
@@ -30,7 +30,7 @@ pub(crate) fn spare_runtime() -> Option<&'static Handle> {
     SPARE.get_or_init(start).as_ref()
 }
 
-pub(crate) fn is_spare(runtime: Id) -> bool {
+pub(crate) fn is_fallback(runtime: Id) -> bool {
     SPARE
         .get()
         .and_then(Option::as_ref)
@@ -43,7 +43,7 @@ pub(crate) fn is_spare(runtime: Id) -> bool {
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     step: impl FnOnce() -> T + Send + 'static,
 ) -> tokio::task::JoinHandle<T> {
-    spare_runtime()
+    fallback_runtime()
         .map_or_else(Handle::current, Handle::clone)
         .spawn_blocking(step)
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use super::{Queue, WaiterHandle};
-use crate::clock::{Clock, until};
+use crate::clock::{Clock, timeout_at};
 use crate::engine::Engine;
 use crate::engine::broadcast::uptime_if;
 use crate::error::NodeError;
@@ -96,7 +96,7 @@ impl Job for Heartbeat {
         let next_poll = overload_ends_at.and_then(|_| self.poll_under_overload(now));
 
         let mut timetable = self.queue.timetable.lock();
-        for index in self.engine.everyone() {
+        for index in self.engine.all_nodes() {
             let parts = timetable.due_places(index, now).into_iter().map(|entry| {
                 let number = entry.waiter.state.register_enter(&[index]);
                 (entry, number)
@@ -145,7 +145,7 @@ impl Job for Heartbeat {
     fn take_over(&mut self, now: Instant) {
         // The replies to the previous task's requests may never be handled, so all entries are
         // renewed at once.
-        for index in self.engine.everyone() {
+        for index in self.engine.all_nodes() {
             let mut timetable = self.queue.timetable.lock();
             timetable.reopen(index);
             timetable.interrupted(index, now);
@@ -230,7 +230,7 @@ impl Request {
                     .await?,
                 ))
             };
-            until(&*clock, Some(deadline), answer)
+            timeout_at(&*clock, Some(deadline), answer)
                 .await
                 .ok_or_else(|| NodeError::Timeout {
                     node: node.to_string(),

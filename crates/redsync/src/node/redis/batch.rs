@@ -13,7 +13,7 @@ use super::client::{Command, Effect};
 use super::connect::capabilities::Proof;
 use super::connect::connection::Connection;
 use super::connect::exchange::{Exchange, Executing};
-use super::connect::link::Link;
+use super::connect::link::ReconnectingConnection;
 use super::scripts::BATCH;
 use super::wire::Value;
 use super::{RedisNode, Server, keys, scripts};
@@ -32,14 +32,21 @@ impl RedisNode {
         let (link, live) = self.plain_connection(effect)?;
         let begin = |has_lost_it| BATCH.head(has_lost_it || live.capabilities.needs_sources);
         let reply = live.wire.send_in_batch(name.as_str(), begin, add)?;
-        Some(Executing::Link(Exchange::sent(&link.shared, live, reply)))
+        Some(Executing::ReconnectingConnection(Exchange::sent(
+            &link.shared,
+            live,
+            reply,
+        )))
     }
 
     /// Returns the open connection, if a request with `effect` may be written to it directly. That
     /// is not so in a cluster or behind a proxy, where each request belongs to a shard. Nor is it
     /// for a grant that needs a check, such as that of the epoch.
-    pub(crate) fn plain_connection(&self, effect: Effect) -> Option<(&Link, Arc<Connection>)> {
-        let Server::Link(link) = &self.server else {
+    pub(crate) fn plain_connection(
+        &self,
+        effect: Effect,
+    ) -> Option<(&ReconnectingConnection, Arc<Connection>)> {
+        let Server::ReconnectingConnection(link) = &self.server else {
             return None;
         };
         Some((

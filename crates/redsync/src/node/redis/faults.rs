@@ -5,14 +5,14 @@
 use std::io;
 
 use super::connect::account::Account;
-use super::wire::{Broken, ErrorReply, KEYLESS, Value};
+use super::wire::{ErrorReply, KEYLESS, RequestError, Value};
 use crate::node::{NodeFault, Remedy};
 use crate::protocol::words::clean;
 
 /// The connection broke before the login was answered: the server has applied nothing. `first`
 /// holds the first bytes that it sent.
 pub(crate) fn connect_fault(
-    broken: &Broken,
+    broken: &RequestError,
     first: &[u8],
     has_tls: bool,
     account: &Account,
@@ -38,7 +38,7 @@ pub(crate) fn socket_fault(
 }
 
 /// True if the other side has closed the connection.
-pub(crate) fn is_closed(broken: &Broken) -> bool {
+pub(crate) fn is_closed(broken: &RequestError) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     matches!(
         broken.cause.kind(),
@@ -77,7 +77,9 @@ fn unreachable_by_io(what: &str, error: &io::Error, account: &Account) -> NodeFa
 }
 
 /// The connection broke before the reply arrived.
-pub(crate) fn disconnect_fault(broken @ Broken { is_sent, cause }: &Broken) -> NodeFault {
+pub(crate) fn disconnect_fault(
+    broken @ RequestError { is_sent, cause }: &RequestError,
+) -> NodeFault {
     let message = format!(
         "the connection broke: {}",
         in_plain_words(&cause.to_string())
@@ -347,8 +349,8 @@ fn denied_command(detail: &str) -> Option<&str> {
 }
 
 /// The connection broke before the first request.
-pub(crate) fn disconnect_before_use(broken: &Broken) -> NodeFault {
-    disconnect_fault(&Broken {
+pub(crate) fn disconnect_before_use(broken: &RequestError) -> NodeFault {
+    disconnect_fault(&RequestError {
         is_sent: false,
         ..broken.clone()
     })

@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::client::{Messages, Reply};
 use super::connect::account::Account;
-use super::wire::{Broken, ErrorReply, Value, Wire, replies_in};
+use super::wire::{ErrorReply, Multiplexer, RequestError, Value, replies_in};
 use super::*;
 use crate::node::Grant;
 use crate::protocol::{Expiry, Fence, Proposal, Round, Ticket};
@@ -143,7 +143,7 @@ fn connection() {
         |input| {
             runtime.block_on(async {
                 let (client, mut server) = tokio::io::duplex(1 << 16);
-                let (wire, driver) = Wire::new(Box::new(client), Box::new(|_| ()));
+                let (wire, driver) = Multiplexer::new(Box::new(client), Box::new(|_| ()));
                 let send = |verb| wire.send(&Command::new(verb).arg("a"));
                 let replies = ["GET", "SUBSCRIBE", "GET"].map(send);
                 drop(send("GET"));
@@ -216,7 +216,7 @@ fn faults() {
         let text = String::from_utf8_lossy(input).into_owned();
         let line = format!("-{}\r\n", text.replace(['\r', '\n'], " "));
         let cause = Arc::new(std::io::Error::other(text));
-        let broken = Broken {
+        let broken = RequestError {
             is_sent: true,
             cause,
         };

@@ -55,7 +55,7 @@ impl RedisNode {
             .arg(search.pattern.as_str());
         let scan = scan.arg("COUNT").number(COUNT);
         // Not all compatible servers know TYPE. The script ignores keys of other types anyway.
-        let is_genuine = matches!(&self.server, Server::Link(link) if link.capabilities(|capabilities| capabilities.is_genuine) == Some(true));
+        let is_genuine = matches!(&self.server, Server::ReconnectingConnection(link) if link.capabilities(|capabilities| capabilities.is_genuine) == Some(true));
         let scan = if is_genuine {
             scan.arg("TYPE").arg("string")
         } else {

@@ -45,7 +45,7 @@ use self::connect::capabilities::Capabilities;
 use self::connect::credentials::CredentialsFn;
 use self::connect::dial::CONNECT_TIMEOUT;
 use self::connect::exchange::Executing;
-use self::connect::link::Link;
+use self::connect::link::ReconnectingConnection;
 use self::connect::lookups::Lookups;
 use self::failover::takeovers::Takeovers;
 use self::keys::Keys;
@@ -87,7 +87,7 @@ pub struct RedisNode {
 
 /// How the node reaches its server.
 enum Server {
-    Link(Link),
+    ReconnectingConnection(ReconnectingConnection),
     Cluster(Arc<Cluster>),
     Client {
         client: Arc<dyn Client>,
@@ -184,7 +184,10 @@ impl RedisNode {
             None => {
                 let mut address = address::parse(url)?;
                 address.login.function = function(&address.label);
-                Server::Link(Link::new(address, Arc::clone(&pushes)))
+                Server::ReconnectingConnection(ReconnectingConnection::new(
+                    address,
+                    Arc::clone(&pushes),
+                ))
             }
         };
         Ok(Self::on(server, pushes))
@@ -218,7 +221,7 @@ impl RedisNode {
     /// an open connection of the node's own, the client relies on nothing.
     pub(crate) fn capabilities<T>(&self, name: &LockName, read: impl Fn(&Capabilities) -> T) -> T {
         let found = match &self.server {
-            Server::Link(link) => link.capabilities(&read),
+            Server::ReconnectingConnection(link) => link.capabilities(&read),
             Server::Cluster(cluster) => cluster
                 .known_link_of(name)
                 .and_then(|link| link.capabilities(&read)),
@@ -230,7 +233,7 @@ impl RedisNode {
     /// Sends `command` once.
     pub(crate) fn execute(&self, command: Command) -> Executing<'_> {
         match &self.server {
-            Server::Link(link) => link.execute(command),
+            Server::ReconnectingConnection(link) => link.execute(command),
             Server::Cluster(cluster) => Executing::Boxed(Box::pin(cluster.execute(command))),
             Server::Client { client, .. } => Executing::Boxed(client.execute(command)),
         }
@@ -239,7 +242,7 @@ impl RedisNode {
     /// Returns the server's INFO. `None` if the server refuses INFO.
     async fn server_info(&self) -> Result<Option<Arc<ServerInfo>>, NodeFault> {
         let (client, history) = match &self.server {
-            Server::Link(link) => return link.server_info().await,
+            Server::ReconnectingConnection(link) => return link.server_info().await,
             Server::Cluster(cluster) => return cluster.link(None).await?.1.server_info().await,
             Server::Client {
                 client, history, ..
@@ -254,7 +257,7 @@ impl RedisNode {
 
     fn known_uptime(&self, name: &LockName) -> Option<Uptime> {
         match &self.server {
-            Server::Link(link) => link.known_uptime(),
+            Server::ReconnectingConnection(link) => link.known_uptime(),
             Server::Cluster(cluster) => cluster.known_link_of(name)?.known_uptime(),
             Server::Client { .. } => None,
         }
@@ -263,7 +266,7 @@ impl RedisNode {
     /// True if leases count only once replicas have them.
     fn needs_replicas(&self) -> bool {
         match &self.server {
-            Server::Link(link) => link.replicas.is_some(),
+            Server::ReconnectingConnection(link) => link.replicas.is_some(),
             Server::Cluster(cluster) => cluster.needs_replicas(),
             Server::Client { .. } => false,
         }
@@ -275,7 +278,7 @@ impl RedisNode {
             return Ok(());
         }
         match &self.server {
-            Server::Link(link) => link.confirm_replicas().await,
+            Server::ReconnectingConnection(link) => link.confirm_replicas().await,
             Server::Cluster(cluster) => {
                 let link = cluster
                     .link_of(name)
@@ -291,7 +294,9 @@ impl RedisNode {
     /// lock, but refuse to release it.
     async fn refuse_where_split(&self, name: &LockName) -> Result<(), NodeFault> {
         let is_cluster = match &self.server {
-            Server::Link(link) => link.connection().await?.capabilities.is_cluster,
+            Server::ReconnectingConnection(link) => {
+                link.connection().await?.capabilities.is_cluster
+            }
             Server::Cluster(_) => true,
             Server::Client { .. } => self
                 .server_info()
@@ -314,7 +319,7 @@ impl RedisNode {
     async fn connect(&self, name: Option<&LockName>) -> Result<(), NodeFault> {
         let lookups = Lookups::default();
         match &self.server {
-            Server::Link(link) => {
+            Server::ReconnectingConnection(link) => {
                 link.wait_for_sentinels().await;
                 link.connect().await?;
             }
@@ -347,7 +352,7 @@ impl Node for RedisNode {
             if let Server::Cluster(cluster) = &self.server {
                 return cluster.identity().await;
             }
-            if let Server::Link(link) = &self.server {
+            if let Server::ReconnectingConnection(link) = &self.server {
                 // Connects first, so that a refused login is an error, and is not taken for a
                 // refusal of INFO.
                 link.connection().await?;
@@ -364,9 +369,11 @@ impl Node for RedisNode {
     }
 
     fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
-        let is_open = |link: &Link| link.capabilities(|_| ()).is_some();
+        let is_open = |link: &ReconnectingConnection| link.capabilities(|_| ()).is_some();
         let is_connected = match &self.server {
-            Server::Link(link) => is_open(link) && !link.must_wait_for_sentinels(),
+            Server::ReconnectingConnection(link) => {
+                is_open(link) && !link.must_wait_for_sentinels()
+            }
             Server::Cluster(cluster) => {
                 let slot = name.map(|name| slot_of(name.as_str().as_bytes()));
                 cluster
@@ -386,7 +393,7 @@ impl Node for RedisNode {
         }
         Box::pin(async move {
             match &self.server {
-                Server::Link(link) => link.uptime().await,
+                Server::ReconnectingConnection(link) => link.uptime().await,
                 Server::Cluster(cluster) => cluster.link_of(name).await?.uptime().await,
                 Server::Client { .. } => Ok(self
                     .server_info()
@@ -400,14 +407,14 @@ impl Node for RedisNode {
 
     fn may_fail_over(&self) -> bool {
         match &self.server {
-            Server::Link(link) => link.may_fail_over(),
+            Server::ReconnectingConnection(link) => link.may_fail_over(),
             Server::Cluster(cluster) => cluster.may_fail_over(),
             Server::Client { .. } => false,
         }
     }
 
     fn server_run(&self) -> Option<ServerRun> {
-        let Server::Link(link) = &self.server else {
+        let Server::ReconnectingConnection(link) = &self.server else {
             return None;
         };
         link.known_info()?.run(Instant::now())
@@ -517,7 +524,7 @@ impl Node for RedisNode {
 impl fmt::Display for RedisNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.server {
-            Server::Link(link) => link.fmt(f),
+            Server::ReconnectingConnection(link) => link.fmt(f),
             Server::Cluster(cluster) => cluster.fmt(f),
             Server::Client { client, .. } => client.fmt(f),
         }

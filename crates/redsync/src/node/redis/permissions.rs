@@ -159,7 +159,7 @@ impl RedisNode {
     pub(crate) fn account(&self) -> &Account {
         static ANONYMOUS: LazyLock<Account> = LazyLock::new(Account::default);
         match &self.server {
-            Server::Link(link) => link.account(),
+            Server::ReconnectingConnection(link) => link.account(),
             Server::Cluster(cluster) => cluster.account(),
             Server::Client { .. } => &ANONYMOUS,
         }

@@ -93,7 +93,7 @@ impl RedisNode {
         name: &LockName,
     ) -> Result<String, NodeFault> {
         let (is_subscribed, kind, channel) = match &self.server {
-            Server::Link(link) => {
+            Server::ReconnectingConnection(link) => {
                 let is_cluster = link.connection().await?.capabilities.is_cluster;
                 let (kind, verb, channel) = match is_cluster {
                     true => (

@@ -134,7 +134,7 @@ impl NoteWriter {
         let timeout = self.request_timeout * 3;
         let answers = self.engine.broadcast(
             RequestKind::Acquire,
-            self.engine.everyone(),
+            self.engine.all_nodes(),
             timeout,
             |node| {
                 let claim = claim.clone();

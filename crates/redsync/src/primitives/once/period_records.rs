@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::run_records::{
     Arrival, Due, Guess, JobStatus, LastRun, Rule, RunRecords, Undecided, clock_of, named,
 };
-use crate::engine::broadcast::{Returned, uptime_if};
+use crate::engine::broadcast::{NodeResult, uptime_if};
 use crate::error::{Error, NodeError};
 use crate::events::RequestKind;
 use crate::node::{Claim, Holder, Node, NodeFault, Succession, TimeLeft, Uptime};
@@ -30,7 +30,7 @@ impl RunRecords {
         };
         let mut answers = self.engine.broadcast(
             RequestKind::Look,
-            self.engine.everyone(),
+            self.engine.all_nodes(),
             self.query_timeout(),
             |node| {
                 let (job, waited) = (self.job.clone(), waited());
@@ -134,7 +134,7 @@ impl RunRecords {
             .await_majority(
                 &self.job,
                 self.engine.send_record(&claim, self.timeout()),
-                |_, returned: Returned<_>| returned.map(drop),
+                |_, returned: NodeResult<_>| returned.map(drop),
             )
             .await
     }
@@ -144,7 +144,7 @@ impl RunRecords {
     async fn age_of_work(&self) -> Option<Duration> {
         let mut replies = self
             .engine
-            .look(&self.job, self.engine.everyone(), self.timeout());
+            .inspect(&self.job, self.engine.all_nodes(), self.timeout());
         let snapshot = loop {
             if let (_, Ok(snapshot)) = replies.next().await? {
                 break snapshot;

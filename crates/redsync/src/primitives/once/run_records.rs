@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{period_records, schedule_records};
-use crate::clock::until;
+use crate::clock::timeout_at;
 use crate::engine::Engine;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
@@ -209,7 +209,7 @@ impl RunRecords {
     /// Runs `query`, unless the limit comes first.
     pub(super) async fn in_time<T>(&self, query: impl Future<Output = T>) -> Option<T> {
         let clock = &*self.engine.clock;
-        until(
+        timeout_at(
             clock,
             self.limit.end().map(|_| clock.now() + self.query_timeout()),
             query,
@@ -272,7 +272,7 @@ impl RunRecords {
             }
             let answers = self.engine.broadcast(
                 RequestKind::Acquire,
-                self.engine.everyone(),
+                self.engine.all_nodes(),
                 self.timeout(),
                 |node| {
                     let (job, claim) = (self.job.clone(), claim.clone());
@@ -325,7 +325,7 @@ impl RunRecords {
     /// A query takes two round trips. It gets some time even at the limit, because the caller may
     /// have the lock.
     pub(super) fn query_timeout(&self) -> Duration {
-        let least = (self.engine.patience(&self.config.settings, self.limit) * 2)
+        let least = (self.engine.reply_timeout(&self.config.settings, self.limit) * 2)
             .max(RequestTimeout::LEAST);
         self.timeout()
             .min(self.engine.time_until(self.limit.end()).max(least))

@@ -23,7 +23,7 @@ impl RunRecords {
         let (quorum, is_guarded) = (self.engine.quorum, self.config.settings.restart_guard);
         let mut answers = self.engine.broadcast(
             RequestKind::Look,
-            self.engine.everyone(),
+            self.engine.all_nodes(),
             self.query_timeout(),
             |node| {
                 let (job, clock) = (self.job.clone(), Arc::clone(&self.engine.clock));

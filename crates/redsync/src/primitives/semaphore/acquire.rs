@@ -141,8 +141,7 @@ impl PermitAcquisition {
         collecting: impl Future<Output = Result<Guards, Error>> + Send,
         until: Option<Instant>,
     ) -> Result<Guards, Error> {
-        let span =
-            tracing::debug_span!("acquire", semaphore = %crate::events::Shown(&self.slot.name));
+        let span = tracing::debug_span!("acquire", semaphore = %crate::events::EscapedName(&self.slot.name));
         let both = async {
             tokio::select! {
                 biased;
@@ -286,7 +285,7 @@ impl PermitAcquisition {
         if let Some(first) = held.iter().next() {
             first.state.inherit_queue_visit(&door.state);
         }
-        self.call.top_up(&held).await;
+        self.call.extend_after_wait(&held).await;
         Ok(Some(held))
     }
 
@@ -427,7 +426,7 @@ impl PermitAcquisition {
 
 /// Queries a lock's state until a majority of nodes agrees, or for `timeout`.
 async fn query_state(engine: &Arc<Engine>, name: LockName, timeout: Duration) -> LockState {
-    let mut replies = engine.look(&name, engine.everyone(), timeout);
+    let mut replies = engine.inspect(&name, engine.all_nodes(), timeout);
     let (mut holders, mut state) = (Vec::new(), LockState::Unknown);
     while !matches!(state, LockState::Free | LockState::Held(_)) {
         let Some((_, answer)) = replies.next().await else {

@@ -13,7 +13,7 @@ use crate::node::redis::servers::info::{DeleteIf, ServerInfo};
 use crate::node::redis::servers::slots::value_of;
 use crate::node::redis::wire::Value;
 
-/// What one connection may use. The handshake decides most of it. The three [`Provable`] fields are
+/// What one connection may use. The handshake decides most of it. The three [`ProbedCapability`] fields are
 /// tested at their first use.
 #[derive(Debug, Default)]
 pub(crate) struct Capabilities {
@@ -39,13 +39,13 @@ pub(crate) struct Capabilities {
     /// Whether `SET` with both `NX` and `GET` returns the value of a key that exists. Redis 6
     /// refuses it. miniredis 2.30 returns nil, which would mean a grant. The connection's first
     /// acquisition tests it.
-    pub(crate) set_get: Provable,
+    pub(crate) set_get: ProbedCapability,
     /// Whether one script reaches all keys; see `batch`.
-    pub(crate) unsharded: Provable,
+    pub(crate) unsharded: ProbedCapability,
     /// Whether `PUBLISH` in a script counts every client that receives the message. If not, the
     /// script may withdraw a grant that the waiter has already received. The first subscription
     /// tests it. In a cluster, the channel is in the lock's slot, so no test is needed.
-    pub(crate) counts_receivers: Arc<Provable>,
+    pub(crate) counts_receivers: Arc<ProbedCapability>,
 }
 
 impl Capabilities {
@@ -61,7 +61,7 @@ impl Capabilities {
             && server_info.is_some_and(|server_info| {
                 server_info.is_complete() && server_info.is_cluster == says_cluster
             });
-        let counts_receivers = Arc::new(Provable::open_if(is_genuine));
+        let counts_receivers = Arc::new(ProbedCapability::open_if(is_genuine));
         if says_cluster {
             counts_receivers.settle(true);
         }
@@ -78,8 +78,8 @@ impl Capabilities {
             delete_if: server_info
                 .filter(|_| is_genuine)
                 .and_then(|server_info| server_info.delete_if),
-            set_get: Provable::open_if(is_genuine),
-            unsharded: Provable::open_if(is_genuine && !says_cluster),
+            set_get: ProbedCapability::open_if(is_genuine),
+            unsharded: ProbedCapability::open_if(is_genuine && !says_cluster),
         }
     }
 
@@ -91,7 +91,7 @@ impl Capabilities {
 
 /// A capability that must be tested in use, even on a server that seems genuine.
 #[derive(Debug, Default)]
-pub(crate) struct Provable(AtomicU8);
+pub(crate) struct ProbedCapability(AtomicU8);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Proof {
@@ -101,7 +101,7 @@ pub(crate) enum Proof {
     Holds,
 }
 
-impl Provable {
+impl ProbedCapability {
     const fn open_if(may_hold: bool) -> Self {
         Self(AtomicU8::new(
             if may_hold { Proof::Open } else { Proof::Fails } as u8,

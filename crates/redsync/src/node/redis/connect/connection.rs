@@ -12,11 +12,11 @@ use crate::clock;
 use crate::node::redis::connect::capabilities::Capabilities;
 use crate::node::redis::failover::epoch::PrimaryEpoch;
 use crate::node::redis::pushes::Channels;
-use crate::node::redis::wire::Wire;
+use crate::node::redis::wire::Multiplexer;
 
 /// A connection that works as far as the client knows.
 pub(crate) struct Connection {
-    pub(crate) wire: Arc<Wire>,
+    pub(crate) wire: Arc<Multiplexer>,
     /// Requests in a row that were dropped unanswered.
     pub(crate) silent_requests: AtomicU32,
     /// When the client sent the last request that was answered, in nanoseconds of the system's
@@ -44,7 +44,7 @@ impl Drop for ConnectionDriver {
 impl Connection {
     /// A connection that has just been made, in the present runtime.
     pub(crate) fn new(
-        wire: Arc<Wire>,
+        wire: Arc<Multiplexer>,
         driver: ConnectionDriver,
         epoch: Option<PrimaryEpoch>,
         capabilities: Capabilities,
@@ -63,7 +63,7 @@ impl Connection {
     }
 
     /// True if every request that may grant a lease needs other requests beside it; see
-    /// `Link::exchange`.
+    /// `ReconnectingConnection::exchange`.
     pub(crate) fn checks_grants(&self) -> bool {
         let Capabilities {
             checks_each_grant,

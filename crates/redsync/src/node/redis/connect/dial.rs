@@ -15,7 +15,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::events;
 use crate::node::NodeFault;
-use crate::node::latency::Pace;
+use crate::node::latency::LatencyEstimate;
 use crate::node::redis::client::{Command, Reply};
 use crate::node::redis::connect::address::{Address, Failover, Target};
 use crate::node::redis::connect::auth::Login;
@@ -31,7 +31,7 @@ use crate::node::redis::failover::predecessor::Predecessors;
 use crate::node::redis::faults::{disconnect_before_use, is_denial, no_scripts};
 use crate::node::redis::pushes::Pushes;
 use crate::node::redis::servers::info::{self, ServerInfo};
-use crate::node::redis::wire::{OnPush, Value, Wire};
+use crate::node::redis::wire::{Multiplexer, OnPush, Value};
 use crate::node::redis::{replies, scripts};
 
 /// The time-out for connecting. Look-ups of addresses and passwords do not count against it.
@@ -100,8 +100,8 @@ impl Dialler {
                 }
                 // The steps of a further attempt are no progress: a frozen server accepts each
                 // connection.
-                let dial = Pace::scope(
-                    Pace::current().filter(|_| attempts.is_empty()),
+                let dial = LatencyEstimate::scope(
+                    LatencyEstimate::current().filter(|_| attempts.is_empty()),
                     Arc::clone(self).dial(),
                 );
                 attempts.push_back(dialling.spawn(self.lookups.scope(dial)));
@@ -262,7 +262,7 @@ impl Dialler {
             gone.send_replace(true);
         });
         let driver = ConnectionDriver(driver.abort_handle());
-        let send = |command: Command| Pace::step(wire.send(&command));
+        let send = |command: Command| LatencyEstimate::step(wire.send(&command));
         let Capabilities {
             is_cluster,
             is_genuine,
@@ -343,7 +343,7 @@ impl Dialler {
 fn log_in_again(
     login: Login,
     node: String,
-    wire: Arc<Wire>,
+    wire: Arc<Multiplexer>,
     mut used: Credentials,
 ) -> Option<impl Future<Output = ()>> {
     login.may_change().then_some(async move {

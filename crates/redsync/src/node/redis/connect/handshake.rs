@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::node::NodeFault;
-use crate::node::latency::Pace;
+use crate::node::latency::LatencyEstimate;
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::auth::Login;
 use crate::node::redis::connect::credentials::Credentials;
@@ -19,7 +19,9 @@ use crate::node::redis::faults::{
     connect_fault, is_closed, is_login_refused, is_transient, refused, socket_fault,
     speaks_tls_fault,
 };
-use crate::node::redis::wire::{Broken, Command, Driver, ErrorReply, Pending, Value, Wire};
+use crate::node::redis::wire::{
+    Command, Driver, ErrorReply, Multiplexer, Pending, RequestError, Value,
+};
 
 /// The parameters of a handshake. `commands` are sent right after the login.
 pub(crate) struct Handshake<'a> {
@@ -152,7 +154,7 @@ impl Handshake<'_> {
         let failed = |error: io::Error| {
             Failure::Other(socket_fault(&error, &first.read(), has_tls, account))
         };
-        let (wire, driver) = Wire::new(transport.map_err(failed)?, Box::new(|_| ()));
+        let (wire, driver) = Multiplexer::new(transport.map_err(failed)?, Box::new(|_| ()));
         (self.on_connected)();
         let mut open = RawConnection { wire, driver };
         let refusal = |error: &ErrorReply| {
@@ -163,10 +165,11 @@ impl Handshake<'_> {
                 Failure::Other(fault)
             }
         };
-        let broke = |broken: Broken| match connect_fault(&broken, &first.read(), has_tls, account) {
-            fault if fault.remedy().is_none() && is_closed(&broken) => Failure::Closed(fault),
-            fault => Failure::Other(fault),
-        };
+        let broke =
+            |broken: RequestError| match connect_fault(&broken, &first.read(), has_tls, account) {
+                fault if fault.remedy().is_none() && is_closed(&broken) => Failure::Closed(fault),
+                fault => Failure::Other(fault),
+            };
 
         let mut hello = None;
         if mode == HandshakeMode::Full {
@@ -233,17 +236,17 @@ fn is_final(error: &ErrorReply) -> bool {
 
 /// A connection without a background task. Its owner polls the driver while it waits for a reply.
 pub(crate) struct RawConnection {
-    pub(crate) wire: Arc<Wire>,
+    pub(crate) wire: Arc<Multiplexer>,
     pub(crate) driver: Driver,
 }
 
 impl RawConnection {
-    pub(crate) async fn request(&mut self, command: &Command) -> Result<Value, Broken> {
+    pub(crate) async fn request(&mut self, command: &Command) -> Result<Value, RequestError> {
         self.wait_for(self.wire.send(command)).await
     }
 
-    async fn wait_for(&mut self, mut reply: Pending) -> Result<Value, Broken> {
-        Pace::step(async {
+    async fn wait_for(&mut self, mut reply: Pending) -> Result<Value, RequestError> {
+        LatencyEstimate::step(async {
             tokio::select! {
                 biased;
                 reply = &mut reply => reply,

@@ -9,14 +9,14 @@ use crate::node::NodeFault;
 use crate::node::redis::client::{Command, Reply};
 use crate::node::redis::connect::connection::Connection;
 use crate::node::redis::connect::exchange::Exchange;
-use crate::node::redis::connect::link::Link;
+use crate::node::redis::connect::link::ReconnectingConnection;
 use crate::node::redis::faults::refused;
 use crate::node::redis::keys::Keys;
 use crate::node::redis::replies;
 use crate::node::redis::servers::info::{self, field};
 use crate::node::redis::wire::Value;
 
-impl Link {
+impl ReconnectingConnection {
     /// Fails if the server was a replica when the client connected, and is now one that takes
     /// writes.
     ///

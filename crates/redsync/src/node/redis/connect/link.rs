@@ -20,7 +20,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
 
 use crate::clock::{Clock, SystemClock};
-use crate::node::latency::Pace;
+use crate::node::latency::LatencyEstimate;
 use crate::node::redis::client::{Command, Effect, Reply};
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::address::{Address, Failover, Target};
@@ -41,10 +41,10 @@ use crate::node::redis::servers::info::{ServerHistory, ServerInfo};
 use crate::node::redis::servers::replicas::Replicas;
 use crate::node::redis::servers::sentinel::{self, Sentinels};
 use crate::node::redis::servers::slots::has_moved;
-use crate::node::redis::wire::{Broken, ErrorReply, Value};
+use crate::node::redis::wire::{ErrorReply, RequestError, Value};
 use crate::node::{Applied, NodeFault, Uptime};
 use crate::protocol::LockName;
-use crate::runtime::connection_owners::{self, Resident};
+use crate::runtime::connection_owners::{self, ConnectionOwner};
 use crate::sync::Mutex;
 use crate::{clock, events, protocol};
 
@@ -106,7 +106,7 @@ const SUBSCRIBE_RETRY: Duration = Duration::from_secs(60);
 /// A refusal on a connection of this age resets the back-off.
 const DEMOTED_BACKOFF_RESET: Duration = Duration::from_secs(30);
 
-pub(crate) struct Link {
+pub(crate) struct ReconnectingConnection {
     pub(crate) shared: Arc<Shared>,
     /// Present if leases count only once replicas have them.
     pub(crate) replicas: Option<Box<Replicas>>,
@@ -125,9 +125,9 @@ pub(crate) struct Shared {
     was_genuine: AtomicBool,
     /// How long the last successful attempt to connect took.
     connected_in: Mutex<Option<Duration>>,
-    /// The engine's pace for this node. It learns of each new connection, also of one that a
+    /// The engine's estimate for this node. It learns of each new connection, also of one that a
     /// release or a waiter opens outside of its scope.
-    pace: Mutex<Option<Arc<Pace>>>,
+    latency: Mutex<Option<Arc<LatencyEstimate>>>,
     is_reported: bool,
 }
 
@@ -152,7 +152,7 @@ enum State {
     },
 }
 
-impl Link {
+impl ReconnectingConnection {
     pub(crate) fn new(address: Address, pushes: Arc<Pushes>) -> Self {
         Self::of(Dialler::new(address, pushes, Arc::default()), true)
     }
@@ -193,7 +193,7 @@ impl Link {
             demotions,
             was_genuine: AtomicBool::new(false),
             connected_in: Mutex::default(),
-            pace: Mutex::default(),
+            latency: Mutex::default(),
             is_reported,
         };
         Self {
@@ -307,10 +307,13 @@ impl Link {
                             runtime,
                         };
                         let connecting = Arc::clone(&self.shared).connect(failures, finished);
-                        if let Some(pace) = Pace::current() {
-                            *self.shared.pace.lock() = Some(pace);
+                        if let Some(latency) = LatencyEstimate::current() {
+                            *self.shared.latency.lock() = Some(latency);
                         }
-                        tokio::spawn(Pace::scope(Pace::current(), connecting));
+                        tokio::spawn(LatencyEstimate::scope(
+                            LatencyEstimate::current(),
+                            connecting,
+                        ));
                         (done, failed)
                     }
                 }
@@ -335,7 +338,7 @@ impl Link {
             |live: &Connection| !live.checks_grants() && !live.capabilities.has_lax_scripts;
         match self.live() {
             Some(live) if command.effect() == Effect::None || is_plain(&live) => {
-                Executing::Link(Exchange::begin(&self.shared, live, command))
+                Executing::ReconnectingConnection(Exchange::begin(&self.shared, live, command))
             }
             _ => Executing::Boxed(Box::pin(async move {
                 Reply::read(self.exchange(command).await?, self.account())
@@ -656,10 +659,10 @@ impl Shared {
                     self.history.record(server_info.clone());
                     self.was_genuine
                         .store(connection.capabilities.is_genuine, Ordering::Relaxed);
-                    self.pace
+                    self.latency
                         .lock()
                         .iter()
-                        .for_each(|pace| pace.record_connection());
+                        .for_each(|latency| latency.record_connection());
                     State::Up(Arc::clone(connection))
                 }
                 Err(fault) => down(fault.clone(), failures),
@@ -712,7 +715,7 @@ impl Shared {
         &self,
         live: &Arc<Connection>,
         since: protocol::Instant,
-        reply: Result<Value, Broken>,
+        reply: Result<Value, RequestError>,
     ) -> Result<Value, NodeFault> {
         match reply {
             Ok(value) => {
@@ -841,7 +844,7 @@ impl Shared {
     }
 }
 
-impl Resident for Shared {
+impl ConnectionOwner for Shared {
     fn leave(&self, ending: runtime::Id) {
         let mut state = self.state.lock();
         match &*state {
@@ -897,13 +900,13 @@ fn down(fault: NodeFault, failures: u32) -> State {
     }
 }
 
-impl fmt::Display for Link {
+impl fmt::Display for ReconnectingConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.shared.dialler.address.label)
     }
 }
 
-impl fmt::Debug for Link {
+impl fmt::Debug for ReconnectingConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Link({self})")
     }
@@ -929,7 +932,7 @@ mod tests {
             let handle = runtime.handle().clone();
             drop(runtime);
             let _inside = handle.enter();
-            let link = Link::new(
+            let link = ReconnectingConnection::new(
                 address::parse("redis://127.0.0.1:1").unwrap(),
                 Arc::default(),
             );

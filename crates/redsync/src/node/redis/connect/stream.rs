@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::node::latency::Pace;
+use crate::node::latency::LatencyEstimate;
 use crate::node::redis::connect::endpoint::Endpoint;
 use crate::node::redis::connect::lookups::Lookups;
 use crate::node::redis::wire::Transport;
@@ -44,7 +44,7 @@ pub(crate) async fn connect(
             let connector = tokio_rustls::TlsConnector::from(config);
             tokio::select! {
                 biased;
-                secured = Pace::step(connector.connect(name.clone(), first.record(stream))) => Ok(Box::new(secured?)),
+                secured = LatencyEstimate::step(connector.connect(name.clone(), first.record(stream))) => Ok(Box::new(secured?)),
                 said = plain_answer(peer) => {
                     first.replace(said);
                     Err(io::Error::other("the server does not answer in TLS"))
@@ -111,13 +111,15 @@ pub(crate) async fn speaks_tls(_: &Endpoint) -> bool {
 
 /// Connects to the first of the name's addresses that answers.
 async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
-    let mut addresses = Pace::step(look_up(host, port)).await?.take(MOST_ADDRESSES);
+    let mut addresses = LatencyEstimate::step(look_up(host, port))
+        .await?
+        .take(MOST_ADDRESSES);
     let (first, second) = (addresses.next(), addresses.next());
     let stream = match (first, second) {
         (None, _) => return Err(io::Error::other("no address found for host")),
-        (Some(only), None) => Pace::step(TcpStream::connect(only)).await?,
+        (Some(only), None) => LatencyEstimate::step(TcpStream::connect(only)).await?,
         (Some(first), Some(second)) => {
-            Pace::step(first_to_answer(
+            LatencyEstimate::step(first_to_answer(
                 [first, second].into_iter().chain(addresses),
             ))
             .await?

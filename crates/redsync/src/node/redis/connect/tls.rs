@@ -27,7 +27,7 @@ pub(crate) fn config(
             hosts: hosts.to_vec(),
             ..verifier.clone()
         }),
-        Trust::Anyone => Arc::new(Anyone(provider())),
+        Trust::AcceptAnyCertificate => Arc::new(AcceptAnyCertificate(provider())),
     };
     let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
@@ -44,7 +44,7 @@ pub(crate) fn config(
 pub(crate) enum Trust {
     Only(SignedOrPinned),
     /// `tls=insecure`
-    Anyone,
+    AcceptAnyCertificate,
 }
 
 impl Trust {
@@ -242,9 +242,9 @@ impl ServerCertVerifier for SignedOrPinned {
 /// Accepts any certificate: `tls=insecure`. An attacker who can change the traffic can read it, and
 /// can pretend to be the server.
 #[derive(Debug)]
-struct Anyone(Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

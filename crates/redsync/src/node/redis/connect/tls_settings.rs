@@ -44,7 +44,7 @@ impl TlsSettings {
         let trust = if is_verified {
             Trust::new(options.authorities.as_ref())?
         } else {
-            Trust::Anyone
+            Trust::AcceptAnyCertificate
         };
         let identity = options
             .client

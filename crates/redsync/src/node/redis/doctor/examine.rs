@@ -111,7 +111,7 @@ impl RedisNode {
                     self.is_under_sentinel(),
                 )),
             }
-            if let Server::Link(link) = &self.server {
+            if let Server::ReconnectingConnection(link) = &self.server {
                 let needed = link.replicas.as_ref().map_or(0, |replicas| replicas.needed);
                 findings.extend(unconfirmed(&info, needed));
             }
@@ -192,13 +192,13 @@ impl RedisNode {
 
     /// Finds a replica, or a member of a cluster that shares the locks with others.
     async fn wrong_role(&self, name: &LockName, info: &str) -> Result<Option<Finding>, NodeFault> {
-        let is_off = matches!(&self.server, Server::Link(link) if link.shared.dialler.address.failover == Failover::Off);
+        let is_off = matches!(&self.server, Server::ReconnectingConnection(link) if link.shared.dialler.address.failover == Failover::Off);
         if let Some(replica) = flaws::replica(info).filter(|_| !is_off || info::is_read_only(info))
         {
             return Ok(Some(finding(Severity::Error, replica)));
         }
         let is_cluster = info::field(info, "cluster_enabled") == Some("1")
-            || matches!(&self.server, Server::Link(link) if link.capabilities(|capabilities| capabilities.is_cluster) == Some(true));
+            || matches!(&self.server, Server::ReconnectingConnection(link) if link.capabilities(|capabilities| capabilities.is_cluster) == Some(true));
         if !is_cluster || matches!(self.server, Server::Cluster(_)) {
             return Ok(None);
         }

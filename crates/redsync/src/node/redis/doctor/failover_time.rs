@@ -27,7 +27,7 @@ impl RedisNode {
         max_expiry: Expiry,
     ) -> Option<Finding> {
         let (detector, silence, live) = match &self.server {
-            Server::Link(link) => match &link.shared.dialler.address.target {
+            Server::ReconnectingConnection(link) => match &link.shared.dialler.address.target {
                 Target::SentinelPrimary(watched) => (
                     Detector::Sentinels,
                     down_after_of(watched).await?,

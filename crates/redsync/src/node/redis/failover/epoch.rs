@@ -6,7 +6,7 @@
 //! marker, and FLUSHALL removes it. `marker.lua` reads it, and starts a new epoch if it is missing
 //! or names another primary. The client runs that script when it connects, and then about once a
 //! second while it sends requests. After each request that may grant or extend a lease, it reads
-//! the key in the same write; see `Link::exchange_with_epoch`.
+//! the key in the same write; see `ReconnectingConnection::exchange_with_epoch`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ use crate::node::redis::servers::info::earliest;
 use crate::node::redis::servers::sentinel::{LEFT_WITHIN, Sentinels};
 use crate::node::redis::servers::shards::{self, Shards};
 use crate::node::redis::servers::slots::{SlotMap, has_moved};
-use crate::node::redis::wire::{Broken, ErrorReply, Value};
+use crate::node::redis::wire::{ErrorReply, RequestError, Value};
 use crate::node::{NodeFault, Remedy, Uptime};
 use crate::protocol;
 use crate::protocol::failover::Epoch;
@@ -89,7 +89,7 @@ impl PrimaryEpoch {
     /// If the connection breaks, or if the failover guard cannot work on this server. Other
     /// refusals are no error: locks can still be inspected, but none is granted before the script
     /// succeeds.
-    pub(crate) async fn open<F: Future<Output = Result<Value, Broken>>>(
+    pub(crate) async fn open<F: Future<Output = Result<Value, RequestError>>>(
         send: impl Fn(Command) -> F,
         source: EpochSource,
         account: &Account,

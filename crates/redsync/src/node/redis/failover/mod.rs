@@ -27,7 +27,7 @@ use self::predecessor::{Predecessor, Predecessors};
 use super::client::Command;
 use super::connect::address::{Address, Failover, Target};
 use super::connect::connection::Connection;
-use super::connect::link::Link;
+use super::connect::link::ReconnectingConnection;
 use super::doctor::failover_time::{Detector, down_after_of};
 use super::keys::Keys;
 use super::servers::info::field;
@@ -181,7 +181,7 @@ impl RedisNode {
     ///
     /// Other libraries ignore the pause and trust their grants, so their leases stay.
     async fn displace(&self, claim: &Claim, other: &Holder) -> bool {
-        let Some(live) = self.sentinel_link().and_then(Link::live) else {
+        let Some(live) = self.sentinel_link().and_then(ReconnectingConnection::live) else {
             return false;
         };
         let Some(epoch) = live.epoch.as_ref().filter(|_| other.owner().is_some()) else {
@@ -363,8 +363,8 @@ impl RedisNode {
         Some(&self.sentinel_link()?.shared.dialler.address)
     }
 
-    pub(super) fn sentinel_link(&self) -> Option<&Link> {
-        let Server::Link(link) = &self.server else {
+    pub(super) fn sentinel_link(&self) -> Option<&ReconnectingConnection> {
+        let Server::ReconnectingConnection(link) = &self.server else {
             return None;
         };
         matches!(
@@ -378,7 +378,7 @@ impl RedisNode {
     /// gone, a new one is as good: a server that has taken over since has a new epoch.
     async fn connection_for(&self, name: &LockName) -> Result<Arc<Connection>, NodeFault> {
         match &self.server {
-            Server::Link(link) => link.connection().await,
+            Server::ReconnectingConnection(link) => link.connection().await,
             Server::Cluster(cluster) => cluster.link_of(name).await?.connection().await,
             Server::Client { .. } => Err(NodeFault::unreachable(
                 "the program's client has no failover guard",
@@ -390,7 +390,7 @@ impl RedisNode {
     /// are known.
     fn least_expiry(&self) -> Option<Duration> {
         let predecessors: &Predecessors = match &self.server {
-            Server::Link(link) => &link.shared.dialler.predecessors,
+            Server::ReconnectingConnection(link) => &link.shared.dialler.predecessors,
             Server::Cluster(cluster) => &cluster.predecessors,
             Server::Client { .. } => return None,
         };

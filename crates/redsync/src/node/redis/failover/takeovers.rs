@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::clock::{Clock, SystemClock};
 use crate::node::Claim;
 use crate::node::redis::connect::address::Address;
-use crate::node::redis::connect::link::Link;
+use crate::node::redis::connect::link::ReconnectingConnection;
 use crate::node::redis::failover::predecessor::Predecessor;
 use crate::protocol::failover::Progress;
 use crate::protocol::{Instant, LockName, Token};
@@ -23,7 +23,7 @@ pub(crate) struct Takeovers {
 
 struct Takeover {
     predecessor: Arc<Predecessor>,
-    link: Option<Arc<Link>>,
+    link: Option<Arc<ReconnectingConnection>>,
     /// How far each lease has come, and when it ends.
     leases: HashMap<(LockName, Token), (Progress, Instant)>,
     /// When this record can be dropped.
@@ -89,11 +89,15 @@ impl Takeovers {
     }
 
     /// Returns the connection to a former primary, which is at `address`.
-    pub(crate) fn link(&mut self, predecessor: &Arc<Predecessor>, address: Address) -> Arc<Link> {
+    pub(crate) fn link(
+        &mut self,
+        predecessor: &Arc<Predecessor>,
+        address: Address,
+    ) -> Arc<ReconnectingConnection> {
         Arc::clone(
             self.after(predecessor)
                 .link
-                .get_or_insert_with(|| Arc::new(Link::unreported(address))),
+                .get_or_insert_with(|| Arc::new(ReconnectingConnection::unreported(address))),
         )
     }
 

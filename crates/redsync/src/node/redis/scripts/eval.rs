@@ -97,6 +97,6 @@ impl RedisNode {
         fault
             .code()
             .is_some_and(|code| DEMOTED.contains(&code) || [SUBSCRIBED, LOGGED_OUT].contains(&code))
-            && matches!(&self.server, Server::Link(link) if link.live().is_none())
+            && matches!(&self.server, Server::ReconnectingConnection(link) if link.live().is_none())
     }
 }

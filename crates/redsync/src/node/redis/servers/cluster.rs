@@ -20,7 +20,7 @@ use crate::node::redis::client::{Command, Effect, Reply};
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::address::{Address, Members, Target};
 use crate::node::redis::connect::endpoint::Endpoint;
-use crate::node::redis::connect::link::Link;
+use crate::node::redis::connect::link::ReconnectingConnection;
 use crate::node::redis::failover::predecessor::Predecessors;
 use crate::node::redis::pushes::Pushes;
 use crate::node::redis::servers::discovery::{Replies, most_useful_fault, query_all};
@@ -45,7 +45,7 @@ pub(crate) struct Cluster {
 #[derive(Default)]
 struct Topology {
     /// The connection to each primary. It stays for as long as the primary has slots.
-    links: BTreeMap<HostAndPort, Arc<Link>>,
+    links: BTreeMap<HostAndPort, Arc<ReconnectingConnection>>,
     /// The primary that keeps each slot. Empty until the first refresh.
     owners: Vec<Option<HostAndPort>>,
     /// All members in the latest slot map, including replicas.
@@ -249,7 +249,7 @@ impl Cluster {
     pub(crate) async fn link(
         &self,
         slot: Option<u16>,
-    ) -> Result<(HostAndPort, Arc<Link>), NodeFault> {
+    ) -> Result<(HostAndPort, Arc<ReconnectingConnection>), NodeFault> {
         if let Some(found) = self.known_link(slot) {
             return Ok(found);
         }
@@ -263,7 +263,10 @@ impl Cluster {
     }
 
     /// As [`link`](Self::link), from the cached slot map.
-    pub(crate) fn known_link(&self, slot: Option<u16>) -> Option<(HostAndPort, Arc<Link>)> {
+    pub(crate) fn known_link(
+        &self,
+        slot: Option<u16>,
+    ) -> Option<(HostAndPort, Arc<ReconnectingConnection>)> {
         let topology = self.topology.lock();
         let owner = match slot {
             Some(slot) => topology.owners.get(usize::from(slot))?.as_ref()?,
@@ -273,19 +276,24 @@ impl Cluster {
     }
 
     /// Returns the connection to the primary that keeps the lock `name`.
-    pub(crate) async fn link_of(&self, name: &LockName) -> Result<Arc<Link>, NodeFault> {
+    pub(crate) async fn link_of(
+        &self,
+        name: &LockName,
+    ) -> Result<Arc<ReconnectingConnection>, NodeFault> {
         Ok(self.link(Some(slot_of(name.as_str().as_bytes()))).await?.1)
     }
 
     /// As [`link_of`](Self::link_of), from the cached slot map.
-    pub(crate) fn known_link_of(&self, name: &LockName) -> Option<Arc<Link>> {
+    pub(crate) fn known_link_of(&self, name: &LockName) -> Option<Arc<ReconnectingConnection>> {
         Some(self.known_link(Some(slot_of(name.as_str().as_bytes())))?.1)
     }
 
     /// Returns the connections to all primaries with their addresses, in a stable order.
-    pub(crate) async fn links(&self) -> Result<Vec<(String, Arc<Link>)>, NodeFault> {
+    pub(crate) async fn links(
+        &self,
+    ) -> Result<Vec<(String, Arc<ReconnectingConnection>)>, NodeFault> {
         self.link(None).await?;
-        let named = |((host, port), link): (&HostAndPort, &Arc<Link>)| {
+        let named = |((host, port), link): (&HostAndPort, &Arc<ReconnectingConnection>)| {
             (format!("{host}:{port}"), Arc::clone(link))
         };
         Ok(self.topology.lock().links.iter().map(named).collect())
@@ -307,7 +315,7 @@ impl Cluster {
 
     /// Returns the connection to the server that a redirection names. If its name is unknown,
     /// returns those to all primaries that it may be.
-    fn links_to(&self, named: &Redirected) -> Vec<Arc<Link>> {
+    fn links_to(&self, named: &Redirected) -> Vec<Arc<ReconnectingConnection>> {
         match named {
             Redirected::To(address) => vec![self.link_to(address)],
             Redirected::Unnamed(port) => {
@@ -318,14 +326,14 @@ impl Cluster {
         }
     }
 
-    fn link_to(&self, address: &HostAndPort) -> Arc<Link> {
+    fn link_to(&self, address: &HostAndPort) -> Arc<ReconnectingConnection> {
         let mut topology = self.topology.lock();
         let link = topology.links.entry(address.clone());
         Arc::clone(link.or_insert_with(|| Arc::new(self.open(address))))
     }
 
-    fn open(&self, address: &HostAndPort) -> Link {
-        Link::member(
+    fn open(&self, address: &HostAndPort) -> ReconnectingConnection {
+        ReconnectingConnection::member(
             self.address_of(address),
             Arc::clone(&self.pushes),
             Arc::clone(&self.predecessors),

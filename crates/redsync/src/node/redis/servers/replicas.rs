@@ -12,19 +12,19 @@ use tokio::sync::Mutex;
 
 use crate::node::NodeFault;
 use crate::node::redis::client::{Command, Reply};
-use crate::node::redis::connect::link::Link;
+use crate::node::redis::connect::link::ReconnectingConnection;
 use crate::node::redis::replies::unexpected;
 
 /// Confirms leases on a server's replicas.
 pub(crate) struct Replicas {
     pub(crate) needed: u32,
     /// A second connection, because `WAIT` blocks it.
-    link: Link,
+    link: ReconnectingConnection,
     rounds: Rounds,
 }
 
 impl Replicas {
-    pub(crate) fn new(needed: u32, link: Link) -> Self {
+    pub(crate) fn new(needed: u32, link: ReconnectingConnection) -> Self {
         Self {
             needed,
             link,
@@ -40,7 +40,7 @@ impl Replicas {
     /// # Errors
     ///
     /// If too few replicas have it in time. The lease remains on the server nevertheless.
-    pub(crate) async fn confirm(&self, primary: &Link) -> Result<(), NodeFault> {
+    pub(crate) async fn confirm(&self, primary: &ReconnectingConnection) -> Result<(), NodeFault> {
         // A key in the marker's slot stays on this server while the lock's slot moves.
         let live = primary.live();
         let key = live

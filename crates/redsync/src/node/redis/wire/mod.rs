@@ -5,7 +5,7 @@
 //! that can run now. The driver is a task that also reads the replies, and wakes each caller.
 //!
 //! Each request is either not sent, or sent once. It then has a reply, or an unknown outcome: see
-//! [`Broken`].
+//! [`RequestError`].
 
 mod command;
 mod decode;
@@ -27,7 +27,7 @@ pub use self::command::Command;
 pub(crate) use self::command::Effect;
 use self::decode::{Decoder, Message};
 use self::requests::Requests;
-pub(crate) use self::value::{Broken, ErrorReply, KEYLESS, Value};
+pub(crate) use self::value::{ErrorReply, KEYLESS, RequestError, Value};
 use crate::sync::{Mutex, MutexGuard};
 
 /// The bytes to and from a server.
@@ -36,7 +36,7 @@ pub(crate) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
 /// A connection to one server.
-pub(crate) struct Wire {
+pub(crate) struct Multiplexer {
     state: Mutex<State>,
     /// Lock order: `stream` before `state`.
     stream: Mutex<Outgoing>,
@@ -47,7 +47,7 @@ struct State {
     requests: Requests,
     driver: Option<Waker>,
     /// Why no request can be sent any more.
-    broken: Option<Broken>,
+    broken: Option<RequestError>,
     /// True if the other side closes the connection at a command without a key.
     needs_keys: bool,
     flush: Flush,
@@ -89,7 +89,7 @@ struct Outgoing {
 /// The handler for pushes. A push's first element is its kind.
 pub(crate) type OnPush = Box<dyn FnMut(&[Value]) + Send>;
 
-impl Wire {
+impl Multiplexer {
     /// A connection over `transport`, and its driver. The connection works while the driver runs,
     /// and breaks when it is dropped.
     pub(crate) fn new(transport: Box<dyn Transport>, on_push: OnPush) -> (Arc<Self>, Driver) {
@@ -141,7 +141,7 @@ impl Wire {
     ) -> [Pending; N] {
         let mut state = self.state.lock();
         if let Some(broken) = &state.broken {
-            return commands.map(|_| Pending(PendingState::Broken(broken.clone())));
+            return commands.map(|_| Pending(PendingState::RequestError(broken.clone())));
         }
         if state.needs_keys && !commands.iter().all(|command| command.is_routable()) {
             return commands.map(|_| Pending(PendingState::Refused));
@@ -248,7 +248,7 @@ impl Wire {
             stream.written
         };
         let mut state = self.state.lock();
-        let broken = Broken {
+        let broken = RequestError {
             is_sent: false,
             cause: Arc::new(cause),
         };
@@ -261,21 +261,21 @@ impl Wire {
 pub(crate) struct Pending(PendingState);
 
 enum PendingState {
-    Slot(Arc<Wire>, u32),
-    Broken(Broken),
+    Slot(Arc<Multiplexer>, u32),
+    RequestError(RequestError),
     Refused,
     Taken,
 }
 
 impl Future for Pending {
-    type Output = Result<Value, Broken>;
+    type Output = Result<Value, RequestError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let reply = match &self.0 {
             PendingState::Slot(wire, slot) => {
                 ready!(wire.state.lock().requests.poll(*slot, context.waker()))
             }
-            PendingState::Broken(broken) => Err(broken.clone()),
+            PendingState::RequestError(broken) => Err(broken.clone()),
             PendingState::Refused => Ok(Value::Error(ErrorReply::new(format!(
                 "{KEYLESS} it passes on only commands with a key"
             )))),
@@ -302,7 +302,7 @@ impl Drop for Pending {
 /// Reads the replies, and writes what callers have left to it. Completes when the connection has
 /// broken.
 pub(crate) struct Driver {
-    wire: Arc<Wire>,
+    wire: Arc<Multiplexer>,
     decoder: Decoder,
     /// The received bytes. Those from `begin` to `end` are not decoded yet.
     input: Vec<u8>,

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::mem::{replace, take};
 use std::task::{Poll, Waker};
 
-use super::Broken;
+use super::RequestError;
 use super::command::Command;
 use super::value::Value;
 
@@ -62,7 +62,7 @@ enum Recipient {
 enum Slot {
     Free,
     Waiting(Option<Waker>),
-    Ready(Result<Value, Broken>),
+    Ready(Result<Value, RequestError>),
     /// The caller has gone. The reply will still come.
     Abandoned,
 }
@@ -213,11 +213,11 @@ impl Requests {
 
     /// Fails all requests. Those that end after the first `written` bytes never reached the server
     /// as a whole, so it has not applied them.
-    pub(super) fn fail(&mut self, written: u64, broken: &Broken, woken: &mut Vec<Waker>) {
+    pub(super) fn fail(&mut self, written: u64, broken: &RequestError, woken: &mut Vec<Waker>) {
         self.close_batch();
         self.out.clear();
         for Expected { recipient, end } in take(&mut self.expected) {
-            let broken = Broken {
+            let broken = RequestError {
                 is_sent: end <= written,
                 ..broken.clone()
             };
@@ -250,7 +250,7 @@ impl Requests {
         }
     }
 
-    fn fill(&mut self, slot: u32, reply: Result<Value, Broken>, woken: &mut Vec<Waker>) {
+    fn fill(&mut self, slot: u32, reply: Result<Value, RequestError>, woken: &mut Vec<Waker>) {
         self.waiting -= 1;
         match replace(&mut self.slots[slot as usize], Slot::Ready(reply)) {
             Slot::Waiting(waker) => woken.extend(waker),
@@ -260,7 +260,7 @@ impl Requests {
 
     /// Returns the reply in `slot`, and frees the slot. If there is none yet, `waker` is woken when
     /// it comes.
-    pub(super) fn poll(&mut self, slot: u32, waker: &Waker) -> Poll<Result<Value, Broken>> {
+    pub(super) fn poll(&mut self, slot: u32, waker: &Waker) -> Poll<Result<Value, RequestError>> {
         let present = &mut self.slots[slot as usize];
         if let Slot::Waiting(known) = present {
             match known {

@@ -20,10 +20,10 @@ struct Server {
 
 impl Server {
     /// A connection whose pipe holds `room` bytes.
-    fn start(room: usize) -> (Arc<Wire>, Self) {
+    fn start(room: usize) -> (Arc<Multiplexer>, Self) {
         let (client, stream) = duplex(room);
         let (pushed, pushes) = mpsc::channel();
-        let (wire, driver) = Wire::new(
+        let (wire, driver) = Multiplexer::new(
             Box::new(client),
             Box::new(move |push| _ = pushed.send(push.to_vec())),
         );
@@ -265,7 +265,7 @@ fn a_caller_that_goes_may_take_another_one_with_it() {
     }
     let (gone, are_gone) = mpsc::channel();
     std::thread::spawn(move || {
-        let (wire, _driver) = Wire::new(Box::new(duplex(64).0), Box::new(|_| ()));
+        let (wire, _driver) = Multiplexer::new(Box::new(duplex(64).0), Box::new(|_| ()));
         let (mut first, second) = (
             wire.send(&command("GET", &["a"])),
             wire.send(&command("GET", &["b"])),
@@ -322,7 +322,7 @@ async fn a_request_that_left_before_a_failure_in_the_same_write_was_sent() {
             Poll::Ready(Ok(()))
         }
     }
-    let (wire, driver) = Wire::new(Box::new(Records(0)), Box::new(|_| ()));
+    let (wire, driver) = Multiplexer::new(Box::new(Records(0)), Box::new(|_| ()));
     let whole = wire.send(&command("GET", &["a"]));
     let partial = wire.send(&command("GET", &[&"b".repeat(20_000)]));
     driver.await;

@@ -43,13 +43,13 @@ impl ErrorReply {
 
 /// Why a request has no reply.
 #[derive(Clone, Debug)]
-pub(crate) struct Broken {
+pub(crate) struct RequestError {
     /// False if the server certainly never got the whole request.
     pub(crate) is_sent: bool,
     pub(crate) cause: Arc<io::Error>,
 }
 
-impl Broken {
+impl RequestError {
     /// True if the client closed the connection because a reply exceeded the decoder's limit.
     pub(crate) fn is_reply_too_large(&self) -> bool {
         self.cause.get_ref().and_then(|cause| cause.downcast_ref()) == Some(&DecodeError::TooLarge)
