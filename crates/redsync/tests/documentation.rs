@@ -8,10 +8,7 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 #[test]
 fn every_test_that_the_safety_page_names_exists() {
-    let code = files(&Path::new(ROOT).join("crates"), "rs")
-        .iter()
-        .map(read)
-        .collect::<String>();
+    let code = rust_files().iter().map(read).collect::<String>();
     let page = read(Path::new(ROOT).join("docs/internals/safety-tests.md"));
     let tests: Vec<&str> = quoted(&page).filter(|text| is_test_name(text)).collect();
     assert!(
@@ -81,8 +78,14 @@ fn every_rust_block_of_a_page_is_compiled() {
 
 #[test]
 fn every_file_of_tests_is_in_a_program() {
-    for package in
-        ["crates/redsync", "crates/redsync-cli"].map(|package| Path::new(ROOT).join(package))
+    for package in [
+        "crates/redsync",
+        "crates/redsync-cli",
+        "crates/redsync-conformance",
+        "testing/model",
+        "testing/testkit",
+    ]
+    .map(|package| Path::new(ROOT).join(package))
     {
         let (main, manifest) = (
             read(package.join("tests/main.rs")),
@@ -105,7 +108,7 @@ fn every_file_of_tests_is_in_a_program() {
 #[test]
 fn every_test_that_reads_proc_is_marked_for_linux() {
     let mut unmarked = Vec::new();
-    for file in files(&Path::new(ROOT).join("crates"), "rs") {
+    for file in rust_files() {
         let (name, code) = (file.file_stem().unwrap().to_string_lossy(), read(&file));
         if !file.iter().any(|part| part == "tests")
             || code.contains("#![cfg(target_os = \"linux\")]")
@@ -156,6 +159,15 @@ fn is_test_name(text: &str) -> bool {
     let is_identifier =
         |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '_';
     text.chars().all(is_identifier) && text.matches('_').count() >= 3
+}
+
+/// The code of the published crates, and of those that test them.
+fn rust_files() -> Vec<PathBuf> {
+    let folders = ["crates", "testing"].map(|folder| Path::new(ROOT).join(folder));
+    folders
+        .iter()
+        .flat_map(|folder| files(folder, "rs"))
+        .collect()
 }
 
 pub(crate) fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {

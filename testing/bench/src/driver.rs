@@ -1,4 +1,4 @@
-//! Programs in `bench/peers`, which measure libraries of other languages.
+//! Programs in `testing/bench/peers`, which measure libraries of other languages.
 
 use std::error::Error;
 use std::process::Command;

@@ -64,7 +64,7 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
     Ok(())
 }
 
-/// Installs the programs in `bench/peers`. Returns a line for each library; see
+/// Installs the programs in `testing/bench/peers`. Returns a line for each library; see
 /// `scripts/bench-peers`.
 fn installed() -> Result<String, Box<dyn Error>> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/bench-peers");

@@ -6,8 +6,10 @@ use std::time::Duration;
 use redsync_proto::failover::{Epoch, Incarnation};
 use redsync_testkit::RedisServer;
 
-const MARKER_SCRIPT: &str = include_str!("../../redsync/src/node/redis/scripts/marker.lua");
-const DISPLACE_SCRIPT: &str = include_str!("../../redsync/src/node/redis/scripts/displace.lua");
+const MARKER_SCRIPT: &str =
+    include_str!("../../../crates/redsync/src/node/redis/scripts/marker.lua");
+const DISPLACE_SCRIPT: &str =
+    include_str!("../../../crates/redsync/src/node/redis/scripts/displace.lua");
 
 /// What may happen to a primary between two runs of the marker's script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
