@@ -5,19 +5,12 @@
 //! `REDSYNC_DIFFERENTIAL_OPERATIONS` is how many requests each kind gets, `REDSYNC_SEED` has the
 //! same ones made again.
 
-#[path = "differential/hunt.rs"]
 mod hunt;
-#[path = "differential/library.rs"]
 mod library;
-#[path = "differential/modelled.rs"]
 mod modelled;
-#[path = "differential/operation.rs"]
 mod operation;
-#[path = "differential/slip.rs"]
 mod slip;
-#[path = "differential/terms.rs"]
 mod terms;
-#[path = "differential/world.rs"]
 mod world;
 
 use std::path::Path;

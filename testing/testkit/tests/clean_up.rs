@@ -80,7 +80,7 @@ fn a_killed_test_process_leaves_nothing_behind() {
     let mut victim = Command::new(env::current_exe().unwrap())
         .args([
             "--exact",
-            "a_killed_test_process_leaves_nothing_behind",
+            "clean_up::a_killed_test_process_leaves_nothing_behind",
             "--nocapture",
         ])
         .env(VICTIM_VARIABLE, "1")
