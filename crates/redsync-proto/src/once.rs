@@ -1,9 +1,9 @@
-//! A job that runs once in each period: when it is due.
+//! Decides when a job that runs once per period is due.
 //!
 //! A *run record* on a majority of nodes says when the last run began. It is a lease that only the
 //! next run releases. Its remaining TTL shows its age, so no wall clock has to be right. A second
-//! lease, the *call record*, says that a caller recently skipped the job. The names of methods call
-//! a run record a `mark`.
+//! lease, the *call record*, says that a caller recently skipped the job. In method names, `mark`
+//! means a run record.
 //!
 //! A run begins when its caller arrives, however long that caller then waits for the lock. So a
 //! late start does not delay the next run.
@@ -42,7 +42,7 @@ impl Period {
     /// distinguish it from a short record.
     const RECORD_PERIODS: u32 = 5;
 
-    /// A period of `length`.
+    /// Returns a period of `length`.
     ///
     /// # Errors
     ///
@@ -53,16 +53,17 @@ impl Period {
             let reason = format!("{length:?} is not in whole seconds from 1 s to 1,000 days");
             return Err(InvalidOption::new("period", reason));
         }
+
         Ok(Self { seconds })
     }
 
-    /// The length of the period.
+    /// Returns the length of the period.
     pub const fn length(self) -> Duration {
         Duration::from_secs(self.seconds)
     }
 
-    /// How long until the job is due, if its last run began `ago`. `is_called` is true if a caller
-    /// has skipped it within the last [`silence`](Self::silence).
+    /// Returns how long until the job is due, if its last run began `ago`. `is_called` is true if a
+    /// caller has skipped it within the last [`silence`](Self::silence).
     ///
     /// A job that is called rarely is due after two thirds of the period. So a daily job still runs
     /// when it is called after 23 hours, because clocks went forward, or earlier still after random
@@ -77,11 +78,12 @@ impl Period {
         } else {
             self.third().saturating_sub(self.slack())
         };
+
         (self.length() - early).saturating_sub(ago)
     }
 
-    /// The tolerance for a scheduler's jitter: 1 % of the period, and at most 30 s. The job is due
-    /// this much before a full period.
+    /// Returns the tolerance for a scheduler's jitter: 1 % of the period, and at most 30 s. The job
+    /// is due this much before a full period.
     ///
     /// Without it, hourly calls could miss a daily job by milliseconds, and run it every 25 hours.
     /// It is less than a minute, so that a call in every minute does not run a job a minute early.
@@ -89,7 +91,7 @@ impl Period {
         (self.length() / 100).min(Duration::from_secs(30))
     }
 
-    /// How long nodes remember that a caller skipped the job: 2/7 of the period, plus the
+    /// Returns how long nodes remember that a caller skipped the job: 2/7 of the period, plus the
     /// [slack](Self::slack).
     ///
     /// For a daily job, that is more than the 6 hours between four calls a day. It is less than the
@@ -100,8 +102,8 @@ impl Period {
         self.length() * 2 / 7 + self.slack()
     }
 
-    /// A third of the period. A call within this time after the start of a run is not recorded as
-    /// skipped, because it belongs to the same scheduled start, on another machine.
+    /// Returns a third of the period. A call within this time after the start of a run is not
+    /// recorded as skipped, because it belongs to the same scheduled start, on another machine.
     pub fn third(self) -> Duration {
         self.length() / 3
     }
@@ -121,10 +123,12 @@ impl Period {
             Uptime::AtLeast(uptime) => uptime,
             Uptime::Contested(_) | Uptime::Unknown => Duration::ZERO,
         };
+
         let wait = |ago: Duration| self.wait(ago.saturating_sub(waited), known.is_called);
         let certain = known
             .ago
             .filter(|ago| *ago <= remembered || !at_most_once || !wait(*ago).is_zero());
+
         // A run that the node has forgotten began before the node started.
         let ago = certain.unwrap_or(remembered);
         match wait(ago) {
@@ -140,21 +144,21 @@ impl Period {
         }
     }
 
-    /// The TTL of a new record for a run that began `ago`. A run of more than two periods counts as
-    /// two.
+    /// Returns the TTL of a new record for a run that began `ago`. A run of more than two periods
+    /// counts as two.
     pub fn mark_expiry(self, ago: Duration) -> Duration {
         self.length() * Self::RECORD_PERIODS - ago.min(self.length() * 2)
     }
 
-    /// How long ago the run began whose record has the TTL `left`. `None` for a short record, and
-    /// for a run that is long over.
+    /// Returns how long ago the run began whose record has the TTL `left`. `None` for a short
+    /// record, and for a run that is long over.
     pub fn began(self, left: Duration) -> Option<Duration> {
         (left > self.length() * 2)
             .then(|| (self.length() * Self::RECORD_PERIODS).saturating_sub(left))
     }
 
-    /// The period numbers of all records that a node can have when its clock shows `micros`, the
-    /// highest first.
+    /// Returns the period numbers of all records that a node can have when its clock shows
+    /// `micros`, the highest first.
     ///
     /// The next period is included, because a clock may be set back, and a promoted replica has
     /// another clock.
@@ -163,7 +167,8 @@ impl Period {
         (present.saturating_sub(Self::RECORD_PERIODS.into())..=present + 1).rev()
     }
 
-    /// The period number for a new record, when a clock shows `micros`, of a run that began `ago`.
+    /// Returns the period number for a new record, when a clock shows `micros`, of a run that began
+    /// `ago`.
     ///
     /// The first release reads the number as the period that has had its run. So a short run that
     /// crosses into a new period gets the previous number. A long run gets the current one, so that
@@ -190,13 +195,14 @@ impl Period {
         }
     }
 
-    /// How long ago period `number` began, when a clock shows `micros`. Zero if it has not begun.
+    /// Returns how long ago period `number` began, when a clock shows `micros`. Zero if it has not
+    /// begun.
     pub fn since_start_of(self, number: u64, micros: u64) -> Duration {
         (self.time_of(self.number_at(micros)) + self.since_its_start(micros))
             .saturating_sub(self.time_of(number))
     }
 
-    /// The number of the period that contains `micros`, in microseconds since 1970.
+    /// Returns the number of the period that contains `micros`, in microseconds since 1970.
     ///
     /// A period begins an eleventh of its length before its [nominal time](Self::time_of). So
     /// callers that are scheduled for that time agree on the period, even if their clocks differ
@@ -206,18 +212,18 @@ impl Period {
         micros.saturating_add(length / 11) / length
     }
 
-    /// How long ago the current period began, when a clock shows `micros`.
+    /// Returns how long ago the current period began, when a clock shows `micros`.
     pub const fn since_its_start(self, micros: u64) -> Duration {
         let length = self.seconds * 1_000_000;
         Duration::from_micros(micros.saturating_add(length / 11) % length)
     }
 
-    /// The nominal time of period `number`, since 1970: the number times the length.
+    /// Returns the nominal time of period `number`, since 1970: the number times the length.
     pub const fn time_of(self, number: u64) -> Duration {
         Duration::from_secs(number.saturating_mul(self.seconds))
     }
 
-    /// The name of the run record of the job `name` in period `number`.
+    /// Returns the name of the run record of the job `name` in period `number`.
     ///
     /// # Errors
     ///
@@ -226,8 +232,8 @@ impl Period {
         self.lease_name(name, self.time_of(number).as_secs())
     }
 
-    /// The name of the call record: the lease that says that a caller recently skipped the job
-    /// `name`.
+    /// Returns the name of the call record: the lease that says that a caller recently skipped the
+    /// job `name`.
     ///
     /// # Errors
     ///
@@ -242,9 +248,11 @@ impl Period {
         let (job, rest) = name.as_str().rsplit_once(Self::INFIX)?;
         let (seconds, end) = rest.split_once(':')?;
         let period = Self::new(Duration::from_secs(seconds.parse().ok()?)).ok()?;
+
         let is_mark = end
             .parse::<u64>()
             .is_ok_and(|time| time % period.seconds == 0);
+
         (is_mark || end == "called").then_some((job, period, is_mark))
     }
 
@@ -253,11 +261,13 @@ impl Period {
     fn lease_name(self, name: &LockName, end: impl Display) -> Result<LockName, InvalidOption> {
         let suffix = format!("{}{}:{end}", Self::INFIX, self.seconds);
         LockName::new(format!("{name}{suffix}")).map_err(|_| {
-            let (bytes, most) = (name.as_str().len(), LockName::MAX_BYTES - suffix.len());
-            let reason = match bytes > most {
-                true => format!("it has {bytes} bytes; the most for a job with this period is {most}"),
-                false => "a job's name cannot have \":redsync\" at this place, because servers keep other keys there".into(),
-            };
+let bytes = name.as_str().len();
+let most = LockName::MAX_BYTES - suffix.len();
+let reason = if bytes > most {
+format!("it has {bytes} bytes; the most for a job with this period is {most}")
+} else {
+"a job's name cannot have \":redsync\" at this place, because servers keep other keys there".into()
+};
             InvalidOption::new("name", reason)
         })
     }
@@ -298,12 +308,13 @@ impl JobVote {
         if votes.contains(&Self::Ran) {
             return Some(Self::Ran);
         }
+
         let due = votes.iter().filter(|vote| **vote == Self::Due).count();
         (due >= quorum.majority()).then_some(Self::Due)
     }
 
-    /// True if the job counts as due because no node has a recent record, although some nodes may
-    /// have lost one.
+    /// Returns true if the job counts as due because no node has a recent record, although some
+    /// nodes may have lost one.
     ///
     /// SAFETY RULE (protocol §12): pass the `votes` of all nodes that reply. Otherwise, nodes that
     /// lost their data could form a majority before the reply with a record arrives.
@@ -317,17 +328,19 @@ impl JobVote {
                     }
             )
         };
+
         !votes.contains(&Self::Ran) && votes.iter().filter(is_due).count() >= quorum.majority()
     }
 
-    /// How long until the job is due, or presumed to be, on a majority of nodes. `None` if fewer
-    /// have voted, or if it has run.
+    /// Returns how long until the job is due, or presumed to be, on a majority of nodes. `None` if
+    /// fewer have voted, or if it has run.
     pub fn wait_for_majority(votes: &[Self], quorum: Quorum) -> Option<Duration> {
         let wait = |vote: &Self| match vote {
             Self::Due => Some(Duration::ZERO),
             Self::Ran => None,
             Self::Unknown { wait } => Some(*wait),
         };
+
         let mut waits = votes.iter().map(wait).collect::<Option<Vec<_>>>()?;
         waits.sort_unstable();
         waits.get(quorum.majority() - 1).copied()

@@ -1,8 +1,9 @@
-//! A job that runs once at each time of a schedule: when it is due. The caller has the calendar.
+//! Decides when a job that runs once at each scheduled time is due. The caller evaluates the
+//! calendar.
 //!
-//! A call belongs to one [`ScheduledTime`]. The job's *run record* on a majority of nodes has the
-//! time of the last run. A node cannot replace a lease in one step, so there are two names for
-//! records, and a new record takes the place of the older one.
+//! A call belongs to one [`ScheduledTime`]. The job's *run record* on a majority of nodes stores
+//! the time of the last run. A node cannot replace a lease in one step, so there are two record
+//! names, and a new record takes the place of the older one.
 //!
 //! SAFETY RULE (protocol §12): a node takes no record of a time until its own clock is within the
 //! [lead](ScheduledTime::lead) of that time. So a node that has been up since then has seen every
@@ -26,46 +27,47 @@ pub struct ScheduledTime {
     pub schedule: u32,
 }
 
-/// What a node has under the two [names](ScheduledTime::names) of a job's records.
+/// The records that a node stores under a job's two record [names](ScheduledTime::names).
 pub type ScheduledRuns = [Option<ScheduledTime>; 2];
 
 impl ScheduledTime {
     /// How far a caller's clock may be ahead of a node's.
     pub const TOLERANCE: Duration = Duration::from_secs(300);
 
-    const MOST_EARLY: Duration = Duration::from_secs(30);
+    const MAX_EARLY: Duration = Duration::from_secs(30);
 
     /// Servers report their uptime in whole seconds.
-    const LEAST_LEAD: Duration = Duration::from_secs(2);
+    const MIN_LEAD: Duration = Duration::from_secs(2);
 
     /// How long a record lasts after the next time.
     const RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
 
-    /// True if a call at `now`, which is between this time and the next, is an early call for the
-    /// next.
+    /// Returns true if a call at `now`, which is between this time and the next, is an early call
+    /// for the next.
     pub fn is_early_for_next(self, now: Duration) -> bool {
         Duration::from_secs(self.until).saturating_sub(now)
-            <= (self.gap() / 10).min(Self::MOST_EARLY)
+            <= (self.gap() / 10).min(Self::MAX_EARLY)
     }
 
-    /// How long before this time a node accepts a run of it.
+    /// Returns how long before this time a node accepts a run of it.
     ///
     /// After its start, a node is in doubt about the times within a lead. A job that runs
     /// `at_most_once` loses those, so it has a shorter lead if its times are close together.
     pub fn lead(self, at_most_once: bool) -> Duration {
         if at_most_once {
-            self.gap().clamp(Self::LEAST_LEAD, Self::TOLERANCE)
+            self.gap().clamp(Self::MIN_LEAD, Self::TOLERANCE)
         } else {
             Self::TOLERANCE
         }
     }
 
-    /// How long until a node whose `clock` shows this accepts a run of this time. Zero if it does.
+    /// Returns how long until a node accepts a run of this time, given the node's `clock`. Zero if
+    /// it already does.
     pub fn too_early_by(self, clock: Duration, at_most_once: bool) -> Duration {
         Duration::from_secs(self.time).saturating_sub(clock + self.lead(at_most_once))
     }
 
-    /// True if a record of this time makes `call` needless.
+    /// Returns true if a record of this time means that `call` does not need to run.
     ///
     /// A machine in another time zone has other times for the same text. It shares the run of this
     /// one.
@@ -73,7 +75,8 @@ impl ScheduledTime {
         call.time <= self.time || call.schedule == self.schedule && call.time < self.until
     }
 
-    /// One node's vote on a call for this time. `None` if that is [too early](Self::too_early_by).
+    /// Returns one node's vote on a call for this time. `None` if the call is
+    /// [too early](Self::too_early_by).
     ///
     /// An older record does not show that a restarted node has kept its last writes, so it removes
     /// no doubt.
@@ -87,9 +90,11 @@ impl ScheduledTime {
         if Self::latest(runs).is_some_and(|(_, last)| last.covers(self)) {
             return Some(JobVote::Ran);
         }
+
         if !self.too_early_by(clock, at_most_once).is_zero() {
             return None;
         }
+
         let accepted_for =
             (clock + self.lead(at_most_once)).saturating_sub(Duration::from_secs(self.time));
         Some(match uptime {
@@ -105,7 +110,7 @@ impl ScheduledTime {
         })
     }
 
-    /// The record of the last run, and the index of its name.
+    /// Returns the record of the last run, and the index of its name.
     pub fn latest(runs: ScheduledRuns) -> Option<(usize, Self)> {
         let runs = runs
             .into_iter()
@@ -114,8 +119,8 @@ impl ScheduledTime {
         runs.max_by_key(|(_, run)| run.time)
     }
 
-    /// The index of the name that a record of this time gets. `None` if the node has this time, or
-    /// a later one.
+    /// Returns the index of the name that a record of this time gets. `None` if the node has this
+    /// time, or a later one.
     ///
     /// SAFETY RULE (protocol §12): never the name of the latest record, because the writer may
     /// crash between its release and its write.
@@ -126,12 +131,12 @@ impl ScheduledTime {
         }
     }
 
-    /// The TTL of a record of this time, on a node whose `clock` shows this.
+    /// Returns the TTL for a record of this time, given the node's `clock`.
     pub fn record_expiry(self, clock: Duration) -> Duration {
         Duration::from_secs(self.until).saturating_sub(clock) + Self::RETENTION
     }
 
-    /// The two names of the records of `job`.
+    /// Returns the two names of the records of `job`.
     ///
     /// # Errors
     ///
@@ -143,16 +148,16 @@ impl ScheduledTime {
                 "for a job with a schedule",
             )
         };
-        Ok([name(NAME_ENDS[0])?, name(NAME_ENDS[1])?])
+        Ok([name(NAME_SUFFIXES[0])?, name(NAME_SUFFIXES[1])?])
     }
 
-    /// The job, if `name` has the form of one of these [names](Self::names).
+    /// Returns the job, if `name` has the form of one of these [names](Self::names).
     pub fn job_of(name: &LockName) -> Option<&str> {
         let (job, end) = name.as_str().rsplit_once(Period::INFIX)?;
-        NAME_ENDS.contains(&end).then_some(job)
+        NAME_SUFFIXES.contains(&end).then_some(job)
     }
 
-    /// The payload of a record's token: `TIME UNTIL HASH`.
+    /// Returns the payload of a record's token: `TIME UNTIL HASH`.
     pub fn payload(self) -> String {
         format!("{} {} {:08x}", self.time, self.until, self.schedule)
     }
@@ -160,10 +165,9 @@ impl ScheduledTime {
     /// Reads a [payload](Self::payload). Later versions may add words.
     pub fn in_payload(payload: &str) -> Option<Self> {
         let mut words = payload.split(' ');
-        let (time, until) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
         Some(Self {
-            time,
-            until,
+            time: words.next()?.parse().ok()?,
+            until: words.next()?.parse().ok()?,
             schedule: u32::from_str_radix(words.next()?, 16).ok()?,
         })
     }
@@ -173,7 +177,7 @@ impl ScheduledTime {
     }
 }
 
-const NAME_ENDS: [&str; 2] = ["at:0", "at:1"];
+const NAME_SUFFIXES: [&str; 2] = ["at:0", "at:1"];
 
 #[cfg(test)]
 mod tests {

@@ -21,7 +21,7 @@ impl Slots {
     /// every slot.
     pub const MOST: u32 = 256;
 
-    /// A semaphore with `number` slots.
+    /// Returns a semaphore with `number` slots.
     ///
     /// # Errors
     ///
@@ -43,27 +43,26 @@ impl Slots {
         }
     }
 
-    /// The number of slots.
+    /// Returns the number of slots.
     pub const fn number(self) -> u32 {
         self.0
     }
 
-    /// The token of the capacity lease, which records the number of slots on the nodes. It contains
-    /// no random bytes, because all callers with the same number share it.
+    /// Returns the token of the capacity lease, which records the number of slots on the nodes. It
+    /// contains no random bytes, because all callers with the same number share it.
     ///
     /// # Errors
     ///
     /// Never fails for a valid number of slots.
     pub fn token(self) -> Result<Token, InvalidOption> {
-        Ok(Token::new(
-            [0; Token::RANDOM_BYTES],
-            &OwnerLabel::new(format!("{}{LABEL}", self.0))?,
-        ))
+        let owner = OwnerLabel::new(format!("{}{LABEL}", self.0))?;
+        Ok(Token::new([0; Token::RANDOM_BYTES], &owner))
     }
 
     /// Reads the number of slots from the token of a capacity lease. `None` for any other token.
     pub fn in_token(token: &str) -> Option<Self> {
-        Self::new(owner_in(token)?.strip_suffix(LABEL)?.parse().ok()?).ok()
+        let number = owner_in(token)?.strip_suffix(LABEL)?.parse().ok()?;
+        Self::new(number).ok()
     }
 }
 

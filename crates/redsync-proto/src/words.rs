@@ -26,6 +26,7 @@ pub fn utf_16(bytes: &[u8]) -> Option<Vec<u16>> {
         [0xfe, 0xff, ..] | [0, ..] => u16::from_be_bytes,
         _ => return None,
     };
+
     // Drops an odd last byte: the caller may have read only the first half of a line end.
     Some(bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect())
 }
@@ -38,6 +39,7 @@ pub fn utf_16(bytes: &[u8]) -> Option<Vec<u16>> {
 pub fn clean(text: &str, most: usize) -> String {
     let mut cleaned = String::with_capacity(text.len().min(most));
     let mut left = most;
+
     for letter in text.chars() {
         let escaped = match letter {
             '"' | '\'' | '\\' => None,
@@ -45,22 +47,25 @@ pub fn clean(text: &str, most: usize) -> String {
             letter if letter.is_control() || !is_shown(letter) => Some(letter.escape_default()),
             _ => None,
         };
+
         let length = escaped.as_ref().map_or(1, ExactSizeIterator::len);
         if length > left {
             cleaned.push('…');
             break;
         }
+
         left -= length;
         match escaped {
             Some(escaped) => cleaned.extend(escaped),
             None => cleaned.push(letter),
         }
     }
+
     cleaned
 }
 
-/// False for invisible characters that reorder or hide their neighbours, such as bidirectional
-/// overrides.
+/// Returns false for invisible characters that reorder or hide their neighbours, such as
+/// bidirectional overrides.
 const fn is_shown(letter: char) -> bool {
     !matches!(letter,
         '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}'
@@ -71,7 +76,9 @@ const fn is_shown(letter: char) -> bool {
 pub fn in_words(duration: Duration) -> String {
     let tenths = duration.as_millis().div_ceil(100);
     let seconds = duration.as_secs();
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+
     match seconds {
         0..10 if !tenths.is_multiple_of(10) => format!("{}.{} s", tenths / 10, tenths % 10),
         0..10 => format!("{} s", tenths / 10),

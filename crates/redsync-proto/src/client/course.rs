@@ -2,7 +2,7 @@
 //! or gives the token up.
 //!
 //! The client passes each reply to its [`Leases`], and then calls [`Course::step`] for its next
-//! action. The library and the model checker run the same loop. [`Setbacks`] computes the back-off
+//! action. The library and the model checker run the same loop. [`Setbacks`] computes the backoff
 //! between the attempts of one waiter.
 
 use core::time::Duration;
@@ -38,7 +38,7 @@ pub enum Phase {
     Ended,
 }
 
-/// What the client does now.
+/// The client's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// It waits for replies and pushes.
@@ -53,7 +53,7 @@ pub enum Step {
     GiveUp(Setback),
 }
 
-/// Why an attempt failed, so that the client gives its token up.
+/// A failure reason: why an attempt failed, so that the client gives its token up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setback {
     /// No majority has agreed to its last request.
@@ -104,6 +104,7 @@ impl Course {
             (Phase::Asking, Verdict::Reached) => Step::GiveUp(Setback::Expired),
             (Phase::Agreeing, Verdict::Reached) => Step::GiveUp(Setback::Diverged),
         };
+
         self.take(step);
         step
     }
@@ -126,20 +127,22 @@ impl Course {
         self.silent += usize::from(moves_on);
     }
 
-    /// How many nodes with low counters the client has stopped waiting for.
+    /// Returns how many nodes with low counters the client has stopped waiting for.
     pub const fn silent(&self) -> usize {
         self.silent
     }
 
-    /// The current state.
+    /// Returns the current state.
     pub const fn phase(&self) -> Phase {
         self.phase
     }
 
+    /// Returns the next action of a client that holds the lock, and may still need a fence.
     fn agree(&self, leases: &Leases, now: Instant) -> Step {
         if !self.is_fenced {
             return Step::Hold(None);
         }
+
         match Fenced::by(self.quorum, &leases.fences(now), self.silent) {
             Fenced::Agreed(fence) => Step::Hold(Some(fence)),
             Fenced::Diverged(number) if self.rounds <= 2 * self.quorum.nodes() => {
@@ -151,19 +154,20 @@ impl Course {
     }
 }
 
-/// A waiter's back-off between failed attempts, and the rule for when it gives up.
+/// The retry state of a waiter: its backoff between failed attempts, and the rule for when it gives
+/// up.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Setbacks {
     /// When the current series of failed attempts began.
     since: Option<Instant>,
-    /// The last back-off after a refusal or a failure to agree on a fence.
+    /// The last backoff after a refusal or a failure to agree on a fence.
     pause: Duration,
-    /// How often [`has_waited`](Self::has_waited) has reset the back-off.
+    /// How often [`has_waited`](Self::has_waited) has reset the backoff.
     resets: u32,
 }
 
 impl Setbacks {
-    /// Returns the back-off after attempt number `tries` failed with `setback`. `None` means giving
+    /// Returns the backoff after attempt number `tries` failed with `setback`. `None` means giving
     /// up: the caller's deadline `end` has passed, or attempts have been failing for longer than
     /// the `expiry`.
     pub fn pause_after(
@@ -174,11 +178,11 @@ impl Setbacks {
         end: Option<Instant>,
         now: Instant,
     ) -> Option<Duration> {
-        let pause = tries
-            .checked_sub(TRIES_WITHOUT_BACKOFF)
-            .map_or(Duration::ZERO, |many| {
-                (MIN_BACKOFF * (1 << many.min(10))).min(MAX_BACKOFF)
-            });
+        let pause = match tries.checked_sub(TRIES_WITHOUT_BACKOFF) {
+            Some(doublings) => (MIN_BACKOFF * (1 << doublings.min(10))).min(MAX_BACKOFF),
+            None => Duration::ZERO,
+        };
+
         match setback {
             Setback::LostYield => Some(pause),
             _ if end.is_some_and(|end| end <= now) => None,
@@ -193,7 +197,7 @@ impl Setbacks {
     }
 
     /// Records that the client has waited in the queue for `time`. More than one expiry, and more
-    /// than a second, resets the back-off. There are at most three resets, so that a caller whose
+    /// than a second, resets the backoff. There are at most three resets, so that a caller whose
     /// grants always fail still gives up.
     pub fn has_waited(&mut self, time: Duration, expiry: Duration) {
         if time > expiry.max(Duration::from_secs(1)) && self.since.is_some() && self.resets < 3 {
@@ -205,7 +209,7 @@ impl Setbacks {
     }
 }
 
-/// From this attempt on, every failure is followed by a back-off.
+/// From this attempt on, every failure is followed by a backoff.
 const TRIES_WITHOUT_BACKOFF: u32 = 16;
 const MIN_BACKOFF: Duration = Duration::from_millis(2);
 const MAX_BACKOFF: Duration = Duration::from_millis(250);

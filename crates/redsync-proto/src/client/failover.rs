@@ -17,7 +17,8 @@ use core::time::Duration;
 
 use crate::Uptime;
 
-/// What tells one primary from another. `Id` is a run id or a replication id.
+/// The identity of a primary, which distinguishes it from any other. `Id` is a run id or a
+/// replication id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Incarnation<Id> {
     /// The run id: new when a server starts.
@@ -31,20 +32,20 @@ pub struct Incarnation<Id> {
 }
 
 impl<Id: PartialEq + Default> Incarnation<Id> {
-    /// True if a marker that names `self` stays valid on the primary `present`. `marker.lua`
-    /// follows this rule.
+    /// Returns true if a marker that names `self` stays valid on the primary `present`.
+    /// `marker.lua` follows this rule.
     ///
     /// SAFETY RULE: the run id survives a demotion and a promotion, and the replication id may
-    /// survive a restart. Both survive if a primary that was only cut off is elected again. A reset
-    /// alone is no election.
+    /// survive a restart. Both survive if a primary that was only partitioned is elected again. A
+    /// reset alone does not count as an election.
     pub fn continues_in(&self, present: &Self) -> bool {
         let is_unelected = present.elections == Id::default()
             || self.elections == present.elections && self.resets == present.resets;
         self.run == present.run && self.history == present.history && is_unelected
     }
 
-    /// True if a primary was promoted from among the replicas of this one. It has the run id `run`,
-    /// and had the replication id `former_history` until then.
+    /// Returns true if a primary was promoted from among the replicas of this one. It has the run
+    /// id `run`, and had the replication id `former_history` until then.
     pub fn is_succeeded_by(&self, run: &Id, former_history: &Id) -> bool {
         self.run != *run && self.history == *former_history
     }
@@ -55,7 +56,7 @@ impl<Id: PartialEq + Default> Incarnation<Id> {
 pub struct Epoch {
     /// A lower bound of the time since it began.
     pub age: Duration,
-    /// How long a former primary that is cut off may go on granting.
+    /// How long a former primary may go on granting during a network partition.
     pub cut_off: Duration,
 }
 
@@ -76,7 +77,8 @@ impl Epoch {
         }
     }
 
-    /// As [`contested`](Self::contested), shortened by the result of [`FormerPrimary::rivals_for`].
+    /// Returns [`contested`](Self::contested), shortened by the result of
+    /// [`FormerPrimary::rivals_for`].
     pub fn rivals_for(self, by_former_primary: Option<Duration>) -> Duration {
         self.contested()
             .unwrap_or_default()
@@ -84,7 +86,7 @@ impl Epoch {
     }
 }
 
-/// True if an extension counts although there are rivals for another `rivals_for`.
+/// Returns true if an extension counts although there are rivals for another `rivals_for`.
 ///
 /// SAFETY RULE: no server grants the lock while the holder's present lease lasts, which is for
 /// `lease_left`. If that outlasts all rivals, only the new primary is left afterwards.
@@ -108,7 +110,7 @@ pub struct FormerPrimary {
 }
 
 impl FormerPrimary {
-    /// A primary of which the client had a sight `ago`.
+    /// Creates the record of a primary whose last sight was `ago`.
     pub fn seen(ago: Duration) -> Self {
         Self {
             unseen: ago,
@@ -116,13 +118,13 @@ impl FormerPrimary {
         }
     }
 
-    /// Lets `time` pass.
+    /// Adds `time` to the age of each observation.
     pub fn grow_older(&mut self, time: Duration) {
-        for age in [&mut self.unseen]
+        let ages = [&mut self.unseen]
             .into_iter()
             .chain(&mut self.demoted)
-            .chain(&mut self.replaced)
-        {
+            .chain(&mut self.replaced);
+        for age in ages {
             *age = age.saturating_add(time);
         }
     }
@@ -132,8 +134,11 @@ impl FormerPrimary {
     pub fn record_sight(&mut self, ago: Duration) {
         self.unseen = self.unseen.min(ago);
         self.demoted = self.demoted.filter(|demoted| *demoted < ago);
+
         if self.replaced.is_some_and(|replaced| replaced > ago) {
-            (self.replaced, self.is_deserted, self.longest_gap) = (None, false, Duration::ZERO);
+            self.replaced = None;
+            self.is_deserted = false;
+            self.longest_gap = Duration::ZERO;
         }
     }
 
@@ -162,17 +167,15 @@ impl FormerPrimary {
         self.is_deserted |= self.replaced.is_some();
     }
 
-    /// True if it is the only possible rival of its direct successor, whose epoch has the age
-    /// `successor_age`.
+    /// Returns true if it is the only possible rival of its direct successor, whose epoch has the
+    /// age `successor_age`.
     ///
     /// SAFETY RULE: any primary between the two began after a sight, and ended before the next one
     /// or before that epoch. If each such gap is shorter than an expiry, none of its grants has
     /// ever counted.
     pub fn is_only_rival(&self, successor_age: Duration, expiry: Duration) -> bool {
-        self.unseen
-            .saturating_sub(successor_age)
-            .max(self.longest_gap)
-            < expiry
+        let last_gap = self.unseen.saturating_sub(successor_age);
+        last_gap.max(self.longest_gap) < expiry
     }
 
     /// Returns for how much longer it may grant a lock whose lease it has just shown as `lease`.
@@ -190,7 +193,11 @@ impl FormerPrimary {
             ProbedLease::Another => None,
             ProbedLease::Extended => Some(Duration::ZERO),
             _ if self.demoted.is_some() => Some(Duration::ZERO),
-            _ => Some(left_within?.saturating_sub(self.replaced.filter(|_| self.is_deserted)?)),
+            _ => {
+                let left_within = left_within?;
+                let since_replaced = self.replaced.filter(|_| self.is_deserted)?;
+                Some(left_within.saturating_sub(since_replaced))
+            }
         }
     }
 }
@@ -215,7 +222,7 @@ impl ProbedLease {
     }
 }
 
-/// How far a lease has come on its way to the new primary.
+/// The state of a lease's transfer to the new primary.
 ///
 /// SAFETY RULE: a client puts back only a lease that the failover has lost. One that was deleted on
 /// purpose stays deleted, or a guard would outlive a forced release.
@@ -239,13 +246,13 @@ impl Progress {
         if self == Self::Ended { self } else { next }
     }
 
-    /// True if the client starts to carry a lease that a new primary lacks, although it takes
-    /// writes.
+    /// Returns true if the client starts to carry a lease that a new primary lacks, although it
+    /// takes writes.
     pub fn was_left_behind(self, on_former: ProbedLease) -> bool {
         self == Self::Unknown && on_former.is_own()
     }
 
-    /// True if the client carries the lease while a new primary refuses writes.
+    /// Returns true if the client carries the lease while a new primary refuses writes.
     pub fn may_carry(self, on_successor: ProbedLease, on_former: ProbedLease) -> bool {
         let had_lease = self == Self::Carried || on_successor.is_own() || on_former.is_own();
         had_lease && self != Self::Ended && on_successor != ProbedLease::Another

@@ -70,7 +70,8 @@ pub enum NextMove {
 }
 
 impl Leases {
-    /// A token that no node has. With a `quarantine`, votes of restarted nodes are withheld.
+    /// Creates the state of a token that no node has yet. With a `quarantine`, votes of restarted
+    /// nodes are withheld.
     pub fn new(quorum: Quorum, quarantine: Option<Quarantine>) -> Self {
         Self {
             quarantine,
@@ -111,23 +112,23 @@ impl Leases {
         }
     }
 
-    /// True if the reply to a yield was lost.
+    /// Returns true if the reply to a yield was lost.
     pub fn needs_new_token(&self) -> bool {
         self.requests.has_lost_a_yield()
     }
 
-    /// The instant until which a majority of the leases is valid.
+    /// Returns the instant until which a majority of the leases is valid.
     pub fn valid_until(&self) -> Option<Instant> {
         self.ends.valid_until()
     }
 
-    /// The instant until which the lease on `node` is valid, if it counts.
+    /// Returns the instant until which the lease on `node` is valid, if it counts.
     pub fn end_on(&self, node: usize) -> Option<Instant> {
         self.ends.end_on(node)
     }
 
-    /// True if the lock is lost at `now`, or was lost before the client released it or passed it
-    /// on.
+    /// Returns true if the lock is lost at `now`, or was lost before the client released it or
+    /// passed it on.
     ///
     /// SAFETY RULE (protocol §8): loss is final, because another client may have held the lock
     /// since.
@@ -136,17 +137,17 @@ impl Leases {
         self.is_lost
     }
 
-    /// True if a call with the current time has found that the lock is lost.
+    /// Returns true if a call with the current time has found that the lock is lost.
     pub fn is_lost(&self) -> bool {
         self.is_lost
     }
 
-    /// True if the client has neither released the token nor passed it to another process.
+    /// Returns true if the client has neither released the token nor passed it to another process.
     pub fn is_kept(&self) -> bool {
         !self.is_released && !self.is_handed_on
     }
 
-    /// True if the token was passed to another process.
+    /// Returns true if the token was passed to another process.
     pub fn is_handed_on(&self) -> bool {
         self.is_handed_on
     }
@@ -158,23 +159,23 @@ impl Leases {
         self.is_handed_on = true;
     }
 
-    /// The shortest TTL that an unanswered request may still set on a node. A process that adopts
-    /// the token must not trust its leases for longer.
+    /// Returns the shortest TTL that an unanswered request may still set on a node. A process that
+    /// adopts the token must not trust its leases for longer.
     pub fn shortest_pending(&self) -> Option<Duration> {
         self.requests.shortest()
     }
 
-    /// The newest request.
+    /// Returns the newest request.
     pub fn newest(&self) -> RequestNumber {
         self.newest
     }
 
-    /// The latest end of any lease that the client has requested.
+    /// Returns the latest end of any lease that the client has requested.
     pub fn horizon(&self) -> Instant {
         self.horizon
     }
 
-    /// The counters of the nodes whose leases are valid at `now` and count for a fence.
+    /// Returns the counters of the nodes whose leases are valid at `now` and count for a fence.
     ///
     /// SAFETY RULE (protocol §9): the counter of an expired lease is no vote, because another
     /// client may have a fence from that node since.
@@ -188,20 +189,20 @@ impl Leases {
         valid.filter_map(|(_, record)| record.fence)
     }
 
-    /// The nodes that granted the lease without a fence.
+    /// Returns the nodes that granted the lease without a fence.
     pub fn uncounted(&self) -> Vec<usize> {
         self.nodes_where(|_, record| record.is_vote && record.fence.is_none())
     }
 
-    /// True if some node may still grant the lease, and report its fence counter.
+    /// Returns true if some node may still grant the lease, and report its fence counter.
     pub fn is_to_be_counted(&self) -> bool {
         self.nodes
             .iter()
             .any(|record| matches!(record.state, NodeState::Requested | NodeState::Queued))
     }
 
-    /// True if some node has granted a lease that does not count toward the majority, for example
-    /// during its quarantine.
+    /// Returns true if some node has granted a lease that does not count toward the majority, for
+    /// example during its quarantine.
     pub fn has_unconfirmed(&self) -> bool {
         let is_unconfirmed = |(node, record): (usize, &LeaseRecord)| {
             record.state == NodeState::Granted && self.ends.end_on(node).is_none()
@@ -209,24 +210,24 @@ impl Leases {
         self.nodes.iter().enumerate().any(is_unconfirmed)
     }
 
-    /// True if `node` has granted the lease.
+    /// Returns true if `node` has granted the lease.
     pub fn is_granted_on(&self, node: usize) -> bool {
         self.nodes[node].state == NodeState::Granted
     }
 
-    /// True if every node has granted the lease.
+    /// Returns true if every node has granted the lease.
     pub fn is_granted_everywhere(&self) -> bool {
         self.nodes
             .iter()
             .all(|record| record.state == NodeState::Granted)
     }
 
-    /// The nodes that may have granted the lease.
+    /// Returns the nodes that may have granted the lease.
     pub fn holders(&self) -> Vec<usize> {
         self.nodes_where(|node, _| self.may_hold(node))
     }
 
-    /// The nodes that are not known to have granted the lease.
+    /// Returns the nodes that are not known to have granted the lease.
     pub fn missing(&self) -> Vec<usize> {
         self.nodes_where(|_, record| record.state != NodeState::Granted)
     }
@@ -239,7 +240,7 @@ impl Leases {
         (0..self.nodes.len()).any(|node| self.requests.has(node, Kind::Yield))
     }
 
-    /// True if `node` may have a lease for the token.
+    /// Returns true if `node` may have a lease for the token.
     fn may_hold(&self, node: usize) -> bool {
         matches!(
             self.nodes[node].state,
@@ -247,17 +248,20 @@ impl Leases {
         ) || self.requests.has(node, Kind::Retake)
     }
 
-    fn nodes_where(&self, is_one: impl Fn(usize, &LeaseRecord) -> bool) -> Vec<usize> {
+    fn nodes_where(&self, predicate: impl Fn(usize, &LeaseRecord) -> bool) -> Vec<usize> {
         (0..self.nodes.len())
-            .filter(|&node| is_one(node, &self.nodes[node]))
+            .filter(|&node| predicate(node, &self.nodes[node]))
             .collect()
     }
 
     /// Stops counting the lease on `node`, both for validity and for the fence.
     fn lose(&mut self, node: usize) {
         self.ends.lose(node);
+
         let record = &mut self.nodes[node];
-        (record.is_vote, record.unconfirmed, record.fence) = (false, None, None);
+        record.is_vote = false;
+        record.unconfirmed = None;
+        record.fence = None;
     }
 }
 
@@ -275,7 +279,7 @@ struct LeaseRecord {
     /// The node's counter when it granted the lease, or when the client last extended it.
     fence: Option<Fence>,
     /// Set while the lease is unconfirmed: the node granted it when it may have lost leases and its
-    /// counter in a restart, or by a push that needs confirming. Has the first such request, and
+    /// counter in a restart, or by a push that needs confirming. Holds the first such request, and
     /// when the client sent it.
     unconfirmed: Option<(RequestNumber, Instant)>,
     /// The last yield that the node answered, and the newest request at that moment. Grants to

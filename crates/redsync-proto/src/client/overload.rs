@@ -1,7 +1,7 @@
 //! Keeps a lock serving when callers arrive faster than it can serve them (protocol §7).
 //!
 //! In a long queue, the first waiter is always about to give up. Its grant and its departure cross
-//! on the wire, and its release hands the lock to the next waiter, who has just left too. The lock
+//! in transit, and its release hands the lock to the next waiter, who has just left too. The lock
 //! is then always held, but no caller gets to run its work. Networks call this congestion collapse.
 //!
 //! So under overload, time is slotted, and waiters leave together. Each leaves on the last *tick*
@@ -31,7 +31,7 @@ pub struct LoadMonitor {
     last_miss: Instant,
     /// The latest callers that gave up, oldest first.
     give_ups: VecDeque<GiveUp>,
-    /// The time that a caller needs for its work. Zero until a cancellation has cut work off.
+    /// The time that a caller needs for its work. Zero until a cancellation has interrupted work.
     service_time: Duration,
 }
 
@@ -98,6 +98,7 @@ impl LoadMonitor {
     /// Records that the lock was handed to a caller that had just left the queue.
     pub fn record_missed_hand_over(&mut self, now: Instant) {
         self.expire(now);
+
         if self.overloaded_since.is_none() && now >= self.last_miss + self.quiet_period() {
             // Misses that are far apart are chance.
             self.missed_hand_overs = 0;
@@ -132,12 +133,12 @@ impl LoadMonitor {
         true
     }
 
-    /// True while waiters leave on ticks.
+    /// Returns true while waiters leave on ticks.
     pub fn is_overloaded(&self, now: Instant) -> bool {
         self.overload_ends_at().is_some_and(|end| now < end)
     }
 
-    /// When the overload ends unless another caller gives up. `None` without overload.
+    /// Returns when the overload ends unless another caller gives up. `None` without overload.
     pub fn overload_ends_at(&self) -> Option<Instant> {
         self.overloaded_since?;
         let last = self.give_ups.back()?;
@@ -171,7 +172,7 @@ impl LoadMonitor {
             return None;
         }
 
-        let for_good = caller.deadline.map(|deadline| {
+        let final_departure = caller.deadline.map(|deadline| {
             let limit = deadline.saturating_since(caller.arrived);
             Departure {
                 at: last_tick(caller, limit, round_trip),
@@ -180,7 +181,7 @@ impl LoadMonitor {
         });
 
         let Some(patience) = self.patience(now).filter(|_| !caller.has_returned) else {
-            return for_good;
+            return final_departure;
         };
 
         // The patience is an estimate, so the caller stays away for a margin on both sides of it.
@@ -191,10 +192,10 @@ impl LoadMonitor {
         let returns_at = caller.arrived + patience + margin;
         if returns_at <= now {
             // It has outlived the others already.
-            return for_good;
+            return final_departure;
         }
 
-        match for_good {
+        match final_departure {
             Some(last) if last.at <= returns_at => Some(Departure {
                 at: at.min(last.at),
                 returns_at: None,
@@ -208,6 +209,7 @@ impl LoadMonitor {
 
     fn record(&mut self, give_up: GiveUp) {
         self.expire(give_up.at);
+
         if self.give_ups.len() == GIVE_UPS_KEPT {
             self.give_ups.pop_front();
         }
@@ -224,11 +226,8 @@ impl LoadMonitor {
         let window = self.quiet_period() * 2;
         let mut longest = Duration::ZERO;
         let mut longest_cancelled = None;
-        for give_up in self
-            .give_ups
-            .iter()
-            .filter(|give_up| now <= give_up.at + window)
-        {
+        let is_recent = |give_up: &&GiveUp| now <= give_up.at + window;
+        for give_up in self.give_ups.iter().filter(is_recent) {
             longest = longest.max(give_up.after);
             if give_up.is_cancellation {
                 longest_cancelled = longest_cancelled.max(Some(give_up.after));
@@ -238,8 +237,8 @@ impl LoadMonitor {
         longest_cancelled.filter(|cancelled| *cancelled >= longest / 2)
     }
 
-    /// How long no caller must give up for the overload to end. With slow work, callers come and go
-    /// slowly.
+    /// Returns how long no caller must give up for the overload to end. With slow work, callers
+    /// come and go slowly.
     fn quiet_period(&self) -> Duration {
         QUIET_PERIOD.max(self.service_time * 4)
     }
@@ -269,7 +268,7 @@ fn last_tick(caller: &Caller, limit: Duration, round_trip: Duration) -> Instant 
     caller.arrived + latest.saturating_sub(since_tick)
 }
 
-/// The next power of two, in microseconds.
+/// Returns the next power of two, in microseconds.
 fn round_up(duration: Duration) -> Duration {
     Duration::from_micros(
         micros(duration)
@@ -278,7 +277,7 @@ fn round_up(duration: Duration) -> Duration {
     )
 }
 
-/// The previous power of two, in microseconds. At least one.
+/// Returns the previous power of two, in microseconds. At least one.
 fn round_down(duration: Duration) -> Duration {
     Duration::from_micros(1 << micros(duration).max(1).ilog2())
 }
@@ -304,7 +303,7 @@ const GIVE_UPS_KEPT: usize = 32;
 /// How much later than planned a timer may fire.
 const TIMER_JITTER: Duration = Duration::from_millis(5);
 
-/// The least length of a tick, unless the limit is too short for that.
+/// The minimum length of a tick in round trips, unless the caller's limit is too short for that.
 const ROUND_TRIPS_PER_TICK: u32 = 8;
 
 /// With shorter ticks, the jitter of timers would spread the departures over the whole tick.

@@ -25,7 +25,7 @@ pub struct Withheld {
     pub wait: Option<Duration>,
 }
 
-/// How long a restarted node does not vote: the expiry and the allowance for drift.
+/// The period in which a restarted node does not vote: the expiry plus the drift allowance.
 ///
 /// SAFETY RULE (protocol §10): the votes of a restarted node count only for requests that were sent
 /// after it had been up for so long. Until then, a holder may still trust a lease that the node
@@ -34,7 +34,7 @@ pub struct Withheld {
 pub struct Quarantine(Duration);
 
 impl Quarantine {
-    /// The quarantine for leases that last for `expiry`.
+    /// Returns the quarantine for leases that last for `expiry`.
     pub const fn of(expiry: Expiry, drift: Drift) -> Self {
         Self(expiry.as_duration().saturating_add(drift.as_duration()))
     }
@@ -45,13 +45,17 @@ impl Quarantine {
     ///
     /// [`Withheld`] if the vote does not count.
     pub fn vote(self, uptime: Uptime, ago: Duration) -> Result<(), Withheld> {
-        let wait = match uptime {
-            Uptime::Unbroken => None,
-            Uptime::AtLeast(uptime) => self.wait(uptime, ago).map(Some),
-            Uptime::Contested(left) => Some(Some(self.0.saturating_add(left))),
-            Uptime::Unknown => Some(None),
-        };
-        wait.map_or(Ok(()), |wait| Err(Withheld { wait }))
+        match uptime {
+            Uptime::Unbroken => Ok(()),
+            Uptime::AtLeast(uptime) => match self.wait(uptime, ago) {
+                None => Ok(()),
+                wait => Err(Withheld { wait }),
+            },
+            Uptime::Contested(left) => Err(Withheld {
+                wait: Some(self.0.saturating_add(left)),
+            }),
+            Uptime::Unknown => Err(Withheld { wait: None }),
+        }
     }
 
     /// Returns how much of the quarantine is left for a node that has been up for `uptime`. `None`

@@ -6,14 +6,14 @@ use crate::InvalidOption;
 /// How many of N nodes must agree: a majority, N / 2 + 1.
 ///
 /// Two majorities of the same nodes share at least one node, and that node grants one token at a
-/// time: this is why at most one caller holds. Redlock §"The Redlock algorithm".
+/// time. This is why at most one caller holds the lock. Redlock §"The Redlock algorithm".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Quorum {
     nodes: usize,
 }
 
 impl Quorum {
-    /// The quorum of `nodes` nodes.
+    /// Returns the quorum of `nodes` nodes.
     ///
     /// # Errors
     ///
@@ -28,22 +28,22 @@ impl Quorum {
         }
     }
 
-    /// N: how many nodes there are.
+    /// Returns N, the number of nodes.
     pub const fn nodes(self) -> usize {
         self.nodes
     }
 
-    /// M: how many of them are a majority.
+    /// Returns M, the number of nodes that form a majority.
     pub const fn majority(self) -> usize {
         Self::majority_of(self.nodes)
     }
 
-    /// How many of `voters` are a majority.
+    /// Returns how many of `voters` are a majority.
     pub const fn majority_of(voters: usize) -> usize {
         voters / 2 + 1
     }
 
-    /// N − M: how many nodes may fail, and still leave a majority.
+    /// Returns N − M, the number of nodes that may fail and still leave a majority.
     pub const fn tolerated(self) -> usize {
         self.nodes - self.majority()
     }
@@ -69,7 +69,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// A count with no votes in it.
+    /// Creates an empty tally.
     pub const fn new(quorum: Quorum) -> Self {
         Self {
             quorum,
@@ -88,12 +88,12 @@ impl Tally {
         self.declined += 1;
     }
 
-    /// The quorum that this tally needs.
+    /// Returns the quorum that this tally needs.
     pub const fn quorum(&self) -> Quorum {
         self.quorum
     }
 
-    /// What the votes so far decide.
+    /// Returns what the votes so far decide.
     pub const fn verdict(&self) -> Verdict {
         if self.agreed >= self.quorum.majority() {
             Verdict::Reached

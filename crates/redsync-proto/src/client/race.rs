@@ -12,7 +12,7 @@ use core::time::Duration;
 use crate::{Quorum, facts_in};
 
 /// The state of one try that competes with other callers for a free lock: when it began, and its
-/// back-off so far.
+/// backoff so far.
 ///
 /// Nothing here affects who may hold a lock. A wrong wall clock only changes which caller retries.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ pub struct Race {
     paused: Duration,
 }
 
-/// What the refusals of one request say about a lock.
+/// The classification of a request that missed the majority, based on its refusals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outlook {
     /// Earlier callers, other libraries and failed nodes leave no majority. The try fails.
@@ -39,7 +39,8 @@ pub enum Outlook {
 }
 
 impl Race {
-    /// A try that began at `unix_millis`, and whose first request failed after `round_trip`.
+    /// Creates the state of a try that began at `unix_millis`, and whose first request failed after
+    /// `round_trip`.
     pub const fn new(unix_millis: u64, is_reader: bool, round_trip: Duration) -> Self {
         Self {
             since: unix_millis,
@@ -53,24 +54,28 @@ impl Race {
     /// Classifies a request that missed the majority. Each refusal is the token that a node named,
     /// or `None` if the node failed.
     pub fn outlook(&self, quorum: Quorum, refusals: &[Option<&str>]) -> Outlook {
-        let (mut later, mut closed) = (Vec::new(), 0);
+        let mut later = Vec::new();
+        let mut closed = 0;
         for refusal in refusals {
             match *refusal {
                 Some(token) if self.precedes(token) => later.push(token),
                 _ => closed += 1,
             }
         }
+
         let has_majority =
             |token| later.iter().filter(|other| *other == token).count() >= quorum.majority();
-        match () {
-            () if closed > quorum.tolerated() || later.is_empty() => Outlook::Closed,
-            () if later.iter().any(has_majority) => Outlook::Overtaken,
-            () => Outlook::Split,
+        if closed > quorum.tolerated() || later.is_empty() {
+            Outlook::Closed
+        } else if later.iter().any(has_majority) {
+            Outlook::Overtaken
+        } else {
+            Outlook::Split
         }
     }
 
-    /// True if this try began no later than the caller of `token`, so that the other may give up
-    /// for it. Callers of the same millisecond all retry.
+    /// Returns true if this try began no later than the caller of `token`, so that the other may
+    /// give up for it. Callers of the same millisecond all retry.
     pub fn precedes(&self, token: &str) -> bool {
         // A writer cannot see when readers arrived, and always gives up for them. So a reader must
         // also retry against writers that arrived just before it.
@@ -79,30 +84,34 @@ impl Race {
         } else {
             Duration::ZERO
         };
+
         facts_in(token)
             .is_some_and(|facts| u128::from(facts.since) + lead.as_millis() >= self.since.into())
     }
 
-    /// True if the try has been repeated. Rivals may then have given up for it.
+    /// Returns true if the try has been repeated. Rivals may then have given up for it.
     pub const fn is_repeated(&self) -> bool {
         self.retries > 0
     }
 
-    /// The back-off before the next request, or `None` if rivals have had enough time to give up.
-    /// `random` supplies the jitter.
+    /// Returns the backoff before the next request, or `None` if rivals have had enough time to
+    /// give up. `random` supplies the jitter.
     ///
-    /// The first back-off is up to one round trip, and the limit doubles. The jitter keeps two
+    /// The first backoff is up to one round trip, and the limit doubles. The jitter keeps two
     /// retrying callers from colliding again.
     pub fn pause(&mut self, random: u32) -> Option<Duration> {
         let left = (RIVAL_TIMEOUT + self.round_trip * 2).saturating_sub(self.paused);
         if left.is_zero() || self.retries == MAX_RETRIES {
             return None;
         }
+
         let longest = self.round_trip.saturating_mul(1 << self.retries);
         let pause = longest
             .mul_f64(f64::from(random) / f64::from(u32::MAX))
             .min(left);
-        (self.retries, self.paused) = (self.retries + 1, self.paused + pause);
+
+        self.retries += 1;
+        self.paused += pause;
         Some(pause)
     }
 }
@@ -114,8 +123,8 @@ const RIVAL_TIMEOUT: Duration = Duration::from_millis(100);
 /// round trip.
 const READERS_LEAD: Duration = Duration::from_millis(50);
 
-/// Ends a try even if round trips take no measurable time, so that the back-offs never add up to
-/// the time-out.
+/// Ends a try even if round trips take no measurable time, so that the backoffs never add up to
+/// the timeout.
 const MAX_RETRIES: u32 = 16;
 
 #[cfg(test)]

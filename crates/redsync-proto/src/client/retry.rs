@@ -1,4 +1,4 @@
-//! Delays between tries.
+//! Delays between the tries of a polling caller: random, fixed, or computed by a function.
 
 use alloc::format;
 use alloc::string::String;
@@ -26,7 +26,7 @@ impl RetryDelay {
     /// The longest delay: one hour. A longer one is probably a mistake.
     pub const MAX: Duration = Duration::from_secs(3600);
 
-    /// The same delay each time.
+    /// Creates a delay that is the same each time.
     ///
     /// # Errors
     ///
@@ -40,17 +40,18 @@ impl RetryDelay {
         if delay > Self::MAX {
             return refuse(format!("{delay:?} is longer than an hour"));
         }
+
         Ok(Self(Kind::Fixed(delay)))
     }
 
-    /// The result of `function`, which gets the number of tries so far, from 1 on.
+    /// Creates a delay that `function` computes from the number of tries so far, starting at 1.
     ///
     /// Results are limited to between 1 ms and [`RetryDelay::MAX`].
     pub fn function(function: impl Fn(u32) -> Duration + Send + Sync + 'static) -> Self {
         Self(Kind::Function(Arc::new(function)))
     }
 
-    /// The delay after `tries` tries. `random` chooses a random delay.
+    /// Returns the delay after `tries` tries. `random` chooses a random delay.
     pub fn after(&self, tries: u32, random: u64) -> Duration {
         match &self.0 {
             Kind::Between(least, most) => {

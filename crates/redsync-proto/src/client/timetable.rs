@@ -4,7 +4,7 @@
 //! queue entries that are due for renewal, the waiters that must yield, and the next deadline. No
 //! safety rule depends on these times: the model checker sends each request at any moment.
 //!
-//! The names of methods call a queue entry a `place`. To "ask" a node is to send it `enter`, which
+//! In method names, `place` means a queue entry. To "ask" a node is to send it `enter`, which
 //! renews the entry and also returns a grant whose push was lost.
 
 use alloc::boxed::Box;
@@ -16,8 +16,8 @@ use core::time::Duration;
 use crate::node::Placed;
 use crate::{Holder, Instant, Ticket, TimeLeft, Token};
 
-/// One client's waiters for one lock, and what is due when. `W` is the client's own handle of a
-/// waiter.
+/// A request scheduler for one client's waiters on one lock. It tracks which renewals and yields
+/// are due, and when. `W` is the client's own handle for a waiter.
 #[derive(Debug)]
 pub struct Timetable<W> {
     /// The tokens that nodes may push grants for: of waiters, of holders, and of callers that are
@@ -35,7 +35,8 @@ pub struct Timetable<W> {
     last_number: u64,
 }
 
-/// One waiter in a request to enter the queue or to yield. A request can carry a batch of them.
+/// A request item: one waiter in a request to enter the queue or to yield. A request can carry a
+/// batch of them.
 #[derive(Clone, Debug)]
 pub struct Asked<W> {
     /// The client's handle.
@@ -51,7 +52,7 @@ pub struct Asked<W> {
 }
 
 impl<W: Clone> Timetable<W> {
-    /// A timetable without waiters. `nodes` is the number of nodes.
+    /// Creates a timetable without waiters. `nodes` is the number of nodes.
     pub fn new(nodes: usize) -> Self {
         Self {
             entries: BTreeMap::new(),
@@ -87,9 +88,13 @@ impl<W: Clone> Timetable<W> {
             futile_yields: 0,
         };
         let asked = entry.asked(token.clone(), now);
+
         self.entries.insert(token.clone(), entry);
         self.order.insert((ticket, token.clone()));
-        (0..self.nodes.len()).for_each(|node| self.ask_by(token, node, now + refresh));
+        for node in 0..self.nodes.len() {
+            self.ask_by(token, node, now + refresh);
+        }
+
         asked
     }
 
@@ -99,12 +104,18 @@ impl<W: Clone> Timetable<W> {
         let Some(entry) = self.entries.get_mut(token).filter(|entry| entry.is_waiting) else {
             return;
         };
+
         entry.is_waiting = false;
         self.order.remove(&(entry.ticket, token.clone()));
         for (schedule, renewal) in self.nodes.iter_mut().zip(&mut entry.per_node) {
-            renewal.due.take().map(|due| schedule.due.remove(&due));
+            if let Some(due) = renewal.due.take() {
+                schedule.due.remove(&due);
+            }
         }
-        entry.yields_at.take().map(|due| self.yields.remove(&due));
+        if let Some(due) = entry.yields_at.take() {
+            self.yields.remove(&due);
+        }
+
         if self.order.is_empty() {
             self.empty_since = now;
         }
@@ -116,20 +127,20 @@ impl<W: Clone> Timetable<W> {
         self.entries.remove(token).map(|entry| entry.waiter)
     }
 
-    /// The handle of a known token, and its current ticket.
+    /// Returns the handle of a known token, and its current ticket.
     pub fn get(&self, token: &Token) -> Option<(&W, Ticket)> {
         self.entries
             .get(token)
             .map(|entry| (&entry.waiter, entry.ticket))
     }
 
-    /// The handles of all known tokens.
+    /// Returns the handles of all known tokens.
     pub fn known(&self) -> impl ExactSizeIterator<Item = &W> {
         self.entries.values().map(|entry| &entry.waiter)
     }
 
-    /// True if a caller waits, or if a node queued one within [`LINGER`]. The next caller then
-    /// enters the queue directly, and skips the request to acquire.
+    /// Returns true if a caller waits, or if a node queued one within [`LINGER`]. The next caller
+    /// then enters the queue directly, and skips the request to acquire.
     pub fn is_contended(&self, now: Instant) -> bool {
         !self.order.is_empty() || now < self.queued_at + LINGER
     }
@@ -141,13 +152,17 @@ impl<W: Clone> Timetable<W> {
         if self.nodes[node].poll_at.take_if(|at| *at <= now).is_some() {
             self.freed(node, now);
         }
-        let (schedule, mut asked, mut too_soon) = (&mut self.nodes[node], Vec::new(), Vec::new());
+
+        let schedule = &mut self.nodes[node];
         if schedule.is_in_flight || now < schedule.retry_at {
-            return asked;
+            return Vec::new();
         }
+
+        let mut asked = Vec::new();
+        let mut too_soon = Vec::new();
         let mut until = now;
         while asked.len() < MAX_BATCH
-            && let Some(token) = take_first(&mut schedule.due, until)
+            && let Some(token) = pop_due(&mut schedule.due, until)
             && let Some(entry) = self.entries.get_mut(&token)
         {
             match entry.per_node[node].take(now, entry.refresh) {
@@ -160,40 +175,43 @@ impl<W: Clone> Timetable<W> {
             }
         }
         schedule.is_in_flight = !asked.is_empty();
-        too_soon
-            .iter()
-            .for_each(|(token, later)| self.ask_by(token, node, *later));
+
+        // Reschedule the renewals that the rate limit has delayed.
+        for (token, later) in &too_soon {
+            self.ask_by(token, node, *later);
+        }
+
         asked
     }
 
     /// Takes the next waiter that is due to yield its leases.
     pub fn due_yield(&mut self, now: Instant) -> Option<Asked<W>> {
-        let token = take_first(&mut self.yields, now)?;
+        let token = pop_due(&mut self.yields, now)?;
         let entry = self.entries.get_mut(&token)?;
         entry.yields_at = None;
         Some(entry.asked(token, now))
     }
 
-    /// The next deadline: when a renewal or a yield is due. `None` if no caller has waited for
-    /// [`LINGER`], so that the timetable can be dropped.
+    /// Returns the next deadline: when a renewal or a yield is due. `None` if no caller has waited
+    /// for [`LINGER`], so that the timetable can be dropped.
     pub fn next_look(&self, now: Instant) -> Option<Instant> {
         if self.order.is_empty() {
             return Some(self.empty_since + LINGER).filter(|end| now < *end);
         }
+
         let first = |all: &BTreeMap<Due, Token>| all.keys().next().map(|(at, _)| *at);
         let renewals = self
             .nodes
             .iter()
             .filter(|schedule| !schedule.is_in_flight)
             .filter_map(|schedule| {
-                Some(
-                    first(&schedule.due)
-                        .into_iter()
-                        .chain(schedule.poll_at)
-                        .min()?
-                        .max(schedule.retry_at),
-                )
+                let next = first(&schedule.due)
+                    .into_iter()
+                    .chain(schedule.poll_at)
+                    .min()?;
+                Some(next.max(schedule.retry_at))
             });
+
         renewals
             .chain(first(&self.yields))
             .min()
@@ -212,13 +230,14 @@ impl<W: Clone> Timetable<W> {
         let Some(entry) = self.entries.get_mut(token).filter(|entry| entry.is_waiting) else {
             return;
         };
+
         let planned = &mut entry.per_node[node].due;
         if planned.is_none_or(|(planned, _)| at < planned) {
             self.last_number += 1;
             let due = (at, self.last_number);
-            planned
-                .replace(due)
-                .map(|former| self.nodes[node].due.remove(&former));
+            if let Some(former) = planned.replace(due) {
+                self.nodes[node].due.remove(&former);
+            }
             self.nodes[node].due.insert(due, token.clone());
         }
     }
@@ -234,9 +253,9 @@ impl<W: Clone> Timetable<W> {
     /// entries there at once.
     pub fn interrupted(&mut self, node: usize, now: Instant) {
         let tokens: Vec<Token> = self.order.iter().map(|(_, token)| token.clone()).collect();
-        tokens
-            .iter()
-            .for_each(|token| self.ask_by(token, node, now));
+        for token in &tokens {
+            self.ask_by(token, node, now);
+        }
         self.nodes[node].retry_at = now;
     }
 
@@ -250,22 +269,20 @@ impl<W: Clone> Timetable<W> {
         ask_within: Option<Duration>,
         now: Instant,
     ) {
+        // Renew up to a tenth of the interval early.
         let early = jitter(&asked.token, self.last_number) / 10.0;
-        self.ask_by(
-            &asked.token,
-            node,
-            asked.sent + asked.refresh.mul_f64(1.0 - early),
-        );
+        let renew_at = asked.sent + asked.refresh.mul_f64(1.0 - early);
+        self.ask_by(&asked.token, node, renew_at);
+
         let Placed::Queued(position) = placed else {
             return;
         };
         if let Some(within) = ask_within {
-            self.ask_by(
-                &asked.token,
-                node,
-                now + within * position.clamp(1, 20) as u32,
-            );
+            // Waiters further back in the queue poll less often.
+            let poll_at = now + within * position.clamp(1, 20) as u32;
+            self.ask_by(&asked.token, node, poll_at);
         }
+
         self.queued_at = now;
         let is_first = self
             .order
@@ -287,6 +304,7 @@ impl<W: Clone> Timetable<W> {
         };
         // A holder that uses another library hands nothing over. So the first waiter polls.
         let is_foreign = holder.owner().is_none() && !is_ours();
+
         let schedule = &mut self.nodes[node];
         let behind =
             |first, most| STAGGER * schedule.position.saturating_sub(first).min(most) as u32;
@@ -295,14 +313,14 @@ impl<W: Clone> Timetable<W> {
             TimeLeft::For(left) => Some(now + left + CLOCK_MARGIN + behind(2, 100)),
             TimeLeft::Forever | TimeLeft::Unknown => None,
         };
-        schedule.poll_at = end
-            .into_iter()
-            .chain(is_foreign.then(|| now + FOREIGN_POLL_INTERVAL + behind(1, 50)))
-            .min();
-        (schedule.failures, schedule.retry_at) = (0, now);
+        let foreign_poll = is_foreign.then(|| now + FOREIGN_POLL_INTERVAL + behind(1, 50));
+        schedule.poll_at = end.into_iter().chain(foreign_poll).min();
+
+        schedule.failures = 0;
+        schedule.retry_at = now;
     }
 
-    /// Records that a request to `node` has failed. Its waiters retry after a back-off, which
+    /// Records that a request to `node` has failed. Its waiters retry after a backoff, which
     /// doubles with each failure.
     pub fn failed<'a>(
         &mut self,
@@ -314,13 +332,17 @@ impl<W: Clone> Timetable<W> {
     {
         let schedule = &mut self.nodes[node];
         schedule.failures = schedule.failures.saturating_add(1);
+
         let most = asked
             .clone()
             .map(|asked| asked.refresh)
             .fold(MAX_BACKOFF, Duration::min);
         let at = now + (BASE_BACKOFF * (1 << schedule.failures.min(12))).min(most);
         schedule.retry_at = at;
-        asked.for_each(|asked| self.ask_by(&asked.token, node, at));
+
+        for asked in asked {
+            self.ask_by(&asked.token, node, at);
+        }
     }
 
     /// Corrects the ticket of `token` for a wrong wall clock. `correct` gets the current ticket and
@@ -338,10 +360,14 @@ impl<W: Clone> Timetable<W> {
         let Some(ticket) = correct(entry.ticket, entry.drawn) else {
             return;
         };
+
         self.order.remove(&(entry.ticket, token.clone()));
         self.order.insert((ticket, token.clone()));
         entry.ticket = ticket;
-        (0..self.nodes.len()).for_each(|node| self.ask_by(token, node, now));
+
+        for node in 0..self.nodes.len() {
+            self.ask_by(token, node, now);
+        }
     }
 
     /// Schedules or cancels the yield of `token`. Pass a `window` if it has a minority of the
@@ -357,25 +383,30 @@ impl<W: Clone> Timetable<W> {
             .entries
             .get_mut(token)
             .filter(|entry| entry.is_waiting)?;
+
         let Some(window) = window else {
-            entry.yields_at.take().map(|due| self.yields.remove(&due));
+            if let Some(due) = entry.yields_at.take() {
+                self.yields.remove(&due);
+            }
             return None;
         };
         if entry.yields_at.is_some() {
             return None;
         }
+
         self.last_number += 1;
         let pause = (window * (1 << entry.futile_yields.min(8))).min(entry.refresh);
         let due = (
             now + pause.mul_f64(1.0 + jitter(token, self.last_number)),
             self.last_number,
         );
+
         entry.yields_at = Some(due);
         self.yields.insert(due, token.clone());
         Some(due.0)
     }
 
-    /// Another name for [`schedule_yield`](Self::schedule_yield).
+    /// Calls [`schedule_yield`](Self::schedule_yield), for which this is an alias.
     #[doc(hidden)]
     pub fn has_minority(
         &mut self,
@@ -459,24 +490,27 @@ impl EntrySchedule {
     /// with every reply.
     fn take(&mut self, now: Instant, refresh: Duration) -> Result<(), Instant> {
         self.due = None;
+
         let every = MIN_RENEWAL_GAP.min(refresh / 4);
         let idle_at = self.idle_at.max(now) + every;
         if idle_at > now + every * MAX_RENEWAL_BURST {
             return Err(idle_at - every * MAX_RENEWAL_BURST);
         }
+
         self.idle_at = idle_at;
         Ok(())
     }
 }
 
-fn take_first(all: &mut BTreeMap<Due, Token>, until: Instant) -> Option<Token> {
+/// Removes and returns the first token, if it is due by `until`.
+fn pop_due(all: &mut BTreeMap<Due, Token>, until: Instant) -> Option<Token> {
     all.first_entry()
         .filter(|first| first.key().0 <= until)
         .map(|first| first.remove())
 }
 
-/// Returns a share between 0 and 1 that depends only on the token and `salt`. So a simulation can
-/// repeat its schedule.
+/// Returns a fraction between 0 and 1 that depends only on the token and `salt`. So a simulation
+/// can repeat its schedule.
 fn jitter(token: &Token, salt: u64) -> f64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64 ^ salt.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     for byte in token.as_str().bytes().take(16) {
@@ -503,7 +537,7 @@ const STAGGER: Duration = Duration::from_millis(20);
 /// How often the first waiter polls while the holder uses another library.
 const FOREIGN_POLL_INTERVAL: Duration = Duration::from_millis(80);
 
-/// Half of the first back-off after a failure, and the longest back-off.
+/// Half of the first backoff after a failure, and the longest backoff.
 const BASE_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 

@@ -1,6 +1,6 @@
-//! How long a client may trust its lock. It keeps a cautious end for its lease on each node, and
-//! the lock is valid while a majority of these ends lies in the future. The allowance for clock
-//! drift and the time-out of a request are here too, because both are shares of the expiry.
+//! How long a client may trust its lock. It keeps a conservative end for its lease on each node,
+//! and the lock is valid while a majority of these ends lies in the future. The clock drift
+//! allowance and the request timeout are here too, because both are fractions of the expiry.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -9,13 +9,13 @@ use core::time::Duration;
 
 use crate::{Expiry, Instant, InvalidOption, Quorum};
 
-/// The share of the expiry that is allowed for clocks running at different speeds. Default 0.01,
+/// The fraction of the expiry that is allowed for clocks running at different speeds. Default 0.01,
 /// range [0, 1).
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct DriftFactor(f64);
 
 impl DriftFactor {
-    /// Takes `factor` as the drift factor.
+    /// Creates a drift factor.
     ///
     /// # Errors
     ///
@@ -49,7 +49,7 @@ pub struct Drift(Duration);
 impl Drift {
     const FLOOR: Duration = Duration::from_millis(2);
 
-    /// The drift allowance for leases of `expiry`.
+    /// Returns the drift allowance for leases of `expiry`.
     ///
     /// # Errors
     ///
@@ -65,6 +65,7 @@ impl Drift {
         } else {
             whole
         };
+
         let drift = Duration::from_nanos(nanos).saturating_add(Self::FLOOR);
         if drift >= expiry.as_duration() {
             let reason = format!(
@@ -72,10 +73,11 @@ impl Drift {
             );
             return Err(InvalidOption::new("expiry", reason));
         }
+
         Ok(Self(drift))
     }
 
-    /// The allowance as a time.
+    /// Returns the allowance as a [`Duration`].
     pub const fn as_duration(self) -> Duration {
         self.0
     }
@@ -95,7 +97,7 @@ pub struct LeaseEnds {
 }
 
 impl LeaseEnds {
-    /// No lease on any node.
+    /// Creates the state with no lease on any node.
     pub fn none(quorum: Quorum) -> Self {
         Self {
             quorum,
@@ -104,7 +106,8 @@ impl LeaseEnds {
         }
     }
 
-    /// How long a lease is certainly valid, counted from before the client sends its request.
+    /// Returns how long a lease is certainly valid, counted from before the client sends its
+    /// request.
     pub fn trusted(expiry: Expiry, drift: Drift) -> Duration {
         expiry.as_duration().saturating_sub(drift.as_duration())
     }
@@ -115,7 +118,7 @@ impl LeaseEnds {
         self.valid_until = self.majority_end();
     }
 
-    /// When the lease on node number `node` ends, if there is one.
+    /// Returns when the lease on node number `node` ends, if there is one.
     pub fn end_on(&self, node: usize) -> Option<Instant> {
         self.ends[node]
     }
@@ -136,6 +139,8 @@ impl LeaseEnds {
         self.valid_until = self.valid_until.map(|until| until.min(end));
     }
 
+    /// Returns the instant until which the lock is valid.
+    ///
     /// SAFETY RULE (protocol §3): the M-th largest lease end. Until then, and no longer, a majority
     /// of the leases is valid.
     ///
@@ -150,29 +155,31 @@ impl LeaseEnds {
         if self.ends.iter().flatten().count() < majority {
             return None;
         }
+
         // N is small: counts, for each end, how many leases last at least as long.
-        let standing = |end: Instant| {
+        let leases_lasting = |end: Instant| {
             self.ends
                 .iter()
                 .flatten()
                 .filter(|other| **other >= end)
                 .count()
         };
+
         self.ends
             .iter()
             .flatten()
             .copied()
-            .filter(|end| standing(*end) >= majority)
+            .filter(|end| leases_lasting(*end) >= majority)
             .max()
     }
 }
 
-/// The share of the expiry that one node may take to answer. Default 0.05, range (0, 1).
+/// The fraction of the expiry that one node may take to answer. Default 0.05, range (0, 1).
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct TimeoutFactor(f64);
 
 impl TimeoutFactor {
-    /// Takes `factor` as the timeout factor. Go's redsync: `WithTimeoutFactor`.
+    /// Creates a timeout factor. Go's redsync: `WithTimeoutFactor`.
     ///
     /// # Errors
     ///
@@ -198,32 +205,30 @@ impl Default for TimeoutFactor {
 /// How long one node may take to answer, once it is connected: expiry × timeout factor, but at
 /// least 50 ms, at most 2 s, and never longer than the expiry.
 ///
-/// A share alone would be too tight for short leases and absurd for long ones, hence the clamp.
+/// A fraction alone would be too short for short leases and far too long for long ones, hence the
+/// clamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestTimeout(Duration);
 
 impl RequestTimeout {
-    /// The shortest deadline of a request.
+    /// The shortest request timeout.
     pub const LEAST: Duration = Duration::from_millis(50);
-    const MOST: Duration = Duration::from_secs(2);
+    const MAX: Duration = Duration::from_secs(2);
 
-    /// The timeout of requests for leases of `expiry`.
+    /// Returns the timeout of requests for leases of `expiry`.
     pub fn of(expiry: Expiry, factor: TimeoutFactor) -> Self {
         let share =
             Duration::from_nanos((expiry.as_duration().as_nanos() as f64 * factor.0) as u64);
-        Self(
-            share
-                .clamp(Self::LEAST, Self::MOST)
-                .min(expiry.as_duration()),
-        )
+        let clamped = share.clamp(Self::LEAST, Self::MAX);
+        Self(clamped.min(expiry.as_duration()))
     }
 
-    /// The same, but at most `most`.
+    /// Returns this timeout, limited to `most`.
     pub fn at_most(self, most: Duration) -> Self {
         Self(self.0.min(most))
     }
 
-    /// The timeout as a time.
+    /// Returns the timeout as a [`Duration`].
     pub const fn as_duration(self) -> Duration {
         self.0
     }

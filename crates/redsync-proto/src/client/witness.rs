@@ -1,4 +1,4 @@
-//! What a caller knows about a single server's restart, because it has seen a holder before it.
+//! Detects a single server's restart during a call that saw a holder before that restart.
 //!
 //! With one server the restart guard is off, because it would delay every lock after each start.
 //! But a caller that has seen the lock taken knows that a restart may have lost a live lease. For
@@ -18,7 +18,8 @@ pub struct ServerRun {
     pub uptime: Duration,
 }
 
-/// The last holder that one call has seen, and in which run of the server.
+/// A restart detector for one call: the last holder that the call has seen, and in which run of the
+/// server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Witness(Option<(u64, String)>);
 
@@ -26,20 +27,22 @@ impl Witness {
     /// Records that the server named `holder` during `run`.
     ///
     /// SAFETY RULE (protocol §10): after a restart, only the holder from before shows that the
-    /// server has kept its data. Any other may be a waiter that got the lost lease's place. All
-    /// readers have the same name.
+    /// server has kept its data. Any other may be a waiter that was granted the lock after the
+    /// lease was lost. All readers have the same name.
     pub fn saw(&mut self, holder: &str, run: ServerRun) {
-        let is_news = match &self.0 {
+        let should_record = match &self.0 {
             None => true,
             Some((number, _)) if *number == run.number => true,
             Some((_, known)) => known == holder && holder != Token::READERS,
         };
-        if is_news {
+
+        if should_record {
             self.0 = Some((run.number, holder.into()));
         }
     }
 
-    /// The uptime by which the [`Quarantine`](crate::Quarantine) judges a grant during `run`.
+    /// Returns the uptime by which the [`Quarantine`](crate::Quarantine) judges a grant during
+    /// `run`.
     ///
     /// SAFETY RULE (protocol §10): a call that has seen a holder does not trust a server that
     /// started later.
@@ -64,9 +67,9 @@ mod tests {
 
     fn doubts_after(sights: &[(&str, u64)]) -> bool {
         let mut witness = Witness::default();
-        sights
-            .iter()
-            .for_each(|(holder, number)| witness.saw(holder, run(*number)));
+        for (holder, number) in sights {
+            witness.saw(holder, run(*number));
+        }
         witness.uptime(run(1)) != Uptime::Unbroken
     }
 

@@ -25,6 +25,7 @@ impl<T: NodeToken> Lock<T> {
     pub fn expire(&mut self, now: Instant) {
         self.readers.retain(|_, end| now < *end);
         self.counter.take_if(|counter| counter.kept_until <= now);
+
         if self.lease.take_if(|lease| lease.end <= now).is_some() {
             self.have_counted = false;
         }
@@ -37,12 +38,12 @@ impl<T: NodeToken> Lock<T> {
             .map(|lease| T::holder(lease.token.as_ref(), lease.end.saturating_since(now)))
     }
 
-    /// True if `token` has the lease, alone or as a reader.
+    /// Returns true if `token` has the lease, alone or as a reader.
     pub fn is_held_by(&self, token: &T) -> bool {
         self.end_of(token).is_some()
     }
 
-    /// True if the name is free, or if readers have the lease and `token` is a reader's too.
+    /// Returns true if the name is free, or if readers hold the lease and `token` is also a reader.
     pub fn is_free_for(&self, token: &T) -> bool {
         self.lease
             .as_ref()
@@ -82,6 +83,7 @@ impl<T: NodeToken> Lock<T> {
         };
         let counter = self.counter.get_or_insert(fresh);
         counter.fence = counter.fence.max(proposal.fence);
+
         self.keep(proposal, now)
     }
 
@@ -101,7 +103,7 @@ impl<T: NodeToken> Lock<T> {
     pub(super) fn grant(&mut self, token: &T, end: Instant) {
         if token.is_shared() {
             self.readers.insert(token.clone(), end);
-            self.end_with_readers();
+            self.update_shared_lease();
         } else {
             self.lease = Some(Lease {
                 token: Some(token.clone()),
@@ -110,18 +112,18 @@ impl<T: NodeToken> Lock<T> {
         }
     }
 
-    /// Ends the lease of `token`. True if it had one.
+    /// Ends the lease of `token`. Returns true if it had one.
     pub(super) fn end(&mut self, token: &T) -> bool {
-        let had_it = self.is_held_by(token);
-        if had_it {
+        let was_held = self.is_held_by(token);
+        if was_held {
             self.readers.remove(token);
-            self.end_with_readers();
+            self.update_shared_lease();
         }
-        had_it
+        was_held
     }
 
     /// Sets the lease's end to the latest end of a reader. Without a reader, the name is free.
-    fn end_with_readers(&mut self) {
+    fn update_shared_lease(&mut self) {
         self.lease = self
             .readers
             .values()

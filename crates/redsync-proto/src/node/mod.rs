@@ -66,7 +66,7 @@ pub struct QueuedWaiter<C> {
 }
 
 impl<C> QueuedWaiter<C> {
-    /// True if the entry has not expired at `now`.
+    /// Returns true if the entry has not expired at `now`.
     ///
     /// Stores may delete an entry from its deadline on: SQLite when it opens a file, and Redis by
     /// the TTL of the queue's key.
@@ -84,7 +84,7 @@ pub trait NodeToken: Clone + Ord {
     /// lease.
     fn holder(token: Option<&Self>, left: Duration) -> Self::Holder;
 
-    /// True if this is a reader's token.
+    /// Returns true if this is a reader's token.
     fn is_shared(&self) -> bool;
 }
 
@@ -106,7 +106,7 @@ impl NodeToken for Token {
 /// A request for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Claim<T> {
-    /// The token that is to have the lease.
+    /// The token that requests the lease.
     pub token: T,
     /// How long the lease lasts.
     pub expiry: Expiry,

@@ -23,7 +23,7 @@ impl<C, T: NodeToken> Default for NodeQueue<C, T> {
 }
 
 impl<C, T: NodeToken> NodeQueue<C, T> {
-    /// A queue in which no token waits.
+    /// Creates an empty queue.
     pub const fn new() -> Self {
         Self {
             order: BTreeSet::new(),
@@ -68,6 +68,7 @@ impl<C, T: NodeToken> NodeQueue<C, T> {
             if only_readers && is_alive && !token.is_shared() {
                 return None;
             }
+
             let (_, token) = self.order.pop_first()?;
             if let Some(waiter) = self.entries.remove(&token)
                 && is_alive
@@ -75,29 +76,31 @@ impl<C, T: NodeToken> NodeQueue<C, T> {
                 return Some((token, waiter));
             }
         }
+
         None
     }
 
-    /// The waiters in the order of the queue.
+    /// Returns the waiters in the order of the queue.
     pub fn iter(&self) -> impl Iterator<Item = (&T, &QueuedWaiter<C>)> {
         self.order
             .iter()
             .filter_map(|(_, token)| self.entries.get_key_value(token))
     }
 
-    /// The number of waiters.
+    /// Returns the number of waiters.
     pub fn len(&self) -> usize {
         self.order.len()
     }
 
-    /// True if no token waits.
+    /// Returns true if no token waits.
     pub fn is_empty(&self) -> bool {
         self.order.is_empty()
     }
 
-    /// The position of `token`, counted from 1, if it is queued.
+    /// Returns the position of `token`, counted from 1, if it is queued.
     pub fn position(&self, token: &T) -> Option<u64> {
         let place = (self.entries.get(token)?.ticket, token.clone());
+
         // Searches from both ends at once: new waiters are last, and nodes ask most often for the
         // first.
         let mut before = self.order.range(..&place);

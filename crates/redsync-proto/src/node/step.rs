@@ -53,16 +53,17 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
     /// Grants the lease if the name is free, or renews it if the token has it. A reader joins other
     /// readers only if the queue has no live waiter.
     pub fn acquire(&mut self, claim: &Claim<T>) -> Result<Acquired<T::Holder>, Q::Error> {
-        let had_it = self.lock.is_held_by(&claim.token);
-        if !had_it
+        let was_held = self.lock.is_held_by(&claim.token);
+        if !was_held
             && let Some(holder) = self.lock.holder(self.now)
             && (!self.lock.is_free_for(&claim.token) || self.first(&[])?.is_some())
         {
             return Ok(Acquired::Taken(holder));
         }
+
         let fence = match claim.fence {
             None => None,
-            Some(proposal) if had_it && self.lock.fence().is_some() => {
+            Some(proposal) if was_held && self.lock.fence().is_some() => {
                 self.lock.keep(proposal, self.now)
             }
             Some(proposal) => match self.count_grant(&claim.token, proposal) {
@@ -70,6 +71,7 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
                 counted => counted,
             },
         };
+
         // A delayed request must not shorten a lease that was extended since.
         self.lock
             .grant_at_least(&claim.token, self.now + claim.expiry.as_duration());
@@ -79,20 +81,22 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
     /// Renews the token's lease, or retakes a free one if `if_free` says so. Either raises the
     /// counter to the proposal.
     pub fn extend(&mut self, claim: &Claim<T>, if_free: IfFree) -> Extended<T::Holder> {
-        let had_it = self.lock.is_held_by(&claim.token);
+        let was_held = self.lock.is_held_by(&claim.token);
         let retakes = if_free == IfFree::Retake && self.lock.is_free_for(&claim.token);
-        if !had_it && !retakes {
+        if !was_held && !retakes {
             return self
                 .lock
                 .holder(self.now)
                 .map_or(Extended::NotHeld, Extended::HeldByAnother);
         }
+
         let fence = claim
             .fence
             .and_then(|proposal| self.lock.raise(proposal, self.now));
         self.lock
             .grant(&claim.token, self.now + claim.expiry.as_duration());
-        if had_it {
+
+        if was_held {
             Extended::Extended(fence)
         } else {
             Extended::Retaken
@@ -106,36 +110,32 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
         contact: &Q::Contact,
         places: &[Place<T>],
     ) -> Result<Vec<Placed>, Q::Error> {
-        for &Place {
-            claim:
-                Claim {
-                    ref token,
-                    expiry,
-                    fence,
-                },
-            ticket,
-            round,
-        } in places
-        {
+        for place in places {
+            let Claim {
+                ref token,
+                expiry,
+                fence,
+            } = place.claim;
             let deadline = self.now + expiry.as_duration();
+
             if self.lock.is_held_by(token) {
                 self.lock.grant(token, deadline);
-                fence.and_then(|proposal| self.lock.keep(proposal, self.now));
+                if let Some(proposal) = fence {
+                    self.lock.keep(proposal, self.now);
+                }
             } else {
-                let contact = contact.clone();
-                self.queue.enter(
-                    token,
-                    QueuedWaiter {
-                        ticket,
-                        round,
-                        expiry,
-                        fence,
-                        deadline,
-                        contact,
-                    },
-                )?;
+                let waiter = QueuedWaiter {
+                    ticket: place.ticket,
+                    round: place.round,
+                    expiry,
+                    fence,
+                    deadline,
+                    contact: contact.clone(),
+                };
+                self.queue.enter(token, waiter)?;
             }
         }
+
         self.hand_over(places)?;
         self.placed(places)
     }
@@ -158,7 +158,9 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
         succession: Succession,
     ) -> Result<Released<T::Holder>, Q::Error> {
         let former_end = self.lock.read_until();
-        let released = match (self.lock.end(token), self.queue.leave(token)?) {
+        let had_lease = self.lock.end(token);
+        let was_queued = self.queue.leave(token)?;
+        let released = match (had_lease, was_queued) {
             (true, _) => Released::Released,
             (_, true) => Released::Left,
             _ => self
@@ -166,20 +168,20 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
                 .holder(self.now)
                 .map_or(Released::NotHeld, Released::HeldByAnother),
         };
+
         match succession {
             Succession::Barging if self.lock.lease.is_none() => self.wake_first()?,
             _ => self.hand_over(&[])?,
         }
+
         // The readers' lease got shorter. The first waiter may have scheduled its next request for
         // the old end.
-        if self
-            .lock
-            .read_until()
-            .zip(former_end)
-            .is_some_and(|(end, former)| end < former)
+        if let (Some(end), Some(former)) = (self.lock.read_until(), former_end)
+            && end < former
         {
             self.wake_first()?;
         }
+
         Ok(released)
     }
 
@@ -195,10 +197,12 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
             else {
                 break;
             };
+
             self.queue.leave(&token)?;
             let fence = waiter
                 .fence
                 .and_then(|proposal| self.count_grant(&token, proposal));
+
             // A hand-over cannot refuse. If the counter is at its maximum, it grants without a
             // fence.
             if let (Some(proposal), None, Some(counter)) =
@@ -207,13 +211,15 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
                 counter.is_spent = true;
                 self.lock.keep(proposal, self.now);
             }
+
             // A reader may have retaken its lease while it was queued.
             self.lock
                 .grant_at_least(&token, self.now + waiter.expiry.as_duration());
-            if !is_among(&token, requesters) {
+            if !is_requester(&token, requesters) {
                 self.pushes.push(((token, waiter), Push::Granted(fence)));
             }
         }
+
         Ok(())
     }
 
@@ -232,7 +238,7 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
     fn first(&mut self, requesters: &[Place<T>]) -> Result<Option<Entry<T, Q::Contact>>, Q::Error> {
         self.queue.first(|token, waiter| {
             waiter.is_alive_at(self.now)
-                && ((self.is_reachable)(&waiter.contact) || is_among(token, requesters))
+                && ((self.is_reachable)(&waiter.contact) || is_requester(token, requesters))
         })
     }
 
@@ -255,15 +261,19 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
         }
     }
 
+    /// Returns the result for each of `places`. Reads queue positions only if some token has no
+    /// lease.
     fn placed(&self, places: &[Place<T>]) -> Result<Vec<Placed>, Q::Error> {
         let granted = |Place { claim, .. }: &Place<T>| {
             self.lock
                 .is_held_by(&claim.token)
                 .then(|| Placed::Granted(claim.fence.and(self.lock.fence())))
         };
+
         if let Some(all) = places.iter().map(granted).collect() {
             return Ok(all);
         }
+
         let positions = places.iter().zip(self.queue.positions(places)?);
         Ok(positions
             .map(|(place, position)| granted(place).unwrap_or(Placed::Queued(position)))
@@ -271,6 +281,6 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
     }
 }
 
-fn is_among<T: Eq>(token: &T, places: &[Place<T>]) -> bool {
+fn is_requester<T: Eq>(token: &T, places: &[Place<T>]) -> bool {
     places.iter().any(|place| place.claim.token == *token)
 }

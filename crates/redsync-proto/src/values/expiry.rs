@@ -9,9 +9,9 @@ use crate::InvalidOption;
 
 /// The TTL that a client requests for a lease: whole milliseconds, from 1 ms to 2⁵³ ms.
 ///
-/// Redis counts expiry in milliseconds, and its scripts hold numbers exactly up to 2⁵³; both ends
-/// of the range come from there. A fraction of a millisecond is cut off, so that the holder never
-/// believes in more than the server granted. Go's redsync: `WithExpiry`; Redis: `PX`.
+/// Both limits come from Redis, which counts expiry in milliseconds, and whose scripts represent
+/// numbers exactly up to 2⁵³. Fractions of a millisecond are truncated, so that the holder never
+/// relies on more time than the server granted. Go's redsync: `WithExpiry`; Redis: `PX`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Expiry {
     millis: u64,
@@ -21,7 +21,7 @@ impl Expiry {
     /// The longest expiry: 2⁵³ ms, some 285,000 years.
     pub const MAX: Self = Self { millis: 1 << 53 };
 
-    /// An expiry of `duration`, with fractions of a millisecond cut off.
+    /// Creates an expiry of `duration`, truncated to whole milliseconds.
     ///
     /// # Errors
     ///
@@ -42,12 +42,12 @@ impl Expiry {
         }
     }
 
-    /// Milliseconds, as servers take them.
+    /// Returns the expiry in milliseconds, the unit that servers use.
     pub const fn as_millis(self) -> u64 {
         self.millis
     }
 
-    /// The same as a [`Duration`].
+    /// Returns the expiry as a [`Duration`].
     pub const fn as_duration(self) -> Duration {
         Duration::from_millis(self.millis)
     }

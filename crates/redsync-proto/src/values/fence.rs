@@ -8,7 +8,6 @@
 use alloc::format;
 use alloc::vec::Vec;
 use core::fmt;
-use core::num::ParseIntError;
 use core::str::FromStr;
 use core::time::Duration;
 
@@ -27,24 +26,24 @@ pub struct Fence(u64);
 
 /// # Converting to and from numbers
 impl Fence {
-    /// The smallest.
+    /// The smallest fence.
     pub const MIN: Self = Self(1);
 
-    /// The largest. A node whose counter has reached it grants no more fences for that lock.
+    /// The largest fence. A node whose counter has reached it grants no more fences for that lock.
     pub const MAX: Self = Self((1 << 53) - 1);
 
-    /// Its number.
+    /// Returns the fence as a number.
     pub const fn as_u64(self) -> u64 {
         self.0
     }
 
-    /// Its number for a `BIGINT` or another signed integer of 64 bits; never negative, since no
-    /// fence is above 2⁵³ − 1.
+    /// Returns the fence as a signed 64-bit integer, for example for a `BIGINT` column. It is never
+    /// negative, since no fence is above 2⁵³ − 1.
     pub const fn as_i64(self) -> i64 {
         self.0.cast_signed()
     }
 
-    /// The fence of this number.
+    /// Creates a fence from its number.
     ///
     /// # Errors
     ///
@@ -79,6 +78,7 @@ impl Fence {
         let leeway = u64::try_from(Self::LEEWAY.as_micros()).unwrap_or(u64::MAX);
         let most = micros.saturating_add(leeway).min(Self::MAX.0);
         let proposed = proposal.0.min(most);
+
         let counted = match counter {
             Some(counter) => proposed.max(counter.0 + 1),
             None => proposed
@@ -88,7 +88,7 @@ impl Fence {
         (counted <= Self::MAX.0).then_some(Self(counted))
     }
 
-    /// True if `self` leads `other` by more than correct clocks can explain: a second.
+    /// Returns true if `self` leads `other` by more than correct clocks can explain: a second.
     pub fn is_far_ahead_of(self, other: Self) -> bool {
         u128::from(self.0.saturating_sub(other.0)) > Self::LEEWAY.as_micros()
     }
@@ -115,14 +115,14 @@ impl TryFrom<u64> for Fence {
     }
 }
 
-/// For a `BIGINT` column of a database.
+/// Converts a fence for a database's `BIGINT` column.
 impl From<Fence> for i64 {
     fn from(fence: Fence) -> Self {
         fence.as_i64()
     }
 }
 
-/// As read from a `BIGINT`.
+/// Converts a value that was read from a `BIGINT` column.
 impl TryFrom<i64> for Fence {
     type Error = InvalidOption;
 
@@ -144,17 +144,17 @@ impl fmt::Display for Fence {
 impl FromStr for Fence {
     type Err = InvalidOption;
 
-    /// The number in decimal digits, as [`Display`](fmt::Display) writes it.
+    /// Parses decimal digits, as [`Display`](fmt::Display) writes them.
     fn from_str(text: &str) -> Result<Self, InvalidOption> {
+        // `parse` alone would also accept a leading `+`.
         let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
-        let number = text
-            .parse()
-            .map_err(|_: ParseIntError| ())
-            .ok()
-            .filter(|_| is_plain);
-        let number = number
-            .ok_or_else(|| InvalidOption::new("fence", format!("{text:?} is not a number")))?;
-        Self::new(number)
+        match text.parse() {
+            Ok(number) if is_plain => Self::new(number),
+            _ => Err(InvalidOption::new(
+                "fence",
+                format!("{text:?} is not a number"),
+            )),
+        }
     }
 }
 
@@ -204,9 +204,9 @@ pub enum Fenced {
 }
 
 impl Fenced {
-    /// Derives the fence from `counters`, which has the counter of each node with a valid, trusted
-    /// lease. `silent` is how many nodes with low counters did not reply when the holder tried to
-    /// raise them.
+    /// Derives the fence from `counters`, which yields the counter of each node with a valid,
+    /// trusted lease. `silent` is how many nodes with low counters did not reply when the holder
+    /// tried to raise them.
     ///
     /// SAFETY RULE (protocol §9): a majority has exactly this number. The holder first raises a
     /// majority to it if fewer have it, because the shared node then orders the fences of any two
@@ -222,10 +222,12 @@ impl Fenced {
         if let Some(fence) = counters.clone().find(is_agreed) {
             return Self::Agreed(fence);
         }
+
         let mut counters: Vec<Fence> = counters.clone().collect();
         if counters.len() < majority {
             return Self::Uncounted;
         }
+
         // Choose the lowest number that a majority can reach, so that one counter that is far ahead
         // does not pull the others up.
         counters.sort_unstable();

@@ -3,32 +3,32 @@
 use core::ops::{Add, Sub};
 use core::time::Duration;
 
-/// A point in time on a `Clock`: nanoseconds since that clock's own beginning.
+/// A point in time on a `Clock`: nanoseconds since that clock's origin.
 ///
-/// Unlike `std::time::Instant` it can be made from a number, which is what lets tests drive time,
-/// and on the system clock it goes on counting while the machine sleeps. Instants of different
-/// clocks, or of different machines, cannot be compared.
+/// Unlike `std::time::Instant`, it can be created from a number, which lets tests control time. On
+/// the system clock, it keeps counting while the machine sleeps. Instants of different clocks, or
+/// of different machines, cannot be compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(u64);
 
 impl Instant {
-    /// The instant `nanos` nanoseconds after the clock's beginning.
+    /// Creates the instant `nanos` nanoseconds after the clock's origin.
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// Nanoseconds since the clock's beginning.
+    /// Returns the nanoseconds since the clock's origin.
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// The time from `earlier` to `self`; zero if `earlier` is not earlier.
+    /// Returns the time from `earlier` to `self`; zero if `earlier` is not earlier.
     pub const fn saturating_since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// Saturates at the end of time, some 584 years after the clock's beginning.
+/// Saturates at the largest instant, about 584 years after the clock's origin.
 impl Add<Duration> for Instant {
     type Output = Self;
 
@@ -38,7 +38,7 @@ impl Add<Duration> for Instant {
     }
 }
 
-/// Saturates at the clock's beginning.
+/// Saturates at the clock's origin.
 impl Sub<Duration> for Instant {
     type Output = Self;
 

@@ -8,7 +8,7 @@ use core::fmt;
 use crate::InvalidOption;
 
 /// The name of a lock: any non-empty text of up to 1 KiB without a [reserved
-/// part](LockName::RESERVED). On a server it is the key, as it stands.
+/// part](LockName::RESERVED). A server uses it unchanged as the key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LockName(Arc<str>);
 
@@ -16,12 +16,12 @@ impl LockName {
     /// The longest name, in bytes.
     pub const MAX_BYTES: usize = 1024;
 
-    /// What no name may contain. Servers keep the queue and the fence counter of a lock beside it,
-    /// under keys with these parts; a lock of such a name would overwrite them. Only the locks of a
-    /// [semaphore](LockName::slot) have such names.
+    /// Substrings that no name may contain. Servers store a lock's queue and fence counter under
+    /// keys that contain them, so a lock with such a name would overwrite those. Only the locks of
+    /// a [semaphore](LockName::slot) have such names.
     pub const RESERVED: [&'static str; 2] = ["}:redsync:", ":redsync:tagged:"];
 
-    /// Takes `name` as a lock's name.
+    /// Creates a lock name.
     ///
     /// # Errors
     ///
@@ -30,12 +30,15 @@ impl LockName {
     pub fn new(name: impl AsRef<str>) -> Result<Self, InvalidOption> {
         let name = name.as_ref();
         let reserved = Self::RESERVED.iter().find(|part| name.contains(**part));
-        if let Some(part) = reserved.filter(|_| part_of(name).is_none()) {
+        if let Some(part) = reserved
+            && semaphore_suffix(name).is_none()
+        {
             let reason = format!(
                 "it contains {part:?}; under such keys a server keeps the queue and the fence counter of another lock"
             );
             return Err(InvalidOption::new("name", reason));
         }
+
         match name.len() {
             0 => Err(InvalidOption::new("name", "it is empty")),
             bytes if bytes > Self::MAX_BYTES => Err(InvalidOption::new(
@@ -46,13 +49,13 @@ impl LockName {
         }
     }
 
-    /// The name's text.
+    /// Returns the name's text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// True if only a part of the name determines its slot in a Redis Cluster; the text between the
-    /// first `{` and the next `}`.
+    /// Returns true if only a part of the name determines its slot in a Redis Cluster; the text
+    /// between the first `{` and the next `}`.
     pub fn has_hash_tag(&self) -> bool {
         has_hash_tag(&self.0)
     }
@@ -62,7 +65,7 @@ impl LockName {
 ///
 /// The locks of the semaphore with this name. All their keys have the same hash tag.
 impl LockName {
-    /// The lock of slot `number`, from 0 on.
+    /// Returns the lock name of slot `number`, counted from 0.
     ///
     /// # Errors
     ///
@@ -71,7 +74,7 @@ impl LockName {
         self.part(&format!("{SLOT}{number}"))
     }
 
-    /// The name of the capacity lease, which records how many slots the semaphore has.
+    /// Returns the name of the capacity lease, which records how many slots the semaphore has.
     ///
     /// # Errors
     ///
@@ -80,15 +83,19 @@ impl LockName {
         self.part(CAPACITY)
     }
 
-    /// The number of the slot, if this is the lock of one.
+    /// Returns the number of the slot, if this is the lock of one.
     pub fn slot_number(&self) -> Option<u32> {
-        part_of(self.as_str())?.strip_prefix(SLOT)?.parse().ok()
+        semaphore_suffix(self.as_str())?
+            .strip_prefix(SLOT)?
+            .parse()
+            .ok()
     }
 
     fn part(&self, part: &str) -> Result<Self, InvalidOption> {
-        let text = match self.has_hash_tag() {
-            true => format!("{self}{AFTER_TAGGED}{part}"),
-            false => format!("{{{self}{AFTER_NAME}{part}"),
+        let text = if self.has_hash_tag() {
+            format!("{self}{AFTER_TAGGED}{part}")
+        } else {
+            format!("{{{self}{AFTER_NAME}{part}")
         };
         self.derive(text, "for a semaphore")
     }
@@ -117,8 +124,8 @@ impl LockName {
 
 // The names under which nodes keep the locks of a client with a prefix.
 impl LockName {
-    /// `prefix` and this name. For a lock of a semaphore, the prefix comes before the semaphore's
-    /// name.
+    /// Prepends `prefix` to this name. For a semaphore's lock, the prefix comes before the
+    /// semaphore's name.
     ///
     /// # Errors
     ///
@@ -131,8 +138,9 @@ impl LockName {
                 .derive(format!("{prefix}{semaphore}"), PURPOSE)?
                 .part(part);
         }
+
         let key = self.derive(format!("{prefix}{self}"), PURPOSE)?;
-        match part_of(&key.0) {
+        match semaphore_suffix(&key.0) {
             Some(_) => Err(InvalidOption::new(
                 "name",
                 "with this prefix, it is a lock of a semaphore",
@@ -141,7 +149,7 @@ impl LockName {
         }
     }
 
-    /// The reverse of [`with_prefix`](Self::with_prefix). `None` for a lock outside the prefix.
+    /// Reverses [`with_prefix`](Self::with_prefix). Returns `None` for a lock outside the prefix.
     #[doc(hidden)]
     pub fn without_prefix(&self, prefix: &str) -> Option<Self> {
         match split_semaphore_lock(&self.0) {
@@ -156,7 +164,7 @@ impl LockName {
 
 // The leases that ask a holder to release its lock.
 impl LockName {
-    /// The name of the request to the holder of this lock whose token has this hash.
+    /// Returns the name of the request to the holder of this lock whose token has this hash.
     ///
     /// # Errors
     ///
@@ -169,7 +177,7 @@ impl LockName {
         )
     }
 
-    /// True if this has the form of a [`release_request`](Self::release_request).
+    /// Returns true if this has the form of a [`release_request`](Self::release_request).
     #[doc(hidden)]
     pub fn is_release_request(&self) -> bool {
         self.0
@@ -180,7 +188,7 @@ impl LockName {
 
 /// Returns the suffix (`slot:3`, `slots`) if `name` is one of a semaphore's locks, or a request to
 /// release one of its slots.
-fn part_of(name: &str) -> Option<&str> {
+fn semaphore_suffix(name: &str) -> Option<&str> {
     split_semaphore_lock(name).map(|(_, part)| part)
 }
 
@@ -193,21 +201,25 @@ fn split_semaphore_lock(name: &str) -> Option<(&str, &str)> {
     let tagged = name
         .split_once(AFTER_TAGGED)
         .filter(|(semaphore, _)| has_hash_tag(semaphore));
+
     let is_part = |(semaphore, part): &(&str, &str)| {
-        let slot = part
-            .split_once(RELEASE_REQUEST)
-            .filter(|(_, hash)| is_hash(hash))
-            .map_or(*part, |(slot, _)| slot);
+        let slot = match part.split_once(RELEASE_REQUEST) {
+            Some((slot, hash)) if is_hash(hash) => slot,
+            _ => *part,
+        };
         let number = slot
             .strip_prefix(SLOT)
             .and_then(|number| number.parse::<u32>().ok());
+        // Formatting the number again rejects other spellings, such as `03` and `+3`.
         let is_slot = number.is_some_and(|number| slot == format!("{SLOT}{number}"));
-        let is_own = !semaphore.is_empty()
+
+        let is_valid_name = !semaphore.is_empty()
             && !LockName::RESERVED
                 .iter()
                 .any(|reserved| semaphore.contains(reserved));
-        is_own && (is_slot || *part == CAPACITY)
+        is_valid_name && (is_slot || *part == CAPACITY)
     };
+
     untagged.into_iter().chain(tagged).find(is_part)
 }
 
@@ -223,8 +235,8 @@ const CAPACITY: &str = "slots";
 /// the lock.
 const RELEASE_REQUEST: &str = ":asked:";
 
-/// True if only a part of the key determines its slot: the text between the first `{` and the next
-/// `}`, unless it is empty. Redis Cluster specification, "Hash tags".
+/// Returns true if only a part of the key determines its slot: the text between the first `{` and
+/// the next `}`, unless it is empty. Redis Cluster specification, "Hash tags".
 fn has_hash_tag(key: &str) -> bool {
     // A plain loop, because names are short and this runs for each request.
     let mut rest = key.bytes().skip_while(|byte| *byte != b'{').skip(1);
@@ -232,7 +244,7 @@ fn has_hash_tag(key: &str) -> bool {
     !is_empty && rest.any(|byte| byte == b'}')
 }
 
-/// The name as it is, without quotes.
+/// Writes the name without quotes.
 impl fmt::Display for LockName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)

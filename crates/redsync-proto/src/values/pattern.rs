@@ -1,10 +1,11 @@
-//! Patterns of names, as Redis has them.
+//! Glob patterns for lock names, with the syntax of Redis. Matching works on bytes, and backtracks
+//! only to the last `*`.
 
 use crate::{InvalidOption, LockName};
 use alloc::format;
 use alloc::string::String;
 
-/// A pattern for names, as the commands `KEYS` and `SCAN` of Redis use it, byte by byte:
+/// A glob pattern for names, matched byte by byte as in the Redis commands `KEYS` and `SCAN`:
 ///
 /// | written | matches |
 /// | --- | --- |
@@ -13,7 +14,7 @@ use alloc::string::String;
 /// | `[abc]`, `[a-c]`, `[^abc]` | one byte out of these, or none of these |
 /// | `\` and a character | that character |
 ///
-/// All else stands for itself. The whole name has to match.
+/// Any other character matches itself. The whole name has to match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern(String);
 
@@ -21,7 +22,7 @@ impl Pattern {
     /// The longest pattern, in bytes.
     pub const MAX_BYTES: usize = 2 * LockName::MAX_BYTES;
 
-    /// Takes `text` as a pattern.
+    /// Creates a pattern from `text`.
     ///
     /// # Errors
     ///
@@ -41,19 +42,21 @@ impl Pattern {
         }
     }
 
-    /// The pattern of every name: `*`.
+    /// Returns the pattern that matches every name: `*`.
     pub fn everything() -> Self {
         Self("*".into())
     }
 
-    /// The pattern's text.
+    /// Returns the pattern's text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// True if the whole of `name` matches.
+    /// Returns true if the whole of `name` matches.
     pub fn matches(&self, name: &str) -> bool {
-        let (mut pattern, mut name) = (self.0.as_bytes(), name.as_bytes());
+        let mut pattern = self.0.as_bytes();
+        let mut name = name.as_bytes();
+
         // The pattern after the last star, and the part of the name that the star may still take.
         // Earlier stars need no second try, because the last one can take all that they could.
         let mut star: Option<(&[u8], &[u8])> = None;
@@ -63,17 +66,22 @@ impl Pattern {
                 star = Some((rest, name));
                 continue;
             }
+
             if let Some((byte, rest_of_name)) = name.split_first() {
-                if let Some(rest) = after_one(pattern, *byte) {
-                    (pattern, name) = (rest, rest_of_name);
+                if let Some(rest) = match_byte(pattern, *byte) {
+                    pattern = rest;
+                    name = rest_of_name;
                     continue;
                 }
             } else if pattern.is_empty() {
                 return true;
             }
+
+            // A mismatch: let the last star take one more byte, and try again.
             match star {
                 Some((after, [_, rest @ ..])) => {
-                    (pattern, name) = (after, rest);
+                    pattern = after;
+                    name = rest;
                     star = Some((after, rest));
                 }
                 Some((_, [])) | None => return false,
@@ -84,44 +92,46 @@ impl Pattern {
 
 /// Returns the rest of a pattern if its first part matches `byte`. The pattern must not begin with
 /// a star.
-fn after_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+fn match_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     let (matches, rest) = match pattern {
         [] => return None,
         [b'?', rest @ ..] => (true, rest),
-        [b'[', set @ ..] => in_set(set, byte),
+        [b'[', set @ ..] => match_set(set, byte),
         [b'\\', escaped, rest @ ..] => (*escaped == byte, rest),
         [plain, rest @ ..] => (*plain == byte, rest),
     };
     matches.then_some(rest)
 }
 
-/// Returns whether a set has `byte`, and what follows the set. `set` begins after the `[`. A set
-/// without a `]` ends with the pattern.
-fn in_set(set: &[u8], byte: u8) -> (bool, &[u8]) {
+/// Returns whether a set matches `byte`, and what follows the set. `set` begins after the `[`. A
+/// set without a `]` ends with the pattern.
+fn match_set(set: &[u8], byte: u8) -> (bool, &[u8]) {
     let (is_negated, mut set) = match set {
         [b'^', rest @ ..] => (true, rest),
         set => (false, set),
     };
-    let mut has_it = false;
+
+    let mut is_member = false;
     let rest = loop {
         set = match set {
             [] => break set,
             [b']', rest @ ..] => break rest,
             [b'\\', escaped, rest @ ..] => {
-                has_it |= *escaped == byte;
+                is_member |= *escaped == byte;
                 rest
             }
             [first, b'-', last, rest @ ..] => {
-                has_it |= (*first.min(last)..=*first.max(last)).contains(&byte);
+                is_member |= (*first.min(last)..=*first.max(last)).contains(&byte);
                 rest
             }
             [plain, rest @ ..] => {
-                has_it |= *plain == byte;
+                is_member |= *plain == byte;
                 rest
             }
         };
     };
-    (has_it != is_negated, rest)
+
+    (is_member != is_negated, rest)
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// The holder with `token`, whose lease lasts for another `time_left`.
+    /// Creates a holder with `token`, whose lease lasts for another `time_left`.
     pub fn new(token: impl Into<String>, time_left: TimeLeft) -> Self {
         Self {
             token: token.into(),
@@ -78,31 +78,31 @@ impl Holder {
         }
     }
 
-    /// The token's text as the node stores it. Bytes that are not valid UTF-8 are replaced.
+    /// Returns the token's text as the node stores it. Bytes that are not valid UTF-8 are replaced.
     pub fn token(&self) -> &str {
         &self.token
     }
 
-    /// The owner's label, if the token has one. Tokens of other libraries have none.
+    /// Returns the owner's label, if the token has one. Tokens of other libraries have none.
     pub fn owner(&self) -> Option<&str> {
         crate::owner_in(&self.token)
     }
 
-    /// What the holder says about its work, if anything. Any program may have written it, so escape
-    /// it before you print it.
+    /// Returns the holder's description of its work, if any. Any program may have written it, so
+    /// escape it before you print it.
     pub fn payload(&self) -> Option<&str> {
         crate::payload_in(&self.token)
     }
 
-    /// When the holder asked for the lock: milliseconds since 1970, by its wall clock. `None` if
-    /// the token does not say, like those of other libraries.
+    /// Returns when the holder asked for the lock: milliseconds since 1970, by its wall clock.
+    /// `None` if the token does not say, like those of other libraries.
     ///
     /// A holder that waited in the queue got the lock later. Nodes do not record when.
     pub fn since(&self) -> Option<u64> {
         crate::facts_in(&self.token).map(|facts| facts.since)
     }
 
-    /// True if the holder renews its lease until it releases the lock. Then
+    /// Returns true if the holder renews its lease until it releases the lock. Then
     /// [`time_left`](Self::time_left) does not show when the lock becomes free. `None` if the token
     /// does not say, like those of other libraries.
     ///
@@ -111,12 +111,12 @@ impl Holder {
         crate::facts_in(&self.token).map(|facts| facts.renews)
     }
 
-    /// How long the lease still lasts, by the node's clock.
+    /// Returns how long the lease still lasts, by the node's clock.
     pub const fn time_left(&self) -> TimeLeft {
         self.time_left
     }
 
-    /// True if the key probably holds other data than a lock, such as a cached value.
+    /// Returns true if the key probably holds other data than a lock, such as a cached value.
     ///
     /// Lock libraries write a random text with a TTL. So a key is suspect if it has no TTL, if its
     /// value has characters that such texts lack, or if its value is too short to be random and
@@ -126,6 +126,7 @@ impl Holder {
         if self.token == crate::Token::READERS {
             return false;
         }
+
         let lasts_long = match self.time_left {
             TimeLeft::Forever => return true,
             TimeLeft::For(left) => left > Duration::from_secs(60),
@@ -140,9 +141,9 @@ impl Holder {
             (Some((random, _)), Some(owner)) => (random, !is_domain(owner)),
             _ => (self.token.as_str(), false),
         };
-        let is_of_token = |byte: u8| byte.is_ascii_graphic() && !b"{}[]<>\"".contains(&byte);
+        let is_token_byte = |byte: u8| byte.is_ascii_graphic() && !b"{}[]<>\"".contains(&byte);
         let is_token =
-            self.token.len() <= crate::Token::MAX_BYTES && random.bytes().all(is_of_token);
+            self.token.len() <= crate::Token::MAX_BYTES && random.bytes().all(is_token_byte);
 
         // `christopher.miller@example.com` is long enough, but a random text of that length has a
         // digit or a capital.
@@ -155,8 +156,8 @@ impl Holder {
         !is_token || (lasts_long && (is_short || is_address))
     }
 
-    /// True if the token has redsync's form: hexadecimal digits and a label. Fewer digits than
-    /// redsync draws count only before a label of the form `HOST:PID`.
+    /// Returns true if the token has redsync's form: hexadecimal digits and a label. Fewer digits
+    /// than redsync draws count only before a label of the form `HOST:PID`.
     #[doc(hidden)]
     pub fn has_redsync_token(&self) -> bool {
         let Some(owner) = self.owner() else {
@@ -172,13 +173,13 @@ impl Holder {
     }
 }
 
-/// True for a text such as `example.com`.
+/// Returns true for a text such as `example.com`.
 fn is_domain(text: &str) -> bool {
     text.rsplit_once('.')
         .is_some_and(|(_, last)| last.bytes().all(|byte| byte.is_ascii_alphabetic()))
 }
 
-/// The owner's label, or the beginning of a token without one.
+/// Writes the owner's label, or the beginning of a token without one.
 impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         show_owner(&self.token, f)
@@ -189,13 +190,13 @@ impl fmt::Display for Holder {
 ///
 /// # Errors
 ///
-/// Those of `f`.
+/// Any error from writing to `f`.
 pub fn show_owner(token: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     // Any program may have written it, and at any length.
-    const SHOWN: usize = 16;
+    const MAX_SHOWN_CHARS: usize = 16;
     match crate::owner_in(token) {
         Some(owner) => f.write_str(&clean(owner, crate::OwnerLabel::MAX_BYTES)),
-        None => write!(f, "token {}", clean(token, SHOWN)),
+        None => write!(f, "token {}", clean(token, MAX_SHOWN_CHARS)),
     }
 }
 
@@ -204,7 +205,7 @@ pub fn show_owner(token: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
 pub enum TimeLeft {
     /// For about this long. It may be longer if the time exceeds what the node can represent.
     For(Duration),
-    /// For ever: another program set the key without an expiry.
+    /// Forever: another program set the key without an expiry.
     Forever,
     /// The node did not say.
     Unknown,

@@ -13,8 +13,8 @@ impl Ticket {
     /// The highest ticket. Scores of sorted sets and numbers in Lua are exact up to here.
     pub const MAX: Self = Self((1 << 53) - 1);
 
-    /// The ticket of a waiter that arrived at `micros`, in microseconds since 1970; [`Ticket::MAX`]
-    /// at most.
+    /// Returns the ticket of a waiter that arrived at `micros`, in microseconds since 1970;
+    /// [`Ticket::MAX`] at most.
     pub const fn from_micros(micros: u64) -> Self {
         if micros > Self::MAX.0 {
             Self::MAX
@@ -23,12 +23,12 @@ impl Ticket {
         }
     }
 
-    /// Microseconds since 1970.
+    /// Returns the ticket as microseconds since 1970.
     pub const fn as_micros(self) -> u64 {
         self.0
     }
 
-    /// The ticket after this one.
+    /// Returns the ticket after this one.
     #[must_use]
     pub const fn next(self) -> Self {
         Self::from_micros(self.0.saturating_add(1))
@@ -49,12 +49,12 @@ impl fmt::Display for Ticket {
 pub struct Round(u32);
 
 impl Round {
-    /// The round of this number.
+    /// Creates a round from its number.
     pub const fn new(number: u32) -> Self {
         Self(number)
     }
 
-    /// Its number.
+    /// Returns the round's number.
     pub const fn as_u32(self) -> u32 {
         self.0
     }

@@ -14,7 +14,7 @@ use crate::InvalidOption;
 /// affects no new one. [`Token::drawn`] makes `DIGITS.TIME@LABEL`: 20 random bytes in 40
 /// hexadecimal digits, the time in milliseconds since 1970 in 9 digits of base 36, and the owner's
 /// label. After the time comes an `r` if the holder renews its lease, and an `s` if it shares the
-/// lock with other readers. So a plain `GET` shows who holds. Go's redsync: `genValue`,
+/// lock with other readers. So a plain `GET` shows who holds the lock. Go's redsync: `genValue`,
 /// `Mutex.Value`.
 ///
 /// Later versions may add more letters there, in any order, and this version ignores those that it
@@ -29,22 +29,22 @@ impl Token {
     /// The longest token, in bytes.
     pub const MAX_BYTES: usize = 512;
 
-    /// The token's text, as the server keeps it.
+    /// Returns the token's text, as the server keeps it.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The owner's label, if the token has one.
+    /// Returns the owner's label, if the token has one.
     pub fn owner(&self) -> Option<&str> {
         owner_in(&self.0)
     }
 
-    /// True if the token belongs to a reader, which shares the lock with other readers.
+    /// Returns true if the token belongs to a reader, which shares the lock with other readers.
     pub fn is_shared(&self) -> bool {
         is_shared(&self.0)
     }
 
-    /// Takes `text` as a token: one of your own making, or one made elsewhere.
+    /// Creates a token from `text`, which may be your own or come from another program.
     ///
     /// # Errors
     ///
@@ -74,37 +74,35 @@ impl Token {
     /// How many random bytes a token has.
     pub const RANDOM_BYTES: usize = 20;
 
-    /// What a node names as the holder of a lease that readers share. Programs that use other
-    /// libraries see it, too. It is not unique, so it is no token: [`from_text`](Token::from_text)
-    /// refuses it.
+    /// The holder that a node reports for a lease that readers share. Programs that use other
+    /// libraries see it, too. It is not unique, so it is not a valid token:
+    /// [`from_text`](Token::from_text) refuses it.
     pub const READERS: &'static str = "0000000000000000000000000000000000000000@readers";
 
-    /// A token of these random bytes and `owner`'s label, without the time and flags of
+    /// Creates a token from these random bytes and `owner`'s label, without the time and flags of
     /// [`drawn`](Token::drawn). A caller draws new bytes for each attempt.
     pub fn new(random: [u8; Self::RANDOM_BYTES], owner: &OwnerLabel) -> Self {
-        Self::assembled(random, None, owner)
+        Self::assemble(random, None, owner)
     }
 
-    /// A token of these random bytes, drawn at `unix_millis`, milliseconds since 1970 by the wall
-    /// clock. `renews` says whether its holder renews its lease until it releases the lock.
+    /// Creates a token from these random bytes, drawn at `unix_millis`, milliseconds since 1970 by
+    /// the wall clock. `renews` says whether its holder renews its lease until it releases the
+    /// lock.
     ///
     /// [`Holder::since`](crate::Holder::since) and [`Holder::renews`](crate::Holder::renews) return
-    /// both. They are for display, and decide nothing. A time after the year 5000 is cut.
+    /// both. They are for display, and decide nothing. A time after the year 5000 is clamped.
     pub fn drawn(
         random: [u8; Self::RANDOM_BYTES],
         owner: &OwnerLabel,
         unix_millis: u64,
         renews: bool,
     ) -> Self {
-        Self::assembled(
-            random,
-            Some(Facts {
-                since: unix_millis,
-                renews,
-                shares: false,
-            }),
-            owner,
-        )
+        let facts = Facts {
+            since: unix_millis,
+            renews,
+            shares: false,
+        };
+        Self::assemble(random, Some(facts), owner)
     }
 
     /// Like [`drawn`](Token::drawn), for a reader. Nodes grant the lock to any number of readers at
@@ -115,26 +113,25 @@ impl Token {
         unix_millis: u64,
         renews: bool,
     ) -> Self {
-        Self::assembled(
-            random,
-            Some(Facts {
-                since: unix_millis,
-                renews,
-                shares: true,
-            }),
-            owner,
-        )
+        let facts = Facts {
+            since: unix_millis,
+            renews,
+            shares: true,
+        };
+        Self::assemble(random, Some(facts), owner)
     }
 
-    fn assembled(
+    fn assemble(
         random: [u8; Self::RANDOM_BYTES],
         facts: Option<Facts>,
         owner: &OwnerLabel,
     ) -> Self {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
+
         // Aligned and padded, so that `from_utf8` checks whole words.
         #[repr(align(16))]
         struct Digits([u8; 48]);
+
         let mut digits = Digits([0; 48]);
         for (pair, byte) in digits.0.chunks_exact_mut(2).zip(random) {
             pair.copy_from_slice(&[
@@ -145,43 +142,45 @@ impl Token {
         let digits =
             core::str::from_utf8(&digits.0).unwrap_or_else(|_| unreachable!("digits are text"));
         let digits = &digits[..2 * Self::RANDOM_BYTES];
-        let mut text = String::with_capacity(digits.len() + Facts::MOST_BYTES + 1 + owner.0.len());
+
+        let mut text = String::with_capacity(digits.len() + Facts::MAX_BYTES + 1 + owner.0.len());
         text.push_str(digits);
         if let Some(facts) = facts {
             facts.write(&mut text);
         }
         text.push('@');
         text.push_str(&owner.0);
+
         Self(text.into())
     }
 
-    /// The same token with `payload` at its end.
+    /// Returns a copy of this token with `payload` appended.
     #[must_use]
     pub fn with_payload(&self, payload: &Payload) -> Self {
         Self(format!("{} {}", self.0, payload.0).into())
     }
 }
 
-/// True if `token`, which may be any text, belongs to a reader.
+/// Returns true if `token`, which may be any text, belongs to a reader.
 pub fn is_shared(token: &str) -> bool {
     // This runs for each request, so it looks for the letter before it parses the whole token.
-    const LETTERS: usize = 2 * Token::RANDOM_BYTES + 1 + Facts::TIME_DIGITS;
+    const FLAGS_OFFSET: usize = 2 * Token::RANDOM_BYTES + 1 + Facts::TIME_DIGITS;
     let mut letters = token
         .bytes()
-        .skip(LETTERS)
+        .skip(FLAGS_OFFSET)
         .take_while(u8::is_ascii_alphabetic);
     letters.any(|letter| letter == b's') && facts_in(token).is_some_and(|facts| facts.shares)
 }
 
-/// The owner's label in `token`, which may be any text.
+/// Returns the owner's label in `token`, which may be any text.
 pub fn owner_in(token: &str) -> Option<&str> {
     let suffix = token.split_once('@')?.1;
-    // A label has no blanks. The payload follows the first one.
-    Some(suffix.split_once(' ').map_or(suffix, |(owner, _)| owner))
-        .filter(|owner| !owner.is_empty())
+    // A label contains no spaces. The payload follows the first space.
+    let owner = suffix.split_once(' ').map_or(suffix, |(owner, _)| owner);
+    (!owner.is_empty()).then_some(owner)
 }
 
-/// The payload in `token`, which may be any text.
+/// Returns the payload in `token`, which may be any text.
 pub fn payload_in(token: &str) -> Option<&str> {
     let suffix = token.split_once('@')?.1;
     Some(suffix.split_once(' ')?.1).filter(|payload| !payload.is_empty())
@@ -202,7 +201,8 @@ pub struct Facts {
 pub fn facts_in(token: &str) -> Option<Facts> {
     let (random, suffix) = token.split_once('@')?.0.split_once('.')?;
     let (time, letters) = suffix.split_at_checked(Facts::TIME_DIGITS)?;
-    let is_written_here = random.len() == 2 * Token::RANDOM_BYTES
+
+    let is_well_formed = random.len() == 2 * Token::RANDOM_BYTES
         && random
             .bytes()
             .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
@@ -210,8 +210,9 @@ pub fn facts_in(token: &str) -> Option<Facts> {
             .bytes()
             .all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase())
         && letters.bytes().all(|byte| byte.is_ascii_alphabetic());
+
     let since = u64::from_str_radix(time, Facts::RADIX).ok()?;
-    is_written_here.then_some(Facts {
+    is_well_formed.then_some(Facts {
         since,
         renews: letters.contains('r'),
         shares: letters.contains('s'),
@@ -224,11 +225,12 @@ impl Facts {
     /// The time has a fixed width, because the flags `r` and `s` are also digits of base 36.
     const TIME_DIGITS: usize = 9;
 
-    /// A point, the time, an `r` and an `s`.
-    const MOST_BYTES: usize = 1 + Self::TIME_DIGITS + 2;
+    /// The length of a dot, the time, an `r` and an `s`.
+    const MAX_BYTES: usize = 1 + Self::TIME_DIGITS + 2;
 
     fn write(self, text: &mut String) {
         const DIGITS: &[u8; Facts::RADIX as usize] = b"0123456789abcdefghijklmnopqrstuvwxyz";
+
         let mut digits = [b'0'; Self::TIME_DIGITS];
         let mut rest = self
             .since
@@ -237,6 +239,7 @@ impl Facts {
             *digit = DIGITS[(rest % u64::from(Self::RADIX)) as usize];
             rest /= u64::from(Self::RADIX);
         }
+
         text.push('.');
         text.push_str(
             core::str::from_utf8(&digits).unwrap_or_else(|_| unreachable!("digits are text")),
@@ -265,7 +268,7 @@ impl fmt::Debug for Token {
 /// A holder's description of its work, for people: a text of up to 256 bytes, without control
 /// characters.
 ///
-/// It is the last part of the token, after a blank. So it costs no request, and stays the same
+/// It is the last part of the token, after a space. So it costs no request, and stays the same
 /// while the lock is held.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Payload(Arc<str>);
@@ -274,11 +277,11 @@ impl Payload {
     /// The longest payload, in bytes.
     pub const MAX_BYTES: usize = 256;
 
-    /// Takes `text` as a payload.
+    /// Creates a payload from `text`.
     ///
     /// # Errors
     ///
-    /// [`InvalidOption`] when it is empty, longer than [`Payload::MAX_BYTES`], or holds control
+    /// [`InvalidOption`] when it is empty, longer than [`Payload::MAX_BYTES`], or contains control
     /// characters, such as line ends.
     pub fn new(text: impl AsRef<str>) -> Result<Self, InvalidOption> {
         let text = text.as_ref();
@@ -297,8 +300,8 @@ impl Payload {
     }
 }
 
-/// Names the owner of a lock, for people: `host:pid` unless set. Printable, without blanks, up to
-/// 128 bytes.
+/// A human-readable name for a lock's owner: `host:pid` by default. It is printable, contains no
+/// whitespace, and is up to 128 bytes long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnerLabel(Arc<str>);
 
@@ -306,12 +309,12 @@ impl OwnerLabel {
     /// The longest label, in bytes.
     pub const MAX_BYTES: usize = 128;
 
-    /// Takes `text` as a label.
+    /// Creates a label from `text`.
     ///
     /// # Errors
     ///
-    /// [`InvalidOption`] when it is empty, longer than [`OwnerLabel::MAX_BYTES`], or holds blanks
-    /// or control characters, which would make status lines ambiguous.
+    /// [`InvalidOption`] when it is empty, longer than [`OwnerLabel::MAX_BYTES`], or contains
+    /// whitespace or control characters, which would make status lines ambiguous.
     pub fn new(text: impl AsRef<str>) -> Result<Self, InvalidOption> {
         let text = text.as_ref();
         if text.is_empty() {
@@ -329,11 +332,13 @@ impl OwnerLabel {
             let reason = format!("{text:?} holds blanks or control characters");
             return Err(InvalidOption::new("owner", reason));
         }
+
         Ok(Self(text.into()))
     }
 
-    /// `host:pid`, where characters that a label may not hold become `-`.
+    /// Creates the label `host:pid`. Characters that a label may not contain become `-`.
     pub fn of_process(host: &str, pid: u32) -> Self {
+        // Truncate the host name, to leave room for the process id.
         let mut text: String = host
             .chars()
             .map(|c| {
@@ -348,11 +353,12 @@ impl OwnerLabel {
                 (*bytes <= Self::MAX_BYTES - 16).then_some(c)
             })
             .collect();
+
         let _ = write!(text, ":{pid}");
         Self(text.into())
     }
 
-    /// The label's text.
+    /// Returns the label's text.
     pub fn as_str(&self) -> &str {
         &self.0
     }

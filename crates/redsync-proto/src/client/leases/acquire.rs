@@ -12,7 +12,7 @@ use super::requests::{Kind, Request, RequestState};
 use super::{Leases, NodeState, RequestNumber};
 use crate::{Extended, Fence, IfFree, Instant, Uptime, Withheld};
 
-/// How long the leases last that a request asks for.
+/// The duration of the leases that a request asks for.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaseTerm {
     /// By the node's clock, from when the node grants the lease. With a lock delay, this is longer
@@ -50,6 +50,7 @@ impl Leases {
             self.requests
                 .add(node, number, Kind::Acquire, now, term.trusted);
         }
+
         number
     }
 
@@ -64,6 +65,7 @@ impl Leases {
             self.requests
                 .add(node, number, Kind::Enter, now, term.trusted);
         }
+
         number
     }
 
@@ -82,21 +84,25 @@ impl Leases {
         if minority.is_empty() {
             return None;
         }
+
         let number = self.next_request(term, now);
         for &node in &minority {
             // The lease stays unconfirmed until the node has taken it back.
             let unconfirmed = self.nodes[node].unconfirmed;
             self.lose(node);
             let record = &mut self.nodes[node];
-            (record.state, record.unconfirmed) = (NodeState::Requested, unconfirmed);
+            record.state = NodeState::Requested;
+            record.unconfirmed = unconfirmed;
             record.last_reply = record.last_reply.max(number);
+
             self.requests
                 .add(node, number, Kind::Yield, now, term.trusted);
         }
+
         Some((number, minority))
     }
 
-    /// The nodes that have granted the lease, if those are some nodes but no majority.
+    /// Returns the nodes that have granted the lease, if those are some nodes but no majority.
     ///
     /// SAFETY RULE (protocol §7): at most one yield is in flight to a node. The node might apply
     /// the later of two first. Its reply could grant the lease again, and the client would trust a
@@ -109,6 +115,7 @@ impl Leases {
         {
             return Vec::new();
         }
+
         self.nodes_where(|node, record| {
             record.state == NodeState::Granted && !self.requests.has(node, Kind::Yield)
         })
@@ -126,14 +133,18 @@ impl Leases {
         now: Instant,
     ) -> (RequestNumber, Vec<usize>) {
         let number = self.next_request(term, now);
+        if !self.is_kept() || self.is_past(now) {
+            return (number, Vec::new());
+        }
+
         let (kind, nodes) = match if_free {
-            _ if !self.is_kept() || self.is_past(now) => return (number, Vec::new()),
             IfFree::Leave => (Kind::Extend, self.holders()),
             IfFree::Retake => (Kind::Retake, self.missing()),
         };
-        nodes
-            .iter()
-            .for_each(|&node| self.requests.add(node, number, kind, now, term.trusted));
+        for &node in &nodes {
+            self.requests.add(node, number, kind, now, term.trusted);
+        }
+
         (number, nodes)
     }
 
@@ -142,7 +153,10 @@ impl Leases {
     pub fn presume(&mut self, pending: Option<Duration>, term: LeaseTerm, now: Instant) {
         let number = self.next_request(term, now);
         for node in 0..self.nodes.len() {
-            (self.nodes[node].state, self.nodes[node].is_vote) = (NodeState::Granted, true);
+            let record = &mut self.nodes[node];
+            record.state = NodeState::Granted;
+            record.is_vote = true;
+
             if let Some(pending) = pending {
                 self.requests.add(node, number, Kind::Extend, now, pending);
                 self.requests.abandon(node, number);
@@ -183,6 +197,7 @@ impl Leases {
         let request = self.answered(node, number);
         let sent = request.map_or(Instant::default(), |request| request.sent);
         let vote = self.vote(uptime, sent, now);
+
         // A reply that was on its way while the node released the token is out of date.
         if self.nodes[node].state == NodeState::Released {
             return vote;
@@ -191,14 +206,17 @@ impl Leases {
             self.grant_unconfirmed(node, number, sent);
             return vote;
         }
+
         let unconfirmed = self.nodes[node].unconfirmed;
         if unconfirmed.is_some_and(|(_, sent)| self.vote(uptime, sent, now).is_ok()) {
             // The uptime shows that the earlier, unconfirmed grant also came after the quarantine.
             self.nodes[node].unconfirmed = None;
         }
+
         if self.grant(node, number, request, now) {
             self.count_fence(node, fence);
         }
+
         vote
     }
 
@@ -213,7 +231,7 @@ impl Leases {
             } else {
                 NodeState::None
             };
-            self.had_no_lease(node, number, request, now);
+            self.record_no_lease(node, number, request, now);
         }
     }
 
@@ -221,12 +239,14 @@ impl Leases {
     pub fn queued(&mut self, node: usize, number: RequestNumber, now: Instant) {
         let request = self.answered(node, number);
         let record = &self.nodes[node];
+
         // After this reply, the node granted the lease to the same entry, and the push arrived
         // first.
         let is_overtaken = record.last_push == number && record.state == NodeState::Granted;
         if !is_overtaken && self.advance_last_reply(node, number) {
             self.nodes[node].state = NodeState::Queued;
-            self.had_no_lease(node, number, request, now);
+            self.record_no_lease(node, number, request, now);
+
             if let Some(request) = request.filter(|_| !self.is_released) {
                 self.requests.reinsert(request, RequestState::Queued);
             }
@@ -249,6 +269,7 @@ impl Leases {
                 {
                     self.requests.reinsert(request, RequestState::DuringRelease);
                 }
+
                 // SAFETY RULE (protocol §9): if a grant's counter did not count for the fence, an
                 // extension does not change that.
                 if self.grant(node, number, request, now)
@@ -272,6 +293,7 @@ impl Leases {
                             NodeState::None
                         };
                     }
+
                     self.lose(node);
                     self.is_past(now);
                 }
@@ -293,7 +315,8 @@ impl Leases {
             // The node still has the lease that the client wanted to yield.
             Some(Kind::Yield) => {
                 let record = &mut self.nodes[node];
-                (record.state, record.unconfirmed) = (NodeState::Granted, unconfirmed);
+                record.state = NodeState::Granted;
+                record.unconfirmed = unconfirmed;
             }
             Some(Kind::Extend | Kind::Retake | Kind::Release { .. }) | None => {}
         }
@@ -328,6 +351,7 @@ impl Leases {
         if self.is_released {
             return self.pushed_after_release(node, number);
         }
+
         let record = &mut self.nodes[node];
         let is_stale = matches!(record.state, NodeState::None | NodeState::Released)
             || number < record.last_reply;
@@ -339,11 +363,13 @@ impl Leases {
         else {
             return Push::Stale;
         };
+
         record.last_push = record.last_push.max(number);
         if uptime.is_none_or(|uptime| self.vote(uptime, request.sent, now).is_err()) {
             self.grant_unconfirmed(node, number, request.sent);
             return Push::Unconfirmed;
         }
+
         if self.grant(node, number, Some(request), now) {
             self.count_fence(node, fence);
         }
@@ -361,12 +387,14 @@ impl Leases {
             // SAFETY RULE (protocol §7): the node may have applied every other request sent so far
             // before this yield. Grants to those requests do not count.
             record.yielded = Some((number, self.newest));
+
             // The node may have granted the lease again, for this request or a later one. That
             // grant stays unconfirmed.
             let may_be_later = record.last_push >= number || record.last_reply > number;
             let unconfirmed = record.unconfirmed.filter(|_| may_be_later);
             record.unconfirmed = unconfirmed.map(|first| first.max((number, request.sent)));
         }
+
         Some(request)
     }
 
@@ -382,11 +410,9 @@ impl Leases {
     fn grant_unconfirmed(&mut self, node: usize, number: RequestNumber, sent: Instant) {
         let record = &mut self.nodes[node];
         record.state = NodeState::Granted;
-        record.unconfirmed = Some(
-            record
-                .unconfirmed
-                .map_or((number, sent), |first| first.min((number, sent))),
-        );
+        let this = (number, sent);
+        record.unconfirmed = Some(record.unconfirmed.map_or(this, |first| first.min(this)));
+
         // A reply to an older request, which may still come, is out of date.
         self.advance_last_reply(node, number);
     }
@@ -402,6 +428,7 @@ impl Leases {
     ) -> bool {
         let record = &mut self.nodes[node];
         record.state = NodeState::Granted;
+
         // True if a yield may have returned the lease that this request got.
         let is_yielded = record
             .yielded
@@ -414,11 +441,13 @@ impl Leases {
         {
             return false;
         }
+
         // SAFETY RULE (protocol §8): loss is final. A late reply adds nothing to a lock that was
         // lost.
         let Some(request) = request.filter(|_| !self.is_past(now)) else {
             return false;
         };
+
         self.ends.grant(node, request.end);
         self.was_held |= self.has_majority(now);
         true
@@ -437,7 +466,7 @@ impl Leases {
 
     /// Records that `node` had no lease for the token when it answered request `number`. It may
     /// have pushed a grant since.
-    fn had_no_lease(
+    fn record_no_lease(
         &mut self,
         node: usize,
         number: RequestNumber,
@@ -447,6 +476,7 @@ impl Leases {
         let is_later = self.nodes[node].last_push >= number;
         let sent = request.map_or(Instant::default(), |request| request.sent);
         let unconfirmed = self.nodes[node].unconfirmed.filter(|_| is_later);
+
         self.lose(node);
         self.nodes[node].unconfirmed = unconfirmed.map(|first| first.max((number, sent)));
         self.is_past(now);

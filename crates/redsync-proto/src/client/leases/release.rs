@@ -12,7 +12,7 @@ use super::{Leases, NodeState, Push, RequestNumber};
 use crate::{Instant, Released};
 
 impl Leases {
-    /// True if the client has released the token. No node should have it any more.
+    /// Returns true if the client has released the token. No node should have it any more.
     pub fn is_released(&self) -> bool {
         self.is_released
     }
@@ -33,10 +33,12 @@ impl Leases {
     /// SAFETY RULE (protocol §3): a node that answered "taken" is never sent a release.
     pub fn release(&mut self, only_known: bool, now: Instant) -> Vec<usize> {
         self.give_back(now);
+
         let is_known = |state: NodeState| matches!(state, NodeState::Granted | NodeState::Queued);
         let nodes = self.nodes_where(|node, record| {
             self.is_to_be_released_on(node) && (!only_known || is_known(record.state))
         });
+
         for &node in &nodes {
             let kind = Kind::Release {
                 is_uncertain: self.nodes[node].state == NodeState::Requested,
@@ -44,6 +46,7 @@ impl Leases {
             self.requests
                 .add(node, self.newest, kind, now, Duration::MAX);
         }
+
         nodes
     }
 
@@ -57,12 +60,14 @@ impl Leases {
         let Some(release) = self.requests.release(node) else {
             return;
         };
+
         // If the client did not know of a lease, an unanswered request brought the one that the
         // release found. A yield cannot have done so, because it needs a lease.
         let is_uncertain = release.kind == Kind::Release { is_uncertain: true };
         let found = usize::from(is_uncertain && !self.requests.has(node, Kind::Yield));
         let pending = self.requests.pending_since_release(node);
         let was_retaken = self.requests.was_retaken_since_release(node);
+
         self.requests.end_release(node);
         self.lose(node);
         self.nodes[node].state = match released {
@@ -76,24 +81,24 @@ impl Leases {
         };
     }
 
-    /// True if some node may have a lease or a queue entry for the token.
+    /// Returns true if some node may have a lease or a queue entry for the token.
     pub fn is_open(&self) -> bool {
         (0..self.nodes.len()).any(|node| self.is_open_on(node))
     }
 
-    /// True if some node may have the token, and no release to it is in flight.
+    /// Returns true if some node may have the token, and no release to it is in flight.
     pub fn is_to_be_released(&self) -> bool {
         (0..self.nodes.len()).any(|node| self.is_to_be_released_on(node))
     }
 
-    /// True if the client must go on sending releases: some node may have the token, and its last
-    /// lease may still be valid.
+    /// Returns true if the client must go on sending releases: some node may have the token, and
+    /// its last lease may still be valid.
     pub fn is_worth_releasing(&self, now: Instant) -> bool {
         self.is_released && self.is_open() && now < self.horizon
     }
 
-    /// True if the release should not wait for outstanding replies: some node has certainly granted
-    /// the lease, or no node that may have the token has an unanswered request.
+    /// Returns true if the release should not wait for outstanding replies: some node has certainly
+    /// granted the lease, or no node that may have the token has an unanswered request.
     pub fn is_release_urgent(&self) -> bool {
         let mut open = (0..self.nodes.len()).filter(|&node| self.is_open_on(node));
         (0..self.nodes.len()).any(|node| self.is_granted_on(node))
@@ -107,6 +112,7 @@ impl Leases {
         if self.requests.release(node).is_none() || self.requests.pending_since_release(node) > 0 {
             return Push::Unwanted;
         }
+
         let record = &mut self.nodes[node];
         // If the release is lost, the client must send another, whatever older requests found.
         record.state = NodeState::Granted;

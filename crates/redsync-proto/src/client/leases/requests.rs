@@ -14,12 +14,12 @@ use crate::{Instant, Round};
 pub struct RequestNumber(u32);
 
 impl RequestNumber {
-    /// The number after this one.
+    /// Returns the number after this one.
     pub(super) const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 
-    /// The number as the client sends it to nodes.
+    /// Returns the number as the client sends it to nodes.
     pub const fn round(self) -> Round {
         Round::new(self.0)
     }
@@ -79,7 +79,7 @@ pub(super) enum RequestState {
 }
 
 impl Kind {
-    /// True if the request may leave a lease or a queue entry where there was none.
+    /// Returns true if the request may leave a lease or a queue entry where there was none.
     /// [`Kind::Retake`] may leave a lease, too, but the node never queues the token for it.
     const fn may_queue(self) -> bool {
         matches!(self, Self::Acquire | Self::Enter | Self::Yield)
@@ -91,8 +91,8 @@ impl Kind {
 }
 
 impl Request {
-    /// True if the node may still apply the request. Always false for a release, which is tracked
-    /// separately.
+    /// Returns true if the node may still apply the request. Always false for a release, which is
+    /// tracked separately.
     fn is_unanswered(&self) -> bool {
         matches!(self.state, RequestState::Sent | RequestState::Lost) && !self.kind.is_release()
     }
@@ -118,9 +118,9 @@ impl Requests {
 
     /// Records that no reply proves a lease end later than `end`.
     pub(super) fn cap(&mut self, end: Instant) {
-        self.0
-            .iter_mut()
-            .for_each(|request| request.end = request.end.min(end));
+        for request in &mut self.0 {
+            request.end = request.end.min(end);
+        }
     }
 
     /// Adds a request that the client is about to send to `node`.
@@ -141,15 +141,17 @@ impl Requests {
                 .unanswered(node)
                 .find(waiting)
                 .map(|request| request.number);
-            oldest
-                .into_iter()
-                .for_each(|oldest| self.abandon(node, oldest));
+            if let Some(oldest) = oldest {
+                self.abandon(node, oldest);
+            }
         }
+
         let trusted = self
             .unanswered(node)
             .map(|older| older.trusted)
             .fold(trusted, Duration::min);
         let end = sent + trusted;
+
         self.insert(Request {
             node,
             number,
@@ -173,10 +175,12 @@ impl Requests {
         if answered.state == RequestState::Lost {
             return Some(answered);
         }
+
         self.0.remove(at);
         if answered.kind.may_queue() && self.release(node).is_some() {
             self.reinsert(answered, RequestState::DuringRelease);
         }
+
         Some(answered)
     }
 
@@ -205,6 +209,8 @@ impl Requests {
             return;
         };
         lost.state = RequestState::Lost;
+
+        // Keep at most `MAX_LOST` of this kind. The oldest passes its lease time to the next.
         let kind = lost.kind;
         let is_same = |request: &Request| {
             request.node == node && request.kind == kind && request.state == RequestState::Lost
@@ -213,19 +219,19 @@ impl Requests {
             && let Some(at) = self.0.iter().position(is_same)
         {
             let oldest = self.0.remove(at);
-            let next = self.0.iter_mut().find(|request| is_same(request));
-            next.into_iter()
-                .for_each(|next| next.trusted = next.trusted.min(oldest.trusted));
+            if let Some(next) = self.0.iter_mut().find(|request| is_same(request)) {
+                next.trusted = next.trusted.min(oldest.trusted);
+            }
         }
     }
 
     /// Records that the client will see no reply to any yield.
     pub(super) fn abandon_yields(&mut self) {
-        let yields = self
-            .0
-            .iter_mut()
-            .filter(|request| request.kind == Kind::Yield && request.state == RequestState::Sent);
-        yields.for_each(|request| request.state = RequestState::Lost);
+        for request in &mut self.0 {
+            if request.kind == Kind::Yield && request.state == RequestState::Sent {
+                request.state = RequestState::Lost;
+            }
+        }
     }
 
     /// Removes the release to `node`, and the requests that were answered while it was in flight.
@@ -237,63 +243,63 @@ impl Requests {
             .retain(|request| request.node != node || !belongs_to_release(request));
     }
 
-    /// The release that is in flight to `node`, if one is.
+    /// Returns the release that is in flight to `node`, if one is.
     pub(super) fn release(&self, node: usize) -> Option<&Request> {
-        self.on(node).find(|request| request.kind.is_release())
+        self.sent_to(node).find(|request| request.kind.is_release())
     }
 
-    /// The request `number` to `node`, if it can have set the token's queue entry.
+    /// Returns the request `number` to `node`, if it can have set the token's queue entry.
     pub(super) fn entry_request(&self, node: usize, number: RequestNumber) -> Option<&Request> {
         let sets_entry = |request: &Request| matches!(request.kind, Kind::Enter | Kind::Yield);
-        self.on(node)
+        self.sent_to(node)
             .find(|request| request.number == number && sets_entry(request))
     }
 
-    /// The requests that `node` may still apply, except a release.
+    /// Returns the requests that `node` may still apply, except a release.
     pub(super) fn unanswered(&self, node: usize) -> impl Iterator<Item = &Request> {
-        self.on(node).filter(|request| request.is_unanswered())
+        self.sent_to(node).filter(|request| request.is_unanswered())
     }
 
-    /// How many unanswered requests may leave a lease on `node`, or a queue entry.
+    /// Returns how many unanswered requests may leave a lease on `node`, or a queue entry.
     pub(super) fn pending(&self, node: usize) -> usize {
         self.unanswered(node)
             .filter(|request| request.kind.may_queue())
             .count()
     }
 
-    /// As [`pending`](Self::pending), plus the requests that were answered while the release was in
-    /// flight.
+    /// Returns [`pending`](Self::pending), plus the requests that were answered while the release
+    /// was in flight.
     pub(super) fn pending_since_release(&self, node: usize) -> usize {
         let is_pending = |request: &&Request| {
             request.is_unanswered() || request.state == RequestState::DuringRelease
         };
-        self.on(node)
+        self.sent_to(node)
             .filter(is_pending)
             .filter(|request| request.kind.may_queue())
             .count()
     }
 
-    /// True if `node` answered a retake with a grant while the release was in flight.
+    /// Returns true if `node` answered a retake with a grant while the release was in flight.
     pub(super) fn was_retaken_since_release(&self, node: usize) -> bool {
-        self.on(node).any(|request| {
+        self.sent_to(node).any(|request| {
             request.kind == Kind::Retake && request.state == RequestState::DuringRelease
         })
     }
 
-    /// True if `node` may still apply a request of this kind.
+    /// Returns true if `node` may still apply a request of this kind.
     pub(super) fn has(&self, node: usize, kind: Kind) -> bool {
         self.unanswered(node).any(|request| request.kind == kind)
     }
 
-    /// True if the reply to some yield is lost.
+    /// Returns true if the reply to some yield is lost.
     pub(super) fn has_lost_a_yield(&self) -> bool {
         self.0
             .iter()
             .any(|request| request.kind == Kind::Yield && request.state == RequestState::Lost)
     }
 
-    /// The shortest TTL that an unanswered request may still set. [`Kind::Acquire`] is left out,
-    /// because it shortens no lease.
+    /// Returns the shortest TTL that an unanswered request may still set. [`Kind::Acquire`] is left
+    /// out, because it shortens no lease.
     pub(super) fn shortest(&self) -> Option<Duration> {
         let may_shorten =
             |request: &&Request| request.is_unanswered() && request.kind != Kind::Acquire;
@@ -310,7 +316,7 @@ impl Requests {
         self.0.insert(at, request);
     }
 
-    fn on(&self, node: usize) -> impl Iterator<Item = &Request> {
+    fn sent_to(&self, node: usize) -> impl Iterator<Item = &Request> {
         self.0.iter().filter(move |request| request.node == node)
     }
 }

@@ -131,11 +131,11 @@ fn nothing_is_due_for_a_waiter_that_has_left() {
 
 #[test]
 fn a_place_is_renewed_at_once_some_times_and_then_at_a_steady_pace() {
-    let (mut pace, refresh) = (EntrySchedule::default(), Duration::from_secs(1));
+    let (mut schedule, refresh) = (EntrySchedule::default(), Duration::from_secs(1));
     let began = Instant::default() + Duration::from_secs(100);
     let (mut now, mut renewals) = (began, 0);
     while now < began + Duration::from_secs(10) {
-        match pace.take(now, refresh) {
+        match schedule.take(now, refresh) {
             Ok(()) => renewals += 1,
             Err(later) => {
                 assert!(later > now, "time goes on");
@@ -146,18 +146,18 @@ fn a_place_is_renewed_at_once_some_times_and_then_at_a_steady_pace() {
     assert!((500..=540).contains(&renewals), "{renewals} in 10 s");
     now = now + Duration::from_secs(10);
     assert!(
-        (0..MAX_RENEWAL_BURST).all(|_| pace.take(now, refresh).is_ok()),
+        (0..MAX_RENEWAL_BURST).all(|_| schedule.take(now, refresh).is_ok()),
         "what was long ago is forgotten"
     );
-    assert!(pace.take(now, refresh).is_err());
+    assert!(schedule.take(now, refresh).is_err());
 }
 
 #[test]
 fn a_place_that_is_renewed_often_anyway_is_not_held_up() {
-    let (mut pace, refresh) = (EntrySchedule::default(), Duration::from_millis(8));
+    let (mut schedule, refresh) = (EntrySchedule::default(), Duration::from_millis(8));
     let mut now = Instant::default();
     for _ in 0..1_000 {
         now = now + refresh / 2;
-        assert!(pace.take(now, refresh).is_ok());
+        assert!(schedule.take(now, refresh).is_ok());
     }
 }

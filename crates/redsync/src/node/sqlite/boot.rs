@@ -17,8 +17,8 @@ use crate::clock::Clock;
 use crate::sys::Boot;
 
 impl Boot {
-    /// True if processes outside of this one's time namespace use the file. Their leases would look
-    /// expired to this process, or not yet begun.
+    /// Returns true if processes outside of this one's time namespace use the file. Their leases
+    /// would look expired to this process, or not yet begun.
     pub(super) fn has_another_clock(
         &self,
         connection: &Connection,
@@ -27,6 +27,7 @@ impl Boot {
         if self.ahead == 0 {
             return Ok(false);
         }
+
         let others = connection.query_row(
             "SELECT EXISTS (SELECT 1 FROM redsync_boots WHERE abs(began - ?1) < ?2)",
             (began(clock).saturating_add(self.ahead), CORRECTION),
@@ -39,7 +40,7 @@ impl Boot {
         }
     }
 
-    /// True if the file lists this process's id, and the same start time of the boot.
+    /// Returns true if the file lists this process's id, and the same start time of the boot.
     pub(super) fn is_listed(&self, connection: &Connection, began: i64) -> rusqlite::Result<bool> {
         connection.query_row(
             "SELECT EXISTS (SELECT 1 FROM redsync_boots WHERE id = ?1 AND is_kernels = ?2 AND abs(began - ?3) < ?4)",
@@ -58,9 +59,9 @@ impl Boot {
     ) -> rusqlite::Result<()> {
         if self.has_rebooted(transaction, now, began)? {
             for table in TABLES {
-                let of_former =
+                let delete_former =
                     format!("DELETE FROM {table} WHERE boot IN (SELECT id FROM redsync_boots)");
-                transaction.execute(&of_former, [])?;
+                transaction.execute(&delete_former, [])?;
             }
             transaction.execute("DELETE FROM redsync_boots", [])?;
         } else if !self.is_kernels {
@@ -75,6 +76,7 @@ impl Boot {
             )?;
         }
         self.list(transaction, began)?;
+
         // Rows with an unlisted id come from older versions, which do not fill `redsync_boots`. If
         // the kernel's id is listed, these rows are from an earlier boot. Otherwise this container
         // may be seeing live rows of processes outside it, so their ids are listed too.
@@ -86,10 +88,11 @@ impl Boot {
             ),
             (began, now),
         )?;
+
         for table in TABLES {
-            let of_others =
+            let delete_unlisted =
                 format!("DELETE FROM {table} WHERE boot NOT IN (SELECT id FROM redsync_boots)");
-            transaction.execute(&of_others, [])?;
+            transaction.execute(&delete_unlisted, [])?;
             if self.is_kernels {
                 // Containers wrote these rows. They get the kernel's id, because older versions
                 // delete rows with any other id.
@@ -108,9 +111,8 @@ impl Boot {
             "INSERT INTO redsync_boots VALUES (?1, ?2, ?3) ON CONFLICT (id) DO UPDATE SET is_kernels = excluded.is_kernels",
             (&self.id, self.is_kernels, began),
         )?;
-        connection
-            .execute("UPDATE redsync_boots SET began = ?1", [began])
-            .map(drop)
+        connection.execute("UPDATE redsync_boots SET began = ?1", [began])?;
+        Ok(())
     }
 
     /// Returns the boot id for new rows: the kernel's, if this process sees it or another one has
@@ -120,13 +122,14 @@ impl Boot {
         if self.is_kernels {
             return Ok(self.id.clone());
         }
+
         let mut kernels =
             transaction.prepare_cached("SELECT id FROM redsync_boots WHERE is_kernels")?;
         let known = kernels.query_row([], |row| row.get(0)).optional()?;
         Ok(known.unwrap_or_else(|| self.id.clone()))
     }
 
-    /// True if the machine has certainly restarted since the file's ids were listed.
+    /// Returns true if the machine has certainly restarted since the file's ids were listed.
     fn has_rebooted(
         &self,
         transaction: &Connection,
@@ -142,6 +145,7 @@ impl Boot {
         if !has_ids || has_this {
             return Ok(false);
         }
+
         let last_grant: i64 = transaction.query_row(
             &format!(
                 "SELECT coalesce(max(granted), 0) FROM ({ROWS}) WHERE boot IN (SELECT id FROM redsync_boots)"
@@ -149,6 +153,7 @@ impl Boot {
             [],
             |row| row.get(0),
         )?;
+
         let kernel_has_another_id = has_kernels && self.is_kernels;
         let clock_went_back = last_grant > now;
         // The former boot lasted at least until its last grant, so this one began later by at least

@@ -1,4 +1,4 @@
-//! The faults of a store that persist until a person changes something. All have the remedy
+//! Store faults that persist until a person changes something. All have the remedy
 //! [`Remedy::Store`].
 
 use std::io::{self, ErrorKind};
@@ -18,8 +18,8 @@ pub(super) fn no_directory(directory: &Path) -> NodeFault {
     .with_remedy(Remedy::Store)
 }
 
-/// The fault for an unreadable boot id. Without it, a process would mistake valid leases for those
-/// of an earlier boot. `why` is empty, or begins with a colon.
+/// Returns the fault for an unreadable boot id. Without it, a process would mistake valid leases
+/// for those of an earlier boot. `why` is empty, or begins with a colon.
 #[allow(dead_code, reason = "some systems have no id to read")]
 pub(crate) fn no_boot_id(source: &str, why: &str) -> NodeFault {
     unusable(

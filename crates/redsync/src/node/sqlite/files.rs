@@ -21,12 +21,12 @@ use crate::node::NodeFault;
 use crate::sync::{Mutex, MutexGuard};
 use crate::sys;
 
-/// Held while a database file is created and opened.
+/// Takes the lock that must be held while a database file is created and opened.
 ///
 /// POSIX drops all locks of a process on a file when the process closes any descriptor of that
 /// file. So no thread may close a descriptor of a database that SQLite has already opened in this
 /// process.
-pub(super) fn opening() -> MutexGuard<'static, ()> {
+pub(super) fn lock_for_open() -> MutexGuard<'static, ()> {
     static OPENING: Mutex<()> = Mutex::new(());
     OPENING.lock()
 }
@@ -34,10 +34,11 @@ pub(super) fn opening() -> MutexGuard<'static, ()> {
 /// Creates the database file if there is none, checks all three files, and returns the database's
 /// path without symbolic links in its directories.
 pub(super) fn prepare(path: &Path, access: Access) -> Result<PathBuf, NodeFault> {
-    let path = without_links(path)?;
+    let path = resolve_directory(path)?;
     create(&path, access).map_err(|error| cannot_create(&path, error))?;
-    let path = with_real_name(path);
-    for file in all_three(&path) {
+    let path = resolve_alias(path);
+
+    for file in store_files(&path) {
         match fs::symlink_metadata(&file) {
             Ok(found) => {
                 require_regular_file(&file, &found)?;
@@ -49,35 +50,42 @@ pub(super) fn prepare(path: &Path, access: Access) -> Result<PathBuf, NodeFault>
             Err(error) => return Err(cannot_open(&file, &error.to_string()).with_source(error)),
         }
     }
+
     if path.parent().is_some_and(sys::is_too_full_to_map) {
         return Err(unusable(
             "FULL",
             format!("the disk that {} is on is full", path.display()),
         ));
     }
+
     Ok(path)
 }
 
 /// Returns a likely reason why SQLite cannot open the files.
 pub(super) fn hint(path: &Path) -> Option<String> {
-    sys::why_unopenable(path.parent()?, &all_three(path))
+    sys::why_unopenable(path.parent()?, &store_files(path))
 }
 
-fn all_three(path: &Path) -> [PathBuf; 3] {
-    [path.to_owned(), beside(path, "-wal"), beside(path, "-shm")]
+fn store_files(path: &Path) -> [PathBuf; 3] {
+    [
+        path.to_owned(),
+        with_suffix(path, "-wal"),
+        with_suffix(path, "-shm"),
+    ]
 }
 
 /// Returns `path` with `suffix` appended to the file's name, as SQLite names the other two files.
-pub(super) fn beside(path: &Path, suffix: &str) -> PathBuf {
+pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     PathBuf::from(name)
 }
 
-fn without_links(path: &Path) -> Result<PathBuf, NodeFault> {
+fn resolve_directory(path: &Path) -> Result<PathBuf, NodeFault> {
     let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(cannot_open(path, "it names no file"));
     };
+
     let directory = sys::real_path(directory).map_err(|error| {
         let shown = directory.display();
         match error.kind() {
@@ -89,6 +97,7 @@ fn without_links(path: &Path) -> Result<PathBuf, NodeFault> {
         }
         .with_source(error)
     })?;
+
     if !directory.is_dir() {
         return Err(no_directory(&directory));
     }
@@ -99,7 +108,7 @@ fn without_links(path: &Path) -> Result<PathBuf, NodeFault> {
 ///
 /// SAFETY RULE: Windows also opens `production.db` as `PRODUC~1.DB`. SQLite would keep a log for
 /// each name, and both would grant the same lock.
-fn with_real_name(path: PathBuf) -> PathBuf {
+fn resolve_alias(path: PathBuf) -> PathBuf {
     // Resolves the directories separately, because Windows may spell a long path with a prefix that
     // its shorter directory lacks.
     let directory = |file: &Path| sys::real_path(file.parent()?).ok();
@@ -113,12 +122,14 @@ fn create(path: &Path, access: Access) -> io::Result<()> {
     if fs::symlink_metadata(path).is_ok() {
         return Ok(());
     }
+
     if let Some(other) = differently_encoded_name(path) {
         return Err(io::Error::other(format!(
             "{other:?} exists already, and may be meant; a path is taken as it stands, and %20 is no blank in it: \
              write the same name everywhere"
         )));
     }
+
     let mode = match access {
         Access::Private => 0o600,
         Access::Shared(mode) => mode,
@@ -130,7 +141,7 @@ fn create(path: &Path, access: Access) -> io::Result<()> {
     }
 }
 
-/// Returns the name of a file beside `path` that differs from it only in its percent-encoding.
+/// Returns the name of a file next to `path` that differs from it only in its percent-encoding.
 ///
 /// SAFETY RULE: one of two clients may write `my locks.db` and the other `my%20locks.db`. With a
 /// store each, both would get the same lock. No name is decoded, because stores with a `%` in their
@@ -138,13 +149,12 @@ fn create(path: &Path, access: Access) -> io::Result<()> {
 fn differently_encoded_name(path: &Path) -> Option<OsString> {
     let decoded = |name: &OsStr| percent_decode(name.as_encoded_bytes()).collect::<Vec<u8>>();
     let own = decoded(path.file_name()?);
-    let names = fs::read_dir(path.parent()?)
+    let mut names = fs::read_dir(path.parent()?)
         .ok()?
         .filter_map(|entry| Some(entry.ok()?.file_name()));
+
     // Another process may have created this very file meanwhile.
-    names
-        .into_iter()
-        .find(|name| Some(&**name) != path.file_name() && decoded(name) == own)
+    names.find(|name| Some(&**name) != path.file_name() && decoded(name) == own)
 }
 
 /// Refuses a symbolic or hard link, because it could lead SQLite to write into another program's
@@ -165,6 +175,7 @@ fn require_regular_file(file: &Path, found: &Metadata) -> Result<(), NodeFault> 
     } else {
         return Ok(());
     };
+
     Err(cannot_open(file, reason))
 }
 

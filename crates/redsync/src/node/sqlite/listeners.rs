@@ -1,4 +1,5 @@
-//! The listeners of this process, by client.
+//! The listeners of this process, by client. The map holds weak references, so it also shows which
+//! clients have been dropped.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -15,7 +16,7 @@ impl Listeners {
         self.0.lock().insert(client.clone(), listener);
     }
 
-    pub(super) fn of(&self, client: &ClientId) -> Option<Arc<dyn Listener>> {
+    pub(super) fn get(&self, client: &ClientId) -> Option<Arc<dyn Listener>> {
         self.0.lock().get(client).and_then(Weak::upgrade)
     }
 
@@ -23,8 +24,8 @@ impl Listeners {
         self.0.lock().values().filter_map(Weak::upgrade).collect()
     }
 
-    /// True if the client's listener was registered here and is gone. Nothing is known of clients
-    /// of other nodes.
+    /// Returns true if the client's listener was registered here and is gone. Nothing is known of
+    /// clients of other nodes.
     pub(super) fn is_gone(&self, client: &str) -> bool {
         self.0.lock().get(client).is_some_and(is_gone)
     }

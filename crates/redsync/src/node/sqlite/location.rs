@@ -7,9 +7,10 @@ use crate::node::{InvalidUrl, url};
 use crate::sys;
 
 /// Returns the path that a URL names, and the mode of the store's files if it has one.
-pub(super) fn read(text: &str) -> Result<(PathBuf, Option<u32>), InvalidUrl> {
+pub(super) fn parse_url(text: &str) -> Result<(PathBuf, Option<u32>), InvalidUrl> {
     let url = &*url::read(text)?;
     let refuse = |reason| Err(InvalidUrl::new(url, reason));
+
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let rest = if scheme.eq_ignore_ascii_case("sqlite") {
         rest
@@ -19,6 +20,7 @@ pub(super) fn read(text: &str) -> Result<(PathBuf, Option<u32>), InvalidUrl> {
     let (path, parameters) = rest
         .split_once('?')
         .map_or((rest, None), |(path, rest)| (path, Some(rest)));
+
     let Some(path) = sys::path_in_url(path) else {
         return Err(InvalidUrl::new(
             url,
@@ -31,6 +33,7 @@ pub(super) fn read(text: &str) -> Result<(PathBuf, Option<u32>), InvalidUrl> {
     if has_password(path) && !Path::new(path).exists() {
         return refuse("a file takes no password");
     }
+
     let Some(parameters) = parameters else {
         return Ok((path.into(), None));
     };
@@ -47,6 +50,7 @@ pub(super) fn read(text: &str) -> Result<(PathBuf, Option<u32>), InvalidUrl> {
             );
         }
     };
+
     Ok((path.into(), Some(mode)))
 }
 
@@ -69,5 +73,5 @@ pub(crate) enum Access {
     Shared(u32),
 }
 
-/// The file of the store of all users of this machine, in its directory.
+/// The file name of the machine-wide store, within its directory.
 pub(super) const MACHINE_FILE: &str = "locks.db";

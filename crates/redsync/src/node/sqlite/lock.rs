@@ -26,7 +26,8 @@ impl Change<'_> {
         about: Option<&Token>,
         request: impl FnOnce(&mut FileStep<'_, '_>) -> rusqlite::Result<T>,
     ) -> rusqlite::Result<T> {
-        let (name, wall_micros) = (name.as_str(), self.clock.wall_micros());
+        let name = name.as_str();
+        let wall_micros = self.clock.wall_micros();
         let (former, now) = load(
             &self.transaction,
             name,
@@ -34,29 +35,39 @@ impl Change<'_> {
             || instant(self.now),
             wall_micros,
         )?;
-        let (mut lock, mut queue) = (former.clone(), FileQueue { change: self, name });
+
+        let mut lock = former.clone();
+        let mut queue = FileQueue { change: self, name };
         let listens = |client: &String| !self.listeners.is_gone(client);
         let mut step = Step::new(&mut lock, &mut queue, &listens, now, wall_micros);
         let answer = request(&mut step)?;
+
         self.save(name, &former, &step)?;
         Ok(answer)
     }
 
+    /// Writes the step's pushes, and the rows that differ from `former`.
     fn save(
         &self,
         name: &str,
         former: &Lock<TokenText>,
         step: &FileStep<'_, '_>,
     ) -> rusqlite::Result<()> {
-        let (lock, mut grants) = (&*step.lock, BTreeMap::new());
+        let lock = &*step.lock;
+
+        // A grant is stored in the row of its lease, so it is written with that row below.
+        let mut grants = BTreeMap::new();
         for ((token, waiter), push) in &step.pushes {
             match push {
                 Push::Granted(fence) => {
-                    _ = grants.insert(token, (Some(waiter.round.as_u32()), *fence))
+                    grants.insert(token, (Some(waiter.round.as_u32()), *fence));
                 }
-                Push::Freed => _ = self.execute(SET_FREED, (name, &token.0, self.now))?,
+                Push::Freed => {
+                    self.execute(SET_FREED, (name, &token.0, self.now))?;
+                }
             }
         }
+
         let write = |statement, token: &str, end, (round, fence): (Option<u32>, Option<Fence>)| {
             let row = (
                 name,
@@ -75,7 +86,9 @@ impl Change<'_> {
         };
 
         match &lock.lease {
-            None => _ = self.execute("DELETE FROM redsync_leases WHERE name = ?1", [name])?,
+            None => {
+                self.execute("DELETE FROM redsync_leases WHERE name = ?1", [name])?;
+            }
             Some(Lease {
                 token: Some(token),
                 end,
@@ -93,21 +106,18 @@ impl Change<'_> {
         if lock.readers != former.readers {
             // Readers that have crashed leave their rows behind. No row of a former lease counts
             // for a new one.
-            let over = if former.readers.is_empty() {
+            let cutoff = if former.readers.is_empty() {
                 i64::MAX
             } else {
                 self.now
             };
             self.execute(
                 "DELETE FROM redsync_readers WHERE name = ?1 AND ends <= ?2",
-                (name, over),
+                (name, cutoff),
             )?;
         }
-        for token in former
-            .readers
-            .keys()
-            .filter(|token| !lock.readers.contains_key(token))
-        {
+        let is_removed = |token: &&TokenText| !lock.readers.contains_key(*token);
+        for token in former.readers.keys().filter(is_removed) {
             self.execute(
                 "DELETE FROM redsync_readers WHERE name = ?1 AND token = ?2",
                 (name, &token.0),
@@ -125,6 +135,7 @@ impl Change<'_> {
                 (name, lock.fence().map_or(SPENT, Fence::as_i64), kept_until),
             )?;
         }
+
         Ok(())
     }
 }
@@ -138,6 +149,7 @@ pub(super) fn load(
     wall_micros: u64,
 ) -> rusqlite::Result<(Lock<TokenText>, Instant)> {
     let (mut lock, now) = load_lease(connection, name, now)?;
+
     if lock.read_until().is_some() {
         lock.readers = connection
             .prepare_cached(READERS)?
@@ -146,6 +158,7 @@ pub(super) fn load(
             })?
             .collect::<rusqlite::Result<_>>()?;
     }
+
     lock.counter = connection
         .prepare_cached(
             "SELECT fence, kept_until - ?2 FROM redsync_fences WHERE name = ?1 AND kept_until > ?2",
@@ -160,6 +173,7 @@ pub(super) fn load(
             })
         })
         .optional()?;
+
     Ok((lock, now))
 }
 
@@ -173,8 +187,11 @@ pub(super) fn load_lease(
         .prepare_cached("SELECT token, granted, ends, fence FROM redsync_leases WHERE name = ?1")?
         .query_row([name], |row| row.try_into())
         .optional()?;
-    // Reads the clock after the lease, which may have been granted a moment ago.
-    let (mut lock, now) = (Lock::default(), now());
+
+    // Read the clock after the lease, which may have been granted a moment ago.
+    let now = now();
+    let mut lock = Lock::default();
+
     // A lease from the future is from before a reboot.
     if let Some((token, granted, ends, fence)) = row
         && (granted..ends).contains(&nanos(now))
@@ -186,6 +203,7 @@ pub(super) fn load_lease(
             end: instant(ends),
         });
     }
+
     Ok((lock, now))
 }
 

@@ -77,27 +77,28 @@ impl Poller {
     ) {
         let now = self.clock.now();
         self.opening.get_or_insert(opening);
+
         for (place, placed) in places.iter().zip(placed) {
             let claim = &place.claim;
             let key = (claim.name.clone(), claim.token.clone());
             match placed {
-                Placed::Granted(_) => _ = self.waiters.remove(&key),
+                Placed::Granted(_) => {
+                    self.waiters.remove(&key);
+                }
                 Placed::Queued(_) => {
-                    let deadline = now + claim.expiry.as_duration();
-                    let former = self.waiters.insert(
-                        key,
-                        Waiter {
-                            client: client.clone(),
-                            deadline,
-                        },
-                    );
-                    if former.is_none() {
+                    let waiter = Waiter {
+                        client: client.clone(),
+                        deadline: now + claim.expiry.as_duration(),
+                    };
+                    let is_new = self.waiters.insert(key, waiter).is_none();
+                    if is_new {
                         self.moved = now;
                         self.interval = MIN_INTERVAL;
                     }
                 }
             }
         }
+
         self.has_changed_file = true;
     }
 
@@ -111,10 +112,13 @@ impl Poller {
     /// transaction may be under way.
     pub(super) fn poll(&mut self, store: &mut Store) {
         let now = self.clock.now();
-        if self.waiters.is_empty() || !self.has_changed_file && now < self.due {
+        let is_due = self.has_changed_file || now >= self.due;
+        if self.waiters.is_empty() || !is_due {
             return;
         }
+
         self.remove_orphaned_waiters(store);
+
         self.due = now + self.interval;
         match self.notify(store) {
             Ok(true) => {
@@ -128,6 +132,7 @@ impl Poller {
             Ok(false) => self.interval = (self.interval * 2).min(MAX_INTERVAL),
             Err(_) => self.due = now + IDLE_INTERVAL,
         }
+
         if now.saturating_since(self.swept) > SWEEP_INTERVAL {
             self.swept = now;
             // A lease may be granted just before the waiter's deadline. Its push must still be
@@ -140,7 +145,7 @@ impl Poller {
     /// Removes this node's waiters from the queue, because no process can notify them any more.
     pub(super) fn end(self, store: &mut Store) {
         let keys: Vec<_> = self.waiters.into_keys().collect();
-        // The others expire at their deadlines.
+        // If this fails, the entries expire at their deadlines.
         let _ = store.leave(&keys);
     }
 
@@ -151,42 +156,48 @@ impl Poller {
         if self.version == Some(version) && !self.has_changed_file {
             return Ok(false);
         }
+
         let (grants, last_grant) = store.handed_over(self.last_grant)?;
         let (freed, last_freed) = store.freed(self.last_freed)?;
+
         // Another file has replaced this one. It has no waiters yet.
         let is_another_file = self
             .opening
             .is_some_and(|former| former != version.openings);
         let has_moved = is_another_file || !grants.is_empty() || !freed.is_empty();
-        (self.version, self.opening) = (Some(version), Some(version.openings));
+
+        self.version = Some(version);
+        self.opening = Some(version.openings);
         self.has_changed_file = false;
-        (self.last_grant, self.last_freed) = (last_grant, last_freed);
+        self.last_grant = last_grant;
+        self.last_freed = last_freed;
+
         for grant in grants {
             // Removing the waiter prevents a second push, and one to a waiter that was answered
             // `Granted` and may have released since.
             if let Some(waiter) = self
                 .waiters
                 .remove(&(grant.name.clone(), grant.token.clone()))
-                && let Some(listener) = self.listeners.of(&waiter.client)
+                && let Some(listener) = self.listeners.get(&waiter.client)
             {
                 listener.granted(grant);
             }
         }
+
         for key in freed {
-            if let Some(listener) = self
-                .waiters
-                .get(&key)
-                .and_then(|waiting| self.listeners.of(&waiting.client))
+            if let Some(waiter) = self.waiters.get(&key)
+                && let Some(listener) = self.listeners.get(&waiter.client)
             {
                 listener.freed(key.0);
             }
         }
+
         if is_another_file {
-            self.listeners
-                .all()
-                .iter()
-                .for_each(|listener| listener.interrupted());
+            for listener in &self.listeners.all() {
+                listener.interrupted();
+            }
         }
+
         Ok(has_moved)
     }
 
@@ -196,18 +207,23 @@ impl Poller {
         if gone.is_empty() {
             return;
         }
-        let keys = self
+
+        let keys: Vec<_> = self
             .waiters
             .iter()
-            .filter(|(_, waiter)| gone.contains(&waiter.client));
-        let keys: Vec<_> = keys.map(|(key, _)| key.clone()).collect();
+            .filter(|(_, waiter)| gone.contains(&waiter.client))
+            .map(|(key, _)| key.clone())
+            .collect();
         if store.leave(&keys).is_err() {
             // The next poll tries again.
             return;
         }
+
         self.waiters
             .retain(|_, waiter| !gone.contains(&waiter.client));
-        gone.iter().for_each(|client| self.listeners.forget(client));
+        for client in &gone {
+            self.listeners.forget(client);
+        }
         self.has_changed_file = true;
     }
 }

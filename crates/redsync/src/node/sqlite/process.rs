@@ -15,7 +15,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn this() -> Self {
+    pub(super) fn current() -> Self {
         let pid = i64::from(std::process::id());
         Self {
             pid,
@@ -24,11 +24,13 @@ impl Process {
         }
     }
 
-    /// True if the process has certainly ended, as far as `observer` can see. False if in doubt.
+    /// Returns true if the process has certainly ended, as far as `observer` can see. False if in
+    /// doubt.
     pub(super) fn is_gone(self, observer: Self) -> bool {
         if self == observer || self.namespace.is_none() || self.namespace != observer.namespace {
             return false;
         }
+
         // If the observer cannot read its own start time, its `/proc` may belong to another
         // namespace. So start times are not compared.
         sys::has_ended(self.pid, observer.begun.and(self.begun))
@@ -41,7 +43,7 @@ mod tests {
 
     #[test]
     fn a_process_is_gone_if_another_one_has_its_pid() {
-        let this = Process::this();
+        let this = Process::current();
         let former = Process {
             begun: this.begun.map(|begun| begun - 1),
             ..this
@@ -52,7 +54,8 @@ mod tests {
 
     #[test]
     fn processes_of_other_namespaces_are_not_judged() {
-        let (this, nobody) = (Process::this(), i64::from(i32::MAX));
+        let this = Process::current();
+        let nobody = i64::from(i32::MAX);
         let gone = Process {
             pid: nobody,
             ..this

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::columns::{fence, now_nanos};
 use super::lock::{FileStep, load, load_lease};
-use super::queue::{length, shown};
+use super::queue::{first_entries, length};
 use super::run_records::is_record;
 use super::store::Store;
 use crate::node::messages::{acquired, no_places};
@@ -17,12 +17,11 @@ use crate::protocol::{LockName, Round, Token};
 
 impl Store {
     pub(super) fn acquire(&mut self, claim: &Claim) -> Result<Acquired, NodeFault> {
-        let (name, token, claim, clock) = (
-            &claim.name,
-            &claim.token,
-            claim.unnamed(),
-            Arc::clone(&self.clock),
-        );
+        let name = &claim.name;
+        let token = &claim.token;
+        let claim = claim.unnamed();
+        let clock = Arc::clone(&self.clock);
+
         // Reading blocks no other process. So clients that poll do not delay the holder's release.
         let (lock, now) =
             self.read(|connection| load_lease(connection, name.as_str(), || clock.now()))?;
@@ -32,6 +31,7 @@ impl Store {
         {
             return Ok(Acquired::Taken(holder));
         }
+
         self.reserve_space()?;
         let step = |store: &mut Self| {
             acquired(store.step(name, Some(token), |step| step.acquire(&claim))?)
@@ -39,6 +39,7 @@ impl Store {
         if !is_record(name) {
             return step(self);
         }
+
         // A record must survive a power failure too.
         self.read(|connection| connection.pragma_update(None, "synchronous", "FULL"))?;
         let acquired = step(self);
@@ -64,12 +65,11 @@ impl Store {
             None
         };
         let places: Vec<_> = places.iter().map(Place::unnamed).collect();
+
         self.reserve_space()?;
         self.step(name, about, |step| {
-            Ok(Entered::after(
-                step.enter(&client.to_string(), &places)?,
-                step,
-            ))
+            let placed = step.enter(&client.to_string(), &places)?;
+            Ok(Entered::after(placed, step))
         })
     }
 
@@ -78,13 +78,14 @@ impl Store {
         client: &ClientId,
         place: &Place,
     ) -> Result<Entered, NodeFault> {
-        let (name, about, place) = (&place.claim.name, Some(&place.claim.token), place.unnamed());
+        let name = &place.claim.name;
+        let about = Some(&place.claim.token);
+        let place = place.unnamed();
+
         self.reserve_space()?;
         self.step(name, about, |step| {
-            Ok(Entered::after(
-                step.yield_lease(&client.to_string(), &place)?,
-                step,
-            ))
+            let placed = step.yield_lease(&client.to_string(), &place)?;
+            Ok(Entered::after(placed, step))
         })
     }
 
@@ -104,6 +105,7 @@ impl Store {
         if waiters.is_empty() {
             return Ok(());
         }
+
         self.change(|change| {
             for (name, token) in waiters {
                 change.step(name, Some(token), |step| {
@@ -127,7 +129,9 @@ impl Store {
                 || clock.now(),
                 clock.wall_micros(),
             )?;
-            let (queue, waiting) = (shown(&view, name.as_str())?, length(&view, name.as_str())?);
+            let queue = first_entries(&view, name.as_str())?;
+            let waiting = length(&view, name.as_str())?;
+
             Ok(Look::of(&lock, queue, waiting, now).at(clock.wall_micros()))
         })
     }
@@ -144,7 +148,9 @@ impl Store {
                  ORDER BY granted",
             )?;
             let mut rows = statement.query((since, now_nanos(&*clock)))?;
-            let (mut grants, mut last) = (Vec::new(), since);
+
+            let mut grants = Vec::new();
+            let mut last = since;
             while let Some(row) = rows.next()? {
                 last = row.get(2)?;
                 if let Some((name, token)) = name_and_token(row)? {
@@ -164,7 +170,9 @@ impl Store {
                 "SELECT name, token, freed FROM redsync_line WHERE freed IS NOT NULL AND freed > ?1 ORDER BY freed",
             )?;
             let mut rows = statement.query([since])?;
-            let (mut freed, mut last) = (Vec::new(), since);
+
+let mut freed = Vec::new();
+let mut last = since;
             while let Some(row) = rows.next()? {
                 last = row.get(2)?;
                 freed.extend(name_and_token(row)?);
@@ -186,6 +194,7 @@ impl Store {
 /// Reads the name and the token at the beginning of a row. `None` if this library did not write
 /// them.
 fn name_and_token(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<(LockName, Token)>> {
-    let (name, token): (String, String) = (row.get(0)?, row.get(1)?);
+    let name: String = row.get(0)?;
+    let token: String = row.get(1)?;
     Ok(LockName::new(name).ok().zip(Token::from_text(token).ok()))
 }

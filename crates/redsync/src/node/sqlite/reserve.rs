@@ -11,9 +11,10 @@
 use super::store::Store;
 use crate::node::NodeFault;
 
-/// The smallest number of free pages, and the size of the text that is written and deleted to get
-/// more.
+/// The minimum number of free pages.
 const MIN_FREE_PAGES: i64 = 16;
+
+/// The size of the text that is written and deleted to get more free pages.
 const FILLER_BYTES: usize = 64 * 4_096;
 
 impl Store {
@@ -28,6 +29,7 @@ impl Store {
         if free >= MIN_FREE_PAGES && self.has_reserved_space() {
             return Ok(());
         }
+
         self.reserve_log()?;
         if free < MIN_FREE_PAGES {
             // A page is on disk only after it was written. So the pages are filled, copied to the
@@ -39,7 +41,7 @@ impl Store {
                     .execute(fill, [" ".repeat(FILLER_BYTES)])
                     .map(drop)
             })?;
-            self.copy_log("PASSIVE")?;
+            self.checkpoint("PASSIVE")?;
             self.change(|change| {
                 change
                     .transaction
@@ -47,25 +49,28 @@ impl Store {
                     .map(drop)
             })?;
         } else if !self.is_on_disk()? {
-            self.copy_log("PASSIVE")?;
+            self.checkpoint("PASSIVE")?;
         }
+
         self.set_space_reserved();
         Ok(())
     }
 
-    /// True if the database file contains all of its pages. Pages that are only in the log would
-    /// have to be appended to it.
+    /// Returns true if the database file contains all of its pages. Pages that are only in the log
+    /// would have to be appended to it.
     fn is_on_disk(&mut self) -> Result<bool, NodeFault> {
         let needed: i64 = self.read(|connection| {
             let value =
                 |pragma| connection.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));
             Ok(value("page_count")? * value("page_size")?)
         })?;
+
         Ok(std::fs::metadata(self.file()).is_ok_and(|file| file.len() >= needed.cast_unsigned()))
     }
 
     fn reserve_log(&mut self) -> Result<(), NodeFault> {
-        let log = super::files::beside(self.file(), "-wal");
+        let log = super::files::with_suffix(self.file(), "-wal");
+
         // SQLite ignores what follows the last change in the log. Its locks are on the other two
         // files, so closing this one drops none.
         crate::sys::reserve(&log, super::wal::RESERVED_BYTES).map_err(|error| {

@@ -7,7 +7,7 @@ use rusqlite::Connection;
 
 use crate::protocol::{LockName, Period, ScheduledTime, facts_in};
 
-/// True if `name` has the form of a job's record.
+/// Returns true if `name` has the form of a job's record.
 pub(super) fn is_record(name: &LockName) -> bool {
     Period::job_of(name).is_some() || ScheduledTime::job_of(name).is_some()
 }
@@ -29,10 +29,12 @@ impl Records {
             )?
             .query_map([Period::INFIX], |row| row.try_into())?
             .collect::<rusqlite::Result<_>>()?;
+
         rows.retain(|(name, token, ..)| {
             LockName::new(name).is_ok_and(|name| is_record(&name))
                 && facts_in(token).is_none_or(|facts| !facts.renews)
         });
+
         Ok(Self {
             rows,
             began: transaction
@@ -40,8 +42,7 @@ impl Records {
         })
     }
 
-    /// Writes the records that were removed again, for the boot `id`, which `began` at that time of
-    /// day.
+    /// Restores the removed records for the boot `id`, which `began` at that time of day.
     pub(super) fn restore(
         self,
         transaction: &Connection,
@@ -52,6 +53,8 @@ impl Records {
         let Some(former) = self.began else {
             return Ok(());
         };
+
+        // Convert each end from the former boot's clock to this boot's.
         let shift = former.saturating_sub(began).saturating_mul(1_000);
         for (name, token, granted, ends) in self.rows {
             // A machine without a battery may start with its clock far behind.
@@ -64,6 +67,7 @@ impl Records {
                 (name, token, ends, id),
             )?;
         }
+
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 //! # Changing them
 //!
 //! Old and new versions of redsync use one file at the same time. Each refuses a file whose format
-//! is above its own, so **the format stays 4 for ever**. A new table goes into [`ADDITIONS`]. So
+//! is above its own, so **the format stays 4 forever**. A new table goes into [`ADDITIONS`]. So
 //! does a new column, which must be nullable or have a default; add it only if `pragma_table_info`
 //! lacks it. Older versions neither fill nor read them, and delete rows as they always did.
 //!
@@ -32,10 +32,13 @@ pub(super) fn prepare(
     boot: &Boot,
     clock: &dyn Clock,
 ) -> rusqlite::Result<i64> {
-    let newer = readable_from(connection)?;
-    if newer > VERSION || newer == VERSION && is_up_to_date(connection, boot, clock)? {
-        return Ok(newer);
+    let required_format = readable_from(connection)?;
+    if required_format > VERSION
+        || required_format == VERSION && is_up_to_date(connection, boot, clock)?
+    {
+        return Ok(required_format);
     }
+
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     // Another process may have changed the format while this one waited for the transaction.
     let present = readable_from(&transaction)?;
@@ -44,14 +47,18 @@ pub(super) fn prepare(
             transaction.execute_batch(migration)?;
         }
     }
+
     if present <= VERSION {
         transaction.execute_batch(ADDITIONS)?;
+
         // Read here, because others may have taken locks while this process waited for the
         // transaction.
         let now = now_nanos(clock);
-        let (records, began) = (Records::read(&transaction)?, began(clock));
+        let records = Records::read(&transaction)?;
+        let began = began(clock);
         boot.register(&transaction, now, began)?;
         records.restore(&transaction, &boot.id_for_rows(&transaction)?, now, began)?;
+
         transaction.execute("DELETE FROM redsync_leases WHERE ends <= ?1", [now])?;
         transaction.execute("DELETE FROM redsync_readers WHERE ends <= ?1", [now])?;
         transaction.execute("DELETE FROM redsync_line WHERE deadline <= ?1", [now])?;
@@ -59,8 +66,10 @@ pub(super) fn prepare(
             "DELETE FROM redsync_fences WHERE kept_until <= ?1",
             [micros(clock.wall_micros())],
         )?;
+
         transaction.commit()?;
     }
+
     Ok(present.max(VERSION))
 }
 
@@ -68,6 +77,7 @@ pub(super) fn prepare(
 pub(super) fn sweep(connection: &Connection, now: i64, wall_micros: u64) -> rusqlite::Result<bool> {
     /// The most names to sweep in each table, so that the transaction stays short.
     const BATCH: usize = 500;
+
     let mut is_done = true;
     for (table, end, now) in [
         ("redsync_leases", "ends", now),
@@ -80,6 +90,7 @@ pub(super) fn sweep(connection: &Connection, now: i64, wall_micros: u64) -> rusq
             format!("DELETE {expired} AND name IN (SELECT name {expired} LIMIT {BATCH})");
         is_done &= connection.execute(&statement, [now])? < BATCH;
     }
+
     Ok(is_done)
 }
 
@@ -92,6 +103,7 @@ fn readable_from(connection: &Connection) -> rusqlite::Result<i64> {
         [],
         |row| row.get(0),
     );
+
     match declared {
         Err(rusqlite::Error::QueryReturnedNoRows) => Ok(format),
         // There is no such table yet.
@@ -100,8 +112,8 @@ fn readable_from(connection: &Connection) -> rusqlite::Result<i64> {
     }
 }
 
-/// True if there is nothing to add or to remove. That is the usual case for a process that opens
-/// the file for one lock, and reading is cheaper than a write transaction.
+/// Returns true if there is nothing to add or to remove. That is the usual case for a process that
+/// opens the file for one lock, and reading is cheaper than a write transaction.
 fn is_up_to_date(
     connection: &Connection,
     boot: &Boot,
@@ -115,6 +127,7 @@ fn is_up_to_date(
     if !has_additions || !boot.is_listed(connection, began(clock))? {
         return Ok(false);
     }
+
     connection.query_row(
         "SELECT NOT EXISTS (SELECT 1 FROM redsync_leases
                             WHERE ends <= ?1 OR boot NOT IN (SELECT id FROM redsync_boots))
@@ -131,7 +144,7 @@ fn is_up_to_date(
 /// What versions of format 4 have added since its first release. Each statement must be harmless if
 /// the file has it already.
 ///
-/// `redsync_boots` has the ids of the present boot, see `boot.rs`. `began` is in microseconds
+/// `redsync_boots` lists the ids of the current boot, see `boot.rs`. `began` is in microseconds
 /// since 1970.
 const ADDITIONS: &str = "
 CREATE TABLE IF NOT EXISTS redsync_boots (

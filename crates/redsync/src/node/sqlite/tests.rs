@@ -52,11 +52,11 @@ struct Peer {
 }
 
 impl Peer {
-    fn of(directory: &TempDir) -> Self {
-        Self::on(SqliteNode::new(directory.path().join("locks.db")))
+    fn new(directory: &TempDir) -> Self {
+        Self::with_node(SqliteNode::new(directory.path().join("locks.db")))
     }
 
-    fn on(node: SqliteNode) -> Self {
+    fn with_node(node: SqliteNode) -> Self {
         let (client, pushes) = (ClientId::random(), Arc::new(Pushes::default()));
         let listener: Weak<dyn Listener> = Arc::<Pushes>::downgrade(&pushes);
         node.listen(&client, listener);
@@ -78,7 +78,7 @@ impl Peer {
             .unwrap()
     }
 
-    async fn look(&self) -> Look {
+    async fn inspect(&self) -> Look {
         self.node.inspect(&name()).await.unwrap()
     }
 }
@@ -139,7 +139,8 @@ const DEADLINE: Duration = Duration::from_secs(10);
 fn an_old_sqlite_copies_the_log_only_while_no_other_connection_writes() {
     let directory = directory();
     let path = directory.path().canonicalize().unwrap().join("locks.db");
-    let (ours, theirs) = (file(&directory), file(&directory));
+    let ours = file(&directory);
+    let theirs = file(&directory);
     ours.pragma_update(None, "journal_mode", "WAL").unwrap();
     ours.execute_batch("CREATE TABLE logged (value)").unwrap();
     let size = || path.metadata().unwrap().len();
@@ -157,7 +158,8 @@ fn an_old_sqlite_copies_the_log_only_while_no_other_connection_writes() {
 #[tokio::test]
 async fn the_first_waiter_is_granted_and_the_others_are_notified_once_in_order() {
     let directory = directory();
-    let (ours, theirs) = (Peer::of(&directory), Peer::of(&directory));
+    let ours = Peer::new(&directory);
+    let theirs = Peer::new(&directory);
 
     let first = ours.enter(&[place(1, 10, 1)]).await;
     let others = theirs.enter(&[place(3, 30, 7), place(2, 20, 8)]).await;
@@ -196,12 +198,13 @@ async fn the_first_waiter_is_granted_and_the_others_are_notified_once_in_order()
 async fn a_reader_learns_of_its_grant_although_another_has_left_since() {
     let (directory, clock) = (directory(), DrivenClock::new());
     let peer = || {
-        Peer::on(SqliteNode::with_clock(
+        Peer::with_node(SqliteNode::with_clock(
             directory.path().join("locks.db"),
             clock.clone(),
         ))
     };
-    let (ours, theirs) = (peer(), peer());
+    let ours = peer();
+    let theirs = peer();
     let [leaving, staying] = [2, 3].map(|number| {
         Place::new(
             reader(number, 60),
@@ -212,7 +215,7 @@ async fn a_reader_learns_of_its_grant_although_another_has_left_since() {
     ours.enter(&[place(1, 1, 1), leaving.clone()]).await;
     theirs.enter(std::slice::from_ref(&staying)).await;
     // After this request, their node does not read the file until a millisecond has passed.
-    theirs.look().await;
+    theirs.inspect().await;
 
     for token in [token(1), leaving.claim.token] {
         clock.advance(Duration::from_micros(1));
@@ -232,7 +235,7 @@ async fn a_reader_learns_of_its_grant_although_another_has_left_since() {
 #[tokio::test]
 async fn a_lease_with_an_invalid_token_keeps_readers_out() {
     let directory = directory();
-    let peer = Peer::of(&directory);
+    let peer = Peer::new(&directory);
     peer.enter(&[place(1, 10, 1)]).await;
     file(&directory)
         .execute("UPDATE redsync_leases SET token = ''", [])
@@ -268,7 +271,7 @@ async fn crashed_readers_leave_the_file_while_others_read() {
 #[tokio::test]
 async fn a_yielding_token_returns_to_its_ticket() {
     let directory = directory();
-    let peer = Peer::of(&directory);
+    let peer = Peer::new(&directory);
     peer.enter(&[place(5, 50, 1)]).await;
 
     let alone = peer
@@ -294,7 +297,7 @@ async fn a_yielding_token_returns_to_its_ticket() {
 #[tokio::test]
 async fn a_release_by_a_waiter_only_leaves_the_queue() {
     let directory = directory();
-    let peer = Peer::of(&directory);
+    let peer = Peer::new(&directory);
     peer.enter(&[place(1, 10, 1), place(2, 20, 1), place(3, 30, 1)])
         .await;
 
@@ -304,7 +307,7 @@ async fn a_release_by_a_waiter_only_leaves_the_queue() {
         Released::HeldByAnother(_)
     ));
 
-    let look = peer.look().await;
+    let look = peer.inspect().await;
     assert_eq!(look.waiting, 1);
     assert_eq!(look.queue[0].token(), token(3).as_str());
     assert_eq!(look.queue[0].ticket(), Ticket::from_micros(30));
@@ -313,7 +316,8 @@ async fn a_release_by_a_waiter_only_leaves_the_queue() {
 #[tokio::test]
 async fn each_release_without_a_hand_over_notifies_one_waiter_once() {
     let directory = directory();
-    let (ours, theirs) = (Peer::of(&directory), Peer::of(&directory));
+    let ours = Peer::new(&directory);
+    let theirs = Peer::new(&directory);
     for time in 1..=3 {
         ours.enter(&[place(1, 10, 1)]).await;
         theirs.enter(&[place(2, 20, time)]).await;
@@ -324,7 +328,7 @@ async fn each_release_without_a_hand_over_notifies_one_waiter_once() {
         wait_until("they are notified", DEADLINE, || {
             theirs.pushes.freed.load(Ordering::Relaxed) == time as usize
         });
-        let look = theirs.look().await;
+        let look = theirs.inspect().await;
         assert_eq!((look.holder, look.waiting), (None, 1));
         // The first waiter that sends a request gets the lease.
         assert_eq!(
@@ -339,7 +343,8 @@ async fn each_release_without_a_hand_over_notifies_one_waiter_once() {
 #[tokio::test]
 async fn waiters_without_a_listener_leave_the_queue() {
     let directory = directory();
-    let (ours, theirs) = (Peer::of(&directory), Peer::of(&directory));
+    let ours = Peer::new(&directory);
+    let theirs = Peer::new(&directory);
     ours.enter(&[place(1, 10, 1)]).await;
     let Peer {
         node,
@@ -355,7 +360,7 @@ async fn waiters_without_a_listener_leave_the_queue() {
     wait_until("they are out of the queue", DEADLINE, || {
         std::thread::scope(|scope| {
             scope
-                .spawn(|| block_on(ours.look()).waiting == 0)
+                .spawn(|| block_on(ours.inspect()).waiting == 0)
                 .join()
                 .unwrap()
         })
@@ -369,7 +374,7 @@ async fn a_client_that_asks_is_granted_although_its_listener_is_gone() {
         node,
         client,
         pushes,
-    } = Peer::of(&directory);
+    } = Peer::new(&directory);
     drop(pushes);
 
     let entered = node.enter(&client, &[place(1, 10, 1)]).await.unwrap();
@@ -380,7 +385,8 @@ async fn a_client_that_asks_is_granted_although_its_listener_is_gone() {
 #[tokio::test]
 async fn the_waiters_of_a_dropped_node_leave_the_queue() {
     let directory = directory();
-    let (ours, theirs) = (Peer::of(&directory), Peer::of(&directory));
+    let ours = Peer::new(&directory);
+    let theirs = Peer::new(&directory);
     ours.enter(&[place(1, 10, 1)]).await;
     theirs.enter(&[place(2, 20, 1)]).await;
 
@@ -389,7 +395,7 @@ async fn the_waiters_of_a_dropped_node_leave_the_queue() {
     wait_until("they are out of the queue", DEADLINE, || {
         std::thread::scope(|scope| {
             scope
-                .spawn(|| block_on(ours.look()).waiting == 0)
+                .spawn(|| block_on(ours.inspect()).waiting == 0)
                 .join()
                 .unwrap()
         })
@@ -399,7 +405,8 @@ async fn the_waiters_of_a_dropped_node_leave_the_queue() {
 #[tokio::test]
 async fn a_waiter_with_an_expired_place_is_skipped() {
     let directory = directory();
-    let (ours, theirs) = (Peer::of(&directory), Peer::of(&directory));
+    let ours = Peer::new(&directory);
+    let theirs = Peer::new(&directory);
     ours.enter(&[place(1, 10, 1), place(2, 20, 1)]).await;
     theirs.enter(&[place(3, 30, 1)]).await;
     file(&directory)
@@ -414,13 +421,13 @@ async fn a_waiter_with_an_expired_place_is_skipped() {
     wait_until("the third is notified", DEADLINE, || {
         theirs.pushes.grants() == [(token(3), Round::new(1))]
     });
-    assert_eq!(ours.look().await.waiting, 0);
+    assert_eq!(ours.inspect().await.waiting, 0);
 }
 
 #[tokio::test]
 async fn a_file_of_the_former_format_keeps_its_lease_and_its_queue() {
     let directory = directory();
-    let former = Peer::of(&directory);
+    let former = Peer::new(&directory);
     former
         .enter(&[place(1, 10, 1), place(2, 20, 1), place(3, 30, 1)])
         .await;
@@ -438,8 +445,8 @@ async fn a_file_of_the_former_format_keeps_its_lease_and_its_queue() {
         )
         .unwrap();
 
-    let present = Peer::of(&directory);
-    let look = present.look().await;
+    let present = Peer::new(&directory);
+    let look = present.inspect().await;
     assert_eq!(look.holder.unwrap().token(), token(1).as_str());
     assert_eq!((look.waiting, look.fence), (2, None));
     let format: i64 = file(&directory)
@@ -462,14 +469,14 @@ async fn a_file_of_the_former_format_keeps_its_lease_and_its_queue() {
     });
     let fence = present.pushes.grants.lock().unwrap().last().unwrap().fence;
     assert!(fence.is_some());
-    assert_eq!(present.look().await.fence, fence);
+    assert_eq!(present.inspect().await.fence, fence);
 }
 
 #[tokio::test]
 async fn a_counter_outlives_the_boot_that_its_leases_end_with() {
     let directory = directory();
     let claim = fenced(place(1, 10, 1)).claim;
-    let fence = match Peer::of(&directory).node.acquire(&claim).await.unwrap() {
+    let fence = match Peer::new(&directory).node.acquire(&claim).await.unwrap() {
         Acquired::Granted(fence) => fence.unwrap(),
         taken @ Acquired::Taken(_) => panic!("{taken:?}"),
     };
@@ -477,9 +484,9 @@ async fn a_counter_outlives_the_boot_that_its_leases_end_with() {
         .execute("UPDATE redsync_leases SET boot = 'the former'", [])
         .unwrap();
 
-    let peer = Peer::of(&directory);
+    let peer = Peer::new(&directory);
     assert_eq!(
-        (peer.look().await.holder, peer.look().await.fence),
+        (peer.inspect().await.holder, peer.inspect().await.fence),
         (None, Some(fence))
     );
     let next = peer
@@ -496,7 +503,7 @@ async fn a_counter_outlives_the_boot_that_its_leases_end_with() {
 #[tokio::test]
 async fn opening_the_file_removes_expired_rows() {
     let directory = directory();
-    Peer::of(&directory)
+    Peer::new(&directory)
         .node
         .acquire(&fenced(place(1, 10, 1)).claim)
         .await
@@ -505,7 +512,7 @@ async fn opening_the_file_removes_expired_rows() {
         .execute("UPDATE redsync_fences SET kept_until = 1", [])
         .unwrap();
 
-    assert_eq!(Peer::of(&directory).look().await.fence, None);
+    assert_eq!(Peer::new(&directory).inspect().await.fence, None);
 
     let counters: i64 = file(&directory)
         .query_row("SELECT count(*) FROM redsync_fences", [], |row| row.get(0))
@@ -516,11 +523,11 @@ async fn opening_the_file_removes_expired_rows() {
 #[test]
 fn inspect_returns_only_the_first_waiters_of_a_long_queue() {
     let directory = directory();
-    let peer = Peer::of(&directory);
+    let peer = Peer::new(&directory);
     let places: Vec<Place> = (0..=150).map(|number| place(number, number, 1)).collect();
     block_on(peer.enter(&places));
 
-    let look = block_on(peer.look());
+    let look = block_on(peer.inspect());
 
     assert_eq!((look.queue.len(), look.waiting), (Look::SHOWN, 150));
     assert_eq!(look.holder.unwrap().token(), token(0).as_str());
@@ -539,7 +546,7 @@ proptest! {
         leaving in prop::collection::btree_set(0_u64..700, 0..40),
     ) {
         let directory = directory();
-        let peer = Peer::of(&directory);
+        let peer = Peer::new(&directory);
         let ticket = |number: u64| 1 + number * 7 % spread;
         let asking: Vec<u64> = asking.into_iter().filter(|number| *number < length).collect();
         prop_assume!(!asking.is_empty());

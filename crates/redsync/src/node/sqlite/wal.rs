@@ -16,24 +16,21 @@ pub(super) const RESERVED_BYTES: u64 = 256 * (4_096 + 24) + 32;
 
 /// After this many pages, the log is copied to the database. It is kept short because a process
 /// that opens the file alone reads all of it.
-const PAGES: u32 = 128;
+const CHECKPOINT_PAGES: u32 = 128;
 
-/// About this many changes write [`PAGES`] pages.
-const CHANGES: u32 = 24;
+/// About this many changes write [`CHECKPOINT_PAGES`] pages.
+const CHANGES_PER_CHECKPOINT: u32 = 24;
 
 /// Lets SQLite copy the log by itself, if that is safe.
 pub(super) fn set_up(connection: &Connection) -> rusqlite::Result<()> {
-    connection.pragma_update(
-        None,
-        "wal_autocheckpoint",
-        if has_reset_bug() { 0 } else { PAGES },
-    )
+    let pages = if has_reset_bug() { 0 } else { CHECKPOINT_PAGES };
+    connection.pragma_update(None, "wal_autocheckpoint", pages)
 }
 
 /// Keeps the log short if SQLite does not. It copies at random, because a short-lived process would
 /// never reach a fixed count of changes.
 pub(super) fn before_change(connection: &Connection, file: &Path) {
-    if has_reset_bug() && rand::random_ratio(1, CHANGES) {
+    if has_reset_bug() && rand::random_ratio(1, CHANGES_PER_CHECKPOINT) {
         // If this copy fails, the log grows until the next one.
         let _ = copy_without_writers(connection, file, Duration::from_millis(10));
     }
@@ -61,6 +58,7 @@ pub(super) fn copy_without_writers(
     )?;
     writer.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     writer.busy_timeout(wait)?;
+
     writer.execute_batch("BEGIN IMMEDIATE")?;
     checkpoint(connection, "PASSIVE")
 }

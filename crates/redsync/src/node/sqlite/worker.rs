@@ -25,7 +25,7 @@ impl Worker {
         listeners: Arc<Listeners>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let store = Store::at(location, Arc::clone(&listeners), Arc::clone(&clock));
+        let store = Store::new(location, Arc::clone(&listeners), Arc::clone(&clock));
         Self {
             store,
             poller: Poller::new(listeners, Arc::clone(&clock)),
@@ -33,20 +33,23 @@ impl Worker {
         }
     }
 
-    /// Ends when the node is dropped and its last job is done.
+    /// Runs jobs and polls the file, until the node is dropped and its last job is done.
     pub(super) fn serve(mut self, jobs: &Receiver<Job>) {
         loop {
             let job = match self.poller.due() {
                 None => jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
                 Some(due) => jobs.recv_timeout(due.saturating_since(self.clock.now())),
             };
+
             match job {
                 Ok(job) => job(&mut self),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
+
             self.poller.poll(&mut self.store);
         }
+
         self.poller.end(&mut self.store);
     }
 
