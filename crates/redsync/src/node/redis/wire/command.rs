@@ -1,7 +1,8 @@
 //! Builds commands. Each argument is encoded in RESP as it is added, so sending a command is a copy
 //! of its bytes.
 //!
-//! Most of the builder is inlined. `redsync-bench cost` shows what that saves: about 2 % of a pair.
+//! Most of the builder is inlined. `redsync-bench cost` shows what that saves: about 2 % of a lock
+//! and unlock pair.
 
 use std::fmt;
 
@@ -28,16 +29,17 @@ pub(crate) enum Effect {
 }
 
 impl Command {
-    /// The command `name`, without arguments yet.
+    /// Creates the command `name`, without arguments.
     pub fn new(name: &str) -> Self {
         Self::with_room(name, 8, 160)
     }
 
-    /// The command `name`, with room for this many arguments and bytes.
+    /// Creates the command `name`, with capacity for this many arguments and bytes.
     #[inline]
     pub(crate) fn with_room(name: &str, arguments: usize, bytes: usize) -> Self {
         /// The length of a part, and the line ends.
         const FRAME: usize = 8;
+
         let parts = Vec::with_capacity(name.len() + bytes + (1 + arguments) * FRAME);
         Self {
             parts,
@@ -88,7 +90,7 @@ impl Command {
     #[inline(always)]
     fn begin_part(&mut self, length: usize) {
         self.count += 1;
-        write_head(b'$', length, &mut self.parts);
+        write_header(b'$', length, &mut self.parts);
     }
 
     /// Returns the command's name and its arguments, as they are sent.
@@ -99,12 +101,13 @@ impl Command {
         }
     }
 
-    /// Appends the call of a script that begins with this command, and has these `keys` and
-    /// `arguments`. Empties both.
+    /// Appends a script call that begins with this command, followed by `keys` and `arguments`.
+    /// Empties both.
     pub(super) fn write_call(self, keys: &mut Self, arguments: &mut Self, bytes: &mut Vec<u8>) {
         let head = self.number(keys.count as u64);
-        write_head(b'*', head.count + keys.count + arguments.count, bytes);
+        write_header(b'*', head.count + keys.count + arguments.count, bytes);
         bytes.extend_from_slice(&head.parts);
+
         for rest in [keys, arguments] {
             bytes.append(&mut rest.parts);
             rest.count = 0;
@@ -130,7 +133,7 @@ impl Command {
 
     /// Appends the command as a server reads it.
     pub(crate) fn write(&self, bytes: &mut Vec<u8>) {
-        write_head(b'*', self.count, bytes);
+        write_header(b'*', self.count, bytes);
         bytes.extend_from_slice(&self.parts);
     }
 }
@@ -145,12 +148,15 @@ impl<'a> Iterator for Parts<'a> {
 
     fn next(&mut self) -> Option<&'a [u8]> {
         self.left = self.left.checked_sub(1)?;
+
+        // A part is `$LENGTH\r\nBYTES\r\n`, so its header is the digits plus three bytes.
         let digits = self.rest[1..]
             .iter()
             .take_while(|byte| byte.is_ascii_digit());
         let (begin, length) = digits.fold((3, 0), |(at, length), digit| {
             (at + 1, length * 10 + usize::from(digit - b'0'))
         });
+
         let part = &self.rest[begin..begin + length];
         self.rest = &self.rest[begin + length + 2..];
         Some(part)
@@ -163,21 +169,21 @@ impl<'a> Iterator for Parts<'a> {
 
 impl ExactSizeIterator for Parts<'_> {}
 
-/// Writes a length or count, as it stands before a text or an array.
+/// Writes the header of a string or an array: its kind, and its length or count.
 #[inline(always)]
-fn write_head(kind: u8, number: usize, bytes: &mut Vec<u8>) {
+fn write_header(kind: u8, number: usize, bytes: &mut Vec<u8>) {
     let digit = |number: usize| b'0' + (number % 10) as u8;
     match number {
         ..10 => bytes.extend_from_slice(&[kind, digit(number), b'\r', b'\n']),
         10..100 => {
             bytes.extend_from_slice(&[kind, digit(number / 10), digit(number), b'\r', b'\n'])
         }
-        _ => write_long_head(kind, number, bytes),
+        _ => write_long_header(kind, number, bytes),
     }
 }
 
 #[cold]
-fn write_long_head(kind: u8, number: usize, bytes: &mut Vec<u8>) {
+fn write_long_header(kind: u8, number: usize, bytes: &mut Vec<u8>) {
     bytes.push(kind);
     bytes.extend_from_slice(decimal(number as u64, &mut [0; 20]));
     bytes.extend_from_slice(b"\r\n");

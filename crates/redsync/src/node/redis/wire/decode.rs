@@ -1,29 +1,29 @@
 //! The RESP2 and RESP3 decoder. It limits the memory that one message may take.
 //!
-//! The decoder keeps the elements that are complete. So it never reads a byte twice, however the
-//! bytes arrive. It counts a length or count as soon as the server announces it, before it reserves
-//! any memory.
+//! The decoder keeps the elements that are complete, so it never reads a byte twice, however the
+//! bytes arrive. An announced length or count is charged against the limit before any memory is
+//! reserved.
 
 use std::fmt;
 
 use super::value::{ErrorReply, Value};
 
-/// The limit for one message: its bytes, plus [`ELEMENT`] for each element. The longest legitimate
-/// reply lists a hundred waiters, in some 100 kB.
+/// The limit for one message: its bytes, plus [`ELEMENT_COST`] for each element. The longest
+/// legitimate reply lists a hundred waiters, in some 100 kB.
 const MAX_MESSAGE: usize = 1 << 20;
 
 /// What an element of an array costs in memory, however short it is on the wire.
-const ELEMENT: usize = 64;
+const ELEMENT_COST: usize = 64;
 
 /// How deep arrays may be nested. Replies to this library have at most three levels.
-const DEPTH: usize = 8;
+const MAX_DEPTH: usize = 8;
 
 /// What a server sends on a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Message {
     /// The reply to the oldest request.
     Reply(Value),
-    /// Something that belongs to no request: first its kind, such as `message`.
+    /// A message that belongs to no request. Its first element is its kind, such as `message`.
     Push(Vec<Value>),
 }
 
@@ -49,17 +49,17 @@ impl std::error::Error for DecodeError {}
 #[derive(Debug, Default)]
 pub(super) struct Decoder {
     /// The arrays that still lack elements, the innermost last.
-    open: Vec<Open>,
-    /// What the present message has cost so far.
+    open: Vec<OpenArray>,
+    /// How much of [`MAX_MESSAGE`] the current message has used so far.
     cost: usize,
-    /// How many bytes of an incomplete line have no end in them.
+    /// How many bytes of an incomplete line have been searched for its end.
     searched: usize,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenArray {
     kind: Kind,
-    lacks: usize,
+    remaining: usize,
     values: Vec<Value>,
 }
 
@@ -73,13 +73,13 @@ enum Kind {
 
 enum Element {
     Whole(Value),
-    /// The beginning of an array with so many elements.
+    /// The header of an array with this many elements.
     Head(Kind, usize),
 }
 
 impl Decoder {
-    /// Reads `bytes`, which follow those that earlier calls have used. Returns how many it has used
-    /// now, and a message if one is complete.
+    /// Decodes `bytes`, which follow those that earlier calls have consumed. Returns how many bytes
+    /// this call consumed, and a message if one is complete.
     ///
     /// # Errors
     ///
@@ -89,21 +89,23 @@ impl Decoder {
         while let Some((element, length)) = self.element(&bytes[used..])? {
             used += length;
             self.searched = 0;
+
             let message = match element {
                 Element::Whole(value) => self.add(value),
                 Element::Head(kind, 0) => self.complete(kind, Vec::new()),
-                Element::Head(kind, lacks) => {
-                    if self.open.len() == DEPTH {
+                Element::Head(kind, remaining) => {
+                    if self.open.len() == MAX_DEPTH {
                         return Err(DecodeError::TooLarge);
                     }
-                    self.open.push(Open {
+                    self.open.push(OpenArray {
                         kind,
-                        lacks,
-                        values: Vec::with_capacity(lacks),
+                        remaining,
+                        values: Vec::with_capacity(remaining),
                     });
                     None
                 }
             };
+
             if message.is_some() {
                 self.cost = 0;
                 return Ok((used, message));
@@ -117,13 +119,15 @@ impl Decoder {
         let Some(end) = self.line_end(bytes)? else {
             return Ok(None);
         };
-        let (Some((&kind, line)), length) = (bytes[..end].split_first(), end + 2) else {
+        let Some((&kind, line)) = bytes[..end].split_first() else {
             return Err(DecodeError::Malformed);
         };
+        let length = end + 2;
+
         let whole = |value| Ok(Some((Element::Whole(value), length)));
         match kind {
-            b'+' | b',' | b'(' => whole(Value::Text(self.paid(line)?.to_vec())),
-            b'-' => whole(error(self.paid(line)?)),
+            b'+' | b',' | b'(' => whole(Value::Text(self.charge_text(line)?.to_vec())),
+            b'-' => whole(error(self.charge_text(line)?)),
             b':' => whole(Value::Int(number(line)?)),
             b'#' => whole(Value::Int((line == b"t").into())),
             b'_' => whole(Value::Nil),
@@ -134,12 +138,14 @@ impl Decoder {
                 if self.cost + size > MAX_MESSAGE {
                     return Err(DecodeError::TooLarge);
                 }
+
                 let Some(text) = bytes[length..].get(..size + 2) else {
                     return Ok(None);
                 };
                 let Some(text) = text.strip_suffix(b"\r\n") else {
                     return Err(DecodeError::Malformed);
                 };
+
                 self.cost += size;
                 let value = match kind {
                     b'!' => error(text),
@@ -156,9 +162,11 @@ impl Decoder {
                 if matches!(kind, b'%' | b'|') {
                     elements = elements.saturating_mul(2);
                 }
+
                 // The header counts too, so that an endless series of empty attributes reaches the
                 // limit.
-                self.pay(elements.saturating_add(1).saturating_mul(ELEMENT))?;
+                self.charge(elements.saturating_add(1).saturating_mul(ELEMENT_COST))?;
+
                 let kind = match kind {
                     b'>' if self.open.is_empty() => Kind::Push,
                     b'>' => return Err(DecodeError::Malformed),
@@ -181,6 +189,7 @@ impl Decoder {
             }
             from = at + 1;
         }
+
         self.searched = bytes.len();
         if self.cost + bytes.len() > MAX_MESSAGE {
             Err(DecodeError::TooLarge)
@@ -190,18 +199,18 @@ impl Decoder {
     }
 
     /// Adds an element to the innermost array. Returns the message that it completes.
-    fn add(&mut self, value: Value) -> Option<Message> {
-        let mut value = value;
+    fn add(&mut self, mut value: Value) -> Option<Message> {
         loop {
             let Some(open) = self.open.last_mut() else {
                 return Some(Message::Reply(value));
             };
             open.values.push(value);
-            open.lacks -= 1;
-            if open.lacks > 0 {
+            open.remaining -= 1;
+            if open.remaining > 0 {
                 return None;
             }
-            let Open { kind, values, .. } = self.open.pop()?;
+
+            let OpenArray { kind, values, .. } = self.open.pop()?;
             match kind {
                 Kind::Array => value = Value::Array(values),
                 Kind::Push | Kind::Attribute => return self.complete(kind, values),
@@ -217,7 +226,8 @@ impl Decoder {
         }
     }
 
-    fn pay(&mut self, cost: usize) -> Result<(), DecodeError> {
+    /// Charges `cost` against the limit for the current message.
+    fn charge(&mut self, cost: usize) -> Result<(), DecodeError> {
         self.cost = self.cost.saturating_add(cost);
         if self.cost > MAX_MESSAGE {
             Err(DecodeError::TooLarge)
@@ -226,8 +236,8 @@ impl Decoder {
         }
     }
 
-    fn paid<'a>(&mut self, text: &'a [u8]) -> Result<&'a [u8], DecodeError> {
-        self.pay(text.len()).map(|()| text)
+    fn charge_text<'a>(&mut self, text: &'a [u8]) -> Result<&'a [u8], DecodeError> {
+        self.charge(text.len()).map(|()| text)
     }
 }
 
@@ -384,7 +394,7 @@ mod tests {
             "line feeds alone end no line"
         );
         assert!(
-            read(&b"*1\r\n".repeat(DEPTH + 1), 4096).is_err(),
+            read(&b"*1\r\n".repeat(MAX_DEPTH + 1), 4096).is_err(),
             "endless nesting"
         );
         assert!(read(&b"*1000\r\n".repeat(3), 4096).is_ok());

@@ -1,6 +1,6 @@
 //! One connection to a server: requests in, replies and messages out.
 //!
-//! All callers share it. A caller appends its request to one buffer. If few requests are under way,
+//! All callers share it. A caller appends its request to one buffer. If few requests are in flight,
 //! the caller writes the buffer at once. Otherwise the connection's driver writes for all callers
 //! that can run now. The driver is a task that also reads the replies, and wakes each caller.
 //!
@@ -58,7 +58,7 @@ struct State {
 impl State {
     /// Estimates how many callers are using the connection.
     fn callers(&self) -> usize {
-        self.requests.under_way().max(self.woken)
+        self.requests.in_flight().max(self.woken)
     }
 }
 
@@ -90,8 +90,8 @@ struct Outgoing {
 pub(crate) type OnPush = Box<dyn FnMut(&[Value]) + Send>;
 
 impl Multiplexer {
-    /// A connection over `transport`, and its driver. The connection works while the driver runs,
-    /// and breaks when it is dropped.
+    /// Creates a connection over `transport`, and its driver. The connection works while the driver
+    /// runs, and breaks when it is dropped.
     pub(crate) fn new(transport: Box<dyn Transport>, on_push: OnPush) -> (Arc<Self>, Driver) {
         let stream = Outgoing {
             transport: Some(transport),
@@ -105,6 +105,7 @@ impl Multiplexer {
             state: Mutex::default(),
             stream: Mutex::new(stream),
         });
+
         let driver = Driver {
             wire: Arc::clone(&wire),
             decoder: Decoder::default(),
@@ -123,7 +124,7 @@ impl Multiplexer {
         self.state.lock().needs_keys = true;
     }
 
-    /// True if so many requests are under way that further ones may be batched.
+    /// True if so many requests are in flight that further ones may be batched.
     pub(crate) fn is_busy(&self) -> bool {
         self.state.lock().callers() >= FEW_CALLERS
     }
@@ -141,11 +142,12 @@ impl Multiplexer {
     ) -> [Pending; N] {
         let mut state = self.state.lock();
         if let Some(broken) = &state.broken {
-            return commands.map(|_| Pending(PendingState::RequestError(broken.clone())));
+            return commands.map(|_| Pending(PendingState::Failed(broken.clone())));
         }
         if state.needs_keys && !commands.iter().all(|command| command.is_routable()) {
             return commands.map(|_| Pending(PendingState::Refused));
         }
+
         let slots = commands.map(|command| state.requests.add(command));
         self.write_or_wake(state, N);
         slots.map(|slot| Pending(PendingState::Slot(Arc::clone(self), slot)))
@@ -167,6 +169,7 @@ impl Multiplexer {
         if state.callers() < FEW_CALLERS || state.broken.is_some() {
             return None;
         }
+
         let slot = state.requests.add_to_batch(name, new, join);
         self.write_or_wake(state, 1);
         Some(Pending(PendingState::Slot(Arc::clone(self), slot)))
@@ -174,20 +177,22 @@ impl Multiplexer {
 
     /// Writes the caller's `new` requests, or leaves them to the driver.
     fn write_or_wake(&self, mut state: MutexGuard<'_, State>, new: usize) {
-        let (callers, unwritten) = (state.callers(), state.requests.unwritten());
-        let is_driver_due = match callers <= FEW_CALLERS || unwritten >= CHUNK {
-            // The first of several callers wakes the driver.
-            false if unwritten > new => return,
-            false => {
-                state.flush = Flush::AfterOthers;
-                true
+        let callers = state.callers();
+        let unwritten = state.requests.unwritten();
+        let is_driver_due = callers > FEW_CALLERS && unwritten < MAX_UNWRITTEN;
+        if is_driver_due {
+            // Only the first of several callers wakes the driver.
+            if unwritten > new {
+                return;
             }
-            true => false,
-        };
+            state.flush = Flush::AfterOthers;
+        }
+
         let driver = state.driver.clone();
         drop(state);
         // A driver that has not run yet writes at its first poll, and needs no wake-up.
         let Some(driver) = driver else { return };
+
         let is_written = !is_driver_due
             && self.stream.try_lock().is_some_and(|mut stream| {
                 // Unconstrained, or tokio would defer the write once the caller's task has used up
@@ -212,20 +217,19 @@ impl Multiplexer {
             let Some(transport) = &mut stream.transport else {
                 break;
             };
+
             if stream.done == stream.bytes.len() {
                 stream.bytes.clear();
                 stream.done = 0;
-                stream.bytes = self
-                    .state
-                    .lock()
-                    .requests
-                    .take_unwritten(std::mem::take(&mut stream.bytes));
+                let spare = std::mem::take(&mut stream.bytes);
+                stream.bytes = self.state.lock().requests.take_unwritten(spare);
                 if stream.bytes.is_empty() {
                     stream.failure = ready!(Pin::new(transport).poll_flush(context)).err();
                     break;
                 }
             }
-            let next = stream.bytes.len().min(stream.done + RECORD);
+
+            let next = stream.bytes.len().min(stream.done + MAX_WRITE);
             match ready!(Pin::new(transport).poll_write(context, &stream.bytes[stream.done..next]))
             {
                 Ok(0) => stream.failure = Some(io::ErrorKind::WriteZero.into()),
@@ -236,6 +240,7 @@ impl Multiplexer {
                 Err(error) => stream.failure = Some(error),
             }
         }
+
         stream.is_blocked = false;
         Poll::Ready(())
     }
@@ -247,6 +252,7 @@ impl Multiplexer {
             stream.transport = None;
             stream.written
         };
+
         let mut state = self.state.lock();
         let broken = RequestError {
             is_sent: false,
@@ -257,12 +263,12 @@ impl Multiplexer {
     }
 }
 
-/// The reply to one request. If it is dropped, the request takes effect all the same.
+/// The reply to one request. Dropping it does not cancel the request.
 pub(crate) struct Pending(PendingState);
 
 enum PendingState {
     Slot(Arc<Multiplexer>, u32),
-    RequestError(RequestError),
+    Failed(RequestError),
     Refused,
     Taken,
 }
@@ -275,7 +281,7 @@ impl Future for Pending {
             PendingState::Slot(wire, slot) => {
                 ready!(wire.state.lock().requests.poll(*slot, context.waker()))
             }
-            PendingState::RequestError(broken) => Err(broken.clone()),
+            PendingState::Failed(broken) => Err(broken.clone()),
             PendingState::Refused => Ok(Value::Error(ErrorReply::new(format!(
                 "{KEYLESS} it passes on only commands with a key"
             )))),
@@ -283,6 +289,7 @@ impl Future for Pending {
                 unreachable!("a future is not polled any more after it has completed")
             }
         };
+
         self.0 = PendingState::Taken;
         Poll::Ready(reply)
     }
@@ -318,16 +325,21 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
-        let broken = this
-            .work(context)
-            .map(|cause| this.wire.close(cause, &mut this.woken));
-        this.woken.drain(..).for_each(Waker::wake);
-        broken
+        let outcome = match this.work(context) {
+            Poll::Ready(cause) => {
+                this.wire.close(cause, &mut this.woken);
+                Poll::Ready(())
+            }
+            Poll::Pending => Poll::Pending,
+        };
+
+        this.wake_callers();
+        outcome
     }
 }
 
 impl Driver {
-    /// Returns the driver with another receiver for messages.
+    /// Returns the driver with another handler for pushes.
     pub(crate) fn with_pushes(mut self, on_push: OnPush) -> Self {
         self.on_push = on_push;
         self
@@ -336,35 +348,36 @@ impl Driver {
     /// Reads and writes as much as it can. Completes with the reason when the connection has
     /// broken.
     fn work(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
-        let (is_early, has_unwritten) = {
+        let (should_yield, has_unwritten) = {
             let mut state = self.wire.state.lock();
             match &mut state.driver {
                 Some(waker) => waker.clone_from(context.waker()),
                 None => state.driver = Some(context.waker().clone()),
             }
-            (
-                std::mem::take(&mut state.flush) == Flush::AfterOthers,
-                state.requests.unwritten() > 0,
-            )
+            let should_yield = std::mem::take(&mut state.flush) == Flush::AfterOthers;
+            (should_yield, state.requests.unwritten() > 0)
         };
-        if is_early {
+
+        if should_yield {
             // Yields, so that runnable callers add their requests before the next poll writes them.
             context.waker().wake_by_ref();
         }
+
         loop {
             self.make_room();
             let read = {
                 let mut stream = self.wire.stream.lock();
                 let stream = &mut *stream;
-                if !is_early && (has_unwritten || stream.is_blocked) {
+                if !should_yield && (has_unwritten || stream.is_blocked) {
                     _ = self.wire.flush(stream, context);
                 }
+
                 let Some(transport) = &mut stream.transport else {
                     return Poll::Ready(io::ErrorKind::NotConnected.into());
                 };
                 let mut buffer = ReadBuf::new(&mut self.input[self.end..]);
                 match Pin::new(transport).poll_read(context, &mut buffer) {
-                    // After a failure to write, the replies that have come still count.
+                    // After a failed write, the replies that have already arrived still count.
                     Poll::Pending if stream.failure.is_some() => {
                         stream.transport = None;
                         return stream.failure.take().map_or(Poll::Pending, Poll::Ready);
@@ -374,27 +387,40 @@ impl Driver {
                     Poll::Ready(Err(error)) => return Poll::Ready(error),
                 }
             };
+
             if read == 0 {
                 return Poll::Ready(io::ErrorKind::UnexpectedEof.into());
             }
             self.end += read;
+
             if let Err(error) = self.deliver() {
                 return Poll::Ready(error);
             }
-            self.woken.drain(..).for_each(Waker::wake);
+            self.wake_callers();
+        }
+    }
+
+    /// Wakes the callers whose replies are ready. No lock may be held.
+    fn wake_callers(&mut self) {
+        for waker in self.woken.drain(..) {
+            waker.wake();
         }
     }
 
     /// Moves what is left to the front, and makes the buffer larger if a message fills it.
     fn make_room(&mut self) {
         if self.begin == self.end {
-            (self.begin, self.end) = (0, 0);
+            self.begin = 0;
+            self.end = 0;
         } else if self.end == self.input.len() && self.begin > 0 {
             self.input.copy_within(self.begin..self.end, 0);
-            (self.begin, self.end) = (0, self.end - self.begin);
+            self.end -= self.begin;
+            self.begin = 0;
         }
+
         if self.end == self.input.len() {
-            self.input.resize((self.input.len() * 2).max(INPUT), 0);
+            self.input
+                .resize((self.input.len() * 2).max(INPUT_BUFFER_SIZE), 0);
         }
     }
 
@@ -407,12 +433,14 @@ impl Driver {
                 Err(error) => return Err(io::Error::other(error)),
             };
             self.begin += used;
+
             let message = match message {
                 Some(Message::Reply(Value::Array(parts))) if state.requests.is_push(&parts) => {
                     Some(Message::Push(parts))
                 }
                 message => message,
             };
+
             match message {
                 None => {
                     state.woken = self.woken.len();
@@ -442,7 +470,7 @@ impl Drop for Driver {
     fn drop(&mut self) {
         self.wire
             .close(io::Error::other("its runtime has ended"), &mut self.woken);
-        self.woken.drain(..).for_each(Waker::wake);
+        self.wake_callers();
     }
 }
 
@@ -450,19 +478,20 @@ impl Drop for Driver {
 const FEW_CALLERS: usize = 4;
 
 /// Once this many requests are unwritten, the caller writes them, so that the server does not idle.
-const CHUNK: usize = 32;
+const MAX_UNWRITTEN: usize = 32;
 
 /// The largest single write: one TLS record. If a write spanned several and a later one failed, TLS
 /// would not report that the earlier ones were sent.
-const RECORD: usize = 1 << 14;
+const MAX_WRITE: usize = 1 << 14;
 
 /// The size of the buffer for replies, unless one is longer.
-const INPUT: usize = 4096;
+const INPUT_BUFFER_SIZE: usize = 4096;
 
 /// Returns the replies that `bytes` consist of, up to the first error.
 #[cfg(test)]
 pub(crate) fn replies_in(mut bytes: &[u8]) -> Vec<Value> {
-    let (mut decoder, mut replies) = (Decoder::default(), Vec::new());
+    let mut decoder = Decoder::default();
+    let mut replies = Vec::new();
     while let Ok((used, Some(message))) = decoder.next(bytes) {
         bytes = &bytes[used..];
         if let Message::Reply(value) = message {

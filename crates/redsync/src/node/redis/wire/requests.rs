@@ -80,7 +80,8 @@ impl Requests {
         {
             self.close_batch();
         }
-        let slot = self.slot();
+
+        let slot = self.allocate_slot();
         let recipient = match verb {
             Some(b"SUBSCRIBE" | b"SSUBSCRIBE") => {
                 self.has_subscribed = true;
@@ -108,12 +109,14 @@ impl Requests {
         {
             self.close_batch();
         }
-        let slot = self.slot();
+
+        let slot = self.allocate_slot();
         let batch = self.batch.get_or_insert_with(|| Batch {
             head: new(take(&mut self.has_lost_script)),
             names: Vec::with_capacity(MAX_BATCH),
             slots: Vec::with_capacity(MAX_BATCH),
         });
+
         self.call = join(take(&mut self.call.0), take(&mut self.call.1));
         batch.names.push(digest(name.as_bytes()));
         batch.slots.push(slot);
@@ -141,8 +144,8 @@ impl Requests {
         });
     }
 
-    /// How many requests have no reply yet.
-    pub(super) const fn under_way(&self) -> usize {
+    /// Returns how many requests have no reply yet.
+    pub(super) const fn in_flight(&self) -> usize {
         self.waiting
     }
 
@@ -157,7 +160,7 @@ impl Requests {
         replace(&mut self.out, spare)
     }
 
-    /// True if an array with these `parts` belongs to a subscription, and is no reply.
+    /// True if an array with these `parts` belongs to a subscription, and is not a reply.
     ///
     /// SAFETY RULE (protocol §5): some servers accept RESP3, and send messages as plain arrays
     /// nevertheless. If one counted as a reply, each later caller would get the reply to another
@@ -194,11 +197,12 @@ impl Requests {
                 }
             }
         }
+
         true
     }
 
     /// Treats the confirmation of a subscription as the reply to the oldest request. Ignored if
-    /// that request is no subscription.
+    /// that request is not a subscription.
     pub(super) fn confirm_subscription(&mut self, woken: &mut Vec<Waker>) {
         if matches!(
             self.expected.front(),
@@ -216,6 +220,7 @@ impl Requests {
     pub(super) fn fail(&mut self, written: u64, broken: &RequestError, woken: &mut Vec<Waker>) {
         self.close_batch();
         self.out.clear();
+
         for Expected { recipient, end } in take(&mut self.expected) {
             let broken = RequestError {
                 is_sent: end <= written,
@@ -226,17 +231,18 @@ impl Requests {
                     self.fill(slot, Err(broken), woken)
                 }
                 Recipient::Batch(slots) => {
-                    slots
-                        .into_iter()
-                        .for_each(|slot| self.fill(slot, Err(broken.clone()), woken));
+                    for slot in slots {
+                        self.fill(slot, Err(broken.clone()), woken);
+                    }
                 }
             }
         }
     }
 
-    fn slot(&mut self) -> u32 {
+    fn allocate_slot(&mut self) -> u32 {
         self.waiting += 1;
         self.unwritten += 1;
+
         match self.free.pop() {
             Some(slot) => {
                 self.slots[slot as usize] = Slot::Waiting(None);
@@ -269,6 +275,7 @@ impl Requests {
             }
             return Poll::Pending;
         }
+
         let Slot::Ready(reply) = replace(present, Slot::Free) else {
             unreachable!("only the caller empties its slot, and only once");
         };
@@ -296,7 +303,7 @@ impl Requests {
     }
 }
 
-/// A cheap hash of a lock's name. A collision only closes a batch early.
+/// Returns a cheap hash of a lock's name. A collision only closes a batch early.
 fn digest(name: &[u8]) -> u64 {
     name.iter().fold(0, |digest: u64, byte| {
         digest.wrapping_mul(31).wrapping_add(u64::from(*byte))

@@ -1,4 +1,6 @@
-//! The outcome of a request: a RESP value, or the reason why there is no reply.
+//! The outcome of a request. A [`Value`] is a decoded reply, which may be an error reply. A
+//! [`RequestError`] says why there is no reply, and whether the server may have received the
+//! request.
 
 use std::io;
 use std::sync::Arc;
@@ -35,7 +37,7 @@ impl ErrorReply {
         self.0.split_once(' ').map_or(&self.0, |(code, _)| code)
     }
 
-    /// Empty if there is only a code.
+    /// Returns the text after the code. Empty if there is only a code.
     pub(crate) fn details(&self) -> &str {
         self.0.split_once(' ').map_or("", |(_, details)| details)
     }
