@@ -36,7 +36,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// The name for programs: in metrics and in findings.
+    /// Returns the label that metrics and findings use.
     pub(crate) const fn label(self) -> &'static str {
         match self {
             Self::Unreachable => "unreachable",
@@ -74,9 +74,11 @@ impl Remedy {
             counts[remedy as usize] += 1;
             counts
         });
+
         if counts.iter().sum::<usize>() <= quorum.tolerated() {
             return None;
         }
+
         // Among equally frequent ones, the first wins: without access, the client sees nothing
         // else.
         [Self::Access, Self::Node, Self::Store]
@@ -190,7 +192,7 @@ impl NodeFault {
         }
     }
 
-    /// True if the message has an `ACL SETUSER` command that grants the missing permission.
+    /// True if the message contains an `ACL SETUSER` command that grants the missing permission.
     #[doc(hidden)]
     pub const fn has_acl_command(&self) -> bool {
         self.has_acl_command
@@ -229,8 +231,8 @@ impl NodeFault {
         }
     }
 
-    /// For how much longer other servers, such as a former primary, may grant the lock instead of
-    /// this node. `None` if the node does not promise a limit.
+    /// Returns how much longer other servers, such as a former primary, may grant the lock instead
+    /// of this node. `None` if the node does not promise a limit.
     ///
     /// After that time, no grant to another client counts until the failed extension would have
     /// expired. This holds only if the extension's expiry is at most `max_expiry`.
@@ -239,28 +241,29 @@ impl NodeFault {
             .map(|millis| Duration::from_millis(millis.into()))
     }
 
-    /// Whether the node may have applied the request.
+    /// Returns whether the node may have applied the request.
     pub const fn applied(&self) -> Applied {
         self.applied
     }
 
-    /// The kind of failure.
+    /// Returns the kind of failure.
     pub const fn kind(&self) -> FaultKind {
         self.kind
     }
 
-    /// What a person has to change, if waiting does not help. `None` if the fault may be temporary.
+    /// Returns what a person has to change, if waiting does not help. `None` if the fault may be
+    /// temporary.
     pub const fn remedy(&self) -> Option<Remedy> {
         self.remedy
     }
 
-    /// The node's own error code, such as `READONLY`, if it answered with one.
+    /// Returns the node's own error code, such as `READONLY`, if it answered with one.
     pub fn code(&self) -> Option<&str> {
         self.code.as_deref()
     }
 }
 
-/// One line for a person, without the source's text.
+/// Shows one line for a person, without the source's text.
 impl fmt::Display for NodeFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)

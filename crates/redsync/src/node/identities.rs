@@ -58,6 +58,7 @@ impl Identities {
     /// identity.
     pub(crate) fn set_identity(&self, index: usize, identity: String) -> Option<usize> {
         let mut known = self.known.lock();
+
         let other = known
             .iter()
             .find(|(present, other)| *present == identity && *other != index);
@@ -67,6 +68,7 @@ impl Identities {
             }
             return Some(*other);
         }
+
         known.retain(|(_, other)| *other != index);
         known.push((identity, index));
         self.states[index].store(VOTES, Ordering::Relaxed);
@@ -104,8 +106,8 @@ impl Voter {
     }
 
     /// Returns `answer` if the node may vote. If its identity is unknown, requests it at the same
-    /// time. `grants` is true if an answer grants the lease.
-    fn if_voter<'a, T: Send + 'a>(
+    /// time. `grants` returns true for an answer that grants the lease.
+    fn request_as_voter<'a, T: Send + 'a>(
         &'a self,
         answer: impl FnOnce() -> Answer<'a, T>,
         grants: fn(&T) -> bool,
@@ -113,6 +115,7 @@ impl Voter {
         match self.identities.states[self.index].load(Ordering::Relaxed) {
             VOTES => answer(),
             DUPLICATE => Box::pin(ready(Err(self.duplicate()))),
+            // The node is not identified yet.
             _ => {
                 let answer = answer();
                 Box::pin(async move {
@@ -180,6 +183,7 @@ impl Node for Voter {
         if self.identities.votes(self.index) {
             return self.node.health_warnings();
         }
+
         Box::pin(async move {
             let identified = self.identify().await;
             let mut health_warnings = self.node.health_warnings().await?;
@@ -191,25 +195,25 @@ impl Node for Voter {
     }
 
     fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
-        self.if_voter(
+        self.request_as_voter(
             || self.node.acquire(claim),
             |acquired| matches!(acquired, Acquired::Granted(_)),
         )
     }
 
     fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
-        self.if_voter(
+        self.request_as_voter(
             || self.node.extend(claim, if_free),
             |extended| matches!(extended, Extended::Extended(_) | Extended::Retaken),
         )
     }
 
     fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {
-        self.if_voter(|| self.node.enter(client, places), |_| true)
+        self.request_as_voter(|| self.node.enter(client, places), |_| true)
     }
 
     fn yield_lease<'a>(&'a self, client: &'a ClientId, place: &'a Place) -> Answer<'a, Entered> {
-        self.if_voter(|| self.node.yield_lease(client, place), |_| true)
+        self.request_as_voter(|| self.node.yield_lease(client, place), |_| true)
     }
 
     fn release<'a>(

@@ -1,4 +1,5 @@
-//! Converts one node, or a collection of nodes, into the list that the client uses.
+//! Converts the arguments of the client's constructors into lists. [`IntoNodes`] accepts one node
+//! or a collection of nodes, and [`IntoUrls`] does the same for URLs.
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ use super::Node;
     note = "redsync opens its own connection to each server and shares it among all locks, so it needs no pool"
 )]
 pub trait IntoNodes {
-    /// The nodes, in their order.
+    /// Returns the nodes, in order.
     fn into_nodes(self) -> Vec<Arc<dyn Node>>;
 }
 
@@ -68,7 +69,7 @@ impl<T: IntoNodes, const N: usize> IntoNodes for [T; N] {
     label = "pass one URL, as in \"redis://127.0.0.1\" or `url.as_str()`, or several in an array"
 )]
 pub trait IntoUrls<U> {
-    /// The URLs, in the order of the nodes.
+    /// Returns the URLs, in the order of the nodes.
     fn into_urls(self) -> Vec<String>;
 }
 

@@ -1,9 +1,9 @@
-//! How fast a node answers, so that a wait with a limit can tell a distant server from a silent
-//! one.
+//! Estimates how fast a node answers, so that a timeout can tell a distant server from an
+//! unresponsive one.
 //!
-//! The engine has a [`LatencyEstimate`] for each node, and connects within its [scope](LatencyEstimate::scope). The node
-//! times the steps of a new connection there: the look-up, TCP, TLS and each round trip of the
-//! handshake.
+//! The engine keeps a [`LatencyEstimate`] for each node, and connects within its
+//! [scope](LatencyEstimate::scope). In that scope, the node times each step of a new connection:
+//! the lookup, TCP, TLS and each round trip of the handshake.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -36,7 +36,7 @@ impl LatencyEstimate {
         CURRENT.scope(latency, connecting)
     }
 
-    /// The estimate of the present scope, for a task that connects on behalf of this one.
+    /// Returns the current scope's estimate, for a task that connects on behalf of this one.
     #[cfg(feature = "redis")]
     pub(crate) fn current() -> Option<Arc<Self>> {
         CURRENT.try_with(Clone::clone).ok().flatten()
@@ -47,12 +47,14 @@ impl LatencyEstimate {
     pub(crate) async fn step<T, E>(step: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         let began = Instant::now();
         let answer = step.await?;
+
         if let Some(latency) = Self::current() {
             latency
                 .round_trip
                 .fetch_max(began.elapsed().as_micros() as u64, Relaxed);
             *latency.last_step.lock() = Some(Instant::now());
         }
+
         Ok(answer)
     }
 
@@ -71,27 +73,26 @@ impl LatencyEstimate {
     pub(crate) fn record_reply(&self, took: Duration) {
         let took = (took.as_micros() as u64).max(1);
         let previous = self.last_reply.swap(took, Relaxed);
-        self.round_trip.store(
-            if previous == 0 {
-                took
-            } else {
-                took.min(previous)
-            },
-            Relaxed,
-        );
+
+        let round_trip = if previous == 0 {
+            took
+        } else {
+            took.min(previous)
+        };
+        self.round_trip.store(round_trip, Relaxed);
     }
 
     pub(crate) fn has_replied(&self) -> bool {
         self.last_reply.load(Relaxed) > 0
     }
 
-    /// How long the node's next answer may take without a sign of trouble: a few round trips. Zero
-    /// if it has never answered.
+    /// Returns how long a healthy node may take for its next answer: a few round trips. Zero if it
+    /// has never answered.
     pub(crate) fn reply_timeout(&self) -> Duration {
         Duration::from_micros(self.round_trip.load(Relaxed)) * ROUND_TRIPS
     }
 
-    /// How long ago the node answered a step of connecting.
+    /// Returns how long ago the node completed a step of connecting.
     pub(crate) fn since_last_step(&self) -> Duration {
         self.last_step
             .lock()

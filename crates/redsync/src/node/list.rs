@@ -1,4 +1,5 @@
-//! The request and the answer for listing the held locks of one node, page by page.
+//! The request and the answer for listing the held locks of one node. A [`Search`] selects the
+//! locks, and the node returns them one [`Page`] at a time, with a cursor for the next page.
 
 use super::Holder;
 use crate::protocol::{Fence, InvalidOption, LockName, Pattern};
@@ -14,7 +15,7 @@ pub struct Search {
 }
 
 impl Search {
-    /// The locks whose names match `pattern`; see [`Pattern`].
+    /// Selects the locks whose names match `pattern`; see [`Pattern`].
     ///
     /// # Errors
     ///
@@ -26,7 +27,7 @@ impl Search {
         })
     }
 
-    /// Every lock.
+    /// Selects every lock.
     pub fn everything() -> Self {
         Self {
             pattern: Pattern::everything(),
@@ -34,7 +35,7 @@ impl Search {
         }
     }
 
-    /// Also lists every key of a server that could be a lock of another library: a text of up to
+    /// Also lists every key on a server that could be another library's lock: a string of up to
     /// 512 bytes with an expiry. If other programs use the server, some of these are not locks.
     ///
     /// Without this, a lock is listed if this library made its token, or if it has a queue or a
@@ -66,7 +67,7 @@ pub struct Page {
 }
 
 impl Page {
-    /// A page with these locks. The next page begins at `next`.
+    /// Creates a page with these locks. The next page begins at `next`.
     pub const fn new(locks: Vec<Listed>, next: Option<String>) -> Self {
         Self { locks, next }
     }
@@ -87,7 +88,8 @@ pub struct Listed {
 }
 
 impl Listed {
-    /// The lock `name`, held by `holder`, with `waiting` waiters and without a fence counter.
+    /// Creates an entry for the lock `name`, held by `holder`, with `waiting` waiters and without a
+    /// fence counter.
     pub const fn new(name: LockName, holder: Holder, waiting: u64) -> Self {
         Self {
             name,

@@ -40,7 +40,7 @@ impl PartialEq for Claim {
 }
 
 impl Claim {
-    /// A claim on `name` for `token` for `expiry`, without a fence.
+    /// Creates a claim on `name` for `token` that lasts for `expiry`, without a fence.
     pub const fn new(name: LockName, token: Token, expiry: Expiry) -> Self {
         Self {
             name,
@@ -80,7 +80,8 @@ pub struct Place {
 }
 
 impl Place {
-    /// A queue entry for `claim`, ordered by `ticket`. `round` is the number of this request.
+    /// Creates a request for a queue entry for `claim`, ordered by `ticket`. `round` is the number
+    /// of this request.
     pub const fn new(claim: Claim, ticket: Ticket, round: Round) -> Self {
         Self {
             claim,
@@ -105,7 +106,7 @@ impl Place {
 pub struct Entered {
     /// The result for each [`Place`], in the order of the request.
     pub places: Vec<Placed>,
-    /// The present holder and its remaining time.
+    /// The current holder and its remaining time.
     pub holder: Holder,
     /// The node's own clock: microseconds since 1970.
     pub micros: u64,
@@ -114,7 +115,7 @@ pub struct Entered {
 }
 
 impl Entered {
-    /// An answer of a node that pushes grants. `micros` is the node's clock.
+    /// Creates the answer of a node that pushes grants. `micros` is the node's clock.
     pub const fn new(places: Vec<Placed>, holder: Holder, micros: u64) -> Self {
         Self {
             places,
@@ -152,7 +153,7 @@ impl Entered {
 pub struct Grant {
     /// The lock.
     pub name: LockName,
-    /// The waiter's token, which has the lease now.
+    /// The waiter's token, which now holds the lease.
     pub token: Token,
     /// The number of the request that last created or renewed the waiter's queue entry.
     pub round: Round,
@@ -172,7 +173,7 @@ impl PartialEq for Grant {
 }
 
 impl Grant {
-    /// The grant of `name` to `token`, whose queue entry was last renewed by request `round`.
+    /// Creates a grant of `name` to `token`, whose queue entry was last renewed by request `round`.
     pub const fn new(name: LockName, token: Token, round: Round) -> Self {
         Self {
             name,
@@ -225,7 +226,7 @@ pub(super) fn acquired(answer: node::Acquired<Holder>) -> Result<Acquired, NodeF
 pub struct ClientId(Arc<str>);
 
 impl ClientId {
-    /// A new random id: 16 hexadecimal digits.
+    /// Returns a new random id of 16 hexadecimal digits.
     pub fn random() -> Self {
         let mut random = [0_u8; 8];
         rand::rng().fill_bytes(&mut random);
@@ -233,7 +234,7 @@ impl ClientId {
         Self(format!("{:016x}", u64::from_be_bytes(random)).into())
     }
 
-    /// The id as text.
+    /// Returns the id as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -263,7 +264,7 @@ pub struct Look {
     pub readers: Vec<Holder>,
     /// The first [`Look::SHOWN`] waiters, the next one first.
     pub queue: Vec<QueueEntry>,
-    /// The number of all waiters.
+    /// The total number of waiters.
     pub waiting: u64,
     /// The lock's fence counter, if it has one.
     pub fence: Option<Fence>,
@@ -276,8 +277,8 @@ impl Look {
     /// The largest number of waiters, and of readers, in an answer.
     pub const SHOWN: usize = 100;
 
-    /// An answer without a fence counter and without the clock. `queue` holds the first of the
-    /// `waiting` waiters.
+    /// Creates an answer without a fence counter and without the clock. `queue` holds the first of
+    /// the `waiting` waiters.
     pub const fn new(holder: Option<Holder>, queue: Vec<QueueEntry>, waiting: u64) -> Self {
         Self {
             holder,
@@ -301,10 +302,12 @@ impl Look {
             .map(|(token, end)| (end.saturating_since(now), token))
             .collect();
         readers.sort_unstable();
+
         let readers = readers
             .into_iter()
             .take(Self::SHOWN)
             .map(|(left, token)| T::holder(Some(token), left));
+
         Self::new(lock.holder(now), queue, waiting)
             .read_by(readers.collect())
             .fenced(lock.fence())
@@ -340,7 +343,7 @@ pub struct QueueEntry {
 }
 
 impl QueueEntry {
-    /// The waiter with this token and ticket.
+    /// Creates an entry for the waiter with this token and ticket.
     pub fn new(token: impl Into<String>, ticket: Ticket) -> Self {
         Self {
             token: token.into(),
@@ -348,23 +351,23 @@ impl QueueEntry {
         }
     }
 
-    /// The token's text.
+    /// Returns the token's text.
     pub fn token(&self) -> &str {
         &self.token
     }
 
-    /// The owner's label at the token's end, if it has one.
+    /// Returns the owner's label at the end of the token, if there is one.
     pub fn owner(&self) -> Option<&str> {
         crate::protocol::owner_in(&self.token)
     }
 
-    /// The time of arrival.
+    /// Returns the time of arrival.
     pub const fn ticket(&self) -> Ticket {
         self.ticket
     }
 }
 
-/// The owner's label, or the beginning of a token without one.
+/// Shows the owner's label, or the beginning of a token without one.
 impl fmt::Display for QueueEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         super::show_owner(&self.token, f)

@@ -1,7 +1,7 @@
 //! The contract for stores that grant leases, and the stores that need no server.
 //!
 //! A lock needs one node, or a majority of several. [`Redsync::connect`](crate::Redsync::connect)
-//! opens nodes by URL, so most programs never use this module. It has:
+//! opens nodes by URL, so most programs never use this module. It provides:
 //!
 //! * [`MemoryNode`] for one process, and `SqliteNode` (feature `sqlite`) for one machine.
 //!   `RedisNode` is in `redsync::redis`.
@@ -11,7 +11,7 @@
 //!   directly.
 //!
 //! A node only grants and ends leases, and keeps a queue and a fence counter for each lock. The
-//! client is responsible for the quorum, validity, renewal and clean-up.
+//! client is responsible for the quorum, validity, renewal and cleanup.
 
 pub(crate) mod fault;
 pub(crate) mod identities;
@@ -62,7 +62,8 @@ use crate::protocol::{LockName, ServerRun, Token};
 /// True if `url` names a Redis or Valkey server.
 #[cfg(feature = "redis")]
 pub(crate) fn names_a_server(url: &str) -> bool {
-    let is_server = |scheme: &str| url::scheme::Scheme::of(&scheme.to_ascii_lowercase()).is_some();
+    let is_server =
+        |scheme: &str| url::scheme::Scheme::parse(&scheme.to_ascii_lowercase()).is_some();
     url::read(url)
         .is_ok_and(|url| url::scheme::split(&url).is_some_and(|(scheme, _)| is_server(scheme)))
 }
@@ -112,15 +113,14 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// lock `name`. Default: `None`.
     ///
     /// The client awaits this future before a request's deadline starts, unless a majority of the
-    /// other nodes is connected. So the future needs a time-out of its own. If it fails, the client
+    /// other nodes is connected. So the future needs a timeout of its own. If it fails, the client
     /// sends the request anyway.
     fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
         let _ = name;
         None
     }
 
-    /// Returns for how long the node has certainly remembered every lease that it granted of this
-    /// lock.
+    /// Returns how long the node has certainly remembered every lease that it granted on this lock.
     ///
     /// The answer must be true for the server process that made the last grant, or for a later one.
     /// With the restart guard on, the client calls this after each acquisition, so it must be
@@ -215,15 +215,15 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// this when the connection closes.
     fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>);
 
-    /// The run of the server that the node connected to last, without a request. `None` if the node
-    /// cannot tell. Only a `RedisNode` with a connection of its own can.
+    /// Returns the run of the server that the node last connected to, without a request. `None` if
+    /// the node cannot tell. Only a `RedisNode` with a connection of its own can.
     #[doc(hidden)]
     fn server_run(&self) -> Option<ServerRun> {
         None
     }
 
-    /// The cell in which this node's first client records whether both follow tokio's paused time.
-    /// Only a [`MemoryNode`] has one.
+    /// Returns the cell in which this node's first client records whether both follow tokio's
+    /// paused time. Only a [`MemoryNode`] has one.
     #[doc(hidden)]
     fn paused_clock(&self) -> Option<&std::sync::OnceLock<Option<crate::clock::TokioClock>>> {
         None

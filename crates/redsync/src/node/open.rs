@@ -18,13 +18,12 @@ use crate::sync::Mutex;
 /// [`InvalidUrl`] if the URL is not understood, or if this build does not support its kind of node.
 pub(crate) fn open(url: &str, clock: &Arc<dyn Clock>) -> Result<Arc<dyn Node>, InvalidUrl> {
     let url = &*url::read(url)?;
-    match scheme::split(url)
-        .map(|(scheme, _)| scheme.to_ascii_lowercase())
-        .as_deref()
-    {
+    let scheme = scheme::split(url).map(|(scheme, _)| scheme.to_ascii_lowercase());
+
+    match scheme.as_deref() {
         Some("memory") => memory(url, clock),
         Some("sqlite") => sqlite(url),
-        Some(scheme) if Scheme::of(scheme).is_some() => redis(url),
+        Some(scheme) if Scheme::parse(scheme).is_some() => redis(url),
         // Celery has one such URL for each sentinel, and the primary's name elsewhere.
         Some("sentinel") => Err(InvalidUrl::new(
             url,
@@ -49,9 +48,11 @@ pub(crate) fn open(url: &str, clock: &Arc<dyn Clock>) -> Result<Arc<dyn Node>, I
 const KINDS: &str = "use redis://HOST, rediss://HOST, valkey://HOST, redis+unix:///PATH, redis+sentinel://HOST,…/NAME, \
                      redis+cluster://HOST,… or sqlite:///PATH";
 
-/// `memory:` is a new store each time. `memory:NAME` is one store for the whole process.
+/// Opens a memory node. `memory:` is a new store each time. `memory:NAME` is one store for the
+/// whole process.
 fn memory(url: &str, clock: &Arc<dyn Clock>) -> Result<Arc<dyn Node>, InvalidUrl> {
     static NAMED: LazyLock<Mutex<HashMap<String, MemoryNode>>> = LazyLock::new(Mutex::default);
+
     let name = &url["memory:".len()..];
     if name.starts_with('/') {
         return Err(InvalidUrl::new(
@@ -62,6 +63,7 @@ fn memory(url: &str, clock: &Arc<dyn Clock>) -> Result<Arc<dyn Node>, InvalidUrl
     if name.is_empty() {
         return Ok(Arc::new(MemoryNode::named(None, Arc::clone(clock))));
     }
+
     let mut named = NAMED.lock();
     let node = named
         .entry(name.to_owned())

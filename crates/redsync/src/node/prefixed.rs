@@ -14,14 +14,16 @@ use super::{
 use crate::protocol::{InvalidOption, LockName, Pattern, ServerRun, Token};
 use crate::sync::Mutex;
 
-/// What all keys of a client begin with. It is not empty.
+/// The prefix of all of a client's keys. It is not empty.
 #[derive(Clone, Debug)]
 pub(crate) struct Prefix(Arc<str>);
 
 impl Prefix {
     /// Returns `None` for an empty text.
     pub(crate) fn new(text: &str) -> Result<Option<Self>, InvalidOption> {
-        let (bytes, most) = (text.len(), LockName::MAX_BYTES / 2);
+        let bytes = text.len();
+        let most = LockName::MAX_BYTES / 2;
+
         let reason = match LockName::RESERVED.iter().find(|part| text.contains(**part)) {
             Some(part) => format!("it contains {part:?}, which no lock's name may contain"),
             None if bytes > most => format!("it has {bytes} bytes; the most is {most}"),
@@ -35,12 +37,12 @@ impl Prefix {
         &self.0
     }
 
-    /// The name under which nodes keep the lock `name`.
+    /// Returns the name under which nodes store the lock `name`.
     pub(crate) fn key_of(&self, name: &LockName) -> Result<LockName, InvalidOption> {
         name.with_prefix(&self.0)
     }
 
-    /// The pattern for the keys of the locks that match `pattern`, except for the locks of
+    /// Returns the pattern for the keys of the locks that match `pattern`, except for the locks of
     /// semaphores.
     fn plain_pattern(&self, pattern: &Pattern) -> Result<Pattern, InvalidOption> {
         let escaped = self.escaped();
@@ -48,16 +50,19 @@ impl Prefix {
             .or_else(|_| Pattern::new(format!("{escaped}*")))
     }
 
-    /// The pattern for the keys of semaphores, which have their own name as a hash tag unless the
+    /// Returns the pattern for semaphore keys, which use their own name as a hash tag unless the
     /// prefix has one.
     fn semaphore_pattern(&self) -> Result<Pattern, InvalidOption> {
         let escaped = self.escaped();
-        Pattern::new(match LockName::new(&self.0)?.has_hash_tag() {
-            true => format!("{escaped}*:redsync:tagged:slot*"),
-            false => format!("{{{escaped}*}}:redsync:slot*"),
-        })
+        let pattern = if LockName::new(&self.0)?.has_hash_tag() {
+            format!("{escaped}*:redsync:tagged:slot*")
+        } else {
+            format!("{{{escaped}*}}:redsync:slot*")
+        };
+        Pattern::new(pattern)
     }
 
+    /// Returns the prefix with its glob characters escaped.
     fn escaped(&self) -> String {
         let escaped = |c: char| {
             matches!(c, '*' | '?' | '[' | ']' | '\\')
@@ -115,18 +120,21 @@ impl Prefixed {
         } else {
             self.prefix.semaphore_pattern()
         };
-        let of_keys = Search {
+        let key_search = Search {
             pattern: pattern.map_err(|invalid| refused(&invalid))?,
             ..search.clone()
         };
-        let Page { locks, next } = self.node.list(&of_keys, from).await?;
-        let own = |lock: Listed| {
+        let Page { locks, next } = self.node.list(&key_search, from).await?;
+
+        // The pattern for keys may match more than the caller's pattern, so filter again.
+        let unprefix = |lock: Listed| {
             let name = lock.name.without_prefix(&self.prefix.0)?;
             search
                 .pattern
                 .matches(name.as_str())
                 .then_some(Listed { name, ..lock })
         };
+
         let may_match_semaphores = search
             .pattern
             .as_str()
@@ -135,7 +143,11 @@ impl Prefixed {
             Some(next) => Some(format!("{pass}{next}")),
             None => (pass == PLAIN && may_match_semaphores).then(|| SEMAPHORES.to_owned()),
         };
-        Ok(Page::new(locks.into_iter().filter_map(own).collect(), next))
+
+        Ok(Page::new(
+            locks.into_iter().filter_map(unprefix).collect(),
+            next,
+        ))
     }
 }
 
@@ -149,6 +161,7 @@ impl Node for Prefixed {
             return self.node.connecting(None);
         };
         let key = self.key(name).ok()?;
+
         // The node's future borrows the key. So this call only checks for a connection, and the
         // block below, which owns the key, repeats it.
         drop(self.node.connecting(Some(&key))?);
@@ -246,21 +259,17 @@ struct Unprefixed {
 
 impl Listener for Unprefixed {
     fn granted(&self, grant: Grant) {
-        if let Some((listener, name)) = self
-            .listener
-            .upgrade()
-            .zip(grant.name.without_prefix(&self.prefix.0))
-        {
+        let listener = self.listener.upgrade();
+        let name = grant.name.without_prefix(&self.prefix.0);
+        if let (Some(listener), Some(name)) = (listener, name) {
             listener.granted(Grant { name, ..grant });
         }
     }
 
     fn freed(&self, name: LockName) {
-        if let Some((listener, name)) = self
-            .listener
-            .upgrade()
-            .zip(name.without_prefix(&self.prefix.0))
-        {
+        let listener = self.listener.upgrade();
+        let name = name.without_prefix(&self.prefix.0);
+        if let (Some(listener), Some(name)) = (listener, name) {
             listener.freed(name);
         }
     }
@@ -272,8 +281,8 @@ impl Listener for Unprefixed {
     }
 }
 
-/// The fault for a name or pattern that is invalid with the prefix. It has a remedy, so callers do
-/// not retry.
+/// Returns the fault for a name or pattern that is invalid with the prefix. It has a remedy, so
+/// callers do not retry.
 fn refused(invalid: &InvalidOption) -> NodeFault {
     NodeFault::refused("PREFIX", invalid.to_string()).with_remedy(Remedy::Node)
 }

@@ -10,8 +10,13 @@ use super::parameters::{Meaning, Setting};
 /// and quotes no value.
 pub(in crate::node) fn url(text: &str) -> Result<String, String> {
     let refuse = |reason: &str| format!("{reason}; {AS_URL}");
-    let (mut hosts, mut user, mut password, mut database) = (Vec::new(), "", "", "");
-    let (mut has_tls, mut parameters) = (None, Vec::new());
+
+    let mut hosts = Vec::new();
+    let mut user = "";
+    let mut password = "";
+    let mut database = "";
+    let mut has_tls = None;
+    let mut parameters = Vec::new();
     for part in text
         .split(',')
         .map(str::trim)
@@ -22,7 +27,8 @@ pub(in crate::node) fn url(text: &str) -> Result<String, String> {
             continue;
         };
         let value = value.trim();
-        // Otherwise the password would go to the server without TLS.
+
+        // If `;ssl=` were taken as part of the value, the password would be sent without TLS.
         if value
             .to_ascii_lowercase()
             .replace(' ', "")
@@ -32,6 +38,7 @@ pub(in crate::node) fn url(text: &str) -> Result<String, String> {
                 "commas separate the options of a connection string, not semicolons",
             ));
         }
+
         match name.trim().to_ascii_lowercase().as_str() {
             "password" => password = value,
             "user" => user = value,
@@ -39,7 +46,7 @@ pub(in crate::node) fn url(text: &str) -> Result<String, String> {
             "ssl" if value == "1" || value.eq_ignore_ascii_case("true") => has_tls = Some(true),
             "ssl" if value == "0" || value.eq_ignore_ascii_case("false") => has_tls = Some(false),
             name if IGNORED_OPTIONS.contains(&name) => {}
-            name => match Meaning::of(name) {
+            name => match Meaning::lookup(name) {
                 // A connection string has no percent-encoding in its login.
                 Some((name, Meaning::Sets(setting))) if setting.is_login() => {
                     parameters.push(format!(
@@ -62,6 +69,7 @@ pub(in crate::node) fn url(text: &str) -> Result<String, String> {
             },
         }
     }
+
     let host = match hosts.as_slice() {
         // Any other word could be the end of a password with a comma.
         [host] if is_host(host) && (host.contains(['.', ':']) || *host == "localhost") => *host,
@@ -79,18 +87,22 @@ pub(in crate::node) fn url(text: &str) -> Result<String, String> {
     if !database.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(refuse("its defaultDatabase is not a number"));
     }
-    let is_plain = host
+
+    let lacks_port = host
         .rsplit(']')
         .next()
         .is_some_and(|rest| !rest.contains(':'));
     // Azure serves TLS on port 6380. The password must not be sent to that port in plain text.
     let has_tls = has_tls.unwrap_or_else(|| host.ends_with(":6380"));
     let scheme = if has_tls { "rediss" } else { "redis" };
-    let port = match (is_plain, has_tls) {
-        (false, _) => "",
-        (true, true) => ":6380",
-        (true, false) => ":6379",
+    let port = if !lacks_port {
+        ""
+    } else if has_tls {
+        ":6380"
+    } else {
+        ":6379"
     };
+
     let [user, password] = [user, password].map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC));
     let parameters = parameters.join("&");
     let slash = if database.is_empty() { "" } else { "/" };

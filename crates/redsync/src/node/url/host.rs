@@ -1,15 +1,17 @@
-//! Checks the syntax of host names and ports.
+//! Checks the syntax of host names and ports, without a lookup. Redaction relies on these checks to
+//! tell a host from a misplaced password.
 
 /// True for `HOST`, `HOST:PORT` and the same with an IPv6 address in brackets.
 pub(crate) fn is_host(text: &str) -> bool {
-    let (is_named, port) = match text.strip_prefix('[').and_then(|text| text.split_once(']')) {
+    let (is_valid_name, port) = match text.strip_prefix('[').and_then(|text| text.split_once(']')) {
         Some((address, port)) => (address.parse::<std::net::Ipv6Addr>().is_ok(), port),
         None => {
             let (name, port) = text.split_at(text.find(':').unwrap_or(text.len()));
             (is_host_name(name), port)
         }
     };
-    is_named
+
+    is_valid_name
         && (port.is_empty()
             || port
                 .strip_prefix(':')

@@ -54,6 +54,7 @@ pub(crate) fn read(text: &str) -> Result<Cow<'_, str>, InvalidUrl> {
     while let Some(inner) = unquoted(url) {
         url = inner.trim_matches(is_blank);
     }
+
     match scheme::split(url) {
         None if url.contains('=') => match connection_string::url(url) {
             Ok(url) => Ok(url.into()),
@@ -74,9 +75,10 @@ pub fn redacted(url: &str) -> String {
     let Ok(url) = read(url) else {
         return HIDDEN.to_owned();
     };
-    if let Some(shown) = ServerUrl::read(&url).ok().and_then(|url| url.shown()) {
+    if let Some(shown) = ServerUrl::parse(&url).ok().and_then(|url| url.shown()) {
         return shown;
     }
+
     let Some((scheme, rest)) = scheme::split(&url) else {
         return HIDDEN.to_owned();
     };
@@ -95,41 +97,44 @@ pub fn redacted(url: &str) -> String {
 fn showable_part<'a>(scheme: &str, rest: &'a str) -> Option<&'a str> {
     let scheme = scheme.to_ascii_lowercase();
     let (address, parameters) = rest.split_once('?').unwrap_or((rest, ""));
-    // Without percent-encoding, a password may hold these characters. What looks like the host is
-    // then the start of the password.
-    if rest.contains('#')
-        || !parameters
-            .split('&')
-            .all(|part| part.is_empty() || is_parameter(part))
-    {
+
+    // Without percent-encoding, a password may contain `#` or `?`. What looks like the host is then
+    // the start of the password.
+    let are_parameters = parameters
+        .split('&')
+        .all(|part| part.is_empty() || is_parameter(part));
+    if rest.contains('#') || !are_parameters {
         return None;
     }
+
     let kind = match scheme.as_str() {
         "memory" => return (rest.is_empty() || is_host_name(rest)).then_some(rest),
         "sqlite" => {
             let is_path = address.starts_with('/') || crate::sys::path_in_url(address).is_some();
             return (is_path && !has_password(address)).then_some(address);
         }
-        other => Scheme::of(other)?.kind,
+        other => Scheme::parse(other)?.kind,
     };
     if kind == Kind::Socket {
         return (address.starts_with('/') && !has_password(address)).then_some(address);
     }
+
     let (authority, path) = address.split_once('/').unwrap_or((address, ""));
-    let hosts = authority.rfind('@').map_or(0, |at| at + 1);
+    let hosts_start = authority.rfind('@').map_or(0, |at| at + 1);
     let (name, database) = if kind == Kind::Sentinels {
         path.split_once('/').unwrap_or((path, ""))
     } else {
         ("", path)
     };
+
     let are_hosts = match kind {
-        Kind::Server => is_host(&authority[hosts..]),
-        _ => authority[hosts..].split(',').all(is_host),
+        Kind::Server => is_host(&authority[hosts_start..]),
+        _ => authority[hosts_start..].split(',').all(is_host),
     };
     let is_safe_to_show = are_hosts
         && (name.is_empty() || is_host_name(name))
         && database.bytes().all(|byte| byte.is_ascii_digit());
-    is_safe_to_show.then_some(&address[hosts..])
+    is_safe_to_show.then_some(&address[hosts_start..])
 }
 
 /// True for `name=value`. An `@` may end a password that began before the parameters.

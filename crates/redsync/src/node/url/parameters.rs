@@ -1,4 +1,4 @@
-//! The parameters of a server's URL, under all names that Redis clients have for them.
+//! The parameters of a server's URL, under all the names that Redis clients use for them.
 //!
 //! One table serves all schemes, and connection strings. There are three kinds of parameters:
 //! settings, tuning options of other clients, and features that redsync lacks. Tuning options are
@@ -26,12 +26,13 @@ pub(crate) enum Meaning {
 impl Meaning {
     /// Returns the table's spelling of `name`, and its meaning. Ignores case and the separators
     /// between words.
-    pub(crate) fn of(name: &str) -> Option<(&'static str, Self)> {
+    pub(crate) fn lookup(name: &str) -> Option<(&'static str, Self)> {
         fn letters(name: &str) -> impl Iterator<Item = u8> {
             name.bytes()
                 .filter(|byte| !b"_-.[]".contains(byte))
                 .map(|byte| byte.to_ascii_lowercase())
         }
+
         TABLE.iter().find_map(|(meaning, names)| {
             let known = names
                 .split_whitespace()
@@ -123,14 +124,16 @@ impl Parameters {
         if value.is_empty() && setting.is_login() {
             return Ok(());
         }
+
         let value = setting
             .normalize(value)
             .map_err(|values| format!("{source} {values}"))?;
-        match self
+
+        let entry = self
             .0
             .entry(setting)
-            .or_insert_with(|| (source, value.clone()))
-        {
+            .or_insert_with(|| (source, value.clone()));
+        match entry {
             (_, known) if *known == value => Ok(()),
             (other, _) if *other == source => {
                 Err(format!("it gives {source} two values; remove one"))
@@ -158,7 +161,7 @@ impl Parameters {
     }
 }
 
-/// Reads a value that is on or off.
+/// Parses a value that is on or off.
 pub(crate) fn switch(value: &str) -> Option<bool> {
     match value.to_ascii_lowercase().as_str() {
         "true" | "1" | "yes" | "on" => Some(true),
@@ -196,7 +199,7 @@ const TABLE: &[(Meaning, &str)] = &[
     (Meaning::Sets(Setting::SentinelPasswordFile), "sentinel_password_file"),
     (Meaning::Sets(Setting::Primary), "master_name sentinelMasterId service_name sentinel_master redis_sentinel"),
     (Meaning::Host, "addr"),
-    // Time-outs and sockets.
+// Timeouts and sockets.
     (
         Meaning::Tuning,
         "timeout dial_timeout read_timeout write_timeout read_write_timeout socket_timeout socket_connect_timeout
@@ -259,7 +262,10 @@ mod tests {
     fn no_name_has_two_meanings() {
         for (meaning, names) in TABLE {
             for name in names.split_whitespace() {
-                assert_eq!(Meaning::of(&name.to_uppercase()), Some((name, *meaning)));
+                assert_eq!(
+                    Meaning::lookup(&name.to_uppercase()),
+                    Some((name, *meaning))
+                );
             }
         }
     }

@@ -1,4 +1,5 @@
-//! The schemes of node URLs.
+//! The schemes of node URLs. [`split`] separates a known scheme from the rest of a URL. A
+//! [`Scheme`] says which kind of address follows, and whether the connection uses TLS.
 
 use std::fmt;
 
@@ -21,8 +22,8 @@ pub(crate) enum Kind {
 }
 
 impl Scheme {
-    /// Reads redsync's own schemes, and those of Lettuce, Celery, Predis and redis-py.
-    pub(crate) fn of(text: &str) -> Option<Self> {
+    /// Parses redsync's own schemes, and those of Lettuce, Celery, Predis and redis-py.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let text = text.to_ascii_lowercase();
         let text = match text.as_str() {
             "tcp" => "redis",
@@ -30,6 +31,7 @@ impl Scheme {
             "unix" | "socket" => "redis+unix",
             other => other,
         };
+
         let (first, second) = text
             .split_once(['+', '-'])
             .map_or((text, None), |(a, b)| (a, Some(b)));
@@ -46,6 +48,7 @@ impl Scheme {
             Some("cluster") => (Kind::Cluster, has_tls),
             Some(_) => return None,
         };
+
         Some(Self {
             product,
             has_tls,
@@ -75,12 +78,14 @@ impl fmt::Display for Scheme {
 pub(in crate::node) fn split(url: &str) -> Option<(&str, &str)> {
     let (scheme, rest) = url.split_once(':')?;
     let is = |other: &&str| scheme.eq_ignore_ascii_case(other);
+
     // Predis writes `unix:/PATH`.
     let lacks_slashes = is(&"sqlite") || is(&"unix") && rest.starts_with('/');
     if is(&"memory") || lacks_slashes && !rest.starts_with("//") {
         return Some((scheme, rest));
     }
-    let is_known = is(&"sqlite") || Scheme::of(scheme).is_some() || OTHERS.iter().any(is);
+
+    let is_known = is(&"sqlite") || Scheme::parse(scheme).is_some() || OTHERS.iter().any(is);
     rest.strip_prefix("//")
         .filter(|_| is_known)
         .map(|rest| (scheme, rest))

@@ -1,4 +1,5 @@
-//! Detects a password in the wrong part of an address, so that messages can hide it.
+//! Detects a password in the wrong part of an address, so that messages can hide it. It looks for
+//! names such as `password=`, and for the password options of `redis-cli`.
 
 /// True if a password seems to be appended to `path`, as in `/run/redis.sock,password=…`.
 pub(crate) fn has_password(path: &str) -> bool {
@@ -11,6 +12,7 @@ pub(crate) fn has_password(path: &str) -> bool {
             .unwrap_or_default();
         name.starts_with("pas") || ["pwd", "auth", "secret", "token", "requirepass"].contains(&name)
     };
+
     path.match_indices('=')
         .any(|(at, _)| is_secret(&path[..at]))
         || [" -a ", " --pass"]

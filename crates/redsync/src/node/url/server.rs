@@ -16,7 +16,7 @@ use super::secret::{HIDDEN, has_password};
 
 /// A URL whose parts agree with each other.
 pub(crate) struct ServerUrl<'a> {
-    /// With TLS if any part of the URL asks for it.
+    /// Has TLS set if any part of the URL asks for it.
     pub(crate) scheme: Scheme,
     /// Empty for a socket, and only then.
     pub(crate) hosts: Vec<Host>,
@@ -33,20 +33,22 @@ pub(crate) struct ServerUrl<'a> {
 
 impl<'a> ServerUrl<'a> {
     /// Parses `text`. The error is the reason why it is invalid.
-    pub(crate) fn read(text: &'a str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &'a str) -> Result<Self, String> {
         let (written, rest) = scheme::split(text).unwrap_or_default();
         let scheme =
-            Scheme::of(written).ok_or_else(|| format!("it names no Redis server; {AS_URL}"))?;
-        let (rest, fragment) = without_fragment(rest, scheme.kind);
+            Scheme::parse(written).ok_or_else(|| format!("it names no Redis server; {AS_URL}"))?;
+        let (rest, fragment) = split_fragment(rest, scheme.kind);
         let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = address.split_at(address.find('/').unwrap_or(address.len()));
         let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
+
         if authority.contains('#') || scheme.kind != Kind::Sentinels && rest.contains('#') {
             return Err(HASH.to_owned());
         }
         if address.contains("://") {
             return Err(SEVERAL_URLS.to_owned());
         }
+
         let is_safe_to_show = !(login.contains(':') && query.contains('@'));
         let settings = Parameters::default();
         let mut url = Self {
@@ -58,6 +60,7 @@ impl<'a> ServerUrl<'a> {
             has_lone_word: false,
             is_safe_to_show,
         };
+
         url.read_hosts(hosts, rest[authority.len()..].contains('@'))?;
         if scheme.has_tls {
             url.settings.set(Setting::Tls, "its scheme", "true")?;
@@ -75,6 +78,7 @@ impl<'a> ServerUrl<'a> {
         url.read_parameters(query)?;
         url.read_path(written.contains('-'))?;
         url.read_login(login)?;
+
         url.scheme.has_tls = url.settings.switch(Setting::Tls) == Some(true);
         url.check()?;
         Ok(url)
@@ -109,6 +113,7 @@ impl<'a> ServerUrl<'a> {
             Some(text) => format!("/{}", text.escape_debug()),
             None => String::new(),
         };
+
         let path = match self.scheme.kind {
             Kind::Socket => self.path.to_owned(),
             Kind::Cluster => String::new(),
@@ -122,8 +127,8 @@ impl<'a> ServerUrl<'a> {
         decoded(self.path)
     }
 
-    /// `may_be_login` is true if an `@` follows, so that `hosts` may be a user and the beginning of
-    /// a password.
+    /// Parses the hosts. `may_be_login` is true if an `@` follows, so that `hosts` may be a user
+    /// and the beginning of a password.
     fn read_hosts(&mut self, hosts: &str, may_be_login: bool) -> Result<(), String> {
         let scheme = self.scheme;
         match scheme.kind {
@@ -138,21 +143,23 @@ impl<'a> ServerUrl<'a> {
             }
             _ => {}
         }
+
         let most = if scheme.kind == Kind::Server {
             1
         } else {
             usize::MAX
         };
         for host in hosts.splitn(most, ',') {
-            self.hosts
-                .push(Host::read(host, scheme.kind).map_err(|reason| {
-                    if may_be_login {
-                        reason
-                    } else {
-                        common_mistake(host, scheme).unwrap_or(reason)
-                    }
-                })?);
+            let parsed = Host::parse(host, scheme.kind).map_err(|reason| {
+                if may_be_login {
+                    reason
+                } else {
+                    common_mistake(host, scheme).unwrap_or(reason)
+                }
+            })?;
+            self.hosts.push(parsed);
         }
+
         Ok(())
     }
 
@@ -161,20 +168,24 @@ impl<'a> ServerUrl<'a> {
         for part in query.split('&').filter(|part| !part.is_empty()) {
             let (name, encoded) = part.split_once('=').unwrap_or((part, ""));
             let name = decoded(name)?;
+
             // PHP's lists, as in `auth[]=USER&auth[]=PASSWORD`, have other meanings than the plain
             // names.
-            let known = Meaning::of(&name).filter(|_| part.contains('=') && !name.ends_with("[]"));
+            let known =
+                Meaning::lookup(&name).filter(|_| part.contains('=') && !name.ends_with("[]"));
             let Some((name, meaning)) = known else {
-                return Err(match follows_password {
-                    true => format!(
+                let reason = if follows_password {
+                    format!(
                         "an unknown parameter follows its password (write %26 for an & in it); {KNOWN}"
-                    ),
-                    false if is_name(&name, encoded) && !query.contains('@') => {
-                        format!("{name:?} is not one of its parameters; {KNOWN}")
-                    }
-                    false => format!("it has an unknown parameter; {KNOWN}"),
-                });
+                    )
+                } else if is_quotable_name(&name, encoded) && !query.contains('@') {
+                    format!("{name:?} is not one of its parameters; {KNOWN}")
+                } else {
+                    format!("it has an unknown parameter; {KNOWN}")
+                };
+                return Err(reason);
             };
+
             self.check_value(name, meaning, encoded)?;
             let value = decoded(&encoded.replace('+', " "))?;
             let settings = &mut self.settings;
@@ -194,7 +205,7 @@ impl<'a> ServerUrl<'a> {
                     settings.set(Setting::Verification, name, &(!skips).to_string())?;
                 }
                 Meaning::Host if matches!(self.scheme.kind, Kind::Sentinels | Kind::Cluster) => {
-                    self.hosts.push(Host::read(&value, self.scheme.kind)?);
+                    self.hosts.push(Host::parse(&value, self.scheme.kind)?);
                 }
                 Meaning::Host => {
                     return Err(format!(
@@ -206,6 +217,7 @@ impl<'a> ServerUrl<'a> {
                     return Err(format!("redsync has no parameter {name}; {instead}"));
                 }
             }
+
             if meaning == Meaning::Sets(Setting::Password) {
                 self.encoded_password = Some(encoded);
             }
@@ -233,12 +245,13 @@ impl<'a> ServerUrl<'a> {
             meaning,
             Meaning::Sets(Setting::PasswordFile | Setting::SentinelPasswordFile)
         ) && has_password(encoded);
-        if encoded.contains('#')
-            && !matches!(
-                meaning,
-                Meaning::Sets(Setting::SentinelUser | Setting::SentinelPassword)
-            )
-        {
+
+        let may_contain_hash = matches!(
+            meaning,
+            Meaning::Sets(Setting::SentinelUser | Setting::SentinelPassword)
+        );
+
+        if encoded.contains('#') && !may_contain_hash {
             Err(HASH.to_owned())
         } else if encoded.contains("://") && !is_login {
             Err(SEVERAL_URLS.to_owned())
@@ -256,8 +269,8 @@ impl<'a> ServerUrl<'a> {
         }
     }
 
-    /// `is_lettuce` is true for `redis-sentinel://`, where a path of digits is a database number,
-    /// not the primary's name.
+    /// Parses the primary's name and the database number. `is_lettuce` is true for
+    /// `redis-sentinel://`, where a path of digits is a database number, not the primary's name.
     fn read_path(&mut self, is_lettuce: bool) -> Result<(), String> {
         let mut path = self.path.trim_matches('/');
         match self.scheme.kind {
@@ -273,6 +286,7 @@ impl<'a> ServerUrl<'a> {
             }
             Kind::Server | Kind::Cluster => {}
         }
+
         match path.parse::<u32>() {
             _ if path.is_empty() => Ok(()),
             Ok(_) => self.settings.set(Setting::Database, "its path", path),
@@ -289,6 +303,7 @@ impl<'a> ServerUrl<'a> {
             .split_once(':')
             .map_or((login, None), |(user, rest)| (user, Some(rest)));
         let user = decoded(user)?;
+
         // A word alone is a password for Lettuce and redis-cli, and a user for redis-py.
         let is_user = password.is_some()
             || ["", "default"].contains(&user.as_str())
@@ -303,13 +318,16 @@ impl<'a> ServerUrl<'a> {
                     .to_owned(),
             );
         }
+
         if !is_user {
             // As a user, a password would reach the server's `ACL LOG`.
             self.settings
                 .set(Setting::Password, "the word before its @", &user)?;
-            (self.encoded_password, self.has_lone_word) = (Some(login), true);
+            self.encoded_password = Some(login);
+            self.has_lone_word = true;
             return Ok(());
         }
+
         self.settings
             .set(Setting::User, "the user before its @", &user)?;
         if let Some(password) = password.filter(|password| !password.is_empty()) {
@@ -329,37 +347,40 @@ impl<'a> ServerUrl<'a> {
         let Self {
             scheme, settings, ..
         } = self;
-        let of_tls = settings.source(&[Verification, NameCheck, Authorities, Certificate, Key]);
-        if scheme.kind == Kind::Socket && (scheme.has_tls || of_tls.is_some()) {
-            let name = of_tls.or(settings.source(&[Tls])).unwrap_or_default();
+
+        let tls_source = settings.source(&[Verification, NameCheck, Authorities, Certificate, Key]);
+        if scheme.kind == Kind::Socket && (scheme.has_tls || tls_source.is_some()) {
+            let name = tls_source.or(settings.source(&[Tls])).unwrap_or_default();
             return Err(format!("a unix socket has no TLS; remove {name}"));
         }
-        if let (Some(name), false) = (of_tls, scheme.has_tls) {
+        if let Some(name) = tls_source
+            && !scheme.has_tls
+        {
             let mut secured = *scheme;
             secured.has_tls = true;
             return Err(format!(
                 "{name} is for TLS, which {scheme}:// does not use; write {secured}://"
             ));
         }
+
         let is_verified = settings.switch(Verification) != Some(false);
-        if let Some(name) = settings
-            .source(&[NameCheck])
-            .filter(|_| settings.switch(NameCheck) != Some(is_verified))
+        if let Some(name) = settings.source(&[NameCheck])
+            && settings.switch(NameCheck) != Some(is_verified)
         {
             return Err(format!(
                 "redsync checks a certificate together with its name, or not at all; remove {name}, and write tls=insecure \
                  for no check"
             ));
         }
-        if let (Some(name), Some(_), false) = (
-            settings.source(&[Verification]),
-            settings.value(Authorities),
-            is_verified,
-        ) {
+        if let Some(name) = settings.source(&[Verification])
+            && settings.value(Authorities).is_some()
+            && !is_verified
+        {
             return Err(format!(
                 "with {name}, no certificate is checked, so ca=FILE has no use"
             ));
         }
+
         for pair in [
             [Password, PasswordFile],
             [SentinelPassword, SentinelPasswordFile],
@@ -370,13 +391,14 @@ impl<'a> ServerUrl<'a> {
                 ));
             }
         }
-        let of_sentinels = settings.source(&[
+
+        let sentinel_source = settings.source(&[
             Primary,
             SentinelUser,
             SentinelPassword,
             SentinelPasswordFile,
         ]);
-        match (scheme.kind, of_sentinels, settings.value(Primary)) {
+        match (scheme.kind, sentinel_source, settings.value(Primary)) {
             (Kind::Sentinels, _, None | Some("")) => {
                 Err(format!("it names no primary: {AS_SENTINELS}"))
             }
@@ -403,25 +425,25 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    fn read(text: &str, kind: Kind) -> Result<Self, String> {
+    fn parse(text: &str, kind: Kind) -> Result<Self, String> {
+        let default_port = if kind == Kind::Sentinels {
+            SENTINEL_PORT
+        } else {
+            DEFAULT_PORT
+        };
         let written = text.strip_suffix(':').unwrap_or(text);
         let (name, port) = match written.rsplit_once(':').filter(|_| !written.ends_with(']')) {
             Some((name, port)) => (name, port.parse().ok().filter(|_| is_number(port))),
-            None => (
-                written,
-                Some(if kind == Kind::Sentinels {
-                    SENTINEL_PORT
-                } else {
-                    DEFAULT_PORT
-                }),
-            ),
+            None => (written, Some(default_port)),
         };
+
         if name.is_empty() {
             return Err("it names no host".to_owned());
         }
         let port = port.ok_or(
             "its port is not a number from 0 to 65535 (percent-encode a password that holds : / # ? or @)",
         )?;
+
         let name = match name
             .strip_prefix('[')
             .and_then(|name| name.strip_suffix(']'))
@@ -433,6 +455,7 @@ impl Host {
             None => Some(decoded(name)?).filter(|name| is_host_name(name)),
         };
         let name = name.ok_or_else(|| format!("its host is not the name of one; {AS_URL}"))?;
+
         Ok(Self {
             name,
             port,
@@ -450,7 +473,7 @@ enum Fragment<'a> {
 }
 
 /// Splits off a fragment that has a meaning. Any other `#` may be a part of a password.
-fn without_fragment(text: &str, kind: Kind) -> (&str, Option<Fragment<'_>>) {
+fn split_fragment(text: &str, kind: Kind) -> (&str, Option<Fragment<'_>>) {
     let Some((rest, fragment)) = text.split_once('#') else {
         return (text, None);
     };
@@ -458,6 +481,7 @@ fn without_fragment(text: &str, kind: Kind) -> (&str, Option<Fragment<'_>>) {
     let path = address
         .split_once('/')
         .map_or("", |(_, path)| path.trim_end_matches('/'));
+
     match kind {
         Kind::Sentinels if is_number(path) && is_host_name(fragment) => {
             (rest, Some(Fragment::Primary(fragment)))
@@ -481,9 +505,10 @@ fn common_mistake(host: &str, scheme: Scheme) -> Option<String> {
                 .to_owned(),
         );
     }
+
     let is_address = |text: &str| text.parse::<Ipv6Addr>().is_ok();
     let bracketed = match host.rsplit_once(':') {
-        // Ports of servers have four digits at least.
+        // A server's port has at least four digits.
         Some((address, port))
             if port.len() > 3 && port.parse::<u16>().is_ok() && is_address(address) =>
         {
@@ -498,7 +523,7 @@ fn common_mistake(host: &str, scheme: Scheme) -> Option<String> {
 }
 
 /// True if a message may quote `name`. A key in base64 also ends in `=`, but no value follows.
-fn is_name(name: &str, value: &str) -> bool {
+fn is_quotable_name(name: &str, value: &str) -> bool {
     (1..=40).contains(&name.len())
         && name
             .bytes()

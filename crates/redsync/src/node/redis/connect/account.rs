@@ -18,18 +18,19 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    /// `encoded` is the password as it stands in the URL.
+    /// Creates an account. `encoded` is the password as written in the URL.
     pub(crate) fn new(user: Option<&str>, password: Option<&str>, encoded: Option<&str>) -> Self {
         let mut secrets: Vec<String> = Vec::new();
         let forms = password
             .into_iter()
-            .flat_map(forms_of)
+            .flat_map(quoted_forms)
             .chain(encoded.map(str::to_owned));
         for form in forms.filter(|form| !form.is_empty()) {
             if !secrets.contains(&form) {
                 secrets.push(form);
             }
         }
+
         Self {
             user: user.map(str::to_owned),
             logged_in: Arc::default(),
@@ -39,7 +40,9 @@ impl Account {
 
     /// Records the user that has logged in.
     pub(crate) fn record_user(&self, user: Option<&str>) {
-        user.inspect(|user| _ = self.logged_in.set((*user).to_owned()));
+        if let Some(user) = user {
+            _ = self.logged_in.set(user.to_owned());
+        }
     }
 
     /// Returns the user's name on the server.
@@ -50,12 +53,12 @@ impl Account {
             .map_or("default", String::as_str)
     }
 
-    /// The user for messages, as one word of `ACL SETUSER`.
+    /// Returns the user for messages, as one word of `ACL SETUSER`.
     pub(crate) fn acl_user(&self) -> Cow<'_, str> {
         crate::node::redis::acl::word_of(self.user())
     }
 
-    /// True if the user is another than `default`. Such a user may lack permissions.
+    /// True if the user is not `default`. Such a user may lack permissions.
     pub(crate) fn names_a_user(&self) -> bool {
         self.user() != "default"
     }
@@ -66,16 +69,18 @@ impl Account {
         if self.secrets.is_empty() {
             return Cow::Borrowed(text);
         }
+
         let mut redacted = String::new();
-        let (mut rest, mut is_changed) = (text, false);
+        let mut rest = text;
+        let mut is_changed = false;
         while let Some(letter) = rest.chars().next() {
             let quoted = self
                 .secrets
                 .iter()
-                .map(|secret| quoted_at_start(rest, secret))
+                .map(|secret| quoted_prefix_len(rest, secret))
                 .max();
             match quoted {
-                Some(length @ 1..) if length < SHORT => return Cow::Borrowed(WITHHELD),
+                Some(length @ 1..) if length < MIN_REDACTED_LEN => return Cow::Borrowed(WITHHELD),
                 Some(length @ 1..) => {
                     redacted.push_str(REDACTED);
                     rest = &rest[length..];
@@ -87,6 +92,7 @@ impl Account {
                 }
             }
         }
+
         if is_changed {
             Cow::Owned(redacted)
         } else {
@@ -97,12 +103,13 @@ impl Account {
 
 /// Returns how many bytes at the start of `text` quote `secret`, or a prefix that is too long to be
 /// a coincidence.
-fn quoted_at_start(text: &str, secret: &str) -> usize {
+fn quoted_prefix_len(text: &str, secret: &str) -> usize {
     let same = text
         .chars()
         .zip(secret.chars())
         .take_while(|(a, b)| a.eq_ignore_ascii_case(b));
     let length: usize = same.map(|(letter, _)| letter.len_utf8()).sum();
+
     if length == secret.len() || length >= MIN_PREFIX {
         length
     } else {
@@ -111,15 +118,17 @@ fn quoted_at_start(text: &str, secret: &str) -> usize {
 }
 
 /// Returns the forms in which a server, or a program in between, may quote the password.
-fn forms_of(password: &str) -> [String; 5] {
+fn quoted_forms(password: &str) -> [String; 5] {
     /// All but the unreserved characters of RFC 3986.
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
         .remove(b'.')
         .remove(b'_')
         .remove(b'~');
+
     let percent = utf8_percent_encode(password, RESERVED).to_string();
     let all_percent = password.bytes().map(percent_encode_byte).collect();
+
     let mut escaped = String::new();
     for byte in password.bytes() {
         // As Redis quotes arguments.
@@ -134,6 +143,7 @@ fn forms_of(password: &str) -> [String; 5] {
             _ => _ = write!(escaped, "\\x{byte:02x}"),
         }
     }
+
     [
         password.to_owned(),
         percent,
@@ -146,8 +156,8 @@ fn forms_of(password: &str) -> [String; 5] {
 const REDACTED: &str = "***";
 const WITHHELD: &str = "its words are withheld: they may hold the password";
 
-/// Shorter passwords occur in ordinary words.
-const SHORT: usize = 4;
+/// Passwords shorter than this occur in ordinary words.
+const MIN_REDACTED_LEN: usize = 4;
 
 /// A prefix of the password counts as a quote if it has at least this many bytes.
 const MIN_PREFIX: usize = 8;

@@ -28,7 +28,7 @@ pub(crate) struct Address {
     pub(crate) account: Account,
     pub(crate) label: String,
     pub(crate) failover: Failover,
-    /// How many replicas must have a lease before it counts.
+    /// How many replicas must confirm a lease before it counts.
     pub(crate) replicas: u32,
 }
 
@@ -38,8 +38,8 @@ pub(crate) enum Failover {
     Never,
     /// The URL says `failover=off`: the user accepts whichever server takes writes.
     Off,
-    /// A former primary that is cut off may go on granting for this long. `None`: for as long as
-    /// its configuration says.
+    /// A former primary that is partitioned from the others may go on granting for this long.
+    /// `None`: for as long as its configuration says.
     Possible(Option<Duration>),
 }
 
@@ -57,11 +57,11 @@ pub(crate) enum Target {
     SentinelPrimary(Box<SentinelPrimary>),
 }
 
-/// Reads a URL as [`RedisNode::open`](crate::node::redis::RedisNode::open) describes it, unless it
-/// is a [`cluster`]'s.
+/// Parses a URL as [`RedisNode::open`](crate::node::redis::RedisNode::open) describes it. For a
+/// cluster's URL, use [`cluster`].
 pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
     let read = || {
-        let url = ServerUrl::read(text)?;
+        let url = ServerUrl::parse(text)?;
         let Members {
             seeds,
             login,
@@ -69,7 +69,8 @@ pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
             mut label,
             failover,
             replicas,
-        } = Members::of(&url)?;
+        } = Members::from_url(&url)?;
+
         let target = match url.scheme.kind {
             Kind::Socket => {
                 let path = url.socket()?;
@@ -79,6 +80,7 @@ pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
                             .to_owned(),
                     );
                 }
+
                 let database = if login.database == 0 {
                     String::new()
                 } else {
@@ -88,12 +90,12 @@ pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
                 Target::Server(Endpoint::Unix(path.into()))
             }
             Kind::Sentinels => {
-                let of_sentinels = [
+                let sentinel_settings = [
                     Setting::SentinelUser,
                     Setting::SentinelPassword,
                     Setting::SentinelPasswordFile,
                 ];
-                let (login, account) = credentials(&url.settings, of_sentinels, None);
+                let (login, account) = credentials(&url.settings, sentinel_settings, None);
                 let primary = url
                     .settings
                     .value(Setting::Primary)
@@ -110,6 +112,7 @@ pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
                 Target::Server(seeds.into_iter().next().ok_or("it names no host")?)
             }
         };
+
         Ok(Address {
             target,
             login,
@@ -119,12 +122,13 @@ pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
             replicas,
         })
     };
+
     read().map_err(|reason: String| InvalidUrl::new(text, reason))
 }
 
-/// The files with passwords that a URL names.
+/// Returns the password files that a URL names.
 pub(crate) fn password_files(text: &str) -> Vec<PathBuf> {
-    let Ok(url) = ServerUrl::read(text) else {
+    let Ok(url) = ServerUrl::parse(text) else {
         return Vec::new();
     };
     let files =
@@ -143,26 +147,30 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// Reads what the URLs of all kinds have in common.
-    fn of(url: &ServerUrl<'_>) -> Result<Self, String> {
-        let of_servers = [Setting::User, Setting::Password, Setting::PasswordFile];
-        let (mut login, account) = credentials(&url.settings, of_servers, url.encoded_password);
+    /// Extracts what URLs of all kinds have in common.
+    fn from_url(url: &ServerUrl<'_>) -> Result<Self, String> {
+        let server_settings = [Setting::User, Setting::Password, Setting::PasswordFile];
+        let (mut login, account) =
+            credentials(&url.settings, server_settings, url.encoded_password);
         login.is_optional |= url.has_lone_word;
         login.database = url
             .settings
             .value(Setting::Database)
             .and_then(|number| number.parse().ok())
             .unwrap_or(0);
+
         let (failover, replicas) = failover(url)?;
+
         let plain = |host: &Host| Endpoint::Tcp {
             host: host.name.clone(),
             port: host.port,
         };
         let seeds = if url.scheme.has_tls {
-            with_tls(url)?
+            tls_endpoints(url)?
         } else {
             url.hosts.iter().map(plain).collect()
         };
+
         Ok(Self {
             seeds,
             login,
@@ -178,26 +186,28 @@ impl Members {
     }
 }
 
-/// Reads `redis+cluster://[USER:PASSWORD@]HOST[:PORT],…`. `None` for a URL of another kind.
+/// Parses `redis+cluster://[USER:PASSWORD@]HOST[:PORT],…`. `None` for a URL of another kind.
 pub(crate) fn cluster(text: &str) -> Result<Option<Members>, InvalidUrl> {
-    let scheme = scheme::split(text).and_then(|(scheme, _)| Scheme::of(scheme));
+    let scheme = scheme::split(text).and_then(|(scheme, _)| Scheme::parse(scheme));
     if scheme.is_none_or(|scheme| scheme.kind != Kind::Cluster) {
         return Ok(None);
     }
-    let members = ServerUrl::read(text).and_then(|url| Members::of(&url));
+
+    let members = ServerUrl::parse(text).and_then(|url| Members::from_url(&url));
     members
         .map(Some)
         .map_err(|reason| InvalidUrl::new(text, reason))
 }
 
-/// Returns the login that these three settings give: a user, a password and a password's file.
-/// `encoded` is the password as it stands in the URL.
+/// Builds the login from three settings: a user, a password and a password file. `encoded` is the
+/// password as written in the URL.
 fn credentials(
     settings: &Parameters,
     names: [Setting; 3],
     encoded: Option<&str>,
 ) -> (Login, Account) {
     let [user, password, file] = names.map(|setting| settings.value(setting));
+
     // Without a login, the connection would be the default user's. A user with `nopass` accepts any
     // password.
     let needs_login = user.is_some_and(|user| user != "default") && file.is_none();
@@ -209,6 +219,7 @@ fn credentials(
         is_resp2: settings.value(Setting::Protocol) == Some("2"),
         ..Login::default()
     };
+
     (login, Account::new(user, password, encoded))
 }
 
@@ -220,6 +231,7 @@ fn failover(url: &ServerUrl<'_>) -> Result<(Failover, u32), &'static str> {
         Some(Ok(number @ 1..)) => number,
         Some(_) => return Err("replicas must be how many replicas confirm a lease: 1 or more"),
     };
+
     let given = url.settings.value(Setting::Failover);
     let seconds = given.and_then(|text| text.strip_suffix('s')?.parse().ok());
     let is_one_server = matches!(url.scheme.kind, Kind::Server | Kind::Socket);
@@ -241,13 +253,13 @@ fn failover(url: &ServerUrl<'_>) -> Result<(Failover, u32), &'static str> {
 }
 
 #[cfg(not(feature = "tls"))]
-fn with_tls(_: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
+fn tls_endpoints(_: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
     Err("this build has no TLS; turn on the feature `tls`".to_owned())
 }
 
 /// Reads the certificate files, and returns an endpoint for each host.
 #[cfg(feature = "tls")]
-fn with_tls(url: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
+fn tls_endpoints(url: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
     let file = |setting| {
         let Some(path) = url.settings.value(setting) else {
             return Ok(None);
@@ -266,6 +278,7 @@ fn with_tls(url: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
             format!("cannot read {file}: {error}")
         })
     };
+
     let authorities = file(Setting::Authorities)?;
     let client = match (file(Setting::Certificate)?, file(Setting::Key)?) {
         (None, None) => None,
@@ -273,6 +286,7 @@ fn with_tls(url: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
         (Some(both), None) if both.private_key().is_ok() => Some((both.clone(), both)),
         _ => return Err("a client certificate needs both, cert=FILE and key=FILE".to_owned()),
     };
+
     let names = url
         .hosts
         .iter()
@@ -280,6 +294,7 @@ fn with_tls(url: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
     let names: Vec<_> = names
         .collect::<Result<_, _>>()
         .map_err(|_| "a certificate cannot contain its host")?;
+
     let verifies = url.settings.switch(Setting::Verification) != Some(false);
     let settings = Arc::new(TlsSettings::new(TlsOptions {
         verifies,
@@ -287,6 +302,7 @@ fn with_tls(url: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
         client,
         hosts: names.clone(),
     })?);
+
     let endpoint = |(host, name): (&Host, _)| Endpoint::Tls {
         host: host.name.clone(),
         port: host.port,

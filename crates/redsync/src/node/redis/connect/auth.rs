@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::node::redis::connect::credentials::{Credentials, CredentialsFn, password_in};
+use crate::node::redis::connect::credentials::{Credentials, CredentialsFn, read_password_file};
 use crate::node::redis::connect::lookups::Lookups;
 use crate::node::redis::wire::Command;
 use crate::node::{NodeFault, Remedy};
@@ -42,44 +42,45 @@ impl Login {
         self.password_file.is_some() || self.function.is_some()
     }
 
-    /// Returns the credentials for a new connection: the present ones, or else those that were
-    /// accepted last.
+    /// Returns the credentials for a new connection: the current ones, or else the last accepted
+    /// ones.
     ///
-    /// A file may be half written, and a function may fail or hang. That must not cost a holder its
-    /// lock.
+    /// A file may be half written, and a function may fail or hang. That must not make a holder
+    /// lose its lock.
     pub(crate) async fn preferred_credentials(&self) -> Result<Credentials, NodeFault> {
         let Some(accepted) = self.accepted.lock().clone() else {
-            return Lookups::wait_for(self.present()).await;
+            return Lookups::wait_for(self.fetch_credentials()).await;
         };
-        Ok(timeout(FETCH_TIMEOUT, self.present())
-            .await
-            .ok()
-            .and_then(Result::ok)
-            .unwrap_or(accepted))
+
+        match timeout(FETCH_TIMEOUT, self.fetch_credentials()).await {
+            Ok(Ok(current)) => Ok(current),
+            _ => Ok(accepted),
+        }
     }
 
-    /// Returns other credentials than the `refused` ones, if there are any. Either the server does
+    /// Returns credentials other than the `refused` ones, if there are any. Either the server does
     /// not know the newest password yet, or the last accepted one has expired and its successor is
     /// slow to fetch.
     pub(crate) async fn fallback_credentials(&self, refused: &Credentials) -> Option<Credentials> {
         let accepted = self.accepted.lock().clone()?;
-        match accepted == *refused {
-            false => Some(accepted),
-            true => Lookups::wait_for(self.present())
-                .await
-                .ok()
-                .filter(|present| present != refused),
+        if accepted != *refused {
+            return Some(accepted);
         }
+
+        let current = Lookups::wait_for(self.fetch_credentials()).await.ok();
+        current.filter(|current| current != refused)
     }
 
-    /// Calls the function, or reads the file.
-    pub(crate) async fn present(&self) -> Result<Credentials, NodeFault> {
+    /// Returns the current credentials: calls the function, reads the file, or takes them from the
+    /// URL.
+    pub(crate) async fn fetch_credentials(&self) -> Result<Credentials, NodeFault> {
         if let Some((function, node)) = &self.function {
             let failed = |error| {
                 NodeFault::unreachable(format!("the function for credentials failed: {error}"))
             };
             return function.call(node).await.map_err(failed);
         }
+
         let user = self.user.clone();
         let Some(path) = self.password_file.clone() else {
             return Ok(Credentials {
@@ -87,12 +88,13 @@ impl Login {
                 password: self.password.clone(),
             });
         };
-        match spawn_blocking(move || password_in(&path)).await {
+
+        match spawn_blocking(move || read_password_file(&path)).await {
             Ok(Ok(password)) => Ok(Credentials {
                 user,
                 password: Some(password),
             }),
-            // The message leaves the path out, because a password may stand there by mistake.
+            // The message omits the path, because it may be a password written there by mistake.
             Ok(Err(error)) => Err(NodeFault::unreachable(format!(
                 "cannot read the password from the file that password_file= names: {error}"
             ))
@@ -108,14 +110,14 @@ impl Login {
         }
     }
 
-    /// The command that selects the database, unless it is 0.
+    /// Returns the command that selects the database, unless it is 0.
     pub(crate) fn select(&self) -> Option<Command> {
         (self.database != 0).then(|| Command::new("SELECT").number(self.database.into()))
     }
 }
 
 impl Credentials {
-    /// The command that logs in, and asks for RESP3.
+    /// Returns the command that logs in and asks for RESP3.
     pub(crate) fn hello(&self) -> Command {
         let hello = Command::new("HELLO").number(3);
         match &self.password {
@@ -127,16 +129,14 @@ impl Credentials {
         }
     }
 
-    /// The command that only logs in. `None` without a password.
+    /// Returns the command that only logs in. `None` without a password.
     pub(crate) fn auth(&self) -> Option<Command> {
         // Servers before Redis 6 and many proxies have no users.
         let user = self.user.iter().filter(|user| *user != "default");
-        Some(
-            user.chain([self.password.as_ref()?])
-                .fold(Command::new("AUTH"), Command::arg),
-        )
+        let arguments = user.chain([self.password.as_ref()?]);
+        Some(arguments.fold(Command::new("AUTH"), Command::arg))
     }
 }
 
-/// How long a new connection waits for the present credentials, if it has earlier ones.
+/// How long a new connection waits for the current credentials, if it has earlier ones.
 const FETCH_TIMEOUT: Duration = Duration::from_millis(500);

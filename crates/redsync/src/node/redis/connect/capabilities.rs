@@ -13,8 +13,8 @@ use crate::node::redis::servers::info::{DeleteIf, ServerInfo};
 use crate::node::redis::servers::slots::value_of;
 use crate::node::redis::wire::Value;
 
-/// What one connection may use. The handshake decides most of it. The three [`ProbedCapability`] fields are
-/// tested at their first use.
+/// What one connection may use. The handshake decides most of it. The three [`ProbedCapability`]
+/// fields are tested at their first use.
 #[derive(Debug, Default)]
 pub(crate) struct Capabilities {
     /// True if the server has proved to be a genuine Redis or Valkey: it speaks RESP3, names itself
@@ -50,7 +50,7 @@ pub(crate) struct Capabilities {
 
 impl Capabilities {
     /// Derives a server's capabilities from its replies to HELLO and INFO.
-    pub(crate) fn of(hello: Option<&Value>, server_info: Option<&ServerInfo>) -> Self {
+    pub(crate) fn from_replies(hello: Option<&Value>, server_info: Option<&ServerInfo>) -> Self {
         let field = |name| {
             hello
                 .and_then(|hello| value_of(hello, name))
@@ -61,10 +61,12 @@ impl Capabilities {
             && server_info.is_some_and(|server_info| {
                 server_info.is_complete() && server_info.is_cluster == says_cluster
             });
-        let counts_receivers = Arc::new(ProbedCapability::open_if(is_genuine));
+
+        let counts_receivers = Arc::new(ProbedCapability::untested_if(is_genuine));
         if says_cluster {
             counts_receivers.settle(true);
         }
+
         let lax = server_info.filter(|it| it.is_complete() && it.has_lax_scripts);
         Self {
             counts_receivers,
@@ -78,8 +80,8 @@ impl Capabilities {
             delete_if: server_info
                 .filter(|_| is_genuine)
                 .and_then(|server_info| server_info.delete_if),
-            set_get: ProbedCapability::open_if(is_genuine),
-            unsharded: ProbedCapability::open_if(is_genuine && !says_cluster),
+            set_get: ProbedCapability::untested_if(is_genuine),
+            unsharded: ProbedCapability::untested_if(is_genuine && !says_cluster),
         }
     }
 
@@ -93,16 +95,21 @@ impl Capabilities {
 #[derive(Debug, Default)]
 pub(crate) struct ProbedCapability(AtomicU8);
 
+/// The state of a capability's test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Proof {
+    /// The server lacks the capability, or is not trusted to have it.
     Fails,
+    /// Not tested yet.
     Open,
+    /// A caller is running the test.
     Begun,
+    /// The test has passed.
     Holds,
 }
 
 impl ProbedCapability {
-    const fn open_if(may_hold: bool) -> Self {
+    const fn untested_if(may_hold: bool) -> Self {
         Self(AtomicU8::new(
             if may_hold { Proof::Open } else { Proof::Fails } as u8,
         ))
@@ -112,7 +119,7 @@ impl ProbedCapability {
         [Proof::Fails, Proof::Open, Proof::Begun, Proof::Holds][usize::from(self.0.load(Relaxed))]
     }
 
-    /// True for the first caller, which then carries out the proof.
+    /// Returns true for the first caller, which then runs the test.
     pub(crate) fn begin(&self) -> bool {
         self.0
             .compare_exchange(Proof::Open as u8, Proof::Begun as u8, Relaxed, Relaxed)

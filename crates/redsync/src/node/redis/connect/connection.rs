@@ -42,7 +42,7 @@ impl Drop for ConnectionDriver {
 }
 
 impl Connection {
-    /// A connection that has just been made, in the present runtime.
+    /// Wraps a connection that has just been opened in the current runtime.
     pub(crate) fn new(
         wire: Arc<Multiplexer>,
         driver: ConnectionDriver,
@@ -62,7 +62,7 @@ impl Connection {
         }
     }
 
-    /// True if every request that may grant a lease needs other requests beside it; see
+    /// True if every request that may grant a lease needs additional checks; see
     /// `ReconnectingConnection::exchange`.
     pub(crate) fn checks_grants(&self) -> bool {
         let Capabilities {

@@ -24,8 +24,8 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// This user with this password or access token. The user of a server that has only a password
-    /// is `default`.
+    /// Creates credentials from a user and a password or access token. The user of a server that
+    /// has only a password is `default`.
     pub fn new(user: impl Into<String>, password: impl Into<String>) -> Self {
         Self {
             user: Some(user.into()),
@@ -48,7 +48,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The program's function that returns the credentials for the node with a name.
+/// The program's function that returns the credentials for a node, given the node's name.
 #[derive(Clone)]
 pub(crate) struct CredentialsFn(Arc<dyn Fn(String) -> Fetching + Send + Sync>);
 
@@ -63,7 +63,7 @@ impl CredentialsFn {
         Self(Arc::new(move |node| Box::pin(function(node))))
     }
 
-    /// Calls the function. A panic in it counts as its error, because it must not cost a holder its
+    /// Calls the function. A panic counts as an error, because it must not make a holder lose its
     /// lock.
     pub(crate) async fn call(
         &self,
@@ -85,30 +85,29 @@ impl fmt::Debug for CredentialsFn {
 }
 
 /// Reads the password in a file. This blocks.
-pub(crate) fn password_in(path: &Path) -> io::Result<String> {
+pub(crate) fn read_password_file(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     File::open(path)?
-        .take(LARGEST_FILE + 1)
+        .take(MAX_FILE_BYTES + 1)
         .read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > LARGEST_FILE {
+    if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(io::Error::other("it is larger than 64 KiB"));
     }
-    password_of(&bytes).map_err(io::Error::other)
+
+    parse_password(&bytes).map_err(io::Error::other)
 }
 
 /// Strips what editors and shells add: a byte order mark, blanks and line ends. PowerShell writes
 /// UTF-16.
-fn password_of(bytes: &[u8]) -> Result<String, &'static str> {
+fn parse_password(bytes: &[u8]) -> Result<String, &'static str> {
     let text = match bytes {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => decoded(bytes),
         // A password may contain any character, so a zero byte proves nothing.
         _ => String::from_utf8(bytes.to_vec()).ok(),
     };
-    match text
-        .ok_or("it is no text")?
-        .trim_start_matches('\u{feff}')
-        .trim()
-    {
+    let text = text.ok_or("it is no text")?;
+
+    match text.trim_start_matches('\u{feff}').trim() {
         "" => Err("it is empty"),
         lines if lines.contains(['\r', '\n']) => {
             Err("it has several lines; write only the password into it")
@@ -118,7 +117,7 @@ fn password_of(bytes: &[u8]) -> Result<String, &'static str> {
 }
 
 /// Access tokens have a few thousand bytes.
-const LARGEST_FILE: u64 = 64 << 10;
+const MAX_FILE_BYTES: u64 = 64 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -135,10 +134,10 @@ mod tests {
             b"\xfe\xff\0p\0 \0w",
         ];
         for bytes in saved {
-            assert_eq!(password_of(bytes).as_deref(), Ok("p w"), "{bytes:?}");
+            assert_eq!(parse_password(bytes).as_deref(), Ok("p w"), "{bytes:?}");
         }
         for bytes in [b"".as_slice(), b"\n", b"user\npassword\n", b"\xc3"] {
-            assert!(password_of(bytes).is_err(), "{bytes:?}");
+            assert!(parse_password(bytes).is_err(), "{bytes:?}");
         }
     }
 }

@@ -34,16 +34,16 @@ use crate::node::redis::servers::info::{self, ServerInfo};
 use crate::node::redis::wire::{Multiplexer, OnPush, Value};
 use crate::node::redis::{replies, scripts};
 
-/// The time-out for connecting. Look-ups of addresses and passwords do not count against it.
+/// The timeout for connecting. Lookups of addresses and passwords do not count against it.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// While an attempt gets no reply, another starts in parallel at this interval. After packet loss,
 /// the first attempt may never complete although the server is back.
 pub(crate) const DIAL_AGAIN: Duration = Duration::from_millis(500);
 
-/// The largest number of parallel attempts, because each costs memory for a server's first replies.
-/// The first one and the latest ones go on.
-const DIALS: usize = 3;
+/// The maximum number of parallel attempts, because each needs memory for a server's first replies.
+/// The first attempt and the latest ones keep running.
+const MAX_PARALLEL_DIALS: usize = 3;
 
 /// Some proxies close the connection at SUBSCRIBE. A single such disconnect may be a coincidence.
 pub(crate) const MAX_FAILED_SUBSCRIPTIONS: u32 = 2;
@@ -53,10 +53,10 @@ pub(crate) struct Dialler {
     pub(crate) address: Address,
     /// The listeners for the server's messages.
     pub(crate) pushes: Arc<Pushes>,
-    /// True if the server has accepted a connection during the present attempt.
+    /// True if the server has accepted a connection during the current attempt.
     is_connected: AtomicBool,
-    /// How many subscriptions in a row have cost their connection. From
-    /// [`MAX_FAILED_SUBSCRIPTIONS`] on, waiters poll the server.
+    /// How many subscriptions in a row have broken their connection. Once this reaches
+    /// [`MAX_FAILED_SUBSCRIPTIONS`], waiters poll the server.
     pub(crate) failed_subscriptions: AtomicU32,
     pub(crate) lookups: Lookups,
     pub(crate) predecessors: Arc<Predecessors>,
@@ -75,36 +75,39 @@ impl Dialler {
         pushes: Arc<Pushes>,
         predecessors: Arc<Predecessors>,
     ) -> Self {
-        let (is_connected, failed_subscriptions) = (AtomicBool::new(false), AtomicU32::new(0));
         Self {
             address,
             pushes,
-            is_connected,
-            failed_subscriptions,
+            is_connected: AtomicBool::new(false),
+            failed_subscriptions: AtomicU32::new(0),
             lookups: Lookups::default(),
             predecessors,
         }
     }
 
+    /// Starts attempts in parallel until one of them finishes, or until the timeout.
     pub(crate) async fn dial_until_answered(self: &Arc<Self>) -> Result<Dialled, NodeFault> {
         self.is_connected.store(false, Ordering::Relaxed);
+
         let in_time = async {
             let mut dialling = JoinSet::new();
-            let mut attempts = VecDeque::<AbortHandle>::with_capacity(DIALS);
+            let mut attempts = VecDeque::<AbortHandle>::with_capacity(MAX_PARALLEL_DIALS);
             loop {
-                if attempts.len() == DIALS
+                if attempts.len() == MAX_PARALLEL_DIALS
                     && let Some(attempt) = attempts.remove(1)
                 {
                     // The first attempt goes on, in case the server is far away.
                     attempt.abort();
                 }
-                // The steps of a further attempt are no progress: a frozen server accepts each
-                // connection.
+
+                // Only the first attempt's steps count as progress, because a frozen server accepts
+                // every connection.
                 let dial = LatencyEstimate::scope(
                     LatencyEstimate::current().filter(|_| attempts.is_empty()),
                     Arc::clone(self).dial(),
                 );
                 attempts.push_back(dialling.spawn(self.lookups.scope(dial)));
+
                 let again = tokio::time::sleep(DIAL_AGAIN);
                 let mut again = pin!(again);
                 loop {
@@ -112,18 +115,21 @@ impl Dialler {
                         biased;
                         Some(dialled) = dialling.join_next() => match dialled {
                             Ok(dialled) => return dialled,
-                            Err(error) if error.is_cancelled() && attempts.len() == DIALS => {}
+                            Err(error) if error.is_cancelled() && attempts.len() == MAX_PARALLEL_DIALS => {}
                             Err(_) => return Err(NodeFault::unreachable("the runtime is ending")),
                         },
-                        // A second look-up would be no faster.
-                        () = &mut again => match self.lookups.is_pending() {
-                            true => again.set(tokio::time::sleep(DIAL_AGAIN)),
-                            false => break,
-                        },
+                        () = &mut again => {
+                            if !self.lookups.is_pending() {
+                                break;
+                            }
+                            // A second lookup would be no faster.
+                            again.set(tokio::time::sleep(DIAL_AGAIN));
+                        }
                     }
                 }
             }
         };
+
         let mut in_time = pin!(in_time);
         if let Some(dialled) = self
             .lookups
@@ -132,19 +138,17 @@ impl Dialler {
         {
             return dialled;
         }
-        Err(NodeFault::unreachable(
-            match self.is_connected.load(Ordering::Relaxed) {
-                true => format!(
-                    "it accepts connections but sends nothing within {CONNECT_TIMEOUT:?}; it may hang, or not be a Redis"
-                ),
-                false if self.lookups.is_pending() => {
-                    format!(
-                        "the look-up of its address or password did not end within {LOOKUP_TIMEOUT:?}"
-                    )
-                }
-                false => format!("no connection within {CONNECT_TIMEOUT:?}"),
-            },
-        ))
+
+        let message = if self.is_connected.load(Ordering::Relaxed) {
+            format!(
+                "it accepts connections but sends nothing within {CONNECT_TIMEOUT:?}; it may hang, or not be a Redis"
+            )
+        } else if self.lookups.is_pending() {
+            format!("the look-up of its address or password did not end within {LOOKUP_TIMEOUT:?}")
+        } else {
+            format!("no connection within {CONNECT_TIMEOUT:?}")
+        };
+        Err(NodeFault::unreachable(message))
     }
 
     /// Makes one attempt to connect.
@@ -155,6 +159,7 @@ impl Dialler {
             account,
             ..
         } = &self.address;
+
         let found;
         let (endpoint, sentinels) = match target {
             Target::SentinelPrimary(watched) => {
@@ -164,6 +169,7 @@ impl Dialler {
             }
             Target::Server(endpoint) => (endpoint, None),
         };
+
         let [server, replication, memory] = ServerInfo::commands();
         let commands = &[
             server,
@@ -181,6 +187,7 @@ impl Dialler {
             scripts::ACQUIRE_FENCED.load(),
         ];
         let probe = scripts::PROBE.by_source(&[["{}:redsync:none", "", ""]]);
+
         let on_connected = &|| self.is_connected.store(true, Ordering::Relaxed);
         let handshake = Handshake {
             endpoint,
@@ -221,10 +228,12 @@ impl Dialler {
         if let Some(fault) = info::no_store(&info[0]) {
             return Err(fault);
         }
+
         // `None` if the server refuses INFO.
         let mut server_info =
             ServerInfo::read(&info, Instant::now()).map(|info| info.with_command_stats(&stats));
-        let mut capabilities = Capabilities::of(hello.as_ref(), server_info.as_ref());
+        let mut capabilities = Capabilities::from_replies(hello.as_ref(), server_info.as_ref());
+
         // A server that runs no scripts would grant a lease, and never release it.
         let probed = match answers.next() {
             answer if mode == HandshakeMode::KeysOnly => answer,
@@ -239,6 +248,7 @@ impl Dialler {
         if let Some(fault) = probed.and_then(|probed| no_scripts(&probed, account)) {
             return Err(fault);
         }
+
         capabilities.has_pushes &=
             self.failed_subscriptions.load(Ordering::Relaxed) < MAX_FAILED_SUBSCRIPTIONS;
         if !endpoint.is_verified() {
@@ -255,13 +265,14 @@ impl Dialler {
             credentials,
         );
         let driver = tokio::spawn(async move {
-            // A task of its own, because it runs a function of the program.
+            // This is a separate task because it calls the program's own function.
             let _logging_in =
                 logging_in.map(|task| ConnectionDriver(tokio::spawn(task).abort_handle()));
             driver.await;
             gone.send_replace(true);
         });
         let driver = ConnectionDriver(driver.abort_handle());
+
         let send = |command: Command| LatencyEstimate::step(wire.send(&command));
         let Capabilities {
             is_cluster,
@@ -273,20 +284,22 @@ impl Dialler {
         let epoch = match self.address.failover {
             Failover::Never | Failover::Off => None,
             Failover::Possible(_) if is_replica => {
-                server_info
-                    .iter()
-                    .for_each(|server_info| self.predecessors.record_replica(server_info.run_id()));
+                if let Some(server_info) = &server_info {
+                    self.predecessors.record_replica(server_info.run_id());
+                }
                 return Err(NodeFault::unreachable(
                     "the server there is a replica now; its primary may have just changed",
                 ));
             }
             Failover::Possible(cut_off) => {
-                if sentinels.is_some() {
-                    server_info
-                        .iter_mut()
-                        .for_each(ServerInfo::warn_under_sentinel);
+                if sentinels.is_some()
+                    && let Some(server_info) = &mut server_info
+                {
+                    server_info.warn_under_sentinel();
                 }
-                let (endpoint, predecessors) = (endpoint.clone(), Arc::clone(&self.predecessors));
+
+                let endpoint = endpoint.clone();
+                let predecessors = Arc::clone(&self.predecessors);
                 let source = EpochSource {
                     endpoint,
                     predecessors,
@@ -298,6 +311,7 @@ impl Dialler {
                 Some(PrimaryEpoch::open(send, source, account).await?)
             }
         };
+
         let connection = Connection::new(wire, driver, epoch, capabilities);
         Ok(Dialled {
             connection: Arc::new(connection),
@@ -310,22 +324,18 @@ impl Dialler {
     /// server counts its receivers, and its grants need no check. Setting `gone` ends the
     /// connection.
     fn on_push(&self, capabilities: &Capabilities, gone: watch::Sender<bool>) -> OnPush {
-        let (counts_receivers, is_lax) = (
-            Arc::clone(&capabilities.counts_receivers),
-            capabilities.checks_each_grant,
-        );
+        let counts_receivers = Arc::clone(&capabilities.counts_receivers);
+        let is_lax = capabilities.checks_each_grant;
         let pushes = Arc::clone(&self.pushes);
+
         Box::new(move |push| match push {
             [
                 Value::Text(kind),
                 Value::Text(channel),
                 Value::Text(payload),
             ] if matches!(&**kind, b"message" | b"smessage") => {
-                pushes.message(
-                    &String::from_utf8_lossy(channel),
-                    payload,
-                    counts_receivers.get() == Proof::Holds && !is_lax,
-                );
+                let is_trusted = counts_receivers.get() == Proof::Holds && !is_lax;
+                pushes.message(&String::from_utf8_lossy(channel), payload, is_trusted);
             }
             // The client never unsubscribes. If the server does, the channel's slot has moved.
             [Value::Text(kind), ..] if kind == b"sunsubscribe" => _ = gone.send_replace(true),
@@ -349,11 +359,13 @@ fn log_in_again(
     login.may_change().then_some(async move {
         let mut is_failing = false;
         loop {
-            tokio::time::sleep(CREDENTIALS_EVERY).await;
+            tokio::time::sleep(CREDENTIALS_POLL_INTERVAL).await;
+
             let logged_in = async {
-                let present = tokio::time::timeout(LOOKUP_TIMEOUT, login.present()).await;
+                let present = tokio::time::timeout(LOOKUP_TIMEOUT, login.fetch_credentials()).await;
                 let present = present
                     .map_err(|_| NodeFault::unreachable("the credentials did not arrive"))??;
+
                 if let Some(auth) = present.auth().filter(|_| present != used) {
                     let reply = wire
                         .send(&auth)
@@ -361,23 +373,32 @@ fn log_in_again(
                         .map_err(|error| disconnect_before_use(&error))?;
                     if let Err(fault) = Reply::read(reply, &present.account()) {
                         // Envoy ends the former login, too.
-                        used.auth().inspect(|auth| drop(wire.send(auth)));
+                        if let Some(auth) = used.auth() {
+                            drop(wire.send(&auth));
+                        }
                         return Err(fault);
                     }
                     login.record_accepted(&present);
                 }
                 Ok(present)
             };
+
             match logged_in.await {
-                Ok(present) => (used, is_failing) = (present, false),
-                Err(fault) if !std::mem::replace(&mut is_failing, true) => {
-                    events::login_not_renewed(&node, &fault);
+                Ok(present) => {
+                    used = present;
+                    is_failing = false;
                 }
-                Err(_) => {}
+                Err(fault) => {
+                    // Report only the first failure of a series.
+                    if !is_failing {
+                        is_failing = true;
+                        events::login_not_renewed(&node, &fault);
+                    }
+                }
             }
         }
     })
 }
 
 /// How often an open connection reads credentials that may change.
-const CREDENTIALS_EVERY: Duration = Duration::from_secs(1);
+const CREDENTIALS_POLL_INTERVAL: Duration = Duration::from_secs(1);

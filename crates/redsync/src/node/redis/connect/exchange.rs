@@ -1,7 +1,7 @@
 //! The future of one request on an open connection.
 //!
-//! It reports the outcome to the link: a reply, a broken connection, or a time-out if the caller
-//! drops it. The link uses these reports to decide when to replace the connection.
+//! It reports the outcome to the reconnecting connection: a reply, a broken connection, or a
+//! timeout if the caller drops it. These reports decide when the connection is replaced.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -65,7 +65,7 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    /// An exchange whose command has been sent.
+    /// Creates an exchange whose command has already been sent.
     pub(crate) fn sent(shared: &'a Arc<Shared>, live: Arc<Connection>, reply: Pending) -> Self {
         Self {
             shared,
@@ -84,10 +84,12 @@ impl Future for Exchange<'_> {
         if let Stage::Unsent(command) = &this.stage {
             this.stage = Stage::Sent(this.live.wire.send(command));
         }
+
         let Stage::Sent(reply) = &mut this.stage else {
             unreachable!("a future is not polled any more after it has completed");
         };
         let reply = ready!(Pin::new(reply).poll(context));
+
         this.stage = Stage::Answered;
         Poll::Ready(this.shared.on_reply(&this.live, this.since, reply))
     }

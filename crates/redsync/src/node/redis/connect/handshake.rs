@@ -69,26 +69,27 @@ impl Handshake<'_> {
     ///
     /// # Errors
     ///
-    /// Also if a reply is a transient error, such as BUSY. The caller would otherwise take it for a
-    /// lasting property of the server.
+    /// Also fails if a reply is a transient error, such as BUSY. The caller would otherwise mistake
+    /// it for a permanent property of the server.
     pub(crate) async fn perform(&self) -> Result<Established, NodeFault> {
         let first = self.login.preferred_credentials().await?;
-        let established = match self.perform_as(&first).await {
+        let established = match self.try_credentials(&first).await {
             Err(refusal @ Failure::WrongPassword(_)) => {
                 match self.login.fallback_credentials(&first).await {
-                    Some(second) => self.perform_as(&second).await,
+                    Some(second) => self.try_credentials(&second).await,
                     None if self.login.is_optional && !self.login.may_change() => {
                         let anonymous = Credentials {
                             user: Some("default".into()),
                             password: None,
                         };
-                        self.perform_as(&anonymous).await.or(Err(refusal))
+                        self.try_credentials(&anonymous).await.or(Err(refusal))
                     }
                     None => Err(refusal),
                 }
             }
             established => established,
         };
+
         match established {
             Ok(established) => {
                 self.login.record_accepted(&established.credentials);
@@ -108,26 +109,27 @@ impl Handshake<'_> {
         }
     }
 
-    async fn perform_as(&self, credentials: &Credentials) -> Result<Established, Failure> {
+    /// Performs the handshake with `credentials`. If the server closes the connection, retries with
+    /// fewer commands.
+    async fn try_credentials(&self, credentials: &Credentials) -> Result<Established, Failure> {
         let best = if self.login.is_resp2 {
             HandshakeMode::WithoutHello
         } else {
             HandshakeMode::Full
         };
-        let closed = match self.perform_in(best, credentials).await {
+        let closed = match self.try_mode(best, credentials).await {
             Err(closed @ Failure::Closed(_)) => closed,
             established => return established,
         };
+
         let without_hello = (best == HandshakeMode::Full).then_some(HandshakeMode::WithoutHello);
-        for mode in without_hello
-            .into_iter()
-            .chain(self.fallback.map(|_| HandshakeMode::KeysOnly))
-        {
-            match self.perform_in(mode, credentials).await {
+        let keys_only = self.fallback.map(|_| HandshakeMode::KeysOnly);
+        for mode in without_hello.into_iter().chain(keys_only) {
+            match self.try_mode(mode, credentials).await {
                 // A load balancer also closes connections while its server is down. The server may
                 // be back by now, so the full handshake gets a second try.
                 Ok(established) => {
-                    return match self.perform_in(best, credentials).await {
+                    return match self.try_mode(best, credentials).await {
                         Err(Failure::Closed(_)) => Ok(established),
                         again => again,
                     };
@@ -136,20 +138,24 @@ impl Handshake<'_> {
                 failed => return failed,
             }
         }
+
         Err(closed)
     }
 
-    async fn perform_in(
+    /// Opens one connection, and performs the handshake on it in `mode`.
+    async fn try_mode(
         &self,
         mode: HandshakeMode,
         credentials: &Credentials,
     ) -> Result<Established, Failure> {
-        let (first, has_tls) = (FirstBytes::default(), self.endpoint.has_tls());
+        let first = FirstBytes::default();
+        let has_tls = self.endpoint.has_tls();
         let account = &if self.login.may_change() {
             credentials.account()
         } else {
             self.account.clone()
         };
+
         let transport = connect(self.endpoint, &first).await;
         let failed = |error: io::Error| {
             Failure::Other(socket_fault(&error, &first.read(), has_tls, account))
@@ -157,6 +163,7 @@ impl Handshake<'_> {
         let (wire, driver) = Multiplexer::new(transport.map_err(failed)?, Box::new(|_| ()));
         (self.on_connected)();
         let mut open = RawConnection { wire, driver };
+
         let refusal = |error: &ErrorReply| {
             let fault = refused(error.code(), error.details(), account);
             if is_login_refused(error) {
@@ -165,7 +172,7 @@ impl Handshake<'_> {
                 Failure::Other(fault)
             }
         };
-        let broke =
+        let on_broken =
             |broken: RequestError| match connect_fault(&broken, &first.read(), has_tls, account) {
                 fault if fault.remedy().is_none() && is_closed(&broken) => Failure::Closed(fault),
                 fault => Failure::Other(fault),
@@ -173,13 +180,18 @@ impl Handshake<'_> {
 
         let mut hello = None;
         if mode == HandshakeMode::Full {
-            match open.request(&credentials.hello()).await.map_err(broke)? {
+            match open
+                .request(&credentials.hello())
+                .await
+                .map_err(on_broken)?
+            {
                 Value::Error(error) if is_final(&error) => return Err(refusal(&error)),
                 // Envoy answers NOAUTH if it has a password, because it does not know HELLO.
                 Value::Error(_) => {}
                 reply => hello = Some(reply),
             }
         }
+
         let auth = credentials.auth().filter(|_| hello.is_none());
         let commands = match (mode, self.fallback) {
             (HandshakeMode::KeysOnly, Some(fallback)) => std::slice::from_ref(fallback),
@@ -194,8 +206,9 @@ impl Handshake<'_> {
             .iter()
             .map(|command| open.wire.send(command))
             .collect();
+
         for (index, reply) in login.into_iter().enumerate() {
-            if let Value::Error(error) = open.wait_for(reply).await.map_err(broke)? {
+            if let Value::Error(error) = open.wait_for(reply).await.map_err(on_broken)? {
                 // A server without logins answers AUTH with a plain error.
                 let is_login =
                     self.login.is_optional && index < auth.iter().len() && error.code() == "ERR";
@@ -207,15 +220,17 @@ impl Handshake<'_> {
                 });
             }
         }
+
         let mut answers = Vec::with_capacity(pending.len());
         for reply in pending {
-            match open.wait_for(reply).await.map_err(broke)? {
+            match open.wait_for(reply).await.map_err(on_broken)? {
                 Value::Error(error) if is_final(&error) || error.code() == "NOAUTH" => {
                     return Err(refusal(&error));
                 }
                 answer => answers.push(answer),
             }
         }
+
         Ok(Established {
             open,
             credentials: credentials.clone(),
@@ -226,7 +241,7 @@ impl Handshake<'_> {
     }
 }
 
-/// True if `error` concerns the login or the server's present state, and not the command that
+/// True if `error` concerns the login or the server's current state, and not the command that
 /// received it.
 fn is_final(error: &ErrorReply) -> bool {
     error.code() == "DENIED"

@@ -25,12 +25,14 @@ impl ReconnectingConnection {
         if !live.capabilities.was_replica.load(Relaxed) {
             return Ok(());
         }
+
         let reply = Exchange::begin(
             &self.shared,
             Arc::clone(live),
             Command::new("INFO").arg("replication"),
         );
         let replication = replies::text(Ok(Reply::read(reply.await?, self.account())?))?;
+
         if field(&replication, "role") != Some("slave") {
             live.capabilities.was_replica.store(false, Relaxed);
         } else if !info::is_read_only(&replication) {
@@ -53,14 +55,13 @@ impl ReconnectingConnection {
         command: Command,
     ) -> Result<Value, NodeFault> {
         let begin = |command| Exchange::begin(&self.shared, Arc::clone(live), command);
-        let Some(write) = live
-            .capabilities
-            .has_lax_scripts
-            .then(|| idle_write(&command))
-            .flatten()
-        else {
+        if !live.capabilities.has_lax_scripts {
+            return begin(command).await;
+        }
+        let Some(write) = noop_write(&command) else {
             return begin(command).await;
         };
+
         let (value, written) = tokio::join!(biased; begin(command), begin(write));
         match (value?, written.map_err(NodeFault::perhaps_applied)?) {
             (_, Value::Error(error)) if error.code() == "NOREPLICAS" => {
@@ -71,14 +72,16 @@ impl ReconnectingConnection {
     }
 }
 
-/// Returns a write without an effect, in the slot of a script's lock. `None` if `command` is no
+/// Returns a write that has no effect, in the slot of a script's lock. `None` if `command` is not a
 /// script.
-fn idle_write(command: &Command) -> Option<Command> {
+fn noop_write(command: &Command) -> Option<Command> {
     let mut parts = command.parts();
-    let lease = parts
-        .next()
-        .filter(|verb| verb.starts_with(b"EVAL"))
-        .and_then(|_| parts.nth(2))?;
+    if !parts.next()?.starts_with(b"EVAL") {
+        return None;
+    }
+
+    // The first key follows the script and the number of keys.
+    let lease = parts.nth(2)?;
     let keys = Keys::of_lease(std::str::from_utf8(lease).ok()?);
     Some(Command::new("SET").joined(&keys.none()).arg("").arg("XX"))
 }

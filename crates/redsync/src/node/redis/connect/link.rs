@@ -1,5 +1,5 @@
-//! A link to one server: it keeps one connection open, replaces it when necessary, and sends
-//! requests on it.
+//! A reconnecting connection to one server: it keeps one connection open, replaces it when
+//! necessary, and sends requests on it.
 //!
 //! All requests share one multiplexed connection. One task connects at a time. Callers wait for it
 //! before their deadlines begin, and fail fast while the server is known to be down. A connection
@@ -7,7 +7,7 @@
 //! been demoted. This module never sends a request twice.
 //!
 //! If the server may fail over, each request that may grant or extend a lease is followed by a
-//! check of the primary's epoch; see `servers::epoch`. `lax_servers` has two more checks of such
+//! check of the primary's epoch; see `failover::epoch`. `lax_servers` adds two more checks of such
 //! requests.
 
 use std::fmt;
@@ -48,7 +48,7 @@ use crate::runtime::connection_owners::{self, ConnectionOwner};
 use crate::sync::Mutex;
 use crate::{clock, events, protocol};
 
-/// How long a caller waits for a new connection to a server that was down: enough to reach a near
+/// How long a caller waits for a new connection to a server that was down: enough to reach a nearby
 /// one.
 const RECONNECT_GRACE: Duration = Duration::from_millis(30);
 
@@ -59,7 +59,7 @@ const FAILURE_FORGOTTEN: Duration = Duration::from_secs(2);
 /// it takes longer, the server probably hangs, and the request's deadline starts to run.
 const RECONNECT_FACTOR: u32 = 3;
 
-/// The back-off after a failed attempt to connect, during which callers fail at once. It doubles
+/// The backoff after a failed attempt to connect, during which callers fail at once. It doubles
 /// with each failure, with jitter.
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
@@ -96,14 +96,14 @@ pub(crate) const LOGGED_OUT: &str = "NOAUTH";
 
 /// A connection is replaced when its server refuses to write, because the host name may lead to a
 /// new primary by now. If the next server refuses too, its connection is kept for at least this
-/// long. That back-off doubles with each refusal.
+/// long. That backoff doubles with each refusal.
 const MIN_DEMOTED_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_DEMOTED_BACKOFF: Duration = Duration::from_secs(1);
 
 /// If a connection without pushes has lasted this long, the next one tries a subscription again.
 const SUBSCRIBE_RETRY: Duration = Duration::from_secs(60);
 
-/// A refusal on a connection of this age resets the back-off.
+/// A refusal on a connection of this age resets the backoff.
 const DEMOTED_BACKOFF_RESET: Duration = Duration::from_secs(30);
 
 pub(crate) struct ReconnectingConnection {
@@ -115,7 +115,7 @@ pub(crate) struct ReconnectingConnection {
 pub(crate) struct Shared {
     pub(crate) dialler: Arc<Dialler>,
     state: Mutex<State>,
-    /// The INFO of the present and the previous server. Updated before a connection is used.
+    /// The INFO of the current and the previous server. Updated before a connection is used.
     history: ServerHistory,
     /// When the rate limit for reconnects permits a full burst again.
     replaced: Mutex<Option<Instant>>,
@@ -154,27 +154,26 @@ enum State {
 
 impl ReconnectingConnection {
     pub(crate) fn new(address: Address, pushes: Arc<Pushes>) -> Self {
-        Self::of(Dialler::new(address, pushes, Arc::default()), true)
+        Self::from_dialler(Dialler::new(address, pushes, Arc::default()), true)
     }
 
-    /// A link to a member of a cluster. All members of one node share their `predecessors`.
+    /// Creates the connection to a cluster member. All members of one node share their
+    /// `predecessors`.
     pub(crate) fn member(
         address: Address,
         pushes: Arc<Pushes>,
         predecessors: Arc<Predecessors>,
     ) -> Self {
-        Self::of(Dialler::new(address, pushes, predecessors), true)
+        Self::from_dialler(Dialler::new(address, pushes, predecessors), true)
     }
 
-    /// A link to a server that is expected to be unfit or gone. It causes no events.
+    /// Creates the connection to a server that is expected to be unfit or gone. It emits no events.
     pub(crate) fn unreported(address: Address) -> Self {
-        Self::of(Dialler::new(address, Arc::default(), Arc::default()), false)
+        Self::from_dialler(Dialler::new(address, Arc::default(), Arc::default()), false)
     }
 
-    fn of(dialler: Dialler, is_reported: bool) -> Self {
+    fn from_dialler(dialler: Dialler, is_reported: bool) -> Self {
         let address = &dialler.address;
-        let (state, history) = (Mutex::new(State::Idle), ServerHistory::default());
-        let (replaced, demotions) = (Mutex::default(), AtomicU32::new(0));
         let needed = address.replicas;
         let replicas = (needed > 0).then(|| {
             let address = Address {
@@ -184,13 +183,13 @@ impl ReconnectingConnection {
             };
             Box::new(Replicas::new(needed, Self::new(address, Arc::default())))
         });
-        let dialler = Arc::new(dialler);
+
         let shared = Shared {
-            dialler,
-            state,
-            history,
-            replaced,
-            demotions,
+            dialler: Arc::new(dialler),
+            state: Mutex::new(State::Idle),
+            history: ServerHistory::default(),
+            replaced: Mutex::default(),
+            demotions: AtomicU32::new(0),
             was_genuine: AtomicBool::new(false),
             connected_in: Mutex::default(),
             latency: Mutex::default(),
@@ -210,7 +209,7 @@ impl ReconnectingConnection {
         }
     }
 
-    /// Returns what `read` finds in the abilities of the open connection, if there is one.
+    /// Applies `read` to the capabilities of the open connection, if there is one.
     pub(crate) fn capabilities<T>(&self, read: impl FnOnce(&Capabilities) -> T) -> Option<T> {
         match &*self.shared.state.lock() {
             State::Up(live) => Some(read(&live.capabilities)),
@@ -225,6 +224,7 @@ impl ReconnectingConnection {
         let Some(usual) = usual else {
             return self.connection().await.map(drop);
         };
+
         let has_sentinels = matches!(
             self.shared.dialler.address.target,
             Target::SentinelPrimary(_)
@@ -236,13 +236,9 @@ impl ReconnectingConnection {
         };
         let limit =
             (usual * RECONNECT_FACTOR + RECONNECT_GRACE + for_sentinels).min(CONNECT_TIMEOUT);
-        match self
-            .shared
-            .dialler
-            .lookups
-            .timeout(limit, self.connection())
-            .await
-        {
+
+        let lookups = &self.shared.dialler.lookups;
+        match lookups.timeout(limit, self.connection()).await {
             Some(connected) => connected.map(drop),
             None => Err(NodeFault::unreachable(format!(
                 "no new connection within {limit:.0?}"
@@ -254,6 +250,7 @@ impl ReconnectingConnection {
     pub(crate) async fn connection(&self) -> Result<Arc<Connection>, NodeFault> {
         let mut has_tried = false;
         let limit = || CONNECT_TIMEOUT + DIAL_AGAIN + self.shared.dialler.lookups.allowance();
+
         loop {
             let (mut connecting, failed) = {
                 let mut state = self.shared.state.lock();
@@ -293,9 +290,11 @@ impl ReconnectingConnection {
                             ),
                             _ => (None, 0),
                         };
+
                         let (finished, done) = watch::channel(());
                         has_tried = true;
-                        let (since, runtime) = (Instant::now(), Handle::current().id());
+                        let since = Instant::now();
+                        let runtime = Handle::current().id();
                         connection_owners::register(
                             runtime,
                             Arc::<Shared>::downgrade(&self.shared),
@@ -306,6 +305,7 @@ impl ReconnectingConnection {
                             since,
                             runtime,
                         };
+
                         let connecting = Arc::clone(&self.shared).connect(failures, finished);
                         if let Some(latency) = LatencyEstimate::current() {
                             *self.shared.latency.lock() = Some(latency);
@@ -318,15 +318,20 @@ impl ReconnectingConnection {
                     }
                 }
             };
+
             // An error means that the task is gone. The loop checks the state again.
             let connected = connecting.changed();
             match failed {
-                // With a time-out, because the task's runtime may be stalled.
+                // With a timeout, because the task's runtime may be stalled.
                 None => _ = tokio::time::timeout(DIAL_AGAIN, connected).await,
+                // The server was down a moment ago, so wait only briefly.
                 Some(fault) => {
-                    _ = tokio::time::timeout(RECONNECT_GRACE, connected)
+                    if tokio::time::timeout(RECONNECT_GRACE, connected)
                         .await
-                        .map_err(|_| fault)?;
+                        .is_err()
+                    {
+                        return Err(fault);
+                    }
                 }
             }
         }
@@ -352,6 +357,7 @@ impl ReconnectingConnection {
         if command.effect() == Effect::None {
             return Exchange::begin(&self.shared, live, command).await;
         }
+
         if let Some(refusal) = self.refresh_epoch(&mut live).await? {
             return Ok(refusal);
         }
@@ -370,6 +376,7 @@ impl ReconnectingConnection {
         if let Some(refusal) = self.refresh_epoch(&mut live).await? {
             return Ok(refusal);
         }
+
         // ASKING applies only to the next command, so both are sent together.
         let request = || {
             let [_, reply] = live.wire.send_all([&Command::new("ASKING"), &command]);
@@ -391,13 +398,16 @@ impl ReconnectingConnection {
         {
             self.poll_sentinels(sentinels, live);
         }
+
         let Some(epoch) = live.epoch.as_ref().filter(|epoch| epoch.is_stale()) else {
             return Ok(None);
         };
+
         let asked = SystemClock.now();
         let reply =
             Exchange::begin(&self.shared, Arc::clone(live), epoch.refresh_command()).await?;
         epoch.record_refresh(&reply, asked);
+
         if has_moved(&reply) {
             self.shared.replace(live, None);
             *live = self.connection().await?;
@@ -428,6 +438,7 @@ impl ReconnectingConnection {
         else {
             return;
         };
+
         self.poll_sentinels(sentinels, &live);
         if sentinels.prepare().await.is_err() {
             self.shared.replace(&live, None);
@@ -437,9 +448,10 @@ impl ReconnectingConnection {
     /// Polls the sentinels in the background if that is due, and replaces `live` if they name
     /// another primary.
     pub(crate) fn poll_sentinels(&self, sentinels: &Arc<Sentinels>, live: &Arc<Connection>) {
-        let (shared, leading) = (Arc::clone(&self.shared), Arc::downgrade(live));
+        let shared = Arc::clone(&self.shared);
+        let weak_live = Arc::downgrade(live);
         sentinels.poll_if_due(&live.runtime, move || {
-            if let Some(live) = leading.upgrade() {
+            if let Some(live) = weak_live.upgrade() {
                 shared.replace(&live, None);
             }
         });
@@ -460,6 +472,7 @@ impl ReconnectingConnection {
         let sent = SystemClock.now();
         let (value, shown) = tokio::join!(biased; request(), begin(epoch.read_command()));
         let value = value?;
+
         // After READONLY, the marker script's error identifies the server that has become a
         // replica.
         if !epoch.is_confirmed_by(&shown)
@@ -472,6 +485,7 @@ impl ReconnectingConnection {
                 self.shared.replace(live, None);
             }
         }
+
         if let Some(sentinels) = &epoch.sentinels {
             // The last poll may be much older than this reply.
             self.poll_sentinels(sentinels, live);
@@ -501,9 +515,11 @@ impl ReconnectingConnection {
         if !live.capabilities.has_pushes {
             return Ok(false);
         }
+
         let subscribing = || async {
             let subscribe = Command::new(verb).arg(channel);
             let begin = |command| Exchange::begin(&self.shared, Arc::clone(&live), command);
+            // Tests whether `PUBLISH` in a script counts this subscriber.
             let proving = async {
                 let proof = &live.capabilities.counts_receivers;
                 if proof.get() == Proof::Open {
@@ -516,18 +532,18 @@ impl ReconnectingConnection {
                 }
             };
             let (reply, ()) = tokio::join!(biased; begin(subscribe), proving);
+
             let failed = &self.shared.dialler.failed_subscriptions;
             match &reply {
                 Ok(_) => _ = failed.compare_exchange(1, 0, Ordering::Relaxed, Ordering::Relaxed),
                 Err(fault) => {
-                    _ = failed.fetch_add(
-                        (fault.applied() == Applied::Unknown).into(),
-                        Ordering::Relaxed,
-                    );
+                    let may_be_cause = fault.applied() == Applied::Unknown;
+                    failed.fetch_add(may_be_cause.into(), Ordering::Relaxed);
                 }
             }
             Ok(!matches!(reply?, Value::Error(_)))
         };
+
         live.channels.subscribe(channel, subscribing).await
     }
 
@@ -540,7 +556,7 @@ impl ReconnectingConnection {
         replicas.confirm(self).await
     }
 
-    /// The user on the server.
+    /// Returns the user's account on the server.
     pub(crate) fn account(&self) -> &Account {
         &self.shared.dialler.address.account
     }
@@ -564,7 +580,7 @@ impl ReconnectingConnection {
         self.shared.dialler.address.failover.is_possible()
     }
 
-    /// Returns how long the present server has certainly remembered every lease. `None` if that
+    /// Returns how long the current server has certainly remembered every lease. `None` if that
     /// takes a round trip.
     pub(crate) fn known_uptime(&self) -> Option<Uptime> {
         if self.may_fail_over() {
@@ -575,6 +591,7 @@ impl ReconnectingConnection {
                 .map(PrimaryEpoch::uptime)
                 .filter(|uptime| *uptime != Uptime::Unknown);
         }
+
         // The last INFO is available even if the connection has just broken.
         let known = self.known_info()?;
         if known.is_replica() {
@@ -592,11 +609,13 @@ impl ReconnectingConnection {
         if let Some(uptime) = self.known_uptime() {
             return Ok(uptime);
         }
+
         if self.may_fail_over() {
             return Err(NodeFault::disconnected(
                 "it has not shown since when it is the primary",
             ));
         }
+
         // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the
         // server. So the client sends INFO each time.
         let [server, replication, memory] = ServerInfo::commands();
@@ -623,11 +642,9 @@ impl ReconnectingConnection {
         let Some(server_info) = ServerInfo::read(&answers, Instant::now()) else {
             return Ok(Uptime::Unknown);
         };
-        Ok(self
-            .shared
-            .history
-            .record_again(server_info.with_command_stats(&stats))
-            .uptime(Instant::now()))
+        let server_info = server_info.with_command_stats(&stats);
+        let recorded = self.shared.history.record_again(server_info);
+        Ok(recorded.uptime(Instant::now()))
     }
 
     /// Returns the latest INFO, without a round trip.
@@ -637,12 +654,15 @@ impl ReconnectingConnection {
 }
 
 impl Shared {
+    /// Connects, and stores the outcome in the state. Dropping `finished` wakes the waiting
+    /// callers.
     async fn connect(self: Arc<Self>, failures: u32, finished: watch::Sender<()>) {
         let began = Instant::now();
         let connected = self.dialler.dial_until_answered().await;
         if connected.is_ok() {
             *self.connected_in.lock() = Some(began.elapsed());
         }
+
         {
             let mut state = self.state.lock();
             // If this task was stalled for long, another attempt has superseded it.
@@ -650,6 +670,7 @@ impl Shared {
             if !matches!(&*state, State::Connecting { done, .. } if done.same_channel(&ours)) {
                 return;
             }
+
             *state = match &connected {
                 Ok(Dialled {
                     connection,
@@ -659,19 +680,20 @@ impl Shared {
                     self.history.record(server_info.clone());
                     self.was_genuine
                         .store(connection.capabilities.is_genuine, Ordering::Relaxed);
-                    self.latency
-                        .lock()
-                        .iter()
-                        .for_each(|latency| latency.record_connection());
+                    if let Some(latency) = &*self.latency.lock() {
+                        latency.record_connection();
+                    }
                     State::Up(Arc::clone(connection))
                 }
-                Err(fault) => down(fault.clone(), failures),
+                Err(fault) => down_state(fault.clone(), failures),
             };
         }
+
         drop(finished);
         if self.is_reported {
             self.report(&connected, failures);
         }
+
         if let Ok(Dialled {
             connection,
             is_gone,
@@ -696,13 +718,10 @@ impl Shared {
         let node = &self.dialler.address.label;
         match connected {
             Ok(Dialled { server_info, .. }) => {
-                events::connected(
-                    node,
-                    failures,
-                    server_info
-                        .as_ref()
-                        .map_or(&[], |server_info| &server_info.health_warnings),
-                );
+                let warnings = server_info
+                    .as_ref()
+                    .map_or(&[][..], |server_info| &server_info.health_warnings);
+                events::connected(node, failures, warnings);
             }
             Err(fault) if failures == 0 => events::unreachable(node, fault),
             Err(_) => {}
@@ -723,10 +742,11 @@ impl Shared {
                     live.silent_requests.store(0, Ordering::Relaxed);
                 }
                 live.used.store(since.as_nanos(), Ordering::Relaxed);
+
                 match &value {
-                    Value::Error(error) if says_demoted(error) => {
-                        if let Some(epoch) =
-                            live.epoch.as_ref().filter(|_| error.code() == "READONLY")
+                    Value::Error(error) if is_demotion(error) => {
+                        if let Some(epoch) = &live.epoch
+                            && error.code() == "READONLY"
                         {
                             epoch.record_replica(error);
                         }
@@ -760,18 +780,20 @@ impl Shared {
     }
 
     /// Counts a request, sent at `since`, that its caller has dropped, if the server had time to
-    /// answer. Without this count, a half-open connection would time out for ever, and never be
+    /// answer. Without this count, a half-open connection would time out forever, and never be
     /// replaced.
     pub(crate) fn on_timeout(&self, live: &Arc<Connection>, since: protocol::Instant) {
         let waited = clock::coarse_now().saturating_since(since);
-        if waited >= SILENCE {
-            let silent = live.silent_requests.fetch_add(1, Ordering::Relaxed) + 1;
-            let used = protocol::Instant::from_nanos(live.used.load(Ordering::Relaxed));
-            let is_dead =
-                since.saturating_since(used) >= IDLE || used <= since && waited >= LONG_SILENCE;
-            if silent >= SILENT_REQUESTS || is_dead {
-                self.replace(live, None);
-            }
+        if waited < SILENCE {
+            return;
+        }
+
+        let silent = live.silent_requests.fetch_add(1, Ordering::Relaxed) + 1;
+        let used = protocol::Instant::from_nanos(live.used.load(Ordering::Relaxed));
+        let was_idle = since.saturating_since(used) >= IDLE;
+        let is_long_silent = used <= since && waited >= LONG_SILENCE;
+        if silent >= SILENT_REQUESTS || was_idle || is_long_silent {
+            self.replace(live, None);
         }
     }
 
@@ -779,9 +801,10 @@ impl Shared {
     /// connections can stay open although its name, or a proxy's address, leads to a new primary.
     pub(super) fn refused_to_write(&self, live: &Arc<Connection>) {
         let age = live.since.elapsed();
-        let demotions = match age >= DEMOTED_BACKOFF_RESET {
-            true => 0,
-            false => self.demotions.load(Ordering::Relaxed),
+        let demotions = if age >= DEMOTED_BACKOFF_RESET {
+            0
+        } else {
+            self.demotions.load(Ordering::Relaxed)
         };
         let pause = match demotions {
             0 => Duration::ZERO,
@@ -789,23 +812,26 @@ impl Shared {
                 .saturating_mul(1 << (more - 1).min(10))
                 .min(MAX_DEMOTED_BACKOFF),
         };
+
         if age < pause
             || !matches!(&*self.state.lock(), State::Up(present) if Arc::ptr_eq(present, live))
         {
             return;
         }
+
         self.demotions
             .store(demotions.saturating_add(1), Ordering::Relaxed);
         self.replace(live, None);
     }
 
-    /// Gives a connection up, for the reason `why` if it is known. The next caller makes a new one.
+    /// Gives a connection up, for the reason `why` if it is known. The next caller opens a new one.
     pub(crate) fn replace(&self, gone: &Arc<Connection>, why: Option<&NodeFault>) {
         {
             let mut state = self.state.lock();
             if !matches!(&*state, State::Up(live) if Arc::ptr_eq(live, gone)) {
                 return;
             }
+
             *state = match self.count_replacement() {
                 None => State::Idle,
                 Some(retry_at) => {
@@ -820,6 +846,7 @@ impl Shared {
                     }
                 }
             };
+
             self.history.record_end();
             if gone.since.elapsed() >= SUBSCRIBE_RETRY && !gone.capabilities.has_pushes {
                 self.dialler
@@ -827,6 +854,7 @@ impl Shared {
                     .store(0, Ordering::Relaxed);
             }
         }
+
         self.dialler.pushes.interrupted();
     }
 
@@ -837,6 +865,7 @@ impl Shared {
         let now = Instant::now();
         let full_at = replaced.map_or(now, |full_at| full_at.max(now)) + RECONNECT_INTERVAL;
         *replaced = Some(full_at);
+
         let wait = full_at
             .saturating_duration_since(now)
             .checked_sub(RECONNECT_INTERVAL * RECONNECT_BURST)?;
@@ -859,8 +888,8 @@ impl ConnectionOwner for Shared {
     }
 }
 
-/// Gives a connection up as soon as the server closes it, so that no request fails for it. Servers
-/// and load balancers close idle connections.
+/// Gives a connection up as soon as the server closes it, so that no request fails because of that.
+/// Servers and load balancers close idle connections.
 async fn replace_when_closed(_end: ReplaceOnDrop, mut is_gone: watch::Receiver<bool>) {
     // An error means that the connection's driver is gone, so the connection is too.
     let _ = is_gone.wait_for(|gone| *gone).await;
@@ -880,7 +909,7 @@ impl Drop for ReplaceOnDrop {
     }
 }
 
-fn says_demoted(error: &ErrorReply) -> bool {
+fn is_demotion(error: &ErrorReply) -> bool {
     DEMOTED.contains(&error.code())
         // Before Redis 7.0, the error of a command in a script is a part of the script's error.
         || ["-READONLY ", "-NOREPLICAS "].iter().any(|code| error.details().contains(code))
@@ -888,11 +917,13 @@ fn says_demoted(error: &ErrorReply) -> bool {
 
 const KEEPS_BREAKING: &str = "the connection keeps breaking soon after it is made";
 
-fn down(fault: NodeFault, failures: u32) -> State {
+/// Returns the state after a failed attempt to connect, with a jittered backoff.
+fn down_state(fault: NodeFault, failures: u32) -> State {
     let most = MIN_BACKOFF
         .saturating_mul(1 << failures.min(10))
         .min(MAX_BACKOFF);
     let backoff = rand::rng().random_range(most / 2..=most);
+
     State::Down {
         fault,
         failures: failures.saturating_add(1),

@@ -1,6 +1,6 @@
-//! Look-ups that a connection waits for: the address of a host, or a password.
+//! Lookups that a connection waits for: the address of a host, or a password.
 //!
-//! They do not count against the time-out for connecting. A resolver whose first name server is
+//! They do not count against the timeout for connecting. A resolver whose first name server is
 //! down answers after 5 s, although the Redis server is healthy.
 
 use std::pin::pin;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-/// The look-ups of the attempts to connect to one server. Cheap to clone.
+/// Tracks the lookups of all attempts to connect to one server. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Lookups(Arc<State>);
 
@@ -35,7 +35,7 @@ impl Lookups {
         lookup.await
     }
 
-    /// Runs `connecting`, and counts its look-ups here.
+    /// Runs `connecting`, and counts its lookups here.
     pub(crate) fn scope<F: Future>(
         &self,
         connecting: F,
@@ -43,20 +43,22 @@ impl Lookups {
         CURRENT.scope(self.clone(), connecting)
     }
 
-    /// Waits for `connecting` for `limit`. A pending look-up restarts that time, for
+    /// Waits up to `limit` for `connecting`. A pending lookup restarts that time, for
     /// [`LOOKUP_TIMEOUT`] at most.
     pub(crate) async fn timeout<F: Future>(
         &self,
         limit: Duration,
         connecting: F,
     ) -> Option<F::Output> {
-        let (mut connecting, began) = (pin!(connecting), Instant::now());
+        let mut connecting = pin!(connecting);
+        let began = Instant::now();
         let mut since = began;
+
         while let Some(left) = limit
             .checked_sub(since.elapsed())
             .filter(|left| !left.is_zero())
         {
-            if let Ok(connected) = timeout(left.min(CHECKED_EVERY), connecting.as_mut()).await {
+            if let Ok(connected) = timeout(left.min(CHECK_INTERVAL), connecting.as_mut()).await {
                 return Some(connected);
             }
             if self.is_pending() && began.elapsed() < LOOKUP_TIMEOUT {
@@ -64,6 +66,7 @@ impl Lookups {
                 since = Instant::now();
             }
         }
+
         None
     }
 
@@ -71,7 +74,7 @@ impl Lookups {
         self.0.pending.load(Relaxed) > 0
     }
 
-    /// Returns how much longer than its time-out an attempt to connect may take.
+    /// Returns how much longer than its timeout an attempt to connect may take.
     pub(crate) fn allowance(&self) -> Duration {
         if self.0.were_slow.load(Relaxed) {
             LOOKUP_TIMEOUT
@@ -92,7 +95,7 @@ impl Drop for Pending {
 /// glibc's resolver asks up to three name servers twice, and waits 5 s for each.
 pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-const CHECKED_EVERY: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
 mod tests {

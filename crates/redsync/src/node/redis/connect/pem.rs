@@ -11,10 +11,10 @@ use crate::protocol::words::utf_16;
 /// A file's name and its content.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Pem {
-    /// As the URL has it.
+    /// As written in the URL.
     pub(crate) path: String,
-    /// The same file after the program has changed its directory. `None` for a pipe, which can be
-    /// read only once.
+    /// The absolute path, which stays valid if the program changes its directory. `None` for a
+    /// pipe, which can be read only once.
     absolute: Option<PathBuf>,
     content: Vec<u8>,
 }
@@ -41,20 +41,22 @@ impl Pem {
         else {
             return Ok(self.clone());
         };
+
         let content = fs::read(absolute).map_err(|error| format!("cannot read {path}: {error}"))?;
         let read = Self {
             content,
             ..self.clone()
         };
-        if read != *self && read.ends_in_a_first_line() {
+        if read != *self && read.ends_in_begin_line() {
             return Err(format!("{path} is cut off"));
         }
+
         Ok(read)
     }
 
     /// True if the file is truncated in or right after a `BEGIN` line. The earlier sections then
     /// parse, although some are missing.
-    fn ends_in_a_first_line(&self) -> bool {
+    fn ends_in_begin_line(&self) -> bool {
         let text = self.text();
         let last = text.trim_end().lines().next_back().unwrap_or_default();
         !last.is_empty()
@@ -68,13 +70,14 @@ impl Pem {
         if self.der_begins_with(SEQUENCE) {
             return Ok(vec![CertificateDer::from(self.content.clone())]);
         }
+
         let text = self.text();
         let sections = sections(&text).filter(|section| section.is_certificate());
         let certificates: Vec<_> = sections
             .map(|section| self.read(section, "CERTIFICATE"))
             .collect::<Result<_, _>>()?;
         if certificates.is_empty() {
-            Err(self.without("certificate"))
+            Err(self.missing_message("certificate"))
         } else {
             Ok(certificates)
         }
@@ -85,12 +88,13 @@ impl Pem {
     pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, String> {
         if self.der_begins_with(INTEGER) {
             let key = PrivateKeyDer::try_from(self.content.clone());
-            return key.map_err(|_| self.without("private key"));
+            return key.map_err(|_| self.missing_message("private key"));
         }
+
         let text = self.text();
         let Some(section) = sections(&text).find(|section| section.label.ends_with("PRIVATE KEY"))
         else {
-            return Err(self.without("private key"));
+            return Err(self.missing_message("private key"));
         };
         if section.label.starts_with("ENCRYPTED") || section.body.contains("ENCRYPTED") {
             let path = &self.path;
@@ -98,6 +102,7 @@ impl Pem {
                 "{path} holds an encrypted key; decrypt it: openssl pkey -in {path} -out FILE"
             ));
         }
+
         self.read(section, section.label)
     }
 
@@ -108,13 +113,15 @@ impl Pem {
         if !section.has_end {
             return Err(format!("{path} is cut off: a {kind} in it has no end"));
         }
+
         let data = section.data();
         let clean = format!("-----BEGIN {label}-----\n{data}\n-----END {label}-----\n");
         T::from_pem_slice(clean.as_bytes()).map_err(|_| format!("{path} holds a damaged {kind}"))
     }
 
-    /// Returns the message for a file that has no `wanted`. It names what the file has instead.
-    fn without(&self, wanted: &str) -> String {
+    /// Returns the message for a file that contains no `wanted`. It names what the file contains
+    /// instead.
+    fn missing_message(&self, wanted: &str) -> String {
         let (path, text) = (&self.path, self.text());
         if text.trim_matches(is_blank).is_empty() {
             return format!("{path} is empty");
@@ -125,6 +132,7 @@ impl Pem {
                  -in {path} -out FILE -nodes"
             );
         }
+
         match sections(&text).next() {
             Some(Section { label, .. }) => {
                 format!(
@@ -149,7 +157,7 @@ impl Pem {
         *first == tag
     }
 
-    /// The text around the sections may be damaged, so this does not fail.
+    /// Decodes the file. The text around the sections may be damaged, so this never fails.
     fn text(&self) -> String {
         let is_utf_16 = matches!(
             *self.content,
@@ -162,7 +170,7 @@ impl Pem {
     }
 }
 
-/// What stands between `-----BEGIN LABEL-----` and its end.
+/// The text between `-----BEGIN LABEL-----` and the matching end line.
 #[derive(Clone, Copy)]
 struct Section<'a> {
     label: &'a str,
@@ -197,6 +205,7 @@ fn sections(text: &str) -> impl Iterator<Item = Section<'_>> {
             body,
             has_end,
         };
+
         // All data begins with a sequence, which is an M in base64. Anything else is prose that
         // mentions the `BEGIN` line.
         (section.data().starts_with('M') || body.contains("ENCRYPTED")).then_some(section)
@@ -207,6 +216,6 @@ fn is_blank(letter: char) -> bool {
     letter.is_whitespace() || letter == '\u{feff}'
 }
 
-/// Tags of DER.
+/// DER tags.
 const SEQUENCE: u8 = 0x30;
 const INTEGER: u8 = 0x02;

@@ -41,11 +41,12 @@ pub(crate) async fn connect(
             let config = settings.config(*is_announced).await;
             let stream = connect_tcp(host, *port).await?;
             let peer = stream.peer_addr()?;
+
             let connector = tokio_rustls::TlsConnector::from(config);
             tokio::select! {
                 biased;
                 secured = LatencyEstimate::step(connector.connect(name.clone(), first.record(stream))) => Ok(Box::new(secured?)),
-                said = plain_answer(peer) => {
+                said = probe_plaintext(peer) => {
                     first.replace(said);
                     Err(io::Error::other("the server does not answer in TLS"))
                 }
@@ -59,7 +60,7 @@ pub(crate) async fn connect(
 /// server takes the handshake for the beginning of a line, and waits for the rest. Never completes
 /// for other servers.
 #[cfg(feature = "tls")]
-async fn plain_answer(peer: SocketAddr) -> Vec<u8> {
+async fn probe_plaintext(peer: SocketAddr) -> Vec<u8> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     let ping = async {
@@ -71,6 +72,7 @@ async fn plain_answer(peer: SocketAddr) -> Vec<u8> {
         said.truncate(length);
         io::Result::Ok(said)
     };
+
     match ping.await {
         // A Redis reply or error.
         Ok(said) if said.starts_with(b"+") || said.starts_with(b"-") => said,
@@ -85,21 +87,22 @@ pub(crate) async fn speaks_tls(endpoint: &Endpoint) -> bool {
     let Endpoint::Tcp { host, port } = endpoint else {
         return false;
     };
-    let shaking_hands = async {
-        let (first, config) = (
-            FirstBytes::default(),
-            crate::node::redis::connect::tls::probe_config().ok()?,
-        );
+    let handshake = async {
+        let first = FirstBytes::default();
+        let config = crate::node::redis::connect::tls::probe_config().ok()?;
         let name = rustls::pki_types::ServerName::try_from(host.clone()).ok()?;
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
+
         // The handshake always fails. Only the first bytes of the answer matter.
-        let _ = connector
-            .connect(name, first.record(connect_tcp(host, *port).await.ok()?))
-            .await;
+        let stream = first.record(connect_tcp(host, *port).await.ok()?);
+        let _ = connector.connect(name, stream).await;
+
+        // A TLS record begins with its type (alert or handshake) and the major version.
         Some(matches!(first.read().as_slice(), [0x15 | 0x16, 0x03, ..]))
     };
+
     matches!(
-        tokio::time::timeout(PROBE, shaking_hands).await,
+        tokio::time::timeout(TLS_PROBE_TIMEOUT, handshake).await,
         Ok(Some(true))
     )
 }
@@ -111,9 +114,10 @@ pub(crate) async fn speaks_tls(_: &Endpoint) -> bool {
 
 /// Connects to the first of the name's addresses that answers.
 async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
-    let mut addresses = LatencyEstimate::step(look_up(host, port))
+    let mut addresses = LatencyEstimate::step(resolve(host, port))
         .await?
-        .take(MOST_ADDRESSES);
+        .take(MAX_ADDRESSES);
+
     let (first, second) = (addresses.next(), addresses.next());
     let stream = match (first, second) {
         (None, _) => return Err(io::Error::other("no address found for host")),
@@ -125,11 +129,12 @@ async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
             .await?
         }
     };
-    tune(&stream);
+
+    set_socket_options(&stream);
     Ok(stream)
 }
 
-async fn look_up(host: &str, port: u16) -> io::Result<std::vec::IntoIter<SocketAddr>> {
+async fn resolve(host: &str, port: u16) -> io::Result<std::vec::IntoIter<SocketAddr>> {
     if let Ok(address) = host.parse() {
         return Ok(vec![SocketAddr::new(address, port)].into_iter());
     }
@@ -142,6 +147,7 @@ async fn first_to_answer(addresses: impl Iterator<Item = SocketAddr>) -> io::Res
     for address in addresses {
         connecting.spawn(TcpStream::connect(address));
     }
+
     let mut failure = io::Error::other("no address found for host");
     while let Some(connected) = connecting.join_next().await {
         match connected.map_err(io::Error::other) {
@@ -156,8 +162,8 @@ async fn first_to_answer(addresses: impl Iterator<Item = SocketAddr>) -> io::Res
 /// within seconds, even without requests.
 ///
 /// A system may refuse any of these options, as Windows Server 2016 does the number of probes.
-/// Locks are safe without them, because each request has a time-out.
-fn tune(stream: &TcpStream) {
+/// Locks are safe without them, because each request has a timeout.
+fn set_socket_options(stream: &TcpStream) {
     let _ = stream.set_nodelay(true);
     let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new()
@@ -187,7 +193,7 @@ impl FirstBytes {
         self.0.lock().clone()
     }
 
-    /// Replaces them by the first bytes of another connection.
+    /// Replaces the recorded bytes with the first bytes of another connection.
     #[cfg(feature = "tls")]
     pub(crate) fn replace(&self, bytes: Vec<u8>) {
         *self.0.lock() = bytes;
@@ -209,6 +215,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Recorded<S> {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
+
         if let Some(first) = &self.first {
             let mut kept = first.0.lock();
             let room = FirstBytes::KEPT.saturating_sub(kept.len());
@@ -248,7 +255,7 @@ const SILENT_HANDSHAKE: Duration = Duration::from_secs(1);
 
 /// The limit for a handshake that only shows whether the server speaks TLS.
 #[cfg(feature = "tls")]
-const PROBE: Duration = Duration::from_secs(1);
+const TLS_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many of a name's addresses are tried.
-const MOST_ADDRESSES: usize = 8;
+const MAX_ADDRESSES: usize = 8;

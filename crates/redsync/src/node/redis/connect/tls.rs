@@ -1,4 +1,5 @@
-//! TLS: which servers we trust, which certificate we present, and why a handshake failed.
+//! Builds the rustls configuration: which servers the client trusts, and which certificate it
+//! presents. It also classifies failed handshakes, so that a fault can say what to change.
 
 use std::sync::Arc;
 
@@ -29,6 +30,7 @@ pub(crate) fn config(
         }),
         Trust::AcceptAnyCertificate => Arc::new(AcceptAnyCertificate(provider())),
     };
+
     let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
@@ -76,7 +78,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn of_the_system() -> Result<Vec<CertificateDer<'static>>, String> {
+fn system_authorities() -> Result<Vec<CertificateDer<'static>>, String> {
     let found = rustls_native_certs::load_native_certs();
     match found.errors.first() {
         Some(error) if found.certs.is_empty() => Err(format!(
@@ -92,21 +94,25 @@ fn of_the_system() -> Result<Vec<CertificateDer<'static>>, String> {
 /// Builds the client certificate. The error is a message for a person, and names the file.
 pub(crate) fn identity(certificate: &Pem, key: &Pem) -> Result<Identity, String> {
     let provider = provider();
-    let (chain, read) = (certificate.certificates()?, key.private_key()?);
+    let chain = certificate.certificates()?;
+    let private_key = key.private_key()?;
     let mismatch = || {
         format!(
             "{} and {} do not belong together",
             certificate.path, key.path
         )
     };
-    let certified = match CertifiedKey::from_der(chain.clone(), read.clone_key(), &provider) {
+
+    let certified = match CertifiedKey::from_der(chain.clone(), private_key.clone_key(), &provider)
+    {
         Ok(certified) => certified,
         Err(Error::InconsistentKeys(_)) => return Err(mismatch()),
         // This library cannot check a certificate of version 1. The server decides whether to
         // accept it.
         Err(Error::InvalidCertificate(_)) => {
-            let signing = provider.key_provider.load_private_key(read);
+            let signing = provider.key_provider.load_private_key(private_key);
             let signing = signing.map_err(|error| format!("{}: {error}", key.path))?;
+
             // A certificate contains its public key byte for byte.
             let is_in = |public: &[u8], own: &CertificateDer<'_>| {
                 own.windows(public.len()).any(|part| part == public)
@@ -118,6 +124,7 @@ pub(crate) fn identity(certificate: &Pem, key: &Pem) -> Result<Identity, String>
             {
                 return Err(mismatch());
             }
+
             CertifiedKey::new(chain, signing)
         }
         Err(error) => return Err(format!("{}: {error}", certificate.path)),
@@ -144,22 +151,21 @@ impl SignedOrPinned {
     fn new(authorities: Option<&Pem>) -> Result<Self, String> {
         let trusted = match authorities {
             Some(pem) => pem.certificates()?,
-            None => of_the_system()?,
+            None => system_authorities()?,
         };
+
         let mut roots = RootCertStore::empty();
-        match authorities {
-            // A certificate that cannot be an authority can still be the server's own.
-            Some(pem) => {
-                let (added, _) = roots.add_parsable_certificates(trusted.iter().cloned());
-                if added == 0 {
-                    let path = &pem.path;
-                    return Err(format!(
-                        "{path} holds no certificate that can be trusted as an authority"
-                    ));
-                }
-            }
-            None => _ = roots.add_parsable_certificates(trusted.iter().cloned()),
+        let (added, _) = roots.add_parsable_certificates(trusted.iter().cloned());
+        // A certificate that cannot be an authority can still be the server's own.
+        if let Some(pem) = authorities
+            && added == 0
+        {
+            let path = &pem.path;
+            return Err(format!(
+                "{path} holds no certificate that can be trusted as an authority"
+            ));
         }
+
         let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider());
         let signed = signed.build().map_err(|error| error.to_string())?;
         let pinned = if authorities.is_some() {
@@ -202,6 +208,7 @@ impl ServerCertVerifier for SignedOrPinned {
                 verified => verified,
             }
         };
+
         // A provider's servers announce IP addresses, and share the certificate of the endpoint. A
         // server with that key could also answer for the URL's host, so accepting it adds no trust.
         verify(server_name).or_else(|error| match server_name {

@@ -37,10 +37,11 @@ pub(crate) struct TlsSettings {
 }
 
 impl TlsSettings {
-    /// The error is a message for a person, and names the file.
+    /// Builds the settings. The error is a message for a person, and names the file.
     pub(crate) fn new(options: TlsOptions) -> Result<Self, String> {
         let is_verified = options.verifies;
         let has_files = options.authorities.is_some() || options.client.is_some();
+
         let trust = if is_verified {
             Trust::new(options.authorities.as_ref())?
         } else {
@@ -55,6 +56,7 @@ impl TlsSettings {
             identity: identity.transpose()?,
             options,
         };
+
         let configs = Mutex::new(loaded.configs()?);
         Ok(Self {
             is_verified,
@@ -68,8 +70,8 @@ impl TlsSettings {
     pub(crate) async fn config(self: &Arc<Self>, is_announced: bool) -> Arc<ClientConfig> {
         if let Some(files) = &self.files {
             let reading = async {
-                let (mut loaded, settings) =
-                    (Arc::clone(files).lock_owned().await, Arc::clone(self));
+                let mut loaded = Arc::clone(files).lock_owned().await;
+                let settings = Arc::clone(self);
                 let read = move || {
                     if loaded.read_again()
                         && let Ok(configs) = loaded.configs()
@@ -79,9 +81,10 @@ impl TlsSettings {
                 };
                 crate::runtime::fallback::spawn_blocking(read).await
             };
-            // After a time-out, the reader goes on, and a later connection gets its result.
-            let _ = tokio::time::timeout(SLOW_FILES, reading).await;
+            // After a timeout, the reader keeps running, and a later connection gets its result.
+            let _ = tokio::time::timeout(FILE_READ_TIMEOUT, reading).await;
         }
+
         let configs = self.configs.lock();
         Arc::clone(if is_announced {
             &configs.announced
@@ -102,10 +105,11 @@ impl Loaded {
     /// Reads the files, and returns true if something new and usable is in them. Blocks.
     fn read_again(&mut self) -> bool {
         let changes = [self.read_authorities(), self.read_client()];
-        changes
-            .iter()
-            .filter_map(|change| change.as_ref().err())
-            .for_each(|error| events::certificate_file_unusable(error));
+        for change in &changes {
+            if let Err(error) = change {
+                events::certificate_file_unusable(error);
+            }
+        }
         changes.contains(&Ok(true))
     }
 
@@ -117,6 +121,7 @@ impl Loaded {
         if read == *known {
             return Ok(false);
         }
+
         self.trust = Trust::new(Some(&read))?;
         *known = read;
         Ok(true)
@@ -130,6 +135,7 @@ impl Loaded {
         if read == *known {
             return Ok(false);
         }
+
         self.identity = Some(tls::identity(&read.0, &read.1)?);
         *known = read;
         Ok(true)
@@ -152,4 +158,4 @@ struct Configs {
 }
 
 /// A connection waits this long for the files.
-const SLOW_FILES: Duration = Duration::from_millis(500);
+const FILE_READ_TIMEOUT: Duration = Duration::from_millis(500);
