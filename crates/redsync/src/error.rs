@@ -11,13 +11,13 @@ use crate::protocol::{InvalidOption, LockName, Quorum, words};
 
 /// Why a lock could not be acquired, extended, released or inspected.
 ///
-/// [`Display`](fmt::Display) is one complete line for a person. It names each node that did not
-/// agree, and says why. So there is no [`source`](StdError::source) that would repeat it. Programs
-/// decide by [`kind`](Error::kind), and find the nodes' errors in [`nodes`](Error::nodes).
+/// [`Display`](fmt::Display) prints one complete, human-readable line. It names each node that did
+/// not agree, and says why, so there is no [`source`](StdError::source) that would repeat it. In
+/// code, match on [`kind`](Error::kind), and get each node's error from [`nodes`](Error::nodes).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Error {
-    /// Another client holds the lock, or has so many of its nodes that no majority is left. Go's
+    /// Another client holds the lock, or holds it on so many nodes that no majority is left. Go's
     /// redsync: `ErrTaken`.
     #[non_exhaustive]
     Taken {
@@ -28,7 +28,7 @@ pub enum Error {
         /// The nodes that did not agree. Empty for a semaphore, and if the wait ended before any
         /// node had refused.
         nodes: Vec<NodeError>,
-        /// True if the name is of a [semaphore](crate::Semaphore) with too few free slots.
+        /// True if the name belongs to a [semaphore](crate::Semaphore) with too few free slots.
         is_semaphore: bool,
     },
     /// Too many nodes failed. Go's redsync: `ErrFailed`, `ErrExtendFailed`.
@@ -67,8 +67,8 @@ pub enum Error {
         /// The nodes that did not agree.
         nodes: Vec<NodeError>,
     },
-    /// The guard is lost: its time ran out, or a renewal was refused. After `run`, any part of the
-    /// work may be done. Go's redsync: `ErrLockAlreadyExpired`.
+    /// The guard is lost: its time ran out, or a renewal was refused. If `run` returns this, the
+    /// work may be partly or completely done. Go's redsync: `ErrLockAlreadyExpired`.
     Lost(Lost),
     /// The caller cancelled the wait; see [`Mutex::lock_unless`](crate::Mutex::lock_unless).
     #[non_exhaustive]
@@ -121,7 +121,7 @@ pub enum Operation {
     Inspect,
 }
 
-/// The kind of an [`Error`], to decide what to do.
+/// The category of an [`Error`]. Match on it to decide what to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorKind {
@@ -133,14 +133,14 @@ pub enum ErrorKind {
     ValidityExhausted,
     /// [`Error::AlreadyExpired`]: the nodes no longer have the lease.
     AlreadyExpired,
-    /// [`Error::Lost`]: the lock has ended under its guard. The work may be half done.
+    /// [`Error::Lost`]: the lock ended while its guard was in use. The work may be half done.
     Lost,
-    /// [`Error::Cancelled`]: the caller has ended its own wait.
+    /// [`Error::Cancelled`]: the caller cancelled its own wait.
     Cancelled,
     /// [`Error::WouldDeadlock`]: the caller would wait for itself. A retry does not help.
     WouldDeadlock,
-    /// [`Error::InvalidOption`], [`Error::InvalidUrl`] or [`Error::DuplicateNode`]: a mistake of
-    /// the caller.
+    /// [`Error::InvalidOption`], [`Error::InvalidUrl`] or [`Error::DuplicateNode`]: the caller
+    /// passed an invalid argument.
     Invalid,
     /// [`Error::ShutDown`]: the client takes no more locks.
     ShutDown,
@@ -152,15 +152,15 @@ pub enum ErrorKind {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// Another token has the lease there. Go's redsync: `ErrNodeTaken`.
+    /// Another token holds the lease on this node. Go's redsync: `ErrNodeTaken`.
     #[non_exhaustive]
     Taken {
         /// The node.
         node: String,
-        /// Who has the lease.
+        /// Who holds the lease.
         holder: Holder,
     },
-    /// No token has the lease there.
+    /// No token holds the lease on this node.
     #[non_exhaustive]
     NotHeld {
         /// The node.
@@ -180,7 +180,7 @@ pub enum NodeError {
     Timeout {
         /// The node.
         node: String,
-        /// The time-out of the request.
+        /// The request's timeout.
         after: Duration,
     },
     /// The node failed or refused. Go's redsync: `RedisError`.
@@ -188,7 +188,7 @@ pub enum NodeError {
     Failed {
         /// The node.
         node: String,
-        /// The failure. Its own source is the error below it, such as that of a socket.
+        /// The failure. Its own source is the underlying error, such as a socket error.
         source: NodeFault,
     },
 }
@@ -210,7 +210,7 @@ impl Error {
         }
     }
 
-    /// [`Error::Taken`] for a lock.
+    /// Creates an [`Error::Taken`] for a lock that is not a semaphore.
     pub(crate) const fn taken(name: LockName, operation: Operation, nodes: Vec<NodeError>) -> Self {
         Self::Taken {
             name,
@@ -220,7 +220,7 @@ impl Error {
         }
     }
 
-    /// The error's kind.
+    /// Returns the error's kind.
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::Taken { .. } => ErrorKind::Taken,
@@ -238,7 +238,7 @@ impl Error {
         }
     }
 
-    /// The lock that the error is about, if it is about one.
+    /// Returns the name of the lock that the error is about, if there is one.
     pub const fn name(&self) -> Option<&LockName> {
         match self {
             Self::Taken { name, .. }
@@ -259,8 +259,8 @@ impl Error {
         }
     }
 
-    /// How long until enough restarted nodes vote again, if nothing else keeps the caller from the
-    /// lock.
+    /// Returns how long to wait for restarted nodes to vote again, if nothing else prevents the
+    /// acquisition.
     pub(crate) fn wait_for_restarted(&self) -> Option<Duration> {
         let Self::NoQuorum {
             operation: Operation::Lock,
@@ -271,10 +271,13 @@ impl Error {
         else {
             return None;
         };
-        let is_silent = |node: &&NodeError| !node.is_answer() && !node.is_withheld();
-        if nodes.iter().filter(is_silent).count() > Quorum::of(*total).ok()?.tolerated() {
+
+        let has_failed = |node: &&NodeError| !node.is_answer() && !node.is_withheld();
+        let failed = nodes.iter().filter(has_failed).count();
+        if failed > Quorum::of(*total).ok()?.tolerated() {
             return None;
         }
+
         let waits = nodes.iter().filter_map(|node| match node {
             NodeError::Withheld { wait, .. } => *wait,
             _ => None,
@@ -282,9 +285,9 @@ impl Error {
         waits.min()
     }
 
-    /// What a person has to change before the lock can be acquired, for an [`Error::NoQuorum`] that
-    /// waiting does not resolve. If the nodes need different changes, it is what most of them need.
-    /// `None` if a later try may succeed.
+    /// Returns what an operator must change before the lock can be acquired, for an
+    /// [`Error::NoQuorum`] that waiting does not resolve. If the nodes need different changes,
+    /// returns the one that most of them need. Returns `None` if a later try may succeed.
     pub fn remedy(&self) -> Option<Remedy> {
         let Self::NoQuorum { total, nodes, .. } = self else {
             return None;
@@ -295,17 +298,24 @@ impl Error {
         )
     }
 
-    /// True if so many nodes refuse a job because of a clock that no majority is left.
+    /// Returns true if so many nodes refuse a job because of a clock that no majority is left.
     fn is_about_clock(&self) -> bool {
         let Self::NoQuorum { total, nodes, .. } = self else {
             return false;
         };
+
         // A fault with a remedy is about the clock of a local store, and not about a job.
-        let is_about_clock = |node: &&NodeError| matches!(node, NodeError::Failed { source, .. } if source.code() == Some("CLOCK") && source.remedy().is_none());
+        let is_about_clock = |node: &&NodeError| match node {
+            NodeError::Failed { source, .. } => {
+                source.code() == Some("CLOCK") && source.remedy().is_none()
+            }
+            _ => false,
+        };
+
         nodes.iter().filter(is_about_clock).count() > total - Quorum::majority_of(*total)
     }
 
-    /// The nodes that did not agree. Empty if no request was sent.
+    /// Returns the errors of the nodes that did not agree. Empty if no request was sent.
     pub fn nodes(&self) -> &[NodeError] {
         match self {
             Self::Taken { nodes, .. }
@@ -317,7 +327,7 @@ impl Error {
 }
 
 impl NodeError {
-    /// The node's name.
+    /// Returns the node's name.
     pub fn node(&self) -> &str {
         match self {
             Self::Taken { node, .. }
@@ -328,7 +338,8 @@ impl NodeError {
         }
     }
 
-    /// What a person has to change before this node can agree. `None` if a later try may succeed.
+    /// Returns what an operator must change before this node can agree, or `None` if a later try
+    /// may succeed.
     pub fn remedy(&self) -> Option<Remedy> {
         match self {
             Self::Failed { source, .. } => source.remedy(),
@@ -340,17 +351,17 @@ impl NodeError {
         }
     }
 
-    /// True if the node certainly did not apply the request.
+    /// Returns true if the node certainly did not apply the request.
     pub(crate) fn is_certainly_unapplied(&self) -> bool {
         matches!(self, Self::Failed { source, .. } if source.applied() == Applied::No)
     }
 
-    /// True if the node agreed, but its vote does not count.
+    /// Returns true if the node agreed, but its vote does not count.
     pub(crate) const fn is_withheld(&self) -> bool {
         matches!(self, Self::Withheld { .. })
     }
 
-    /// True if the node answered. "Taken" is an answer; a failure or a time-out is not.
+    /// Returns true if the node answered. "Taken" is an answer; a failure or a timeout is not.
     pub(crate) const fn is_answer(&self) -> bool {
         matches!(self, Self::Taken { .. } | Self::NotHeld { .. })
     }
@@ -410,6 +421,7 @@ impl fmt::Display for Error {
                     .map(NodeError::node)
                     .collect::<Vec<_>>()
                     .join(", ");
+
                 write!(
                     f,
                     "job {name:?} is in doubt: new or restarted nodes ({restarted}) may have forgotten its last run"
@@ -442,6 +454,7 @@ impl fmt::Display for Error {
                     Some(name) => write!(f, "no quorum to {operation} lock {name:?}")?,
                     None => write!(f, "no quorum to {operation}")?,
                 }
+
                 let needed = Quorum::majority_of(*total);
                 let failed = nodes.iter().filter(|node| !node.is_answer()).count();
                 let is_withheld = nodes.iter().any(NodeError::is_withheld);
@@ -468,6 +481,7 @@ impl fmt::Display for Error {
                         )?;
                     }
                 }
+
                 Nodes(nodes).fmt(f)
             }
             Self::ValidityExhausted { name, took } => {
@@ -516,12 +530,13 @@ impl fmt::Display for Error {
     }
 }
 
-/// The holder, if all nodes name the same one.
+/// Returns the holder, if all nodes report the same one.
 fn only_holder(nodes: &[NodeError]) -> Option<&Holder> {
     let mut holders = nodes.iter().map(|node| match node {
         NodeError::Taken { holder, .. } => Some(holder),
         _ => None,
     });
+
     let first = holders.next()??;
     holders
         .all(|other| other.is_some_and(|other| other.token() == first.token()))
@@ -541,21 +556,26 @@ impl fmt::Display for HolderName<'_> {
     }
 }
 
-/// Displays the nodes' errors after a colon, with nodes of the same cause in one group. Empty
-/// without errors.
+/// Displays the nodes' errors after a colon, grouped by cause. Displays nothing if there are no
+/// errors.
 struct Nodes<'a>(&'a [NodeError]);
 
 impl fmt::Display for Nodes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut groups: Vec<Vec<&NodeError>> = Vec::new();
         for node in self.0 {
-            match groups.iter_mut().find(|group| group[0].has_cause_of(node)) {
+            match groups
+                .iter_mut()
+                .find(|group| group[0].has_same_cause(node))
+            {
                 Some(group) => group.push(node),
                 None => groups.push(vec![node]),
             }
         }
+
         for (index, group) in groups.iter().enumerate() {
             f.write_str(if index == 0 { ": " } else { "; " })?;
+
             // For a group of restarted nodes, the message shows the longest wait.
             let wait = |node: &&&NodeError| match node {
                 NodeError::Withheld { wait, .. } => *wait,
@@ -564,24 +584,25 @@ impl fmt::Display for Nodes<'_> {
             let Some(last) = group.iter().max_by_key(wait) else {
                 continue;
             };
+
             let names: Vec<&str> = group.iter().map(|node| node.node()).collect();
             let each = if group.len() > 1 { "each of " } else { "" };
-            write!(f, "{each}{}{}", names.join(", "), last.after_name())?;
+            write!(f, "{each}{}{}", names.join(", "), last.message_after_name())?;
         }
         Ok(())
     }
 }
 
 impl NodeError {
-    /// The message after the node's name.
-    fn after_name(&self) -> String {
+    /// Returns the part of the message that follows the node's name.
+    fn message_after_name(&self) -> String {
         self.to_string().split_off(self.node().len())
     }
 
-    fn has_cause_of(&self, other: &Self) -> bool {
+    fn has_same_cause(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Withheld { wait: Some(_), .. }, Self::Withheld { wait: Some(_), .. }) => true,
-            _ => self.after_name() == other.after_name(),
+            _ => self.message_after_name() == other.message_after_name(),
         }
     }
 }
@@ -657,21 +678,22 @@ impl Lost {
         }
     }
 
-    /// The lock.
+    /// Returns the lock's name.
     pub const fn name(&self) -> &LockName {
         &self.name
     }
 
-    /// True if the guard was released or converted to a lease, rather than lost.
+    /// Returns true if the guard was released or converted to a lease, rather than lost.
     pub const fn was_released(&self) -> bool {
         self.was_released
     }
 
-    /// The error of the last renewal or extension, if it failed, also when the guard was released
-    /// after that. [`Error::ShutDown`] for blocking work that a shutdown has told to stop.
+    /// Returns the error of the last renewal or extension if it failed, even if the guard was
+    /// released afterwards. For blocking work that a shutdown has told to stop, this is
+    /// [`Error::ShutDown`].
     ///
-    /// `None` if the lock's time ran out without a renewal: the lock is not renewed, or the process
-    /// was paused.
+    /// Returns `None` if the lock's time ran out without a renewal, because renewal is off or the
+    /// process was paused.
     pub fn cause(&self) -> Option<&Error> {
         self.cause.as_deref()
     }

@@ -41,7 +41,8 @@ pub(crate) fn acquired(
     waited: impl Fn() -> Duration,
     remaining: impl Fn() -> Duration,
 ) {
-    let (waited_ms, remaining_ms) = (|| millis(waited()), || millis(remaining()));
+    let waited_ms = || millis(waited());
+    let remaining_ms = || millis(remaining());
     tracing::debug!(lock = %EscapedName(lock), outcome = "acquired", tries, waited_ms = waited_ms(), remaining_ms = remaining_ms(), "lock acquired");
     metric::acquisition("acquired", waited);
 }
@@ -98,6 +99,7 @@ pub(crate) fn waits_behind_data(lock: &LockName, refusal: &Error) -> bool {
     let Some(node) = refusal.nodes().iter().find(has_data).map(NodeError::node) else {
         return false;
     };
+
     tracing::warn!(lock = %EscapedName(lock), node, "waiting behind a key that seems to be no lock");
     true
 }
@@ -111,28 +113,25 @@ pub(crate) fn withheld(lock: &LockName, node: &dyn fmt::Display, wait: Option<Du
 /// A renewal succeeded. `again` is true after a failed one.
 pub(crate) fn renewed(lock: &LockName, remaining: Duration, again: bool) {
     let remaining_ms = millis(remaining);
-    match again {
-        true => {
-            tracing::info!(lock = %EscapedName(lock), outcome = "renewed", remaining_ms, "lock renewed again")
-        }
-        false => {
-            tracing::trace!(lock = %EscapedName(lock), outcome = "renewed", remaining_ms, "lock renewed")
-        }
+    if again {
+        tracing::info!(lock = %EscapedName(lock), outcome = "renewed", remaining_ms, "lock renewed again");
+    } else {
+        tracing::trace!(lock = %EscapedName(lock), outcome = "renewed", remaining_ms, "lock renewed");
     }
+
     metric::renewal("renewed");
 }
 
 /// A renewal failed. `is_first` is true if the previous one succeeded.
 pub(crate) fn not_renewed(lock: &LockName, remaining: Duration, error: &Error, is_first: bool) {
-    let (outcome, remaining_ms) = (outcome(error), millis(remaining));
-    match is_first {
-        true => {
-            tracing::warn!(lock = %EscapedName(lock), outcome, remaining_ms, %error, "lock not renewed")
-        }
-        false => {
-            tracing::debug!(lock = %EscapedName(lock), outcome, remaining_ms, %error, "lock not renewed")
-        }
+    let outcome = outcome(error);
+    let remaining_ms = millis(remaining);
+    if is_first {
+        tracing::warn!(lock = %EscapedName(lock), outcome, remaining_ms, %error, "lock not renewed");
+    } else {
+        tracing::debug!(lock = %EscapedName(lock), outcome, remaining_ms, %error, "lock not renewed");
     }
+
     metric::renewal(outcome);
 }
 
@@ -147,9 +146,10 @@ pub(crate) fn fences_differ(lock: &LockName, number: Fence) {
     metric::fences_differ();
 }
 
-/// A guard was lost. `error` is that of its last renewal, or of its release.
+/// A guard was lost. `error` comes from its last renewal, or from its release.
 pub(crate) fn lost(lock: &LockName, reason: LossReason, error: Option<&Error>, held: Duration) {
-    let (reason, error) = (reason.text(), error.map(tracing::field::display));
+    let reason = reason.text();
+    let error = error.map(tracing::field::display);
     tracing::error!(lock = %EscapedName(lock), reason, held_ms = millis(held), remaining_ms = 0, error, "lock lost");
     metric::loss();
 }
@@ -203,7 +203,8 @@ pub(crate) fn job_failed(lock: &LockName) {
     tracing::warn!(lock = %EscapedName(lock), "job failed");
 }
 
-/// The nodes cannot say whether a job has run, and it `runs` or is skipped all the same.
+/// The nodes cannot say whether a job has run. `runs` is true if it runs anyway, and false if it is
+/// skipped.
 pub(crate) fn job_in_doubt(lock: &LockName, runs: bool) {
     tracing::warn!(lock = %EscapedName(lock), runs, "job is in doubt");
 }
@@ -293,12 +294,13 @@ pub(crate) fn connected(node: &str, failures: u32, health_warnings: &[String]) {
         0 => tracing::debug!(node, "node connected"),
         _ => tracing::info!(node, failures, "node is back"),
     }
+
     for warning in health_warnings {
         tracing::warn!(node, warning, "node is unfit to hold locks");
     }
 }
 
-/// An open connection could not log in with the present credentials. It stays logged in with the
+/// An open connection could not log in with the current credentials. It stays logged in with the
 /// previous ones.
 #[cfg(feature = "redis")]
 pub(crate) fn login_not_renewed(node: &str, fault: &NodeFault) {
@@ -510,6 +512,7 @@ mod metric {
                 description
             ));
         }
+
         let times = [
             (
                 WAIT_SECONDS,
@@ -531,6 +534,7 @@ mod metric {
                 description
             ));
         }
+
         for outcome in ACQUISITIONS {
             both!(metrics::counter!(ACQUISITIONS_TOTAL, "outcome" => outcome).increment(0));
         }
@@ -540,6 +544,7 @@ mod metric {
         both!(metrics::counter!(LOSSES_TOTAL).increment(0));
         both!(metrics::counter!(MISSED_HAND_OVERS_TOTAL).increment(0));
         both!(metrics::counter!(FENCE_CONFIRMATIONS_TOTAL).increment(0));
+
         for node in nodes {
             let node = node.to_string();
             both!(metrics::counter!(WITHHELD_VOTES_TOTAL, "node" => node.clone()).increment(0));
@@ -578,7 +583,7 @@ mod metric {
         ));
         both!(metrics::gauge!(NAME, &job_labels(job)).set(Duration::from_secs(due)));
 
-        // An alert sees the first increase of a counter only if that was 0 before.
+        // An alert sees a counter's first increase only if the counter was already reported as 0.
         for outcome in ["succeeded", "failed"] {
             count_job_runs(job, outcome, 0);
         }
@@ -596,6 +601,7 @@ mod metric {
 
         let mut labels = job_labels(job);
         labels.push(("outcome", outcome.to_owned()));
+
         both!(metrics::describe_counter!(
             NAME,
             metrics::Unit::Count,
@@ -649,6 +655,7 @@ mod metric {
             ];
             both!(metrics::counter!(NODE_ERRORS_TOTAL, &labels).increment(1));
         }
+
         let node = Arc::<str>::from(node);
         both!(
             metrics::histogram!(NODE_SECONDS, "node" => Arc::clone(&node), "operation" => operation)

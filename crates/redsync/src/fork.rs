@@ -11,20 +11,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Detects a fork since the last call. If there was one, reseeds the generator and counts it. Call
 /// this before creating a client.
 pub(crate) fn notice() {
-    let (known, pid) = (
-        PROCESS.load(Ordering::Acquire),
-        u64::from(std::process::id()),
-    );
+    let known = PROCESS.load(Ordering::Acquire);
+    let pid = u64::from(std::process::id());
     if known >> 32 == pid {
         return;
     }
+
     // Reseeds at the first call too, because a parent without a client may have used the generator.
     // If the system's generator fails, the process id still distinguishes this process from its
     // siblings.
-    SALT.store(
-        rand::rng().reseed().map_or(pid, |()| rand::random()),
-        Ordering::Relaxed,
-    );
+    let salt = rand::rng().reseed().map_or(pid, |()| rand::random());
+    SALT.store(salt, Ordering::Relaxed);
+
     let forks = if known == 0 {
         0
     } else {
@@ -50,40 +48,42 @@ pub(crate) fn salt(random: &mut [u8]) {
 }
 
 /// A static value that each forked process initialises again. A child never uses its parent's
-/// value, whose mutexes may stay locked for ever.
+/// value, whose mutexes may stay locked forever.
 pub(crate) struct PerProcess<T> {
     value: OnceLock<T>,
-    of_child: OnceLock<Box<Self>>,
+    child: OnceLock<Box<Self>>,
 }
 
 impl<T> PerProcess<T> {
     pub(crate) const fn new() -> Self {
         Self {
             value: OnceLock::new(),
-            of_child: OnceLock::new(),
+            child: OnceLock::new(),
         }
     }
 
     pub(crate) fn get(&self) -> Option<&T> {
-        self.after(forks()).get()
+        self.generation(forks()).get()
     }
 
     pub(crate) fn get_or_init(&self, make: impl FnOnce() -> T) -> &T {
         if let Some(value) = self.get() {
             return value;
         }
+
         // Records this process's id, so that a child can detect that the value belongs to its
         // parent.
         notice();
-        self.after(forks()).get_or_init(make)
+        self.generation(forks()).get_or_init(make)
     }
 
-    fn after(&self, forks: u32) -> &OnceLock<T> {
-        &(0..forks)
-            .fold(self, |parent, _| {
-                parent.of_child.get_or_init(|| Box::new(Self::new()))
-            })
-            .value
+    /// Returns the cell of the process that is `forks` generations below the first one.
+    fn generation(&self, forks: u32) -> &OnceLock<T> {
+        let mut current = self;
+        for _ in 0..forks {
+            current = current.child.get_or_init(|| Box::new(Self::new()));
+        }
+        &current.value
     }
 }
 
@@ -104,10 +104,10 @@ mod tests {
     #[test]
     fn a_child_does_not_get_the_value_of_its_parent() {
         let values = PerProcess::new();
-        values.after(0).get_or_init(|| "parent");
+        values.generation(0).get_or_init(|| "parent");
 
-        assert_eq!(values.after(1).get_or_init(|| "child"), &"child");
-        assert_eq!(values.after(2).get(), None);
-        assert_eq!(values.after(0).get(), Some(&"parent"));
+        assert_eq!(values.generation(1).get_or_init(|| "child"), &"child");
+        assert_eq!(values.generation(2).get(), None);
+        assert_eq!(values.generation(0).get(), Some(&"parent"));
     }
 }

@@ -1,6 +1,6 @@
-//! Read-only views of locks: what [`Redsync::inspect`](crate::Redsync::inspect),
+//! Read-only views of locks, as returned by [`Redsync::inspect`](crate::Redsync::inspect),
 //! [`Redsync::list`](crate::Redsync::list), [`Redsync::jobs`](crate::Redsync::jobs) and
-//! [`Redsync::health_warnings`](crate::Redsync::health_warnings) return.
+//! [`Redsync::health_warnings`](crate::Redsync::health_warnings).
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {

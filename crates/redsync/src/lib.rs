@@ -28,7 +28,7 @@
 //! | skip the work if the lock is taken | [`Mutex::try_run`] |
 //! | lock, and get a [`Guard`] to release later | [`Mutex::lock`] |
 //! | reject late writes of paused holders, with a fencing token | [`Mutex::fenced`] |
-//! | run a job on one machine in each period | [`Redsync::once`]; with a crontab's schedule, `Redsync::once_at` (feature `schedule`) |
+//! | run a job on one machine in each period | [`Redsync::once`]; for a cron schedule, `Redsync::once_at` (feature `schedule`) |
 //! | elect a leader, and learn who leads | [`Redsync::election`] |
 //! | tell a taken lock from a lost one, or from an outage | [`Error`], by its [`kind`](Error::kind) |
 //!
@@ -36,9 +36,9 @@
 //!
 //! | to | use |
 //! | --- | --- |
-//! | run work that blocks under a lock | [`Mutex::run_blocking`] |
+//! | run blocking work under a lock | [`Mutex::run_blocking`] |
 //! | fail at once if the lock is taken | [`Mutex::lock_now`] |
-//! | wait by retries, with delays of your choice | [`Wait`] |
+//! | poll for a lock, with delays of your choice | [`Wait`] |
 //! | stop work if the lock is lost | [`Guard::run`], [`Guard::lost`] |
 //! | stop cleanly before the lock is lost | [`Guard::at_risk`] |
 //! | compare fencing tokens in a resource of your own | [`FenceCheck`] |
@@ -60,7 +60,7 @@
 //!   long, the guard is lost on time by the local clock, even if all servers hang.
 //! * **Fair waiting.** Nodes serve waiters in the order of arrival. A release hands the lock to the
 //!   next one in one round trip.
-//! * **Clean-up.** A cancelled call, a failed attempt or a dropped guard releases its leases. At
+//! * **Cleanup.** A cancelled call, a failed attempt or a dropped guard releases its leases. At
 //!   worst, they expire.
 //! * **Slow nodes.** A hung or dead minority delays no lock.
 //! * **Restarts.** With several nodes, a restarted node does not vote until the leases it may have
@@ -70,19 +70,19 @@
 //!
 //! * A paused process can resume after its lock has expired, and still write. Only a resource that
 //!   compares [fences](Mutex::fenced) can reject the write.
-//! * A server that was flushed, or that evicts keys, votes without its leases.
+//! * A server that was flushed, or that evicts keys, still votes although it has lost its leases.
 //!   [`Redsync::health_warnings`] reports such servers.
 //! * Programs that use other libraries poll. On a busy lock they may never succeed, unless you set
 //!   [`barging`](Mutex::barging).
 //!
-//! `docs/safety.md` in the repository gives the reasons, and `docs/troubleshooting.md` is for
-//! operators.
+//! See `docs/safety.md` in the repository for the reasons, and `docs/troubleshooting.md` for help
+//! with operations.
 //!
 //! # Modules
 //!
-//! The root has everything for taking locks. [`inspect`] has the results of queries about locks,
-//! [`node`] the contract for stores of your own, `redis` the nodes on Redis and Valkey, and
-//! [`clock`] the clocks.
+//! The crate root exports everything that you need to take locks. [`inspect`] contains the results
+//! of queries about locks, and [`node`] defines the interface for your own stores. `redis` provides
+//! the Redis and Valkey nodes, and [`clock`] provides the clocks.
 //!
 //! # Features
 //!
@@ -90,10 +90,10 @@
 //! | --- | --- | --- |
 //! | `redis` | the module `redis`, and `redis://` and `valkey://` URLs | yes |
 //! | `tls` | `rediss://` and `valkeys://` URLs, with rustls | |
-//! | `redis-rs` | `redis::RedisRs`: locks on a connection of the redis crate | |
+//! | `redis-rs` | `redis::RedisRs`: locks over a connection from the redis crate | |
 //! | `sqlite` | `sqlite://` URLs: one machine, many processes | |
 //! | `blocking` | the module `blocking`: the same interface without async | |
-//! | `schedule` | jobs with a crontab's schedule: `Redsync::once_at`, `Once::repeat` | |
+//! | `schedule` | jobs with a cron schedule: `Redsync::once_at`, `Once::repeat` | |
 //! | `serde` | `Serialize` and `Deserialize` for [`Lease`] and [`Fence`] | |
 //! | `metrics` | metrics through the `metrics` facade, 0.24 and 0.25; `docs/monitoring.md` lists their names | |
 //!

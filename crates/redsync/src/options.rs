@@ -13,11 +13,11 @@ use crate::error::Lost;
 use crate::node::Succession;
 use crate::wait::Wait;
 
-/// Options for a lock, as a value: keep it, and use it for many locks with
+/// A reusable set of lock options. Apply it to any number of locks with
 /// [`Mutex::with`](crate::Mutex::with).
 ///
-/// [`Mutex`](crate::Mutex) has the same methods. A wrong value is an error when the lock is first
-/// used. Go's redsync: `Option`, `OptionFunc`.
+/// [`Mutex`](crate::Mutex) has the same methods. An invalid value causes an error when the lock is
+/// first used. Go's redsync: `Option`, `OptionFunc`.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -102,7 +102,7 @@ impl LockOptions {
     /// The default expiry: 8 s.
     pub const DEFAULT_EXPIRY: Duration = Duration::from_secs(8);
 
-    /// The default options.
+    /// Creates the default options.
     pub fn new() -> Self {
         Self::default()
     }
@@ -133,16 +133,16 @@ impl Default for LockOptions {
     }
 }
 
-/// Generates the setters for `$carrier`. `$options` is the path of fields that leads to its
+/// Generates the setters for `$target`. `$options` is the path of fields that leads to its
 /// [`LockOptions`].
 macro_rules! option_methods {
-    ([$($parameter:ident)?] $carrier:ty, $($options:ident).*) => {
+    ([$($parameter:ident)?] $target:ty, $($options:ident).*) => {
         /// # Lock options
         #[allow(clippy::double_must_use, reason = "only some of the types are `must_use` themselves")]
-        impl $(<$parameter>)? $carrier {
-            /// How long `lock` waits for a lock that is taken, and in which way: a
-            /// [`Duration`](std::time::Duration), or a [`Wait`](crate::Wait). Default: in the
-            /// queue, for as long as it takes.
+        impl $(<$parameter>)? $target {
+            /// Sets how long `lock` waits for a lock that is taken, and how it waits. Takes a
+            /// [`Duration`](std::time::Duration) or a [`Wait`](crate::Wait). Default: wait in the
+            /// queue, with no limit.
             ///
             /// Go's redsync: `WithTries`, `WithRetryDelay`, `WithRetryDelayFunc`; a context with a
             /// deadline.
@@ -152,7 +152,7 @@ macro_rules! option_methods {
                 self
             }
 
-            /// How long a lease lasts unless it is renewed: 3 ms to 2⁵³ ms. Default: 8 s.
+            /// Sets how long a lease lasts unless it is renewed: 3 ms to 2⁵³ ms. Default: 8 s.
             ///
             /// If a holder crashes, the lock is free after this time, unless there is a
             /// [`lock_delay`](Self::lock_delay). All clients of a lock should use the same expiry;
@@ -165,9 +165,10 @@ macro_rules! option_methods {
                 self
             }
 
-            /// How long renewal may keep the lock held after its acquisition: at least the expiry.
-            /// Then the guard is lost, and the next client gets the lock. Default: no limit, so a
-            /// task that hangs holds its lock until the process ends.
+            /// Limits how long renewal may keep the lock held after its acquisition. The limit must
+            /// be at least the expiry. When it is reached, the guard is lost, and the next client
+            /// gets the lock. Default: no limit, so a task that hangs holds its lock until the
+            /// process ends.
             ///
             /// It does not limit [`Guard::extend`](crate::Guard::extend).
             #[must_use]
@@ -176,22 +177,23 @@ macro_rules! option_methods {
                 self
             }
 
-            /// How long the lock stays closed after its acquisition, even if it is released
-            /// earlier: at most [`max_hold`](Self::max_hold). Default: no minimum.
+            /// Sets a minimum time after the acquisition during which nobody else can acquire the
+            /// lock, even if it is released earlier. The time must not exceed
+            /// [`max_hold`](Self::max_hold). Default: no minimum.
             ///
-            /// A short job that ten machines start at once would otherwise run ten times, because
-            /// each release hands the lock to the next waiter. With `hold_at_least`, such a release
-            /// returns at once, and no client gets the lock for the rest of the time. Let the
-            /// others give up by then: use [`try_lock`](crate::Mutex::try_lock), or a short
-            /// [`wait`](Self::wait).
+            /// Without it, a short job that ten machines start at once runs ten times, because each
+            /// release hands the lock to the next waiter. With `hold_at_least`, an early release
+            /// returns at once, but no client gets the lock for the rest of the time. Make sure
+            /// that the others give up by then: use [`try_lock`](crate::Mutex::try_lock), or a
+            /// short [`wait`](Self::wait).
             ///
-            /// The time counts from when the caller gets the guard, or
-            /// [adopts](crate::Mutex::adopt) the lease. A lock that was lost is not kept closed. If
-            /// the holder crashes, its lock is free after the expiry. **Do not** use it to run a
-            /// job exactly once in a period: a caller that comes later still gets its turn.
-            /// [`Once`](crate::Once) is for that.
+            /// The time starts when the caller gets the guard, or [adopts](crate::Mutex::adopt) the
+            /// lease. It does not apply to a lock that was lost: if the holder crashes, its lock is
+            /// free after the expiry. **Do not** use it to run a job exactly once in a period,
+            /// because a caller that comes later still gets the lock. Use [`Once`](crate::Once) for
+            /// that.
             ///
-            /// A restarted node may have forgotten a closed lock, so the
+            /// A restarted node may have forgotten such a lock, so the
             /// [`restart_guard`](Self::restart_guard) also covers this time. A client that takes
             /// the same lock without this option needs a [`max_expiry`](crate::Builder::max_expiry)
             /// of this length.
@@ -201,31 +203,31 @@ macro_rules! option_methods {
                 self
             }
 
-            /// The label that tells people who holds the lock. It is part of each token: 1 to 128
-            /// bytes, printable, without blanks. Default: `host:pid`.
+            /// Sets the label that tells people who holds the lock. It becomes part of each token,
+            /// and must be 1 to 128 bytes of printable text without spaces. Default: `host:pid`.
             #[must_use]
             pub fn owner(mut self, label: impl Into<String>) -> Self {
                 self $(.$options)* .owner = Some(label.into());
                 self
             }
 
-            /// A description of the holder's work, for people, such as `nightly backup of db-3`: 1
-            /// to 256 bytes without control characters. Default: none.
+            /// Sets a human-readable description of the holder's work, such as
+            /// `nightly backup of db-3`: 1 to 256 bytes without control characters. Default: none.
             ///
-            /// It is part of each token, so it costs no request.
-            /// [`Holder::payload`](crate::inspect::Holder::payload) returns it. It stays the same
-            /// while the lock is held. Keep data that changes under a key of your own.
+            /// It is part of each token, so it needs no extra request.
+            /// [`Holder::payload`](crate::inspect::Holder::payload) returns it. It cannot change
+            /// while the lock is held, so store changing data under a key of your own.
             #[must_use]
             pub fn payload(mut self, text: impl Into<String>) -> Self {
                 self $(.$options)* .payload = Some(text.into());
                 self
             }
 
-            /// A function that is called when a guard is lost, right after
+            /// Sets a callback that runs when a guard is lost, right after
             /// [`Guard::lost`](crate::Guard::lost) completes. It is called once for each lost
             /// guard, and not when a guard is released.
             ///
-            /// **It must not block.** It runs in the background, and the functions of other guards
+            /// **It must not block.** It runs in the background, and the callbacks of other guards
             /// wait for it.
             #[must_use]
             pub fn on_lost(mut self, function: impl Fn(&$crate::error::Lost) + Send + Sync + 'static) -> Self {
@@ -233,9 +235,9 @@ macro_rules! option_methods {
                 self
             }
 
-            /// Whether guards renew themselves in the background, each time a third of the expiry
-            /// has passed. Default: on. If off, a guard lasts for its expiry unless the caller
-            /// [extends](crate::Guard::extend) it, as in Go's redsync.
+            /// Sets whether guards renew themselves in the background, each time a third of the
+            /// expiry has passed. Default: on. If off, a guard lasts for its expiry unless the
+            /// caller [extends](crate::Guard::extend) it, as in Go's redsync.
             #[must_use]
             pub fn renew(mut self, renew: bool) -> Self {
                 self $(.$options)* .renew = renew;
@@ -245,29 +247,31 @@ macro_rules! option_methods {
 
         /// # Rare lock options
         #[allow(clippy::double_must_use, reason = "only some of the types are `must_use` themselves")]
-        impl $(<$parameter>)? $carrier {
-            /// How much longer than its expiry a lock stays closed if its holder **loses** it:
-            /// through a crash, a suspended machine or a broken network. Default: 0. The lock also
-            /// stays closed for this long after a `run` whose future was dropped. After any other
+        impl $(<$parameter>)? $target {
+            /// Sets an extra delay before anyone can acquire a lock that its holder has **lost**,
+            /// whether through a crash, a suspended machine or a broken network. The delay starts
+            /// when the expiry ends. Default: 0.
+            ///
+            /// The delay also applies after a `run` whose future was dropped. After any other
             /// release, the next client gets the lock at once.
             ///
-            /// Use it if the lock protects something that cannot compare [fences](crate::Fence):
-            /// mail, a printer, another company's interface. Requests that a lost holder has sent
-            /// then have this time to arrive, or to time out. Choose more than the longest timeout
-            /// of such a request. **Do not** use it in place of fences where the resource can
-            /// compare them: a process may be paused for longer than any delay.
+            /// Use it if the lock protects something that cannot compare [fences](crate::Fence),
+            /// such as email, a printer or a third-party API. It gives the requests that a lost
+            /// holder has already sent time to arrive, or to time out. Choose a delay longer than
+            /// the longest timeout of such a request. **Do not** use it instead of fences where the
+            /// resource can compare them: a process may be paused for longer than any delay.
             ///
-            /// The nodes keep each lease for the expiry plus the delay, and the client trusts it
-            /// for the expiry only. So after each crash, waiters also wait for the delay.
-            /// [`max_expiry`](crate::Builder::max_expiry) must be at least the sum of both.
+            /// The nodes keep each lease for the expiry plus the delay, but the client trusts it
+            /// only for the expiry. So after each crash, waiters also wait for the delay.
+            /// [`max_expiry`](crate::Builder::max_expiry) must be at least the sum of the two.
             #[must_use]
             pub fn lock_delay(mut self, delay: std::time::Duration) -> Self {
                 self $(.$options)* .lock_delay = Some(delay);
                 self
             }
 
-            /// Whether a release frees the lock instead of handing it to the next waiter in the
-            /// queue. Default: off.
+            /// Sets whether a release frees the lock instead of handing it to the next waiter in
+            /// the queue. Default: off.
             ///
             /// With hand-over, a busy lock is never free. Programs that poll for it, as other
             /// libraries do, may then never get it. Set this in all redsync clients of a lock that
@@ -275,21 +279,23 @@ macro_rules! option_methods {
             /// to the client whose request arrives first.
             #[must_use]
             pub fn barging(mut self, barging: bool) -> Self {
-                self $(.$options)* .succession = match barging {
-                    true => $crate::node::Succession::Barging,
-                    false => $crate::node::Succession::HandOver,
+                self $(.$options)* .succession = if barging {
+                    $crate::node::Succession::Barging
+                } else {
+                    $crate::node::Succession::HandOver
                 };
                 self
             }
 
-            /// Whether a restarted node must wait before it votes, because it may have forgotten
-            /// another holder. It waits as long as the lock may stay closed, plus the drift
-            /// allowance. That is the longer of two times: the expiry plus the
-            /// [`lock_delay`](Self::lock_delay), and [`hold_at_least`](Self::hold_at_least).
+            /// Sets whether a restarted node must wait before it votes, because it may have
+            /// forgotten another holder. It waits for as long as such a lock could last, plus the
+            /// drift allowance. A lock can last for the expiry plus the
+            /// [`lock_delay`](Self::lock_delay), or for [`hold_at_least`](Self::hold_at_least) if
+            /// that is longer.
             ///
             /// Default: on with several nodes, and if a node can fail over, as with Sentinel. With
-            /// one independent server, only callers that were already waiting behind a holder hold
-            /// back after a restart; `false` turns that off too.
+            /// one independent server, a restart delays only the callers that were already waiting
+            /// behind a holder; `false` turns that off too.
             ///
             /// The time depends on this client's options, unless
             /// [`Builder::max_expiry`](crate::Builder::max_expiry) is longer. So all clients of a
@@ -301,21 +307,22 @@ macro_rules! option_methods {
                 self
             }
 
-            /// Whether a waiter confirms a hand-over with the node before it treats the lock as
-            /// acquired. Default: off. It costs one round trip for each hand-over.
+            /// Sets whether a waiter confirms a hand-over with the node before it treats the lock
+            /// as acquired. Default: off. It costs one round trip for each hand-over.
             ///
-            /// A node announces a hand-over by a message. On a Redis server, other users may have
-            /// the permission to publish such messages. Turn this on if you do not trust them.
-            /// Messages with a fence more than a second ahead of the clock are always confirmed.
+            /// A node announces a hand-over by publishing a message. Other users of a Redis server
+            /// may have permission to publish such messages, so turn this on if you do not trust
+            /// them. Messages with a fence more than a second ahead of the clock are always
+            /// confirmed.
             #[must_use]
             pub fn confirm_grants(mut self, confirm: bool) -> Self {
                 self $(.$options)* .confirm_grants = Some(confirm);
                 self
             }
 
-            /// How long nodes keep the counter of a lock's [fences](crate::Fence) after its last
-            /// use: at least 10 s, and at least the expiry. Default: 30 days. Locks without fences
-            /// have no counter.
+            /// Sets how long nodes keep a lock's [fence](crate::Fence) counter after its last use:
+            /// at least 10 s, and at least the expiry. Default: 30 days. Locks without fences have
+            /// no counter.
             ///
             /// An expired counter restarts at the current time in microseconds. Fences then still
             /// grow, as long as the clocks are accurate to a second. A counter is one small key on
@@ -326,8 +333,8 @@ macro_rules! option_methods {
                 self
             }
 
-            /// Whether a valid guard restores its lease on nodes that lost it or were unreachable.
-            /// Default: on, so that locks survive a rolling restart of the servers.
+            /// Sets whether a valid guard restores its lease on nodes that lost it or were
+            /// unreachable. Default: on, so that locks survive a rolling restart of the servers.
             ///
             /// It does so only after a majority of nodes has confirmed its leases. So it never
             /// revives a lock that is lost.
@@ -339,8 +346,8 @@ macro_rules! option_methods {
                 self
             }
 
-            /// The fraction of the expiry that is allowed for clock drift: 0 or more, less than 1.
-            /// Default: 0.01. Another 2 ms are always added.
+            /// Sets the fraction of the expiry that is reserved for clock drift: at least 0, and
+            /// less than 1. Default: 0.01. Another 2 ms are always added.
             ///
             /// Go's redsync: `WithDriftFactor`, `SetDriftFactor`. Source: Redlock, "Safety
             /// arguments".
@@ -350,8 +357,8 @@ macro_rules! option_methods {
                 self
             }
 
-            /// The time-out of a request to a connected node, as a fraction of the expiry: more
-            /// than 0, less than 1. Default: 0.05. The time-out is clamped to between 50 ms and
+            /// Sets the timeout of a request to a connected node, as a fraction of the expiry: more
+            /// than 0, and less than 1. Default: 0.05. The timeout is clamped to between 50 ms and
             /// 2 s, and is never longer than the expiry.
             ///
             /// On a busy machine, a lock with an expiry of a second or less may need a larger
@@ -364,9 +371,9 @@ macro_rules! option_methods {
                 self
             }
 
-            /// Whether a call returns as soon as the result is certain, while slow nodes finish in
-            /// the background. Default: on. If off, a call waits for every node, up to its timeout.
-            /// An error then says what each node answered.
+            /// Sets whether a call returns as soon as the result is certain, while slow nodes
+            /// finish in the background. Default: on. If off, a call waits for every node, up to
+            /// its timeout. An error then says what each node answered.
             ///
             /// Go's redsync: `WithFailFast`.
             #[must_use]
@@ -383,8 +390,9 @@ macro_rules! option_methods {
                 self
             }
 
-            /// A function that makes the tokens, in place of [random ones](crate::Token::drawn). It
-            /// is called once for each attempt, and returns 1 to 512 bytes.
+            /// Sets a function that generates the tokens, instead of [random
+            /// ones](crate::Token::drawn). It is called once for each attempt, and must return 1 to
+            /// 512 bytes.
             ///
             /// **It must never return the same text twice.** Nodes cannot distinguish two clients
             /// with the same token, and grant the lock to both.

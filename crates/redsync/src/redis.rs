@@ -1,10 +1,10 @@
 //! Nodes on Redis and Valkey servers.
 //!
-//! [`Redsync::connect`](crate::Redsync::connect) opens them by URL. [`RedisNode`] is for a node
-//! with settings of its own, or with a Redis client that the program already has, which
-//! [`RedisNode::with_client`] takes. For a connection of the redis crate there is `RedisRs`
-//! (feature `redis-rs`). For any other client, implement [`Client`]; `examples/own_client.rs` in
-//! the repository shows a whole one.
+//! [`Redsync::connect`](crate::Redsync::connect) opens them by URL. Use [`RedisNode`] to give a
+//! node its own settings, or pass a Redis client that your program already uses to
+//! [`RedisNode::with_client`]. For a connection from the redis crate, use `RedisRs` (feature
+//! `redis-rs`). For any other client, implement [`Client`]; see `examples/own_client.rs` in the
+//! repository for a complete example.
 
 pub use crate::node::redis::RedisNode;
 pub use crate::node::redis::client::{Client, Command, Messages, Reply};

@@ -28,10 +28,10 @@ use crate::runtime::tasks::TaskTracker;
 use crate::settings::Defaults;
 use crate::tokens::this_process;
 
-/// Locks on one node, or on several independent nodes of which a majority must agree. Go's redsync:
-/// `Redsync`, `New`.
+/// A client that takes locks on one node, or on several independent nodes of which a majority must
+/// agree. Go's redsync: `Redsync`, `New`.
 ///
-/// Make one for the whole process and keep it. It is cheap to clone, and all clones share
+/// Create one for the whole process and keep it. It is cheap to clone, and all clones share
 /// connections and background work. That work runs in the callers' tokio runtimes. Each runtime
 /// that has used the client renews all its guards.
 ///
@@ -53,7 +53,7 @@ impl Redsync {
     /// | `redis://HOST:PORT/DB`, `valkey://…` | a server; `rediss://`, `valkeys://` with TLS (feature `tls`) |
     /// | `redis+unix:///PATH` | a server on this machine, by its socket |
     /// | `redis+sentinel://HOST,HOST/NAME` | the primary that sentinels watch under NAME |
-    /// | `HOST:6380,password=PASSWORD,ssl=True` | a server, by a cloud's connection string |
+    /// | `HOST:6380,password=PASSWORD,ssl=True` | a server, by a cloud provider's connection string |
     /// | `sqlite:///PATH` | a file, for all processes on this machine (feature `sqlite`) |
     /// | `memory:` | a new store in this process |
     /// | `memory:NAME` | the store of this name in this process |
@@ -81,7 +81,8 @@ impl Redsync {
         Self::builder().urls(urls).connect().await
     }
 
-    /// A [`Builder`], for nodes of several kinds, another clock, or options for all locks.
+    /// Returns a [`Builder`]. Use it to mix kinds of nodes, to choose another clock, or to set
+    /// options for all locks.
     pub fn builder() -> Builder {
         Builder {
             nodes: Vec::new(),
@@ -101,7 +102,7 @@ impl Redsync {
     /// Creates a client on `nodes`: one node, or an array or `Vec` of them. They may be of your own
     /// type. Go's redsync: `New(pools...)`.
     ///
-    /// It connects to no node; [`check_nodes`](Redsync::check_nodes) does.
+    /// This does not connect to any node. To connect, call [`check_nodes`](Redsync::check_nodes).
     ///
     /// ```
     /// use redsync::Redsync;
@@ -122,10 +123,10 @@ impl Redsync {
 
     /// Connects to the nodes. Checks that a majority answers, and that no server is listed twice.
     ///
-    /// A hung node delays this only a little: twice as long as the others took, between 8 and
-    /// 250 ms. Such a node votes as soon as it has identified itself, unless it turns out to be the
-    /// same server as another node. In that case, [`health_warnings`](Self::health_warnings) and
-    /// the event `node is listed twice` report it.
+    /// A hung node delays this only a little: by twice the time that the others took, clamped to
+    /// between 8 and 250 ms. Such a node votes as soon as it has identified itself, unless it turns
+    /// out to be the same server as another node. In that case,
+    /// [`health_warnings`](Self::health_warnings) and the event `node is listed twice` report it.
     ///
     /// # Errors
     ///
@@ -137,12 +138,14 @@ impl Redsync {
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn check_nodes(&self) -> Result<(), Error> {
         let began = self.engine.begin_call()?;
-        let (engine, majority) = (&self.engine, self.engine.quorum.majority());
-        engine
-            .identities
-            .iter()
-            .for_each(|identities| identities.suspend_unknown());
+        let engine = &self.engine;
+        let majority = engine.quorum.majority();
+
+        if let Some(identities) = &engine.identities {
+            identities.suspend_unknown();
+        }
         engine.connect(None).await;
+
         let identify = |node: Arc<dyn Node>| async move { node.identity().await };
         let mut replies = engine.broadcast(
             RequestKind::Look,
@@ -150,23 +153,30 @@ impl Redsync {
             Self::QUERY_TIMEOUT,
             identify,
         );
-        let (mut known, mut errors, mut end) = (0, Vec::new(), None);
+
+        let mut known = 0;
+        let mut errors = Vec::new();
+        let mut end = None;
         while let Some((index, reply)) = timeout_at(&*engine.clock, end, replies.next())
             .await
             .flatten()
         {
-            let Ok(identity) = reply.map_err(|error| errors.push(error)) else {
-                continue;
+            let identity = match reply {
+                Ok(identity) => identity,
+                Err(error) => {
+                    errors.push(error);
+                    continue;
+                }
             };
             if let Some(identities) = &engine.identities
                 && let Some(other) = identities.set_identity(index, identity)
             {
-                let (first, second) = (
-                    identities.name(index.min(other)),
-                    identities.name(index.max(other)),
-                );
+                let first = identities.name(index.min(other));
+                let second = identities.name(index.max(other));
                 return Err(Error::DuplicateNode { first, second });
             }
+
+            // Once a majority has answered, wait only briefly for the other nodes.
             known += 1;
             if known == majority {
                 let now = engine.clock.now();
@@ -176,6 +186,7 @@ impl Redsync {
                 end = Some(now + grace.clamp(Self::MIN_IDENTIFY_GRACE, Self::MAX_IDENTIFY_GRACE));
             }
         }
+
         if known < majority {
             return Err(engine.no_quorum(None, Operation::Connect, errors));
         }
@@ -184,7 +195,7 @@ impl Redsync {
 }
 
 impl Redsync {
-    /// The time-out of a read-only request, such as those of `inspect` and `list`.
+    /// The timeout of a read-only request, such as those of `inspect` and `list`.
     pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
     /// Once a majority has identified itself, the other nodes get this multiple of the time that it
@@ -210,11 +221,13 @@ impl Redsync {
             Self::QUERY_TIMEOUT,
             request,
         );
+
         let mut replies: Vec<(usize, NodeResult<T>)> =
             Vec::with_capacity(self.engine.quorum.nodes());
         while let Some(reply) = pending.next().await {
             replies.push(reply);
         }
+
         replies.sort_by_key(|(index, _)| *index);
         replies.into_iter().map(|(_, reply)| reply).collect()
     }
@@ -228,8 +241,8 @@ impl fmt::Debug for Redsync {
     }
 }
 
-/// Builds a [`Redsync`] from nodes, a clock and options for all locks: what [`Redsync::builder`]
-/// returns.
+/// Builds a [`Redsync`] from nodes, a clock and options for all locks. Create it with
+/// [`Redsync::builder`].
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -290,7 +303,7 @@ impl Builder {
     ///
     /// # Errors
     ///
-    /// As [`build`](Builder::build) and [`Redsync::check_nodes`].
+    /// Those of [`build`](Builder::build) and [`Redsync::check_nodes`].
     ///
     /// # Cancel safety
     ///
@@ -314,7 +327,7 @@ impl Builder {
     /// # Errors
     ///
     /// * [`Error::InvalidUrl`].
-    /// * [`Error::InvalidOption`] if there are no nodes, or for a wrong option, owner label or
+    /// * [`Error::InvalidOption`] if there are no nodes, or for an invalid option, owner label or
     ///   prefix.
     /// * [`Error::DuplicateNode`] if two nodes have the same name.
     pub fn build(self) -> Result<Redsync, Error> {
@@ -324,6 +337,7 @@ impl Builder {
             (None, Some(paused)) => Arc::new(paused),
             (None, None) => Arc::new(SystemClock),
         };
+
         let prefix = Prefix::new(&self.prefix)?;
         let mut nodes: Vec<Arc<dyn Node>> = Vec::with_capacity(self.nodes.len());
         for source in self.nodes {
@@ -340,6 +354,7 @@ impl Builder {
                 NodeSource::Url(url) => node::open(&url, &clock)?,
                 NodeSource::Node(node) => node,
             };
+
             let name = node.to_string();
             if nodes.iter().any(|other| other.to_string() == name) {
                 return Err(Error::DuplicateNode {
@@ -347,23 +362,30 @@ impl Builder {
                     second: name,
                 });
             }
+
             nodes.push(match &prefix {
                 Some(prefix) => Arc::new(Prefixed::new(node, prefix.clone())),
                 None => node,
             });
         }
+
         let quorum = Quorum::of(nodes.len())?;
         let owner = self
             .owner
             .map_or_else(|| Ok(this_process()), OwnerLabel::new)?;
+
+        // With several nodes, each one is wrapped so that a server listed twice cannot vote twice.
         let identities = (quorum.nodes() > 1).then(|| Arc::new(Identities::of(&nodes)));
         if let Some(identities) = &identities {
             for (index, node) in nodes.iter_mut().enumerate() {
                 *node = Arc::new(Voter::new(Arc::clone(node), index, Arc::clone(identities)));
             }
         }
-        let (nodes, tasks) = (nodes.into_boxed_slice(), TaskTracker::new());
+
+        let nodes = nodes.into_boxed_slice();
+        let tasks = TaskTracker::new();
         let renewer = Renewer::new(Arc::clone(&clock));
+
         let may_fail_over = nodes.iter().any(|node| node.may_fail_over());
         let max_expiry = self
             .max_expiry
@@ -384,7 +406,9 @@ impl Builder {
             prefix,
         };
         defaults.check_options()?;
-        let (client, node_clocks) = (ClientId::random(), NodeClocks::new(quorum.nodes()));
+
+        let client = ClientId::random();
+        let node_clocks = NodeClocks::new(quorum.nodes());
         events::describe(&nodes);
         let is_described = AtomicBool::new(false);
         let engine = Engine {
@@ -412,29 +436,29 @@ impl Builder {
 
 /// # Options
 impl Builder {
-    /// The [expiry](crate::Mutex::expiry) that all locks of this client start with, in place of
-    /// that in [`lock_options`](Self::lock_options). Default: 8 s.
+    /// Sets the default [expiry](crate::Mutex::expiry) for all locks of this client, overriding the
+    /// one in [`lock_options`](Self::lock_options). Default: 8 s.
     pub fn expiry(mut self, expiry: Duration) -> Self {
         self.expiry = Some(expiry);
         self
     }
 
-    /// The label that tells people who holds a lock, for all locks; see
+    /// Sets the label that tells people who holds a lock, for all locks; see
     /// [`Mutex::owner`](crate::Mutex::owner). Default: `host:pid`.
     pub fn owner(mut self, label: impl Into<String>) -> Self {
         self.owner = Some(label.into());
         self
     }
 
-    /// The text that the keys of all locks begin with, up to 512 bytes. Default: none.
+    /// Sets a prefix for the keys of all locks, up to 512 bytes. Default: none.
     ///
-    /// Use it to keep locks apart from other data, or several environments apart on one server. A
-    /// lock's key is the prefix and then its name, with nothing between them. So another library,
-    /// or a client without a prefix, shares the lock under that whole name.
+    /// Use it to separate locks from other data, or to separate several environments on one server.
+    /// A lock's key is the prefix followed by its name, with no separator. So another library, or a
+    /// client without a prefix, can share the lock by using the whole key as the name.
     ///
-    /// Names in this API never include the prefix: not those that you pass, nor those in guards,
-    /// [leases](crate::Lease), listings, errors and events. So a client needs the same prefix to
-    /// adopt a lease. [`Redsync::list`] shows only the locks with the prefix.
+    /// Names in this API never include the prefix: neither those that you pass, nor those in
+    /// guards, [leases](crate::Lease), listings, errors and events. So a client needs the same
+    /// prefix to adopt a lease. [`Redsync::list`] shows only the locks with the prefix.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -452,7 +476,7 @@ impl Builder {
         self
     }
 
-    /// The options that all locks of this client start with. Each lock may change them, and its
+    /// Sets the default options for all locks of this client. Each lock may override them, and
     /// [`with`](crate::Mutex::with) replaces them all.
     ///
     /// ```
@@ -474,14 +498,15 @@ impl Builder {
         self
     }
 
-    /// Sets a function that supplies user and password for the servers of all [`urls`](Self::urls),
-    /// overriding those in the URLs. Use it for passwords that rotate, and for access tokens of a
-    /// cloud's identity service. Sentinels keep the login of the URL.
+    /// Sets a function that supplies the user and password for the servers of all
+    /// [`urls`](Self::urls), overriding those in the URLs. Use it for passwords that rotate, and
+    /// for access tokens from a cloud provider's identity service. Sentinels still use the
+    /// credentials in the URL.
     ///
     /// `credentials` receives the node's name, as messages show it. The client calls it for each
     /// new connection, and once a second for each open one, which logs in again when the result
     /// changes. So return a cached token until it is about to expire. If the function fails, or the
-    /// server refuses its result, the client goes on with the credentials that worked last.
+    /// server refuses its result, the client continues with the last credentials that worked.
     ///
     /// ```no_run
     /// # async fn cached_token() -> std::io::Result<String> { Ok(String::new()) }
@@ -513,9 +538,9 @@ impl Builder {
 
 /// # Rare options
 impl Builder {
-    /// The longest expiry that any client of these locks uses. Set it to the same value in all
-    /// clients. Default: 10 s if a node can fail over, as with Sentinel, and otherwise the expiry
-    /// of each lock.
+    /// Sets the longest expiry that any client of these locks may use. Set it to the same value in
+    /// all clients. Default: 10 s if a node can fail over, as with Sentinel, and otherwise the
+    /// expiry of each lock.
     ///
     /// After a failover or a restart, a server may have forgotten another holder. So its votes do
     /// not count for `max_expiry`, plus the time for which a former primary may still grant locks.
@@ -528,26 +553,27 @@ impl Builder {
     /// The default of [`max_expiry`](Self::max_expiry) if a node can fail over to another server.
     pub const DEFAULT_MAX_EXPIRY: Duration = Duration::from_secs(10);
 
-    /// Whether restarted nodes must wait before they vote, for locks that do not set this option
-    /// themselves; see [`Mutex::restart_guard`](crate::Mutex::restart_guard). Default: on with
-    /// several nodes, and if a node can fail over.
+    /// Sets whether restarted nodes must wait before they vote, for locks that do not set this
+    /// option themselves; see [`Mutex::restart_guard`](crate::Mutex::restart_guard). Default: on
+    /// with several nodes, and if a node can fail over.
     pub fn restart_guard(mut self, guard: bool) -> Self {
         self.restart_guard = Some(guard);
         self
     }
 
-    /// Whether waiters confirm a hand-over with the node, for locks that do not set this option
-    /// themselves; see [`Mutex::confirm_grants`](crate::Mutex::confirm_grants). Default: off.
+    /// Sets whether waiters confirm a hand-over with the node, for locks that do not set this
+    /// option themselves; see [`Mutex::confirm_grants`](crate::Mutex::confirm_grants). Default:
+    /// off.
     pub fn confirm_grants(mut self, confirm: bool) -> Self {
         self.confirm_grants = confirm;
         self
     }
 
-    /// The clock that measures validity and runs timers. Default: [`SystemClock`]. Other clocks are
-    /// for tests.
+    /// Sets the clock that measures validity and runs timers. Default: [`SystemClock`]. Other
+    /// clocks are for tests.
     ///
-    /// In a test with paused time and nodes in memory, the default is [`TokioClock`], whose page
-    /// has the details.
+    /// In a test with paused time and in-memory nodes, the default is [`TokioClock`]; see its
+    /// documentation for details.
     pub fn clock(mut self, clock: impl Clock) -> Self {
         self.clock = Some(Arc::new(clock));
         self
@@ -562,7 +588,8 @@ impl Builder {
 /// both hold a lock. It chooses paused time if it `may_pause` and the time of the caller's runtime
 /// is paused.
 fn paused_clock(nodes: &[NodeSource], may_pause: bool) -> Option<TokioClock> {
-    let (mut choices, mut are_private) = (Vec::new(), true);
+    let mut choices = Vec::new();
+    let mut are_private = true;
     for source in nodes {
         match source {
             NodeSource::Url(url) => are_private &= url == "memory:",
@@ -572,13 +599,15 @@ fn paused_clock(nodes: &[NodeSource], may_pause: bool) -> Option<TokioClock> {
             },
         }
     }
+
     let clock = match choices.iter().find_map(|choice| choice.get()) {
         _ if !are_private => None,
         Some(chosen) => chosen.clone(),
         None => (may_pause && TokioClock::is_paused()).then(TokioClock::new),
     };
-    choices
-        .iter()
-        .for_each(|choice| _ = choice.set(clock.clone()));
+
+    for choice in &choices {
+        _ = choice.set(clock.clone());
+    }
     clock
 }

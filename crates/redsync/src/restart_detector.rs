@@ -1,5 +1,7 @@
-//! The holder that one call has seen on a single server. If that server restarts, this call does
-//! not trust it for one expiry; the protocol's [`Witness`] has the rule (protocol §10).
+//! Detects that a single server restarted while a call was waiting behind a holder.
+//!
+//! The call records the holder that it has seen. If the server then restarts, the call does not
+//! trust it for one expiry. The protocol's [`Witness`] implements the rule (protocol §10).
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,21 +9,22 @@ use crate::node::{Holder, Node, Uptime};
 use crate::protocol::Witness;
 use crate::sync::Mutex;
 
-/// The witness of one call. All its tokens share it, and so do clones, such as those for a
-/// semaphore's slots.
+/// The restart detector of one call. All the call's tokens share it, and so do its clones, such as
+/// those for a semaphore's slots.
 ///
 /// It is allocated on first use, because most calls find their lock free.
 #[derive(Debug, Default)]
 pub(crate) struct RestartDetector(OnceLock<Arc<Mutex<Witness>>>);
 
 impl RestartDetector {
-    /// Records that `node` has just named `holder`.
+    /// Records that `node` has just reported `holder`.
     pub(crate) fn saw(&self, holder: &Holder, node: &dyn Node) {
-        node.server_run()
-            .inspect(|run| self.shared().lock().saw(holder.token(), *run));
+        if let Some(run) = node.server_run() {
+            self.shared().lock().saw(holder.token(), run);
+        }
     }
 
-    /// The uptime by which to judge a grant that `node` has just made.
+    /// Returns the uptime by which to judge a grant that `node` has just made.
     pub(crate) fn uptime(&self, node: &dyn Node) -> Uptime {
         let uptime = self.0.get().and_then(|witness| {
             let run = node.server_run()?;

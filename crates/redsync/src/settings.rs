@@ -38,7 +38,7 @@ pub(crate) struct Settings {
     pub(crate) confirm_grants: bool,
     /// How long the votes of a restarted node are withheld, if they are.
     pub(crate) quarantine: Option<Quarantine>,
-    /// Present if the restart guard is off by default, and not by the program's choice.
+    /// Present if the restart guard is off by default, rather than turned off explicitly.
     pub(crate) witness: Option<RestartDetector>,
     max_expiry: Option<Expiry>,
     timing: Timing,
@@ -58,9 +58,11 @@ impl Settings {
         let choice = options.restart_guard.or(defaults.restart_guard);
         let restart_guard = choice == Some(true);
         let max_expiry = defaults.max_expiry.filter(|_| restart_guard);
-        let timing = Timing::of(Expiry::new(options.expiry)?, &options, max_expiry)?;
+
+        let timing = Timing::new(Expiry::new(options.expiry)?, &options, max_expiry)?;
         let (limit, wait_mode) = options.wait.checked()?;
         options.check_times(timing.expiry)?;
+
         Ok(Self {
             name,
             is_fenced: false,
@@ -85,7 +87,7 @@ impl Settings {
         })
     }
 
-    /// The same settings for the lock called `name`.
+    /// Returns a copy of these settings for the lock called `name`.
     pub(crate) fn named(&self, name: LockName) -> Arc<Self> {
         Arc::new(Self {
             name,
@@ -93,8 +95,8 @@ impl Settings {
         })
     }
 
-    /// The configuration of one attempt. Calls `ticket` only for a lock with fences. `wall_micros`
-    /// becomes the token's timestamp.
+    /// Creates the configuration of one attempt. Calls `ticket` only for a lock with fences.
+    /// `wall_micros` becomes the token's timestamp.
     ///
     /// SAFETY RULE (protocol §3): a token belongs to one attempt; each call draws a new one.
     pub(crate) fn config(
@@ -110,27 +112,31 @@ impl Settings {
                     drawn_token
                 };
                 let token = draw(&self.owner, wall_micros / 1_000, self.options.renew);
-                self.payload
-                    .as_ref()
-                    .map_or_else(|| token.clone(), |payload| token.with_payload(payload))
+                match &self.payload {
+                    Some(payload) => token.with_payload(payload),
+                    None => token.clone(),
+                }
             }
             Some(TokenFn(function)) => Token::from_text(function())?,
         };
+
         // SAFETY RULE (protocol §14): nodes recognise a reader by its token alone, so the token
         // must match the kind of lock.
         if token.is_shared() != self.is_shared {
-            let reason = match self.is_shared {
-                true => "a reader's must be made by `node::drawn_reader_token`",
-                false => "it is a reader's, and this lock is exclusive",
+            let reason = if self.is_shared {
+                "a reader's must be made by `node::drawn_reader_token`"
+            } else {
+                "it is a reader's, and this lock is exclusive"
             };
             return Err(InvalidOption::new("token", reason).into());
         }
+
         let fence = self.is_fenced.then(|| ticket().into());
         Ok(self.config_for(token, fence))
     }
 
-    /// The configuration for a given `token`, which already holds the lock or will request it with
-    /// `fence`.
+    /// Creates the configuration for a given `token`, which already holds the lock or will request
+    /// it with `fence`.
     pub(crate) fn config_for(
         self: &Arc<Self>,
         token: Token,
@@ -138,12 +144,14 @@ impl Settings {
     ) -> AttemptConfig {
         let mut claim = Claim::new(self.name.clone(), token, self.timing.lease);
         claim.trusts_pause = self.max_expiry.is_some();
+
         let retention = self
             .options
             .fence_retention
             .unwrap_or(Proposal::DEFAULT_RETENTION);
         claim.fence =
             fence.map(|fence| Proposal::new(fence, retention.max(claim.expiry.as_duration())));
+
         AttemptConfig {
             settings: Arc::clone(self),
             claim,
@@ -160,8 +168,8 @@ impl Settings {
     }
 }
 
-/// What a lock is to the call that waits for it. This decides when the caller leaves an overloaded
-/// queue.
+/// The role of a lock within the call that waits for it. This decides when the caller leaves an
+/// overloaded queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QueueRole {
     /// The caller's only lock, or its last one.
@@ -182,9 +190,9 @@ pub(crate) struct AttemptConfig {
 }
 
 impl AttemptConfig {
-    /// The same configuration with another expiry.
+    /// Returns a copy of this configuration with another expiry.
     pub(crate) fn retimed(&self, expiry: Expiry) -> Result<Self, Error> {
-        let timing = Timing::of(expiry, self.options(), self.settings.max_expiry)?;
+        let timing = Timing::new(expiry, self.options(), self.settings.max_expiry)?;
         let mut claim = Claim {
             expiry: timing.lease,
             ..self.claim.clone()
@@ -192,6 +200,7 @@ impl AttemptConfig {
         if let Some(proposal) = &mut claim.fence {
             proposal.retention = proposal.retention.max(timing.lease.as_duration());
         }
+
         Ok(Self {
             settings: Arc::clone(&self.settings),
             claim,
@@ -203,7 +212,8 @@ impl AttemptConfig {
         &self.settings.options
     }
 
-    /// How long a lease is trusted after its request was sent: the expiry less the drift allowance.
+    /// Returns how long a lease is trusted after its request was sent: the expiry minus the drift
+    /// allowance.
     pub(crate) fn trusted(&self) -> Duration {
         LeaseEnds::trusted(self.timing.expiry, self.timing.drift)
     }
@@ -231,7 +241,7 @@ pub(crate) struct Timing {
 impl Timing {
     /// SAFETY RULE (protocol §10): no lease is longer than the restart guard of other clients
     /// assumes.
-    fn of(
+    fn new(
         expiry: Expiry,
         options: &LockOptions,
         max_expiry: Option<Expiry>,
@@ -240,6 +250,7 @@ impl Timing {
         let lease = Expiry::new(expiry.as_duration().saturating_add(lock_delay)).map_err(|_| {
             InvalidOption::new("lock_delay", "with the expiry, it is longer than 2^53 ms")
         })?;
+
         if let Some(most) = max_expiry.filter(|most| lease > *most) {
             let with_delay = if lock_delay.is_zero() {
                 ""
@@ -252,6 +263,7 @@ impl Timing {
             );
             return Err(InvalidOption::new("expiry", reason));
         }
+
         let factor = options
             .timeout_factor
             .map_or(Ok(TimeoutFactor::default()), TimeoutFactor::new)?;
@@ -271,11 +283,10 @@ impl LockOptions {
     const MIN_RETENTION: Duration = Duration::from_secs(10);
 
     fn drift(&self, expiry: Expiry) -> Result<Drift, InvalidOption> {
-        Drift::of(
-            expiry,
-            self.drift_factor
-                .map_or(Ok(DriftFactor::default()), DriftFactor::new)?,
-        )
+        let factor = self
+            .drift_factor
+            .map_or(Ok(DriftFactor::default()), DriftFactor::new)?;
+        Drift::of(expiry, factor)
     }
 
     /// SAFETY RULE (protocol §10): a restarted node votes only after every lease that it may have
@@ -284,9 +295,12 @@ impl LockOptions {
         let lease = max_expiry.unwrap_or(timing.lease);
         let hold = self.hold_at_least.and_then(|hold| Expiry::new(hold).ok());
         let longest = hold.map_or(lease, |hold| hold.max(lease));
-        let drift = (longest != timing.expiry)
-            .then(|| self.drift(longest).ok())
-            .flatten();
+
+        let drift = if longest == timing.expiry {
+            None
+        } else {
+            self.drift(longest).ok()
+        };
         Quarantine::of(longest, drift.unwrap_or(timing.drift))
     }
 
@@ -326,7 +340,7 @@ pub(crate) struct Defaults {
     /// What each lock starts with.
     pub(crate) options: LockOptions,
     pub(crate) owner: OwnerLabel,
-    /// `None` on one server that cannot fail over, unless the program has chosen.
+    /// `None` on one server that cannot fail over, unless the program has set it.
     pub(crate) restart_guard: Option<bool>,
     /// The longest expiry of any client, if there is such a limit.
     pub(crate) max_expiry: Option<Expiry>,
@@ -338,7 +352,7 @@ impl Defaults {
     /// Fails if no lock could use the default options. Only a lock can tell whether they fit
     /// `max_expiry`.
     pub(crate) fn check_options(&self) -> Result<(), InvalidOption> {
-        let timing = Timing::of(Expiry::new(self.options.expiry)?, &self.options, None)?;
+        let timing = Timing::new(Expiry::new(self.options.expiry)?, &self.options, None)?;
         self.options.wait.checked()?;
         self.options.check_times(timing.expiry)
     }

@@ -1,4 +1,7 @@
-//! The end of a client: stopping its background work, and waiting for the last releases.
+//! Shuts a client down.
+//!
+//! `shutdown` stops the renewals and wakes all waiters. It then waits for the last background
+//! releases, which is all that `drain` does.
 
 use std::time::Duration;
 
@@ -14,29 +17,30 @@ impl Redsync {
     /// after `abort` returns.
     const ABORT_GRACE: Duration = Duration::from_millis(250);
 
-    /// Ends the background work. From here on, no lock can be acquired and no guard is renewed.
+    /// Stops the background work. After this call, no lock can be acquired and no guard is renewed.
     /// Completes when all dropped guards and cancelled attempts are released, or after 5 s. Returns
-    /// true if all is done, and no guard is alive.
+    /// true if everything was released and no guard is alive.
     ///
     /// A program that returns from `main` need not call this. Call it before the process ends in
-    /// another way, as by `std::process::exit`. First finish or abort the tasks that hold locks:
-    /// this waits only 250 ms for their guards.
+    /// another way, such as `std::process::exit`. First finish or abort the tasks that hold locks,
+    /// because this waits only 250 ms for their guards.
     ///
-    /// Only a lock under which a thread works, as in [`run_blocking`](crate::Mutex::run_blocking),
-    /// is renewed until that thread returns. Its [`LostSignal`](crate::LostSignal) ends within one
-    /// expiry, so that the thread stops.
+    /// The one exception is a lock under which a thread is working, as in
+    /// [`run_blocking`](crate::Mutex::run_blocking): it is renewed until that thread returns. Its
+    /// [`LostSignal`](crate::LostSignal) completes within one expiry, to tell the thread to stop.
     ///
     /// Other guards that still exist stay exclusive until their
-    /// [`valid_until`](crate::Guard::valid_until). They can be extended and unlocked. A program
-    /// need not call this: the background ends by itself after the last `Redsync`, `Mutex` and
-    /// `Guard` are dropped.
+    /// [`valid_until`](crate::Guard::valid_until). They can be extended and unlocked. Without this
+    /// call, the background work ends by itself after the last `Redsync`, `Mutex` and `Guard` are
+    /// dropped.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The shutdown goes on.
+    /// May be dropped at any point. The shutdown continues.
     pub async fn shutdown(&self) -> bool {
         self.engine.renewer.shut_down();
         self.waiters.wake_all();
+
         // Uses the system clock, because a test's clock may be paused.
         let grace_end = SystemClock.now() + Self::ABORT_GRACE;
         while self.engine.renewer.guards() > 0 && SystemClock.now() < grace_end {
@@ -44,6 +48,7 @@ impl Redsync {
                 .sleep_until(SystemClock.now() + Duration::from_millis(1))
                 .await;
         }
+
         let guards = self.engine.renewer.guards();
         if guards > 0 {
             tracing::warn!(
@@ -51,27 +56,28 @@ impl Redsync {
                 "redsync is shut down while guards are alive; they are renewed no more, except under blocking work",
             );
         }
+
         let end = self.engine.clock.now() + Self::SHUTDOWN_TIMEOUT;
         let done = async {
             self.engine.renewer.drain().await;
             self.engine.tasks.drain().await;
         };
-        timeout_at(&*self.engine.clock, Some(end), done)
+        let is_done = timeout_at(&*self.engine.clock, Some(end), done)
             .await
-            .is_some()
-            && guards == 0
+            .is_some();
+        is_done && guards == 0
     }
 
     /// Waits until background tasks have released the leases of all dropped guards and cancelled
     /// attempts, for `within` at most. Returns true if they have finished.
     ///
     /// Call it before [`std::process::exit`], or to choose how long the program waits for these
-    /// releases at its end. The end of `main` also waits for them, unless this call has timed out:
-    /// up to 400 ms after the last reply, and 3 s in all.
+    /// releases before it exits. Unless this call has timed out, returning from `main` also waits
+    /// for them: up to 400 ms after the last reply, and 3 s in total.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The work goes on as long as the runtime does.
+    /// May be dropped at any point. The releases continue for as long as the runtime runs.
     pub async fn drain(&self, within: Duration) -> bool {
         let end = self.engine.clock.now() + within;
         let is_done = timeout_at(&*self.engine.clock, Some(end), self.engine.tasks.drain())

@@ -40,6 +40,7 @@ pub(crate) async fn join_all<T>(
         .into_iter()
         .map(|future| (Box::pin(future), None))
         .collect();
+
     poll_fn(|context| {
         let mut is_done = true;
         for (future, output) in running.iter_mut().filter(|(_, output)| output.is_none()) {
@@ -55,6 +56,7 @@ pub(crate) async fn join_all<T>(
         }
     })
     .await;
+
     running
         .into_iter()
         .filter_map(|(_, output)| output)

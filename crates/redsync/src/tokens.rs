@@ -18,8 +18,8 @@ pub fn drawn_token(owner: &OwnerLabel, unix_millis: u64, renews: bool) -> Token 
     Token::drawn(random_bytes(), owner, unix_millis, renews)
 }
 
-/// Like [`drawn_token`], for a reader, which shares the lock with other readers. See
-/// [`Token::drawn_to_share`].
+/// Returns a token like [`drawn_token`], but for a reader, which shares the lock with other
+/// readers. See [`Token::drawn_to_share`].
 pub fn drawn_reader_token(owner: &OwnerLabel, unix_millis: u64, renews: bool) -> Token {
     Token::drawn_to_share(random_bytes(), owner, unix_millis, renews)
 }

@@ -1,11 +1,14 @@
 //! How long a caller waits for a lock, and whether it queues or polls.
+//!
+//! `Wait` stores the caller's choice unchecked. `Wait::checked` splits it into a `WaitLimit` and a
+//! `WaitMode`, and `TryLimit` applies the limit to a single try.
 
 use std::time::Duration;
 
 use crate::protocol::{Instant, InvalidOption, RequestTimeout, RetryDelay};
 
-/// How long [`lock`](crate::Mutex::lock) waits for a lock that is taken, and in which way. Default:
-/// [`Wait::forever`].
+/// Controls how long [`lock`](crate::Mutex::lock) waits for a lock that is taken, and whether it
+/// queues or polls. Default: [`Wait::forever`].
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -26,21 +29,21 @@ use crate::protocol::{Instant, InvalidOption, RequestTimeout, RetryDelay};
 /// **In the queue.** By default a caller waits in the queue that the nodes keep. They serve callers
 /// in the order of arrival, and a release hands the lock to the next one in one round trip.
 ///
-/// **Polling.** [`Wait::tries`] and [`retry_delay`](Wait::retry_delay) make the caller try again
-/// and again instead, as Go's redsync and most other libraries do. A polling caller does not enter
-/// the queue. On a busy lock it may never succeed, because a release hands the lock to the next
-/// caller in the queue; see [`barging`](crate::Mutex::barging).
+/// **Polling.** [`Wait::tries`] and [`retry_delay`](Wait::retry_delay) make the caller retry
+/// instead, as Go's redsync and most other libraries do. A polling caller does not enter the queue.
+/// On a busy lock it may never succeed, because a release hands the lock to the next caller in the
+/// queue; see [`barging`](crate::Mutex::barging).
 ///
-/// **While nodes are down.** A wait with a limit goes on until that limit. A wait without one gives
-/// up with [`Error::NoQuorum`](crate::Error::NoQuorum) if it reaches no majority of nodes for
-/// longer than the expiry.
+/// **While nodes are down.** A wait with a limit continues until that limit. A wait without one
+/// fails with [`Error::NoQuorum`](crate::Error::NoQuorum) if it cannot reach a majority of nodes
+/// for longer than the expiry.
 #[derive(Clone, Debug)]
 pub struct Wait {
     limit: WaitLimit,
     delay: Option<Delay>,
     has_whole_first_try: bool,
-    /// True if a job with a schedule has this from its client. Any wait that the program sets has
-    /// false.
+    /// True if a scheduled job inherited this wait from its client. False for any wait that the
+    /// program sets.
     #[cfg_attr(
         not(feature = "schedule"),
         expect(dead_code, reason = "only a schedule's loop reads it")
@@ -51,7 +54,7 @@ pub struct Wait {
 /// How the limit of a wait applies to one try.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TryLimit {
-    /// Only the time-outs of connections and requests apply.
+    /// Only the connection and request timeouts apply.
     None,
     /// The first try, in which a distant server may take a few round trips longer; see
     /// `engine::connect`.
@@ -60,7 +63,7 @@ pub(crate) enum TryLimit {
 }
 
 impl TryLimit {
-    /// The limit for the later tries of a wait that lasts until `end`.
+    /// Returns the limit for the later tries of a wait that lasts until `end`.
     pub(crate) fn later(end: Option<Instant>) -> Self {
         end.map_or(Self::None, Self::Later)
     }
@@ -119,7 +122,7 @@ impl Wait {
     /// * A limit under 50 ms does not interrupt the first try, which is then as long as that of
     ///   [`try_lock`](crate::Mutex::try_lock).
     /// * A distant server may finish the first try after the limit, as long as it keeps answering.
-    ///   Each answer may take four times its usual round trip, and at most a request's time-out.
+    ///   Each answer may take four times its usual round trip, up to the request timeout.
     ///
     /// For a deadline without exceptions, use [`lock_unless`](crate::Mutex::lock_unless).
     pub const fn up_to(duration: Duration) -> Self {
@@ -131,8 +134,8 @@ impl Wait {
         }
     }
 
-    /// Polls: makes `tries` tries in all, at least 1, with a random pause of 50 to 250 ms between
-    /// them. Go's redsync makes 32.
+    /// Polls up to `tries` times, which must be at least 1, with a random pause of 50 to 250 ms
+    /// between tries. Go's redsync makes 32 tries.
     ///
     /// Go's redsync: `WithTries`, `SetTries`.
     pub const fn tries(tries: u32) -> Self {
@@ -156,7 +159,7 @@ impl Wait {
     }
 
     /// Polls with a pause that `function` chooses. It receives the number of tries made so far,
-    /// from 1 on. Pauses are clamped to 1 ms to 1 hour.
+    /// starting at 1. Pauses are clamped to between 1 ms and 1 hour.
     ///
     /// Go's redsync: `WithRetryDelayFunc`, `SetRetryDelayFunc`, `DelayFunc`.
     #[must_use]
@@ -170,9 +173,9 @@ impl Wait {
         }
     }
 
-    /// Does not let the limit interrupt the first try. The wait then gets every lock that
-    /// [`try_lock`](crate::Mutex::try_lock) would get, also after a slow look-up of the server's
-    /// address. If the servers are silent, it may end a few seconds late.
+    /// Prevents the limit from interrupting the first try. The wait then gets every lock that
+    /// [`try_lock`](crate::Mutex::try_lock) would get, even after a slow lookup of the server's
+    /// address. If the servers do not respond, it may end a few seconds late.
     #[must_use]
     pub fn with_whole_first_try(self) -> Self {
         Self {
@@ -195,20 +198,21 @@ impl Wait {
             }
             WaitLimit::Tries(_) | WaitLimit::UpTo(_) | WaitLimit::Unbounded => {}
         }
-        let waiting = match (&self.delay, self.limit) {
+
+        let mode = match (&self.delay, self.limit) {
             (Some(Delay::Fixed(delay)), _) => WaitMode::Polling(RetryDelay::fixed(*delay)?),
             (Some(Delay::Function(delay)), _) => WaitMode::Polling(delay.clone()),
             (None, WaitLimit::Tries(_)) => WaitMode::Polling(RetryDelay::default()),
             (None, WaitLimit::UpTo(_) | WaitLimit::Unbounded) => WaitMode::InQueue,
         };
-        Ok((self.limit, waiting))
+        Ok((self.limit, mode))
     }
 
     pub(crate) const fn is_unbounded(&self) -> bool {
         matches!(self.limit, WaitLimit::Unbounded)
     }
 
-    /// The deadline of a wait that started at `began`, if it has a time limit.
+    /// Returns the deadline of a wait that started at `began`, if it has a time limit.
     pub(crate) fn end(&self, began: Instant) -> Option<Instant> {
         match self.limit {
             WaitLimit::UpTo(limit) => Some(began + limit),
@@ -216,7 +220,7 @@ impl Wait {
         }
     }
 
-    /// The limit for the first try of a wait that started at `began`.
+    /// Returns the limit for the first try of a wait that started at `began`.
     pub(crate) fn first_try(&self, began: Instant) -> TryLimit {
         match self.limit {
             WaitLimit::UpTo(limit)
@@ -231,8 +235,8 @@ impl Wait {
 
 #[cfg(feature = "schedule")]
 impl Wait {
-    /// The wait of a job's loop while another machine runs the job. A client's default limit is
-    /// meant for request handlers, and would keep this machine from taking over.
+    /// Returns the wait that a job's loop uses while another machine runs the job. A client's
+    /// default limit is meant for request handlers, and would keep this machine from taking over.
     pub(crate) fn for_standby(self) -> Self {
         if self.is_client_default {
             Self {

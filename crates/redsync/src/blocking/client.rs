@@ -1,4 +1,6 @@
-//! The first calls of a program without async: connecting, and naming a lock.
+//! Creates a blocking client and its mutexes.
+//!
+//! Each constructor builds an async client, and starts the thread that runs it.
 
 use std::sync::Arc;
 
@@ -14,19 +16,19 @@ impl Redsync {
     ///
     /// # Errors
     ///
-    /// As there, and [`Error::Runtime`] if the thread does not start.
+    /// Those of the async method, and [`Error::Runtime`] if the thread does not start.
     pub fn connect<U>(urls: impl IntoUrls<U>) -> Result<Self, Error> {
         let redsync = Self::build(AsyncRedsync::builder().urls(urls))?;
         redsync.check_nodes()?;
         Ok(redsync)
     }
 
-    /// Builds what `builder` describes, in blocking form. It connects to no node;
-    /// [`check_nodes`](Self::check_nodes) does.
+    /// Builds a blocking client from `builder`. This does not connect to any node. To connect, call
+    /// [`check_nodes`](Self::check_nodes).
     ///
     /// # Errors
     ///
-    /// As [`Builder::build`], and [`Error::Runtime`] if the thread does not start.
+    /// Those of [`Builder::build`], and [`Error::Runtime`] if the thread does not start.
     pub fn build(builder: Builder) -> Result<Self, Error> {
         let redsync = builder.for_another_runtime().build()?;
         let thread = RuntimeThread::start(redsync.clone())?;
@@ -41,7 +43,7 @@ impl Redsync {
     ///
     /// # Errors
     ///
-    /// As there, and [`Error::Runtime`] if the thread does not start.
+    /// Those of the async method, and [`Error::Runtime`] if the thread does not start.
     pub fn new(nodes: impl IntoNodes) -> Result<Self, Error> {
         Self::build(AsyncRedsync::builder().nodes(nodes))
     }
@@ -57,7 +59,7 @@ impl Redsync {
 
 /// # Locks
 impl Redsync {
-    /// The lock called `name`; see [`redsync::Redsync::mutex`](crate::Redsync::mutex).
+    /// Returns the lock called `name`; see [`redsync::Redsync::mutex`](crate::Redsync::mutex).
     pub fn mutex(&self, name: impl AsRef<str>) -> Mutex {
         Mutex {
             mutex: self.redsync.mutex(name),

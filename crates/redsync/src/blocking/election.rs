@@ -1,4 +1,6 @@
 //! An election, for programs without async.
+//!
+//! Redsync's thread runs the campaign. The leader's work runs on the caller's thread.
 
 use std::fmt;
 use std::sync::Arc;
@@ -39,7 +41,8 @@ pub struct Election {
 
 /// # Leader election
 impl Redsync {
-    /// The election called `name`; see [`redsync::Redsync::election`](crate::Redsync::election).
+    /// Returns the election called `name`; see
+    /// [`redsync::Redsync::election`](crate::Redsync::election).
     pub fn election(&self, name: impl AsRef<str>) -> Election {
         Election {
             election: self.redsync.election(name),
@@ -62,15 +65,15 @@ impl Election {
             let won = self
                 .thread
                 .wait_for(async move { election.campaign_through_outages().await })?;
-            if let Ok(output) = Leadership::of(won, &self.thread).serve(&mut work) {
+            if let Ok(output) = Leadership::new(won, &self.thread).serve(&mut work) {
                 return Ok(output);
             }
         }
     }
 
-    /// As [`lead`](Election::lead), until `stop` completes; see
-    /// [`redsync::Election::lead_until`](crate::Election::lead_until). The work learns of the stop
-    /// by [`Leadership::stop_requested`].
+    /// Leads like [`lead`](Election::lead), until `stop` completes; see
+    /// [`redsync::Election::lead_until`](crate::Election::lead_until). The work can check for the
+    /// stop with [`Leadership::stop_requested`].
     ///
     /// Redsync's thread polls `stop`. To stop from another thread, pass the receiver of a
     /// `tokio::sync::oneshot` channel.
@@ -81,12 +84,14 @@ impl Election {
     ) -> Result<Option<T>, Error> {
         let (stop, _relay) = self.thread.stop_after(stop);
         loop {
-            let (election, stop) = (self.election.clone(), stop.clone());
+            let election = self.election.clone();
+            let stop = stop.clone();
             let won = self
                 .thread
                 .wait_for(async move { election.campaign_unless(&stop).await })?;
             let Some(won) = won else { return Ok(None) };
-            if let Ok(output) = Leadership::of(won, &self.thread).serve(&mut work) {
+
+            if let Ok(output) = Leadership::new(won, &self.thread).serve(&mut work) {
                 return Ok(Some(output));
             }
         }
@@ -99,13 +104,13 @@ impl Election {
         let leadership = self
             .thread
             .wait_for(async move { election.campaign().await })?;
-        Ok(Leadership::of(leadership, &self.thread))
+        Ok(Leadership::new(leadership, &self.thread))
     }
 }
 
 /// # Learning who leads
 impl Election {
-    /// An [`Observer`], which reports who leads.
+    /// Returns an [`Observer`], which reports who leads.
     pub fn observe(&self) -> Observer {
         Observer {
             observer: self.election.observe(),
@@ -118,7 +123,7 @@ option_methods!([] Election, election.mutex.options);
 
 /// # All options at once
 impl Election {
-    /// The same election with `options` in place of all its options.
+    /// Replaces all of this election's options with `options`.
     #[must_use]
     pub fn with(self, options: LockOptions) -> Self {
         Self {
@@ -143,9 +148,9 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    fn of(won: AsyncLeadership, thread: &Arc<RuntimeThread>) -> Self {
+    fn new(won: AsyncLeadership, thread: &Arc<RuntimeThread>) -> Self {
         Self {
-            guard: Guard::of(won.guard, thread),
+            guard: Guard::new(won.guard, thread),
             stop: won.stop,
         }
     }
@@ -153,32 +158,32 @@ impl Leadership {
 
 /// # While leading
 impl Leadership {
-    /// The number of this term; see [`redsync::Leadership::term`](crate::Leadership::term).
+    /// Returns the number of this term; see [`redsync::Leadership::term`](crate::Leadership::term).
     pub const fn term(&self) -> Fence {
         self.guard.fence()
     }
 
-    /// Waits up to `within` for the `stop` of [`Election::lead_until`], and returns true if it has
-    /// come. The work should then finish and return.
+    /// Waits up to `within` for the `stop` future of [`Election::lead_until`], and returns true if
+    /// it has completed. The work should then finish and return.
     pub fn stop_requested(&self, within: Duration) -> bool {
         let stop = self.stop.clone();
-        !matches!(
-            self.guard
-                .wait_up_to(within, async move { stop.requested().await }),
-            Ok(None)
-        )
+        let requested = self
+            .guard
+            .wait_up_to(within, async move { stop.requested().await });
+        !matches!(requested, Ok(None))
     }
 
     /// Does `work` for this term, and then resigns.
     fn serve<T>(self, work: impl FnOnce(&Self, &LostSignal) -> T) -> Result<T, Lost> {
         let output = self.run(|lost| work(&self, lost))?;
+
         // The work is done. If the nodes do not answer now, the next candidate leads after the
         // expiry.
         let _ = self.resign();
         Ok(output)
     }
 
-    /// The lock behind the leadership.
+    /// Returns the lock behind the leadership.
     pub const fn guard(&self) -> &Guard<Fence> {
         &self.guard
     }
@@ -206,7 +211,7 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Polls the nodes at this interval: 10 ms or more. Default: 1 s.
+    /// Sets the interval at which to poll the nodes: 10 ms or more. Default: 1 s.
     pub fn every(self, interval: Duration) -> Self {
         Self {
             observer: self.observer.every(interval),

@@ -1,4 +1,7 @@
 //! Several locks at once, for programs without async.
+//!
+//! Each call runs the async `LockAll`'s method on redsync's thread, and wraps the resulting guards
+//! in blocking ones.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,7 +24,7 @@ use crate::protocol::{Fence, Instant};
 
 /// # Several locks at once
 impl Redsync {
-    /// The locks called `names`, to hold all of them at once; see
+    /// Returns the locks called `names`, to hold all of them at once; see
     /// [`redsync::Redsync::lock_all`](crate::Redsync::lock_all).
     ///
     /// ```
@@ -57,7 +60,7 @@ impl LockAll {
         self.lock()?.run_and_release(work)
     }
 
-    /// As `run`, but returns `None` in place of waiting; see
+    /// Calls `work` like `run`, but returns `None` instead of waiting; see
     /// [`redsync::LockAll::try_run`](crate::LockAll::try_run).
     pub fn try_run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<Option<T>, Error> {
         self.try_lock()?
@@ -77,7 +80,7 @@ impl LockAll<Fence> {
         self.lock()?.run_with_fences(work)
     }
 
-    /// As `run`, but returns `None` in place of waiting; see
+    /// Calls `work` like `run`, but returns `None` instead of waiting; see
     /// [`redsync::LockAll::try_run`](crate::LockAll::try_run).
     pub fn try_run<T>(
         &self,
@@ -96,7 +99,7 @@ impl<F: MaybeFence> LockAll<F> {
     pub fn lock(&self) -> Result<Guards<F>, Error> {
         let locks = self.locks.clone().for_caller(Caller::this_thread());
         let guards = self.thread.wait_for(async move { locks.lock().await })?;
-        Ok(Guards::of(guards, &self.thread))
+        Ok(Guards::new(guards, &self.thread))
     }
 
     /// Acquires all locks if they are free, and fails if one is taken; see
@@ -106,7 +109,7 @@ impl<F: MaybeFence> LockAll<F> {
         let guards = self
             .thread
             .wait_for(async move { locks.lock_now().await })?;
-        Ok(Guards::of(guards, &self.thread))
+        Ok(Guards::new(guards, &self.thread))
     }
 
     /// Acquires all locks if they are free; see
@@ -116,14 +119,13 @@ impl<F: MaybeFence> LockAll<F> {
         let guards = self
             .thread
             .wait_for(async move { locks.try_lock().await })?;
-        Ok(guards.map(|guards| Guards::of(guards, &self.thread)))
+        Ok(guards.map(|guards| Guards::new(guards, &self.thread)))
     }
 }
 
 /// # Fencing
 impl LockAll {
-    /// The same locks, with a [`Fence`] for each; see
-    /// [`redsync::LockAll::fenced`](crate::LockAll::fenced).
+    /// Gives each lock a [`Fence`]; see [`redsync::LockAll::fenced`](crate::LockAll::fenced).
     pub fn fenced(self) -> LockAll<Fence> {
         LockAll {
             locks: self.locks.fenced(),
@@ -136,7 +138,7 @@ option_methods!([F] LockAll<F>, locks.options);
 
 /// # All options at once
 impl<F: MaybeFence> LockAll<F> {
-    /// The same locks with `options` in place of all their options.
+    /// Replaces all options of these locks with `options`.
     #[must_use]
     pub fn with(mut self, options: LockOptions) -> Self {
         self.locks = self.locks.with(options);
@@ -160,10 +162,10 @@ pub struct Guards<F = ()> {
 
 impl<F> Guards<F> {
     /// Wraps async guards in blocking ones that use `thread`.
-    pub(super) fn of(guards: AsyncGuards<F>, thread: &Arc<RuntimeThread>) -> Self {
-        let held = |guard| Guard::of(guard, thread);
+    pub(super) fn new(guards: AsyncGuards<F>, thread: &Arc<RuntimeThread>) -> Self {
+        let wrap = |guard| Guard::new(guard, thread);
         Self {
-            guards: guards.into_vec().into_iter().map(held).collect(),
+            guards: guards.into_vec().into_iter().map(wrap).collect(),
         }
     }
 
@@ -183,7 +185,9 @@ impl<F> Guards<F> {
         work: impl FnOnce(&LostSignals) -> T,
     ) -> Result<T, Error> {
         let output = self.run(work)?;
-        _ = self.unlock().inspect_err(crate::events::done_unreleased);
+        if let Err(error) = self.unlock() {
+            crate::events::done_unreleased(&error);
+        }
         Ok(output)
     }
 
@@ -193,13 +197,12 @@ impl<F> Guards<F> {
         let Some(first) = self.guards.first() else {
             return Ok(None);
         };
-        first.wait_up_to(
-            within,
-            any(self
-                .iter()
-                .map(|guard| release_requested(guard.guard.state()))
-                .collect()),
-        )
+
+        let requests = self
+            .iter()
+            .map(|guard| release_requested(guard.guard.state()))
+            .collect();
+        first.wait_up_to(within, any(requests))
     }
 
     /// Extends all locks at once by their expiry; see
@@ -209,6 +212,7 @@ impl<F> Guards<F> {
         let Some(Guard { thread, .. }) = self.guards.first() else {
             return Ok(());
         };
+
         let states: Vec<_> = self.iter().map(|guard| guard.guard.state()).collect();
         thread.wait_for(async move {
             let extending = states.into_iter().map(|state| {
@@ -224,6 +228,7 @@ impl<F> Guards<F> {
         let Some(thread) = self.guards.first().map(|guard| Arc::clone(&guard.thread)) else {
             return Ok(());
         };
+
         let guards = self
             .into_vec()
             .into_iter()

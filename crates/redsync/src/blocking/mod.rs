@@ -4,7 +4,7 @@
 //! One thread runs the connections and the background work. A call sends its request to that thread
 //! and waits. Calls work anywhere. Inside an async runtime, they block the thread that calls them.
 //!
-//! Each method has the errors of the async method that it links to. It also fails with
+//! Each method returns the same errors as the async method that it links to. It also fails with
 //! [`Error::Runtime`] if redsync's thread has ended, or if it is called on that thread.
 //!
 //! ```
@@ -61,7 +61,7 @@ use crate::primitives::stop::Stop;
 use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 use crate::redsync::Redsync as AsyncRedsync;
 
-/// Locks on one node, or on several independent nodes. The blocking form of
+/// A client that takes locks on one node, or on several independent nodes. The blocking form of
 /// [`redsync::Redsync`](crate::Redsync).
 ///
 /// It is cheap to clone. After the last clone, mutex and guard are dropped, the thread finishes its
@@ -82,7 +82,7 @@ impl Redsync {
             .unwrap_or(false)
     }
 
-    /// Waits until the background has released what was dropped or cancelled; see
+    /// Waits until the locks of dropped guards and cancelled attempts are released; see
     /// [`redsync::Redsync::drain`](crate::Redsync::drain).
     pub fn drain(&self, within: Duration) -> bool {
         let redsync = self.redsync.clone();
@@ -97,7 +97,8 @@ impl Redsync {
     /// Reads the state of a lock without taking it; see
     /// [`redsync::Redsync::inspect`](crate::Redsync::inspect).
     pub fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
-        let (redsync, name) = (self.redsync.clone(), name.as_ref().to_owned());
+        let redsync = self.redsync.clone();
+        let name = name.as_ref().to_owned();
         self.thread
             .wait_for(async move { redsync.inspect(name).await })
     }
@@ -110,7 +111,7 @@ impl Redsync {
             .wait_for(async move { redsync.health_warnings().await })
     }
 
-    /// True if the votes of restarted nodes are withheld; see
+    /// Returns true if the votes of restarted nodes are withheld; see
     /// [`redsync::Redsync::has_restart_guard`](crate::Redsync::has_restart_guard).
     pub fn has_restart_guard(&self) -> bool {
         self.redsync.has_restart_guard()
@@ -121,7 +122,8 @@ impl Redsync {
 impl Redsync {
     /// Lists the locks that are held; see [`redsync::Redsync::list`](crate::Redsync::list).
     pub fn list(&self, search: &Search) -> Result<Listing, Error> {
-        let (redsync, search) = (self.redsync.clone(), search.clone());
+        let redsync = self.redsync.clone();
+        let search = search.clone();
         self.thread
             .wait_for(async move { redsync.list(&search).await })
     }
@@ -165,8 +167,8 @@ impl Mutex {
         self.lock()?.run_and_release(work)
     }
 
-    /// As [`run`](Mutex::run) if the lock is free. If it is taken, returns `None` at once, and does
-    /// not call `work`.
+    /// Calls `work` like [`run`](Mutex::run) if the lock is free. If it is taken, returns `None` at
+    /// once, without calling `work`.
     ///
     /// # Errors
     ///
@@ -203,7 +205,7 @@ impl<F: MaybeFence> Mutex<F> {
         let guard = self
             .thread
             .wait_for(async move { mutex.try_lock().await })?;
-        Ok(guard.map(|guard| Guard::of(guard, &self.thread)))
+        Ok(guard.map(|guard| Guard::new(guard, &self.thread)))
     }
 
     /// Acquires the lock, unless `cancel` completes first; see
@@ -222,7 +224,7 @@ impl<F: MaybeFence> Mutex<F> {
 
 /// # Fencing
 impl Mutex {
-    /// The same lock, with a [`Fence`] for each holder; see
+    /// Gives each holder of this lock a [`Fence`]; see
     /// [`redsync::Mutex::fenced`](crate::Mutex::fenced).
     pub fn fenced(self) -> Mutex<Fence> {
         Mutex {
@@ -247,8 +249,8 @@ impl Mutex<Fence> {
         guard.run_and_release(|lost| work(fence, lost))
     }
 
-    /// As `run` if the lock is free. If it is taken, returns `None` at once, and does not call
-    /// `work`.
+    /// Calls `work` like `run` if the lock is free. If it is taken, returns `None` at once, without
+    /// calling `work`.
     ///
     /// # Errors
     ///
@@ -270,7 +272,7 @@ option_methods!([F] Mutex<F>, mutex.options);
 
 /// # Other settings
 impl<F: MaybeFence> Mutex<F> {
-    /// The same lock for a reader; see [`redsync::Mutex::shared`](crate::Mutex::shared).
+    /// Makes this a reader's lock; see [`redsync::Mutex::shared`](crate::Mutex::shared).
     #[must_use]
     pub fn shared(self) -> Self {
         Self {
@@ -279,14 +281,14 @@ impl<F: MaybeFence> Mutex<F> {
         }
     }
 
-    /// The same lock with `options` in place of all its options.
+    /// Replaces all of this lock's options with `options`.
     #[must_use]
     pub fn with(mut self, options: LockOptions) -> Self {
         self.mutex = self.mutex.with(options);
         self
     }
 
-    /// The lock's name, as given.
+    /// Returns the lock's name, as given.
     pub fn name(&self) -> &str {
         self.mutex.name()
     }
@@ -296,13 +298,15 @@ impl<F: MaybeFence> Mutex<F> {
 impl<F: MaybeFence> Mutex<F> {
     /// Takes over a held lock; see [`redsync::Mutex::adopt`](crate::Mutex::adopt).
     pub fn adopt(&self, lease: &Lease) -> Result<Guard<F>, Error> {
-        let (mutex, lease) = (self.mutex.clone(), lease.clone());
+        let mutex = self.mutex.clone();
+        let lease = lease.clone();
         self.guard(async move { mutex.adopt(&lease).await })
     }
 
     /// Releases a lock by its lease; see [`redsync::Mutex::release`](crate::Mutex::release).
     pub fn release(&self, lease: &Lease) -> Result<(), Error> {
-        let (mutex, lease) = (self.mutex.clone(), lease.clone());
+        let mutex = self.mutex.clone();
+        let lease = lease.clone();
         self.thread
             .wait_for(async move { mutex.release(&lease).await })
     }
@@ -313,7 +317,9 @@ impl Mutex {
     /// Asks a holder to release the lock; see
     /// [`redsync::Mutex::request_release`](crate::Mutex::request_release).
     pub fn request_release(&self, holder: &Holder, reason: &str) -> Result<bool, Error> {
-        let (mutex, holder, reason) = (self.mutex.clone(), holder.clone(), reason.to_owned());
+        let mutex = self.mutex.clone();
+        let holder = holder.clone();
+        let reason = reason.to_owned();
         self.thread
             .wait_for(async move { mutex.request_release(&holder, &reason).await })
     }
@@ -321,7 +327,8 @@ impl Mutex {
     /// Takes the lock away from its holder; see
     /// [`redsync::Mutex::force_unlock`](crate::Mutex::force_unlock).
     pub fn force_unlock(&self, holder: &Holder) -> Result<Option<Fence>, Error> {
-        let (mutex, holder) = (self.mutex.clone(), holder.clone());
+        let mutex = self.mutex.clone();
+        let holder = holder.clone();
         self.thread
             .wait_for(async move { mutex.force_unlock(&holder).await })
     }
@@ -334,7 +341,7 @@ impl<F: MaybeFence> Mutex<F> {
     ) -> Result<Guard<F>, Error> {
         self.thread
             .wait_for(locking)
-            .map(|guard| Guard::of(guard, &self.thread))
+            .map(|guard| Guard::new(guard, &self.thread))
     }
 }
 
@@ -356,7 +363,7 @@ pub struct Guard<F = ()> {
 impl<F> Guard<F> {
     /// Records the calling thread as the owner of `guard`, so that redsync detects it if this
     /// thread waits for the same lock again.
-    fn of(guard: AsyncGuard<F>, thread: &Arc<RuntimeThread>) -> Self {
+    fn new(guard: AsyncGuard<F>, thread: &Arc<RuntimeThread>) -> Self {
         guard.state().belongs_to(Caller::this_thread());
         Self {
             guard,
@@ -370,10 +377,10 @@ impl<F> Guard<F> {
     /// Runs `work` on this thread if the guard is exclusive, and checks again when `work` returns.
     /// The blocking form of [`redsync::Guard::run`](crate::Guard::run).
     ///
-    /// **A closure cannot be interrupted.** If the lock is lost, `work` goes on until it checks the
-    /// [`LostSignal`] that it gets. Call [`check`](LostSignal::check) before each critical step: it
-    /// takes less than a microsecond. Give each request that may block a timeout below
-    /// [`remaining`](Guard::remaining).
+    /// **A closure cannot be interrupted.** If the lock is lost, `work` continues until it checks
+    /// the [`LostSignal`] that it receives. Call [`check`](LostSignal::check) before each critical
+    /// step: it takes less than a microsecond. Give each request that may block a timeout shorter
+    /// than [`remaining`](Guard::remaining).
     ///
     /// ```
     /// use redsync::Lost;
@@ -408,7 +415,9 @@ impl<F> Guard<F> {
 
     fn run_and_release<T>(self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Error> {
         let output = self.run(work)?;
-        _ = self.unlock().inspect_err(crate::events::done_unreleased);
+        if let Err(error) = self.unlock() {
+            crate::events::done_unreleased(&error);
+        }
         Ok(output)
     }
 
@@ -421,7 +430,7 @@ impl<F> Guard<F> {
 
 /// # Fencing
 impl Guard<Fence> {
-    /// This holder's fence; see [`redsync::Guard::fence`](crate::Guard::fence).
+    /// Returns this holder's fence; see [`redsync::Guard::fence`](crate::Guard::fence).
     pub const fn fence(&self) -> Fence {
         self.guard.fence()
     }
@@ -429,7 +438,7 @@ impl Guard<Fence> {
 
 /// # Watching for a loss
 impl<F> Guard<F> {
-    /// A future that completes when the guard is no longer exclusive; see
+    /// Returns a future that completes when the guard is no longer exclusive; see
     /// [`redsync::Guard::lost`](crate::Guard::lost).
     ///
     /// Any executor can poll it. Without an executor, use [`run`](Guard::run), check
@@ -438,23 +447,23 @@ impl<F> Guard<F> {
         self.guard.lost()
     }
 
-    /// A future that completes when the guard is at risk; see
+    /// Returns a future that completes when the guard is at risk; see
     /// [`redsync::Guard::at_risk`](crate::Guard::at_risk). Any executor can poll it.
     pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<F> {
         self.guard.at_risk()
     }
 
-    /// True if the guard is exclusive now, by the local clock. No request is sent.
+    /// Returns true if the guard is exclusive now, by the local clock. No request is sent.
     pub fn is_valid(&self) -> bool {
         self.guard.is_valid()
     }
 
-    /// How long the guard stays exclusive if no renewal succeeds. Zero if it is lost.
+    /// Returns how long the guard stays exclusive if no renewal succeeds, or zero if it is lost.
     pub fn remaining(&self) -> Duration {
         self.guard.remaining()
     }
 
-    /// The instant until which the guard is exclusive.
+    /// Returns the instant until which the guard is exclusive.
     pub fn valid_until(&self) -> Instant {
         self.guard.valid_until()
     }
@@ -462,12 +471,12 @@ impl<F> Guard<F> {
 
 /// # Name and token
 impl<F> Guard<F> {
-    /// The lock's name.
+    /// Returns the lock's name.
     pub fn name(&self) -> &LockName {
         self.guard.name()
     }
 
-    /// The token of this acquisition.
+    /// Returns the token of this acquisition.
     pub fn token(&self) -> &Token {
         self.guard.token()
     }
@@ -512,7 +521,7 @@ impl<F> Guard<F> {
         })
     }
 
-    /// The lock as a value; see [`redsync::Guard::lease`](crate::Guard::lease).
+    /// Returns the lock's [`Lease`]; see [`redsync::Guard::lease`](crate::Guard::lease).
     pub fn lease(&self) -> Lease {
         self.guard.lease()
     }
@@ -524,7 +533,8 @@ impl<F> Guard<F> {
     }
 }
 
-/// The same held lock, for code that takes any guard. [`Guard::lease`] still has the fence.
+/// Removes the fence from the guard's type, for code that takes a plain guard. [`Guard::lease`]
+/// still includes the fence.
 impl From<Guard<Fence>> for Guard {
     fn from(guard: Guard<Fence>) -> Self {
         Self {
@@ -566,6 +576,7 @@ impl RuntimeThread {
         })?;
         let handle = runtime.handle().clone();
         redsync.pin_tasks_to(handle.clone());
+
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new()
             .name("redsync".into())
@@ -573,7 +584,8 @@ impl RuntimeThread {
                 runtime.block_on(async move {
                     // The sender is only ever dropped.
                     let _ = stopped.await;
-                    // `drain` counts on the client's clock, and that of a test may stand still.
+
+                    // `drain` measures time on the client's clock, which may be paused in a test.
                     _ = tokio::time::timeout(
                         2 * Self::SHUTDOWN_TIMEOUT,
                         redsync.drain(Self::SHUTDOWN_TIMEOUT),
@@ -584,6 +596,7 @@ impl RuntimeThread {
         let thread = thread.map_err(|error| Error::Runtime {
             reason: error.to_string(),
         })?;
+
         Ok(Self {
             handle,
             stop: Some(stop),
@@ -593,7 +606,8 @@ impl RuntimeThread {
 
     /// Returns a flag that the thread sets when `signal` completes, and the task that does so.
     fn stop_after(&self, signal: impl Future + Send + 'static) -> (Stop, JoinSet<Infallible>) {
-        let ((stop, relay), mut task) = (Stop::after(signal), JoinSet::new());
+        let (stop, relay) = Stop::after(signal);
+        let mut task = JoinSet::new();
         task.spawn_on(relay, &self.handle);
         (stop, task)
     }
@@ -603,11 +617,11 @@ impl RuntimeThread {
         &self,
         future: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<T, Error> {
-        let is_own = self
+        let is_own_thread = self
             .thread
             .as_ref()
             .is_some_and(|thread| thread.thread().id() == std::thread::current().id());
-        if is_own {
+        if is_own_thread {
             let reason = "this is redsync's own thread, which cannot wait for itself (a function given to on_lost?)";
             return Err(Error::Runtime {
                 reason: reason.into(),
@@ -633,10 +647,10 @@ impl RuntimeThread {
 impl Drop for RuntimeThread {
     fn drop(&mut self) {
         drop(self.stop.take());
-        if let Some(thread) = self
-            .thread
-            .take()
-            .filter(|thread| thread.thread().id() != std::thread::current().id())
+
+        // The thread cannot join itself.
+        if let Some(thread) = self.thread.take()
+            && thread.thread().id() != std::thread::current().id()
         {
             let _ = thread.join();
         }

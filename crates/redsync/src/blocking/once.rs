@@ -1,4 +1,6 @@
 //! A job that runs once at each scheduled time or in each period, for programs without async.
+//!
+//! Redsync's thread gets the turn and records the run. The work itself runs on the caller's thread.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use crate::primitives::once::{
     Guess, JobCall as AsyncJobCall, LastRun, Once as AsyncOnce, PendingRecord, Turn as AsyncTurn,
 };
 
-/// A job that runs once at each scheduled time or in each period, over all machines. The blocking
+/// A job that runs once at each scheduled time or in each period, across all machines. The blocking
 /// form of [`redsync::Once`](crate::Once).
 ///
 /// ```
@@ -36,7 +38,7 @@ pub struct Once {
 
 /// # Jobs
 impl Redsync {
-    /// The job called `name`, which runs once at each time of `schedule`; see
+    /// Returns the job called `name`, which runs once at each time of `schedule`; see
     /// [`redsync::Redsync::once_at`](crate::Redsync::once_at).
     #[cfg(feature = "schedule")]
     pub fn once_at(&self, name: impl AsRef<str>, schedule: impl AsRef<str>) -> Once {
@@ -46,7 +48,7 @@ impl Redsync {
         }
     }
 
-    /// The job called `name`, which runs once in each `period`; see
+    /// Returns the job called `name`, which runs once in each `period`; see
     /// [`redsync::Redsync::once`](crate::Redsync::once).
     pub fn once(&self, name: impl AsRef<str>, period: Duration) -> Once {
         Once {
@@ -109,7 +111,7 @@ impl Once {
             (turn, repeat_loop) = self
                 .thread
                 .wait_for(async move { Ok((repeat_loop.next_turn().await?, repeat_loop)) })?;
-            let Some(turn) = turn.map(|turn| Turn::of(turn, &self.thread)) else {
+            let Some(turn) = turn.map(|turn| Turn::new(turn, &self.thread)) else {
                 return Ok(());
             };
 
@@ -128,7 +130,8 @@ impl Once {
     /// Calls `work` if the caller gets the turn, and records the job if it returns `Ok`; see
     /// [`redsync::Once::run`](crate::Once::run).
     ///
-    /// The work's error is inside the `Option`. `run(work)?.transpose()?` keeps it.
+    /// The work's error is returned inside the `Option`. To get at it, write
+    /// `run(work)?.transpose()?`.
     pub fn run<T, E>(
         &self,
         work: impl FnOnce(&LostSignal) -> Result<T, E>,
@@ -136,16 +139,18 @@ impl Once {
         let Some(turn) = self.begin()? else {
             return Ok(None);
         };
+
         let output = turn.run(work)?;
-        let (turn, has_succeeded) = (
-            AsyncTurn::from_parts(turn.guard.guard, turn.record),
-            output.is_ok(),
-        );
+
+        let turn = AsyncTurn::from_parts(turn.guard.guard, turn.record);
+        let has_succeeded = output.is_ok();
         let ended = self.thread.wait_for(async move {
             turn.end(has_succeeded).await;
             Ok(())
         });
-        _ = ended.inspect_err(crate::events::done_unreleased);
+        if let Err(error) = ended {
+            crate::events::done_unreleased(&error);
+        }
         Ok(Some(output))
     }
 
@@ -153,20 +158,20 @@ impl Once {
     pub fn begin(&self) -> Result<Option<Turn>, Error> {
         let once = self.once.clone();
         let turn = self.thread.wait_for(async move { once.begin().await })?;
-        Ok(turn.map(|turn| Turn::of(turn, &self.thread)))
+        Ok(turn.map(|turn| Turn::new(turn, &self.thread)))
     }
 }
 
 /// # Checking whether it has run
 impl Once {
-    /// True if the job has run, and is not due again; see
+    /// Returns true if the job has run, and is not due again; see
     /// [`redsync::Once::is_done`](crate::Once::is_done).
     pub fn is_done(&self) -> Result<bool, Error> {
         let once = self.once.clone();
         self.thread.wait_for(async move { once.is_done().await })
     }
 
-    /// Returns the last run, if it keeps the job from being due; see
+    /// Returns the last run, if the job is not due because of it; see
     /// [`redsync::Once::last_run`](crate::Once::last_run).
     pub fn last_run(&self) -> Result<Option<LastRun>, Error> {
         let once = self.once.clone();
@@ -185,7 +190,7 @@ impl Once {
         }
     }
 
-    /// What to do if the nodes cannot say whether the job has run; see
+    /// Sets whether the job runs if the nodes cannot say whether it has already run; see
     /// [`redsync::Once::run_if_unknown`](crate::Once::run_if_unknown).
     pub fn run_if_unknown(self, runs: bool) -> Self {
         Self {
@@ -194,7 +199,7 @@ impl Once {
         }
     }
 
-    /// The same job with `options` for its lock; see [`redsync::Once::with`](crate::Once::with).
+    /// Sets the options of the job's lock; see [`redsync::Once::with`](crate::Once::with).
     pub fn with(self, options: LockOptions) -> Self {
         Self {
             once: self.once.with(options),
@@ -207,8 +212,8 @@ option_methods!([] Once, once.mutex.options);
 
 /// # For a caller that takes the job's lock itself
 impl Once {
-    /// The first half of [`begin`](Once::begin), for a caller that takes the job's lock itself; see
-    /// [`redsync::Once::call`](crate::Once::call).
+    /// Performs the first half of [`begin`](Once::begin), for a caller that takes the job's lock
+    /// itself; see [`redsync::Once::call`](crate::Once::call).
     pub fn call(&self) -> Result<Option<JobCall>, Error> {
         let once = self.once.clone();
         let call = self.thread.wait_for(async move { once.call().await })?;
@@ -225,18 +230,19 @@ impl Once {
         self.thread.wait_for(async move { once.scheduled().await })
     }
 
-    /// As [`begin`](Once::begin), under a lock that the caller holds; see
+    /// Begins a turn like [`begin`](Once::begin), under a lock that the caller already holds; see
     /// [`redsync::Once::begin_under`](crate::Once::begin_under).
     pub fn begin_under(
         &self,
         guard: Guard,
         came_in: Option<Duration>,
     ) -> Result<Option<Turn>, Error> {
-        let (once, Guard { guard, thread }) = (self.once.clone(), guard);
+        let once = self.once.clone();
+        let Guard { guard, thread } = guard;
         let turn = self
             .thread
             .wait_for(async move { once.begin_under(guard, came_in).await })?;
-        Ok(turn.map(|turn| Turn::of(turn, &thread)))
+        Ok(turn.map(|turn| Turn::new(turn, &thread)))
     }
 }
 
@@ -249,15 +255,15 @@ pub struct JobCall {
 }
 
 impl JobCall {
-    /// The second half of [`Once::begin`], under the job's lock; see
+    /// Performs the second half of [`Once::begin`], under the job's lock; see
     /// [`redsync::JobCall::begin_under`](crate::JobCall::begin_under).
     pub fn begin_under(self, guard: Guard) -> Result<Option<Turn>, Error> {
         let Guard { guard, thread } = guard;
         let turn = self.thread.wait_for(self.call.begin_under(guard))?;
-        Ok(turn.map(|turn| Turn::of(turn, &thread)))
+        Ok(turn.map(|turn| Turn::new(turn, &thread)))
     }
 
-    /// True if a run is recorded that makes this call needless; see
+    /// Returns true if a recorded run makes this call unnecessary; see
     /// [`redsync::JobCall::is_done`](crate::JobCall::is_done).
     pub fn is_done(&self) -> Result<bool, Error> {
         let call = self.call.copy();
@@ -274,10 +280,10 @@ pub struct Turn {
 }
 
 impl Turn {
-    fn of(turn: AsyncTurn, thread: &Arc<RuntimeThread>) -> Self {
+    fn new(turn: AsyncTurn, thread: &Arc<RuntimeThread>) -> Self {
         let (guard, record) = turn.into_parts();
         Self {
-            guard: Guard::of(guard, thread),
+            guard: Guard::new(guard, thread),
             record,
         }
     }
@@ -302,18 +308,19 @@ impl Turn {
 
 /// # About this run
 impl Turn {
-    /// The scheduled time of this run; see [`redsync::Turn::scheduled`](crate::Turn::scheduled).
+    /// Returns the scheduled time of this run; see
+    /// [`redsync::Turn::scheduled`](crate::Turn::scheduled).
     pub fn scheduled(&self) -> Duration {
         self.record.scheduled
     }
 
-    /// Why the caller has the turn although the job may have run; see
+    /// Returns why the caller got the turn although the job may have run; see
     /// [`redsync::Turn::guess`](crate::Turn::guess).
     pub const fn guess(&self) -> Option<Guess> {
         self.record.guess
     }
 
-    /// The lock that the job runs under.
+    /// Returns the lock that the job runs under.
     pub const fn guard(&self) -> &Guard {
         &self.guard
     }
@@ -326,7 +333,7 @@ impl Turn {
         self.guard
     }
 
-    /// Takes the turn apart: its lock, and a function that records the job as done; see
+    /// Splits the turn into its lock and a function that records the job as done; see
     /// [`redsync::Turn::split`](crate::Turn::split).
     pub fn split(self) -> (Guard, impl FnOnce() -> Result<(), Error> + Send) {
         let Self { guard, record } = self;

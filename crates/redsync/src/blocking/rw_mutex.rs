@@ -1,8 +1,8 @@
-//! A lock for readers and writers, without async.
+//! A lock for readers and writers, without async. Both use a blocking [`Mutex`] of the same name.
 
 use super::{Mutex, Redsync};
 
-/// A lock that many readers hold at once, or one writer alone. The blocking form of
+/// A lock that can be held by many readers at once, or by one writer. The blocking form of
 /// [`redsync::RwMutex`](crate::RwMutex).
 #[derive(Clone, Debug)]
 pub struct RwMutex {
@@ -11,7 +11,7 @@ pub struct RwMutex {
 
 /// # Read-write locks
 impl Redsync {
-    /// The lock called `name`, for readers and writers; see
+    /// Returns the lock called `name`, for readers and writers; see
     /// [`redsync::Redsync::rw_mutex`](crate::Redsync::rw_mutex).
     pub fn rw_mutex(&self, name: impl AsRef<str>) -> RwMutex {
         RwMutex {
@@ -21,17 +21,17 @@ impl Redsync {
 }
 
 impl RwMutex {
-    /// The lock for a reader. It has the options of any [`Mutex`].
+    /// Returns the lock for a reader. It accepts the same options as any [`Mutex`].
     pub fn read(&self) -> Mutex {
         self.mutex.clone().shared()
     }
 
-    /// The lock for a writer. It has the options of any [`Mutex`].
+    /// Returns the lock for a writer. It accepts the same options as any [`Mutex`].
     pub fn write(&self) -> Mutex {
         self.mutex.clone()
     }
 
-    /// The lock's name, as given.
+    /// Returns the lock's name, as given.
     pub fn name(&self) -> &str {
         self.mutex.name()
     }

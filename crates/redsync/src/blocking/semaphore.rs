@@ -1,4 +1,7 @@
 //! A semaphore, for programs without async.
+//!
+//! Each call runs the async semaphore's method on redsync's thread. A permit wraps the blocking
+//! guards of its slots.
 
 use std::sync::Arc;
 
@@ -31,7 +34,7 @@ pub struct Semaphore<F = ()> {
 
 /// # Semaphores
 impl Redsync {
-    /// The semaphore called `name`, with 1 to 256 `slots`; see
+    /// Returns the semaphore called `name`, with 1 to 256 `slots`; see
     /// [`redsync::Redsync::semaphore`](crate::Redsync::semaphore).
     pub fn semaphore(&self, name: impl AsRef<str>, slots: u32) -> Semaphore {
         Semaphore {
@@ -61,11 +64,11 @@ impl Semaphore {
         self.acquire()?.guards.run_and_release(work)
     }
 
-    /// As `run`, but returns `None` in place of waiting; see
+    /// Calls `work` like `run`, but returns `None` instead of waiting; see
     /// [`redsync::Semaphore::try_run`](crate::Semaphore::try_run).
     pub fn try_run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<Option<T>, Error> {
         self.try_acquire()?
-            .map(|held| held.guards.run_and_release(work))
+            .map(|permit| permit.guards.run_and_release(work))
             .transpose()
     }
 }
@@ -78,14 +81,14 @@ impl Semaphore<Fence> {
         self.acquire()?.run_with_fence(work)
     }
 
-    /// As `run`, but returns `None` in place of waiting; see
+    /// Calls `work` like `run`, but returns `None` instead of waiting; see
     /// [`redsync::Semaphore::try_run`](crate::Semaphore::try_run).
     pub fn try_run<T>(
         &self,
         work: impl FnOnce(u32, Fence, &LostSignals) -> T,
     ) -> Result<Option<T>, Error> {
         self.try_acquire()?
-            .map(|held| held.run_with_fence(work))
+            .map(|permit| permit.run_with_fence(work))
             .transpose()
     }
 }
@@ -104,7 +107,7 @@ impl<F: MaybeFence> Semaphore<F> {
         let permit = self
             .thread
             .wait_for(async move { semaphore.acquire_now().await })?;
-        Ok(self.held(permit))
+        Ok(self.wrap_permit(permit))
     }
 
     /// Acquires a permit if a slot is free; see
@@ -120,7 +123,7 @@ impl<F: MaybeFence> Semaphore<F> {
         let permit = self
             .thread
             .wait_for(async move { semaphore.acquire_many(permits).await })?;
-        Ok(self.held(permit))
+        Ok(self.wrap_permit(permit))
     }
 
     /// Acquires `permits` permits if that many slots are free; see
@@ -130,7 +133,7 @@ impl<F: MaybeFence> Semaphore<F> {
         let permit = self
             .thread
             .wait_for(async move { semaphore.try_acquire_many(permits).await })?;
-        Ok(permit.map(|permit| self.held(permit)))
+        Ok(permit.map(|permit| self.wrap_permit(permit)))
     }
 }
 
@@ -147,8 +150,7 @@ impl<F: MaybeFence> Semaphore<F> {
 
 /// # Fencing
 impl Semaphore {
-    /// The same semaphore, with a [`Fence`] for each slot; see
-    /// [`redsync::Semaphore::fenced`](crate::Semaphore::fenced).
+    /// Gives each slot a [`Fence`]; see [`redsync::Semaphore::fenced`](crate::Semaphore::fenced).
     pub fn fenced(self) -> Semaphore<Fence> {
         Semaphore {
             semaphore: self.semaphore.fenced(),
@@ -161,7 +163,7 @@ option_methods!([F] Semaphore<F>, semaphore.mutex.options);
 
 /// # All options at once
 impl<F: MaybeFence> Semaphore<F> {
-    /// The same semaphore with `options` in place of all its options.
+    /// Replaces all of this semaphore's options with `options`.
     #[must_use]
     pub fn with(self, options: LockOptions) -> Self {
         Self {
@@ -172,15 +174,15 @@ impl<F: MaybeFence> Semaphore<F> {
 }
 
 impl<F: MaybeFence> Semaphore<F> {
-    fn held(&self, permit: AsyncPermit<F>) -> Permit<F> {
+    fn wrap_permit(&self, permit: AsyncPermit<F>) -> Permit<F> {
         Permit {
-            guards: Guards::of(permit.into_guards(), &self.thread),
+            guards: Guards::new(permit.into_guards(), &self.thread),
         }
     }
 }
 
 /// One or more slots of a [`Semaphore`]. The blocking form of [`redsync::Permit`](crate::Permit). A
-/// dropped permit ends in the background.
+/// dropped permit is released in the background.
 #[derive(Debug)]
 #[must_use = "a permit that is dropped ends"]
 pub struct Permit<F = ()> {
@@ -199,7 +201,7 @@ impl<F> Permit<F> {
     ///
     /// # Errors
     ///
-    /// As [`Guards::unlock`].
+    /// Those of [`Guards::unlock`].
     pub fn release(self) -> Result<(), Error> {
         self.guards.unlock()
     }
@@ -207,12 +209,13 @@ impl<F> Permit<F> {
 
 /// # Slots
 impl<F> Permit<F> {
-    /// The number of the slot, from 0 on; see [`redsync::Permit::slot`](crate::Permit::slot).
+    /// Returns the slot's number, counted from 0; see
+    /// [`redsync::Permit::slot`](crate::Permit::slot).
     pub fn slot(&self) -> u32 {
         self.slots().next().unwrap_or_default()
     }
 
-    /// The numbers of all slots that this permit has, from the lowest on.
+    /// Returns the numbers of all slots that this permit holds, in ascending order.
     pub fn slots(&self) -> impl Iterator<Item = u32> {
         self.guards
             .iter()
@@ -222,7 +225,7 @@ impl<F> Permit<F> {
 
 /// # Fencing
 impl Permit<Fence> {
-    /// The fence of each slot, with the slot's number; see
+    /// Returns the fence of each slot, with the slot's number; see
     /// [`redsync::Permit::fences`](crate::Permit::fences).
     pub fn fences(&self) -> impl Iterator<Item = (u32, Fence)> {
         let fence = |guard: &Guard<Fence>| Some((guard.name().slot_number()?, guard.fence()));
@@ -233,19 +236,20 @@ impl Permit<Fence> {
         self,
         work: impl FnOnce(u32, Fence, &LostSignals) -> T,
     ) -> Result<T, Error> {
-        let (slot, fence) = (self.slot(), self.guards.first_fence()?);
+        let slot = self.slot();
+        let fence = self.guards.first_fence()?;
         self.guards.run_and_release(|lost| work(slot, fence, lost))
     }
 }
 
 /// # The locks of the slots
 impl<F> Permit<F> {
-    /// The locks behind the permit, one for each slot.
+    /// Returns the locks behind the permit, one for each slot.
     pub const fn guards(&self) -> &Guards<F> {
         &self.guards
     }
 
-    /// The locks behind the permit, for code that takes any [`Guards`].
+    /// Returns the locks behind the permit, for code that takes any [`Guards`].
     pub fn into_guards(self) -> Guards<F> {
         self.guards
     }

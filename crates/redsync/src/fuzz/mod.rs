@@ -25,7 +25,7 @@ fn leases() {
                 assert!(line.bytes().all(|byte| byte.is_ascii_graphic()), "{line}");
                 assert_eq!(line.parse::<Lease>(), Ok(lease));
             }
-            // The token is a secret: it allows to release the lock.
+            // The token is a secret: anyone who knows it can release the lock.
             Err(error) => assert!(!error.to_string().contains(SECRET), "{error}"),
         }
     });

@@ -41,11 +41,13 @@ pub(crate) async fn try_once(
     let ticket = || engine.node_clocks.draw(&engine.clock, engine.clock.now());
     let mut split_vote = SplitVote::begin(engine, settings, end);
     let mut split_error = None;
+
     loop {
         let error = match attempt(engine, settings, ticket, limit).await {
             Ok(guard) => return Ok(guard),
             Err(error) => error,
         };
+
         if split_vote.outlook(&error) != Outlook::Split || !split_vote.pause().await {
             // If the limit cut this attempt short, the previous error is more informative.
             return Err(split_error
@@ -56,7 +58,7 @@ pub(crate) async fn try_once(
     }
 }
 
-/// Makes one attempt. `ticket` gives the proposed fence.
+/// Makes one attempt. `ticket` returns the proposed fence.
 ///
 /// Connects first if necessary. If the request finds its connections dead, it is repeated once with
 /// a new token. Cancel safe: a background task releases what the nodes granted.
@@ -68,14 +70,17 @@ pub(crate) async fn attempt(
 ) -> Result<Guard, Error> {
     engine.begin_call()?;
     let mut may_be_stale = engine.connect_for_try(settings, limit).await?;
+
     loop {
         let config = settings.config(engine.clock.wall_micros(), &ticket)?;
         wait_for_releases(engine, settings, limit.end()).await;
         let mut attempt = Attempt::begin(engine, config, false, limit)?;
         attempt.request_leases().await;
+
         if take(&mut may_be_stale) && attempt.has_reconnected().await {
             continue;
         }
+
         let step = attempt.step();
         return attempt.finish(step).await.map_err(|(error, _)| error);
     }
@@ -117,6 +122,7 @@ impl Attempt {
         if engine.renewer.is_shut_down() {
             return Err(Error::ShutDown);
         }
+
         let course = Course::new(engine.quorum, waits, config.claim.fence.is_some());
         Ok(Self {
             guard: Guard::new(TokenState::new(Arc::clone(engine), config)),
@@ -141,12 +147,13 @@ impl Attempt {
     }
 
     /// Takes `step` and those that follow, and returns the guard or undoes the attempt. `step` must
-    /// not be one of waiting in the queue.
+    /// not be one of the steps that wait in the queue.
     pub(crate) async fn finish(mut self, mut step: Step) -> Result<Guard, Failed> {
         if let Step::Raise(_) = step {
             // Boxed, because the counters rarely differ.
             step = Box::pin(self.agree_on_fence()).await;
         }
+
         let state = &self.guard.state;
         let (error, setback) = match (step, self.result.take()) {
             (Step::Hold(fence), _) => {
@@ -169,8 +176,10 @@ impl Attempt {
     async fn agree_on_fence(&mut self) -> Step {
         self.state().wait_for_lower_counters(self.time_left()).await;
         self.result = Some(Ok(()));
+
         loop {
-            let (step, left) = (self.step(), self.time_left());
+            let step = self.step();
+            let left = self.time_left();
             let Step::Raise(number) = step else {
                 return step;
             };
@@ -190,12 +199,14 @@ impl Attempt {
         error
     }
 
-    /// True if the request has missed the quorum because connections were dead, and new ones are
-    /// open now. The caller may then drop this attempt, and try again with a new token.
+    /// Returns true if the request missed the quorum because connections were dead, and new ones
+    /// are open now. The caller may then drop this attempt, and try again with a new token.
     pub(crate) async fn has_reconnected(&self) -> bool {
-        let (Some(Err(error)), state) = (&self.result, self.state()) else {
+        let Some(Err(error)) = &self.result else {
             return false;
         };
+
+        let state = self.state();
         Box::pin(state.engine.has_reconnected(
             &state.config.settings,
             self.limit,
@@ -215,32 +226,34 @@ impl Attempt {
     }
 }
 
-/// The error of an attempt, and its setback if a new token may do better.
+/// The error of an attempt, and its setback if a retry with a new token may succeed.
 pub(crate) type Failed = (Error, Option<Setback>);
 
 /// Sends the acquire request to all nodes, and returns as soon as the votes decide it.
 async fn request_leases(state: &Arc<TokenState>, at_most: Duration) -> Result<(), Error> {
-    let (engine, config) = (&state.engine, &state.config);
+    let engine = &state.engine;
+    let config = &state.config;
     let timeout = config.timing.timeout.min(at_most);
     let number = state.register_acquire();
+
     let answers = engine.broadcast(RequestKind::Acquire, engine.all_nodes(), timeout, |node| {
         let state = Arc::clone(state);
         async move {
             let acquired = node.acquire(&state.config.claim).await?;
             let needs_uptime =
                 matches!(acquired, Acquired::Granted(_)) && state.config.settings.restart_guard;
-            Ok((
-                acquired,
-                uptime_if(needs_uptime, &*node, &state.config.claim.name).await?,
-            ))
+            let uptime = uptime_if(needs_uptime, &*node, &state.config.claim.name).await?;
+            Ok((acquired, uptime))
         }
     });
+
     let shared = Arc::clone(state);
-    let on_reply = move |index, returned| record_reply(&shared, index, number, returned);
+    let on_reply = move |index, result| record_reply(&shared, index, number, result);
     let mut in_flight = InFlight { state, votes: None };
     let votes = in_flight
         .votes
         .insert(answers.quorum_call(Operation::Lock, on_reply));
+
     votes.decide(config.options().fail_fast).await;
     votes.result(&config.claim.name)
 }
@@ -250,9 +263,10 @@ fn record_reply(
     state: &TokenState,
     index: usize,
     number: RequestNumber,
-    returned: NodeResult<Vote>,
+    result: NodeResult<Vote>,
 ) -> Result<(), NodeError> {
-    let (acquired, uptime) = returned.inspect_err(|error| state.failed(index, number, error))?;
+    let (acquired, uptime) = result.inspect_err(|error| state.failed(index, number, error))?;
+
     let now = state.engine.clock.now();
     match acquired {
         Acquired::Granted(fence) => state.granted(index, number, fence, uptime, now),
@@ -314,11 +328,8 @@ impl<'a> SplitVote<'a> {
 
     pub(crate) fn race(&mut self) -> &mut Race {
         self.race.get_or_insert_with(|| {
-            Race::new(
-                self.unix_millis,
-                self.is_reader,
-                self.engine.clock.now().saturating_since(self.began),
-            )
+            let elapsed = self.engine.clock.now().saturating_since(self.began);
+            Race::new(self.unix_millis, self.is_reader, elapsed)
         })
     }
 
@@ -327,6 +338,7 @@ impl<'a> SplitVote<'a> {
         let Error::Taken { nodes, .. } = error else {
             return Outlook::Closed;
         };
+
         let refusals = nodes.iter().map(|node| match node {
             NodeError::Taken { holder, .. } => Some(holder.token()),
             _ => None,
@@ -335,25 +347,22 @@ impl<'a> SplitVote<'a> {
         self.race().outlook(quorum, &refusals.collect::<Vec<_>>())
     }
 
-    /// Backs off, so that rival callers can release their leases. False if the try must end
+    /// Backs off, so that rival callers can release their leases. Returns false if the try must end
     /// instead.
     pub(crate) async fn pause(&mut self) -> bool {
         let left = self.engine.time_until(self.end);
-        let Some(pause) = self
-            .race()
-            .pause(rand::random())
-            .filter(|pause| *pause < left)
-        else {
+        let pause = self.race().pause(rand::random());
+        let Some(pause) = pause.filter(|pause| *pause < left) else {
             return false;
         };
-        match pause.is_zero() {
-            true => tokio::task::yield_now().await,
-            false => {
-                self.engine
-                    .clock
-                    .sleep_until(self.engine.clock.now() + pause)
-                    .await
-            }
+
+        if pause.is_zero() {
+            tokio::task::yield_now().await;
+        } else {
+            self.engine
+                .clock
+                .sleep_until(self.engine.clock.now() + pause)
+                .await;
         }
         true
     }
@@ -378,6 +387,7 @@ pub(crate) async fn wait_and_lock(
             Box::pin(poll(engine, settings, delay, acquiring.began, tries)).await
         }
     };
+
     let locked = locked.map(|mut guard| {
         guard.requested_at = acquiring.began;
         guard
@@ -402,13 +412,15 @@ pub(crate) async fn wait_in_queue(
     end: Option<Instant>,
     tries: &mut u32,
 ) -> Result<Guard, Error> {
-    let (engine, has_tried) = (&waiters.engine, ticket.is_some());
+    let engine = &waiters.engine;
+    let has_tried = ticket.is_some();
     let first_try = settings.options.wait.first_try(began);
     let may_be_stale = !has_tried && engine.connect_for_try(settings, first_try).await?;
     if !has_tried && engine.time_until(end) < settings.timeout() {
         // The wait may end before a release of this client could hand the lock over.
         Box::pin(wait_for_releases(engine, settings, first_try.end())).await;
     }
+
     let ticket = ticket.unwrap_or_else(|| engine.node_clocks.draw(&engine.clock, began));
     let mut wait = QueueWait::new(waiters, settings, ticket, began, end);
 
@@ -438,6 +450,7 @@ pub(crate) async fn wait_in_queue(
             }
             Err(failed) => failed,
         };
+
         if let Err(error) = Box::pin(wait.pause_or_fail(error, setback, *tries)).await {
             wait.record_failure();
             return Err(error);
@@ -500,22 +513,17 @@ impl<'a> QueueWait<'a> {
     fn begin(&self, fence: Ticket, limit: TryLimit, tries: &mut u32) -> Result<Attempt, Error> {
         *tries = tries.saturating_add(1);
         let engine = &self.waiters.engine;
-        Attempt::begin(
-            engine,
-            self.settings.config(engine.clock.wall_micros(), || fence)?,
-            true,
-            limit,
-        )
+        let config = self.settings.config(engine.clock.wall_micros(), || fence)?;
+        Attempt::begin(engine, config, true, limit)
     }
 
     /// Begins a later attempt. It proposes the current time as the fence, because a node may have
     /// lost its counter since the ticket was drawn.
     fn begin_again(&self, limit: TryLimit, tries: &mut u32) -> Result<Attempt, Error> {
         let engine = &self.waiters.engine;
-        let fence = engine
-            .node_clocks
-            .draw(&engine.clock, engine.begin_call()?)
-            .max(self.ticket);
+        let now = engine.begin_call()?;
+        let fence = engine.node_clocks.draw(&engine.clock, now).max(self.ticket);
+
         let attempt = self.begin(fence, limit, tries)?;
         if fence != self.ticket {
             attempt.state().propose(fence);
@@ -535,7 +543,8 @@ impl<'a> QueueWait<'a> {
         Ok(attempt)
     }
 
-    /// A try is wasted on a contended lock, unless the wait is too short for the queue.
+    /// Returns true if the caller should try before it queues. A try is wasted on a contended lock,
+    /// unless the wait is too short for the queue.
     fn is_worth_a_first_try(&self) -> bool {
         !self.is_contended() || self.waiters.engine.time_until(self.end) <= self.settings.timeout()
     }
@@ -576,6 +585,7 @@ impl<'a> QueueWait<'a> {
         else {
             return Err(error);
         };
+
         if !pause.is_zero() {
             engine
                 .clock
@@ -599,6 +609,7 @@ impl<'a> QueueWait<'a> {
         self.is_waiting = false;
     }
 
+    /// Waits in the queue until `attempt` acquires the lock or fails.
     async fn run(&mut self, mut attempt: Attempt) -> Result<Guard, Failed> {
         attempt.limit = TryLimit::later(self.end);
         let step = match self.wait_for_step(&mut attempt).await {
@@ -607,6 +618,7 @@ impl<'a> QueueWait<'a> {
             Err(error @ (Error::ShutDown | Error::Runtime { .. })) => return Err((error, None)),
             Err(error) => return Err((attempt.give_up(error).await, None)),
         };
+
         let guard = attempt.finish(step).await?;
         timeout_at(
             &*self.waiters.engine.clock,
@@ -619,33 +631,37 @@ impl<'a> QueueWait<'a> {
 
     /// Enters the queue, and waits until the attempt's next step is no longer [`Step::Wait`].
     async fn wait_for_step(&mut self, attempt: &mut Attempt) -> Result<Step, Error> {
-        let (engine, refusal) = (
-            &self.waiters.engine,
-            attempt.result.take().and_then(Result::err),
-        );
+        let engine = &self.waiters.engine;
+        let refusal = attempt.result.take().and_then(Result::err);
+
         // The fault needs a change of configuration, so waiting does not help.
         if let Some(error) = refusal.as_ref().filter(|error| error.remedy().is_some()) {
             return Err(error.clone());
         }
-        let (joined, waiter) = (
-            engine.clock.now(),
-            self.waiters.join(attempt.state(), self.ticket, self.began),
-        );
+
+        let joined = engine.clock.now();
+        let waiter = self.waiters.join(attempt.state(), self.ticket, self.began);
+
         if let Some(refusal) = refusal {
             waiter.record_refusal(&refusal, self.began);
-            self.has_warned =
-                self.has_warned || events::waits_behind_data(&self.settings.name, &refusal);
+            if !self.has_warned {
+                self.has_warned = events::waits_behind_data(&self.settings.name, &refusal);
+            }
             if let Some(wait) = refusal.wait_for_restarted()
-                && !std::mem::replace(&mut self.has_logged_restart, true)
+                && !self.has_logged_restart
             {
+                self.has_logged_restart = true;
                 events::waits_for_restarted(&self.settings.name, wait, &refusal);
             }
         }
+
         self.is_waiting = true;
         let mut may_wait_for_itself = self.end.is_none();
         let mut first_requests = waiter.first_requests();
+
         loop {
-            let (now, step) = (engine.clock.now(), attempt.step());
+            let now = engine.clock.now();
+            let step = attempt.step();
             if step != Step::Wait {
                 self.ticket = waiter.ticket();
                 if !matches!(step, Step::GiveUp(_)) {
@@ -655,21 +671,24 @@ impl<'a> QueueWait<'a> {
                     .has_waited(now.saturating_since(joined), self.settings.expiry());
                 return Ok(step);
             }
+
             // Detects a caller that holds the lock itself. Done only once and after a second,
             // because it scans all guards.
-            if now.saturating_since(joined) >= Duration::from_secs(1)
-                && std::mem::take(&mut may_wait_for_itself)
-            {
-                let (caller, name) = (Caller::waiting(), &self.settings.name);
+            if may_wait_for_itself && now.saturating_since(joined) >= Duration::from_secs(1) {
+                may_wait_for_itself = false;
+                let caller = Caller::waiting();
+                let name = &self.settings.name;
                 if engine.renewer.any(|state| state.is_held_by(caller, name)) {
                     events::waits_for_itself(name);
                 }
             }
+
             // By now the replies have shown whether the key has a TTL.
             if !self.has_warned && now.saturating_since(joined) >= Duration::from_secs(1) {
                 self.has_warned =
                     events::waits_behind_data(&self.settings.name, &waiter.error(self.began, now));
             }
+
             let mut check_at = waiter.next_check(self.began, now)?;
             if !waiter.ensure_running() {
                 return Err(Error::Runtime {
@@ -733,21 +752,26 @@ pub(crate) async fn poll(
     // When the current series of tries without a quorum began.
     let mut unreachable_since: Option<Instant> = None;
     let mut last_error: Option<Error> = None;
-    let (mut counted_tries, mut restart_waits, mut has_logged_restart) = (0_u32, 0_u32, false);
+    let mut counted_tries = 0_u32;
+    let mut restart_waits = 0_u32;
+    let mut has_logged_restart = false;
     let mut has_warned = settings.limit == WaitLimit::Tries(1);
+
     loop {
         counted_tries = counted_tries.saturating_add(1);
         *tries = tries.saturating_add(1);
-        let begun = engine.clock.now();
+        let try_began = engine.clock.now();
         let limit = if *tries == 1 {
             settings.options.wait.first_try(began)
         } else {
             TryLimit::later(end)
         };
+
         let error = match try_once(engine, settings, limit).await {
             Ok(guard) => return Ok(guard),
             Err(error) => error,
         };
+
         let now = engine.clock.now();
         let is_over = end.is_some_and(|end| now >= end);
         let is_final = matches!(
@@ -758,7 +782,11 @@ pub(crate) async fn poll(
             // No further try can end differently.
             return Err(error);
         }
-        has_warned = has_warned || events::waits_behind_data(&settings.name, &error);
+
+        if !has_warned {
+            has_warned = events::waits_behind_data(&settings.name, &error);
+        }
+
         let wait = error.wait_for_restarted();
         if let Some(wait) = wait {
             // The restarted nodes will vote soon, so this counts neither as a try nor as an outage.
@@ -774,7 +802,7 @@ pub(crate) async fn poll(
             error.kind(),
             ErrorKind::NoQuorum | ErrorKind::ValidityExhausted
         ) {
-            let since = *unreachable_since.get_or_insert(begun);
+            let since = *unreachable_since.get_or_insert(try_began);
             if settings.limit == WaitLimit::Unbounded
                 && now.saturating_since(since) > settings.expiry()
             {
@@ -788,6 +816,7 @@ pub(crate) async fn poll(
             unreachable_since = None;
             last_error = Some(error);
         }
+
         let is_last = match settings.limit {
             // One try means: do not wait.
             WaitLimit::Tries(1) => true,
@@ -798,6 +827,7 @@ pub(crate) async fn poll(
         if is_last && let Some(error) = last_error {
             return Err(error);
         }
+
         let pause_end =
             now + wait.unwrap_or_default() + delay.after(counted_tries.max(1), rand::random());
         match end {
@@ -815,8 +845,8 @@ pub(crate) async fn poll(
 
 /// Corrects the error of a wait that ended at its limit.
 ///
-/// The limit may have cut the last request's time-out below a node's usual round trip. Such a node
-/// does not count as failed if it is connected and has replied before. Without these time-outs, "no
+/// The limit may have cut the last request's timeout below a node's usual round trip. Such a node
+/// does not count as failed if it is connected and has replied before. Without these timeouts, "no
 /// quorum" may turn into "taken".
 pub(crate) fn at_the_limit(engine: &Engine, settings: &Arc<Settings>, error: Error) -> Error {
     let Error::NoQuorum {
@@ -829,14 +859,13 @@ pub(crate) fn at_the_limit(engine: &Engine, settings: &Arc<Settings>, error: Err
     else {
         return error;
     };
+
     let timeout = settings.timeout();
     let is_cut_short = |error: &NodeError| match error {
         NodeError::Timeout { after, .. } if *after < timeout => {
             engine.index_of(error).is_some_and(|index| {
-                let (latency, is_connected) = (
-                    &engine.latencies[index],
-                    engine.nodes[index].connecting(Some(&name)).is_none(),
-                );
+                let latency = &engine.latencies[index];
+                let is_connected = engine.nodes[index].connecting(Some(&name)).is_none();
                 is_connected
                     && latency.has_replied()
                     && *after < latency.reply_timeout().max(RequestTimeout::LEAST)
@@ -844,14 +873,16 @@ pub(crate) fn at_the_limit(engine: &Engine, settings: &Arc<Settings>, error: Err
         }
         _ => false,
     };
+
     let nodes: Vec<NodeError> = nodes
         .into_iter()
         .filter(|error| !is_cut_short(error))
         .collect();
     let failed = nodes.iter().filter(|error| !error.is_answer()).count();
-    match failed <= engine.quorum.tolerated() {
-        true => Error::taken(name, operation, nodes),
-        false => Error::no_quorum(Some(name), operation, total, nodes),
+    if failed <= engine.quorum.tolerated() {
+        Error::taken(name, operation, nodes)
+    } else {
+        Error::no_quorum(Some(name), operation, total, nodes)
     }
 }
 
@@ -878,6 +909,7 @@ impl Acquiring {
 
     pub(crate) fn end(mut self, locked: Result<Guard, Error>) -> Result<Guard, Error> {
         self.is_over = true;
+
         match &locked {
             Ok(guard) => events::acquired(
                 &self.name,

@@ -11,7 +11,7 @@ use crate::runtime::tasks::start_thread;
 /// Calls `work` with `held` on a thread that may block. Returns `held` with the output. A panic in
 /// `work` resumes in the caller.
 ///
-/// Cancel safe: `work` goes on, and `held` is dropped after it.
+/// Cancel safe: `work` continues, and `held` is dropped after it.
 pub(crate) async fn on_thread<H: Send + 'static, T: Send + 'static>(
     held: H,
     work: impl FnOnce(&H) -> Result<T, Lost> + Send + 'static,

@@ -6,17 +6,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::protocol::Fence;
 
-/// The largest fence that a resource has seen. It refuses reads and writes with smaller fences,
-/// because they come from former holders.
+/// Tracks the largest fence that a resource has seen. It refuses reads and writes with smaller
+/// fences, because they come from former holders.
 ///
-/// The check is lock-free and may be used from any number of threads. It keeps nothing beyond the
-/// process; a resource that outlives it restores the [stored fence](FenceCheck::resumed_at).
+/// The check is lock-free and may be used from any number of threads. It is kept only in memory. If
+/// the resource outlives the process, store the fence with it, and restore it with
+/// [`resumed_at`](FenceCheck::resumed_at).
 ///
 /// The check and the write are not atomic. A write may be delayed after its check, and a later
 /// holder's write may overtake it. If that can happen, compare the fences in the write itself:
-/// under the resource's own lock, in the thread that owns it, or in the database statement.
-/// `docs/fencing.md` in the repository has recipes for SQL, Redis and HTTP. The example
-/// `paused_holder` shows a late write that is refused.
+/// under the resource's own lock, in the thread that owns it, or in the database statement. See
+/// `docs/fencing.md` in the repository for SQL, Redis and HTTP recipes. The example `paused_holder`
+/// shows a late write that is refused.
 ///
 /// ```
 /// use redsync::{Fence, FenceCheck};

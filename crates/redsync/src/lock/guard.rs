@@ -8,7 +8,6 @@ use std::fmt;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -32,15 +31,16 @@ use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 /// it is dropped.
 ///
 /// **Loss.** If renewal fails for too long, the guard is lost. [`lost`](Guard::lost) then completes
-/// on time, by the local clock, even if all servers hang. Loss is final: lock again to go on.
+/// on time, by the local clock, even if all servers hang. Loss is final: to continue, acquire the
+/// lock again.
 ///
-/// **Release.** [`unlock`](Guard::unlock) releases the lock and reports how it went. A dropped
+/// **Release.** [`unlock`](Guard::unlock) releases the lock and returns the outcome. A dropped
 /// guard releases in the background, without blocking. [`into_lease`](Guard::into_lease) hands the
 /// lock to another process instead.
 ///
-/// **Runtime.** Renewal needs a tokio runtime that runs, and that has used the same client. A
+/// **Runtime.** Renewal needs a running tokio runtime that has used the same client. A
 /// current-thread runtime that only runs inside short `block_on` calls renews nothing in between.
-/// Use a multi-thread runtime there, or `redsync::blocking`.
+/// In that case, use a multi-thread runtime or `redsync::blocking`.
 ///
 /// **Late writes.** A guard cannot stop a paused process from writing after `valid_until`.
 /// [`run`](Guard::run) the work under the guard, or check [`is_valid`](Guard::is_valid) before each
@@ -57,16 +57,16 @@ pub struct Guard<F = ()> {
     fence: F,
 }
 
-/// What the drop of a guard does.
+/// What a guard does when it is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OnDrop {
-    /// It releases the leases without an event, because the caller does not have the lock yet, or
-    /// any more.
+    /// Releases the leases without an event, because the caller does not have the lock yet, or no
+    /// longer has it.
     Undo,
-    /// It ends the caller's lock.
+    /// Ends the caller's lock.
     End,
-    /// The same, and no work can run by then: the guard is being unlocked, or the work's own thread
-    /// has it.
+    /// Like `End`, but no work can be running by then: the guard is being unlocked, or the work's
+    /// own thread owns it.
     EndAfterWork,
     /// The lock has ended already, or belongs to someone else now.
     Nothing,
@@ -102,7 +102,7 @@ impl Guard {
         self.on_drop = OnDrop::Nothing;
     }
 
-    /// The same guard with the fence that the nodes agreed on, if `F` has one.
+    /// Attaches the fence that the nodes agreed on, if `F` has one.
     ///
     /// # Errors
     ///
@@ -158,8 +158,8 @@ impl<F> Guard<F> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops `work`. The guard stays valid. If it is dropped next, its lock
-    /// ends as after [work that was cut off](crate::Mutex::run).
+    /// Dropping the future drops `work`. The guard stays valid. If you then drop the guard, its
+    /// lock ends as it does after a cancelled [`Mutex::run`](crate::Mutex::run).
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
         let work = pin!(work);
         let running = pin!(unless_lost(self.lost(), LostSignal::check, work));
@@ -168,7 +168,9 @@ impl<F> Guard<F> {
 
     pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {
         let output = self.run(work).await?;
-        _ = self.unlock().await.inspect_err(events::done_unreleased);
+        if let Err(error) = self.unlock().await {
+            events::done_unreleased(&error);
+        }
         Ok(output)
     }
 
@@ -180,8 +182,13 @@ impl<F> Guard<F> {
     where
         F: MaybeFence,
     {
-        let at_work = self.move_to_thread();
-        on_thread(self, |guard| (guard.lost().run(work), at_work).0).await
+        let blocking_work = self.move_to_thread();
+        on_thread(self, |guard| {
+            let output = guard.lost().run(work);
+            drop(blocking_work);
+            output
+        })
+        .await
     }
 
     pub(crate) async fn run_on_thread_and_release<T: Send + 'static>(
@@ -192,7 +199,9 @@ impl<F> Guard<F> {
         F: MaybeFence,
     {
         let (guard, output) = self.run_on_thread(work).await?;
-        _ = guard.unlock().await.inspect_err(events::done_unreleased);
+        if let Err(error) = guard.unlock().await {
+            events::done_unreleased(&error);
+        }
         Ok(output)
     }
 
@@ -213,11 +222,11 @@ impl<F> Guard<F> {
     ///
     /// # Errors
     ///
-    /// * [`Error::Lost`] if the guard was lost before. The background releases what is left of the
-    ///   leases.
+    /// * [`Error::Lost`] if the guard was already lost. A background task releases what is left of
+    ///   the leases.
     /// * [`Error::AlreadyExpired`] if the lease was gone on a majority of nodes.
-    /// * [`Error::Taken`] if it was gone, and another client has the lock on a node. That lease
-    ///   stays.
+    /// * [`Error::Taken`] if it was gone, and another client holds the lock on a node. That
+    ///   client's lease is left alone.
     /// * [`Error::NoQuorum`] if too many nodes fail. The lock ends when they return, or when it
     ///   expires.
     ///
@@ -225,7 +234,7 @@ impl<F> Guard<F> {
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The release goes on in the background.
+    /// May be dropped at any point. The release continues in the background.
     pub async fn unlock(mut self) -> Result<(), Error> {
         self.on_drop.work_has_ended();
         self.state.reconnect().await;
@@ -270,6 +279,7 @@ impl<F> Guard<F> {
             // The caller may have dropped its future.
             let _ = sender.send(closed);
         });
+
         outcome.await.unwrap_or_else(|_| {
             Err(Error::Runtime {
                 reason: "the tokio runtime that releases the lock has ended".into(),
@@ -280,9 +290,9 @@ impl<F> Guard<F> {
 
 /// # Fencing
 impl Guard<Fence> {
-    /// This holder's fence. It is larger than that of every earlier fenced holder, as long as the
-    /// nodes keep their counters. `docs/safety.md` in the repository says what holds if they do
-    /// not.
+    /// Returns this holder's fence. It is larger than that of every earlier fenced holder, as long
+    /// as the nodes keep their counters. For what is guaranteed if they do not, see
+    /// `docs/safety.md` in the repository.
     ///
     /// Send it to the resource with each request. The resource rejects a fence that is smaller than
     /// one it has seen. Extending and renewing keep the fence.
@@ -293,8 +303,8 @@ impl Guard<Fence> {
 
 /// # Watching for a loss
 impl<F> Guard<F> {
-    /// A future that completes when the guard is no longer exclusive: when it is lost, released or
-    /// handed on.
+    /// Returns a future that completes when the guard is no longer exclusive: when it is lost,
+    /// released or converted to a lease.
     ///
     /// It completes at [`valid_until`](Guard::valid_until), not when a renewal fails. It can be
     /// cloned and awaited in any task.
@@ -315,15 +325,17 @@ impl<F> Guard<F> {
         LostSignal::new(Arc::clone(&self.state))
     }
 
-    /// A future that completes when the guard is at risk: less than half of the expiry is left, and
-    /// the last renewal has failed. That leaves time to stop cleanly, to save state or to finish a
-    /// step.
+    /// Returns a future that completes when the guard is at risk: less than half of the expiry is
+    /// left, and the last renewal has failed. That leaves time to stop cleanly, to save state or to
+    /// finish a step.
     ///
-    /// It also completes if that much is left and no renewal will follow, because of
-    /// [`renew(false)`](crate::Mutex::renew) or [`max_hold`](crate::Mutex::max_hold), and at the
-    /// latest when the guard ends. If a later renewal succeeds, a new call of `at_risk` waits
-    /// again. **Do not** use it in place of [`lost`](Guard::lost): a lock is lost without a warning
-    /// if a majority of nodes refuses its renewal, or if the machine was suspended.
+    /// It also completes if less than half is left and no renewal will follow, because of
+    /// [`renew(false)`](crate::Mutex::renew) or [`max_hold`](crate::Mutex::max_hold). At the
+    /// latest, it completes when the guard ends. If a later renewal succeeds, a new call to
+    /// `at_risk` waits again.
+    ///
+    /// **Do not** use it instead of [`lost`](Guard::lost): a lock is lost without warning if a
+    /// majority of nodes refuses its renewal, or if the machine was suspended.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -354,18 +366,18 @@ impl<F> Guard<F> {
         at_risk(Arc::clone(&self.state))
     }
 
-    /// True if the guard is exclusive now. It compares the local clock and sends no request. Once
-    /// false, it stays false. Go's redsync: `Mutex.Valid`.
+    /// Returns true if the guard is exclusive now. This reads the local clock and sends no request.
+    /// Once false, it stays false. Go's redsync: `Mutex.Valid`.
     pub fn is_valid(&self) -> bool {
         self.state.is_valid()
     }
 
-    /// How long the guard stays exclusive if no renewal succeeds. Zero if it is lost.
+    /// Returns how long the guard stays exclusive if no renewal succeeds, or zero if it is lost.
     pub fn remaining(&self) -> Duration {
         self.state.remaining()
     }
 
-    /// The instant until which the guard is exclusive, on the [clock](crate::clock) of its
+    /// Returns the instant until which the guard is exclusive, on the [clock](crate::clock) of its
     /// [`Redsync`](crate::Redsync). Each renewal moves it. Go's redsync: `Mutex.Until`.
     pub fn valid_until(&self) -> Instant {
         self.state.valid_until().unwrap_or_default()
@@ -374,12 +386,12 @@ impl<F> Guard<F> {
 
 /// # Name and token
 impl<F> Guard<F> {
-    /// The lock's name. Go's redsync: `Mutex.Name`.
+    /// Returns the lock's name. Go's redsync: `Mutex.Name`.
     pub fn name(&self) -> &LockName {
         &self.state.config.claim.name
     }
 
-    /// The token of this acquisition: the value of the key on each node. Go's redsync:
+    /// Returns this acquisition's token, which is the value of the key on each node. Go's redsync:
     /// `Mutex.Value`.
     pub fn token(&self) -> &Token {
         &self.state.config.claim.token
@@ -388,7 +400,7 @@ impl<F> Guard<F> {
 
 /// # Extending by hand
 impl<F> Guard<F> {
-    /// Extends the lock: it lasts for its expiry from now on. Go's redsync: `Mutex.Extend`.
+    /// Extends the lock, so that it lasts for a full expiry from now. Go's redsync: `Mutex.Extend`.
     ///
     /// A guard renews itself, so this is rarely needed. Use it to be sure of the full expiry before
     /// a long step, or if the lock was taken with [`renew(false)`](crate::Mutex::renew). The expiry
@@ -401,9 +413,9 @@ impl<F> Guard<F> {
     ///
     /// # Errors
     ///
-    /// * [`Error::Lost`] if the guard is already lost. No request is sent. Lock again to go on.
+    /// * [`Error::Lost`] if the guard is already lost. No request is sent. Acquire the lock again.
     /// * [`Error::AlreadyExpired`] if the lease is gone on a majority of nodes.
-    /// * [`Error::Taken`] if other clients have the lock on too many nodes.
+    /// * [`Error::Taken`] if other clients hold the lock on too many nodes.
     /// * [`Error::NoQuorum`] if too many nodes fail.
     ///
     /// After an error the guard is still valid until [`valid_until`](Guard::valid_until), and
@@ -427,11 +439,12 @@ impl<F> Guard<F> {
     ///
     /// # Errors
     ///
-    /// As [`extend`](Guard::extend), and [`Error::InvalidOption`] for an expiry outside its range.
+    /// Those of [`extend`](Guard::extend), and [`Error::InvalidOption`] for an expiry outside its
+    /// range.
     ///
     /// # Cancel safety
     ///
-    /// As [`extend`](Guard::extend).
+    /// The same as for [`extend`](Guard::extend).
     pub async fn extend_by(&self, expiry: Duration) -> Result<(), Error> {
         self.state.reconnect_and_extend(Expiry::new(expiry)?).await
     }
@@ -439,7 +452,7 @@ impl<F> Guard<F> {
 
 /// # Handing the lock over
 impl<F> Guard<F> {
-    /// A future that completes when another client requests the release of this lock, with
+    /// Returns a future that completes when another client requests the release of this lock, with
     /// [`Mutex::request_release`](crate::Mutex::request_release) or `redsync ask`. The holder
     /// decides how to react.
     ///
@@ -465,8 +478,8 @@ impl<F> Guard<F> {
         release_requested(self.state())
     }
 
-    /// The lock as a value. Another process can [adopt](crate::Mutex::adopt) it after this guard
-    /// [hands it on](Guard::into_lease).
+    /// Returns the lock's [`Lease`]. Another process can [adopt](crate::Mutex::adopt) it after you
+    /// end this guard with [`into_lease`](Guard::into_lease).
     pub fn lease(&self) -> Lease {
         let state = &self.state;
         Lease::new(
@@ -494,7 +507,8 @@ impl<F> Guard<F> {
     }
 }
 
-/// The same held lock, for code that takes any guard. [`Guard::lease`] still has the fence.
+/// Removes the fence from the guard's type, for code that takes a plain guard. [`Guard::lease`]
+/// still includes the fence.
 impl From<Guard<Fence>> for Guard {
     fn from(guard: Guard<Fence>) -> Self {
         guard.with_fence(())
@@ -522,8 +536,8 @@ impl<F> fmt::Debug for Guard<F> {
     }
 }
 
-/// Polls `running`. If this future is dropped while that is pending, the work of `guards` was cut
-/// off. Work that panics has ended.
+/// Polls `running`. If this future is dropped while `running` is pending, it marks the work under
+/// `guards` as cancelled. Work that panics counts as ended.
 pub(crate) fn noting_cut_off<'a, F, W: Future>(
     guards: &'a [Guard<F>],
     mut running: Pin<&'a mut W>,
@@ -532,22 +546,25 @@ pub(crate) fn noting_cut_off<'a, F, W: Future>(
 
     impl<F> Drop for Pending<'_, F> {
         fn drop(&mut self) {
-            self.0
-                .iter()
-                .for_each(|guard| guard.state.set_cut_off(true));
+            for guard in self.0 {
+                guard.state.set_cut_off(true);
+            }
         }
     }
 
     let mut pending = Pending(&[]);
     poll_fn(move |context| {
-        let Pending(cut_off) = &mut pending;
-        *cut_off = &[];
+        // Cleared during the poll, so that a panic does not count as a cancellation.
+        let Pending(cancelled_on_drop) = &mut pending;
+        *cancelled_on_drop = &[];
+
         let polled = running.as_mut().poll(context);
-        match polled {
-            Poll::Pending => *cut_off = guards,
-            Poll::Ready(_) => guards
-                .iter()
-                .for_each(|guard| guard.state.set_cut_off(false)),
+        if polled.is_pending() {
+            *cancelled_on_drop = guards;
+        } else {
+            for guard in guards {
+                guard.state.set_cut_off(false);
+            }
         }
         polled
     })

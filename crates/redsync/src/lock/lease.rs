@@ -12,8 +12,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use crate::node::Claim;
 use crate::protocol::{Expiry, Fence, InvalidOption, LockName, Token};
 
-/// A held lock as a value, to hand to another process. Any process with the lease can
-/// [adopt](crate::Mutex::adopt), extend and release the lock, on any machine.
+/// Identifies a held lock, so that you can hand it to another process. Any process with the lease
+/// can [adopt](crate::Mutex::adopt), extend and release the lock, on any machine.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -34,8 +34,8 @@ use crate::protocol::{Expiry, Fence, InvalidOption, LockName, Token};
 /// the nodes whether the lock is still held. Only one process should use a lease at a time. Keep it
 /// secret from those who must not release the lock.
 ///
-/// **Text.** [`Display`](fmt::Display) and [`FromStr`] use one line without blanks or shell
-/// characters, such as `redsync:8000:orders%3A42:5f1c…@web-2%3A311`. It has the expiry in
+/// **Text.** [`Display`](fmt::Display) and [`FromStr`] use one line without spaces or shell
+/// metacharacters, such as `redsync:8000:orders%3A42:5f1c…@web-2%3A311`. It contains the expiry in
 /// milliseconds (and the lock delay, as in `8000+5000`), the name, the token, and the fence if
 /// there is one. The feature `serde` uses the same line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// What the text of every lease begins with.
+    /// The prefix of every lease's text form.
     #[doc(hidden)]
     pub const PREFIX: &'static str = "redsync:";
 
@@ -73,8 +73,8 @@ impl Lease {
         }
     }
 
-    /// The lease of a lock that another library acquired. The token is the value of the key. Go's
-    /// redsync: `WithValue`.
+    /// Creates the lease of a lock that another library acquired. The token is the value of the
+    /// key. Go's redsync: `WithValue`.
     ///
     /// # Errors
     ///
@@ -84,22 +84,17 @@ impl Lease {
         token: impl AsRef<str>,
         expiry: Duration,
     ) -> Result<Self, InvalidOption> {
-        let (name, token, expiry) = (
-            LockName::new(name)?,
-            Token::from_text(token)?,
-            Expiry::new(expiry)?,
-        );
         Ok(Self {
-            name,
-            token,
-            expiry,
+            name: LockName::new(name)?,
+            token: Token::from_text(token)?,
+            expiry: Expiry::new(expiry)?,
             lock_delay: Duration::ZERO,
             pending_expiry: None,
             fence: None,
         })
     }
 
-    /// The same lease with a fence.
+    /// Adds a fence to the lease.
     #[must_use]
     pub fn with_fence(self, fence: Fence) -> Self {
         Self {
@@ -112,17 +107,17 @@ impl Lease {
         Self { lock_delay, ..self }
     }
 
-    /// The lock's name.
+    /// Returns the lock's name.
     pub fn name(&self) -> &LockName {
         &self.name
     }
 
-    /// The holder's token.
+    /// Returns the holder's token.
     pub fn token(&self) -> &Token {
         &self.token
     }
 
-    /// The lock's fence, if it was acquired [with one](crate::Mutex::fenced).
+    /// Returns the lock's fence, if it was acquired [with one](crate::Mutex::fenced).
     pub const fn fence(&self) -> Option<Fence> {
         self.fence
     }
@@ -131,13 +126,13 @@ impl Lease {
         self.pending_expiry
     }
 
-    /// The lock's [`lock_delay`](crate::Mutex::lock_delay). A process that adopts the lease keeps
-    /// the delay.
+    /// Returns the lock's [`lock_delay`](crate::Mutex::lock_delay). A process that adopts the lease
+    /// keeps the delay.
     pub const fn lock_delay(&self) -> Duration {
         self.lock_delay
     }
 
-    /// How long each extension lasts.
+    /// Returns how long each extension lasts.
     pub fn expiry(&self) -> Duration {
         self.expiry.as_duration()
     }
@@ -145,7 +140,6 @@ impl Lease {
 
 impl fmt::Display for Lease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, token) = (encoded(self.name.as_str()), encoded(self.token.as_str()));
         write!(f, "{}{}", Self::PREFIX, self.expiry.as_millis())?;
         if !self.lock_delay.is_zero() {
             write!(f, "+{}", self.lock_delay.as_millis())?;
@@ -153,8 +147,14 @@ impl fmt::Display for Lease {
         if let Some(pending_expiry) = self.pending_expiry {
             write!(f, "/{}", pending_expiry.as_millis())?;
         }
+
+        let name = percent_encode(self.name.as_str());
+        let token = percent_encode(self.token.as_str());
         write!(f, ":{name}:{token}")?;
-        self.fence.map_or(Ok(()), |fence| write!(f, ":{fence}"))
+        if let Some(fence) = self.fence {
+            write!(f, ":{fence}")?;
+        }
+        Ok(())
     }
 }
 
@@ -179,6 +179,7 @@ impl FromStr for Lease {
         let refuse = |reason: &str| InvalidLease {
             reason: reason.to_owned(),
         };
+
         let Some(parts) = text.trim().strip_prefix(Self::PREFIX) else {
             return Err(refuse(
                 "it does not begin with \"redsync:\", as the line that `redsync lock` prints does",
@@ -196,6 +197,8 @@ impl FromStr for Lease {
                 "it does not have three parts or four after \"redsync:\"; was the line cut off?",
             ));
         };
+
+        // The first part is `EXPIRY[+LOCK_DELAY][/PENDING_EXPIRY]`.
         let (millis, pending_expiry) = match millis.split_once('/') {
             Some((millis, pending_expiry)) => (millis, Some(pending_expiry)),
             None => (millis, None),
@@ -204,27 +207,32 @@ impl FromStr for Lease {
             Some((millis, lock_delay)) => (millis, Some(lock_delay)),
             None => (millis, None),
         };
+
         let number = |text: &str| {
             let millis = text
                 .parse()
                 .map_err(|_| refuse("its expiry is not a number of milliseconds"))?;
             Ok(Duration::from_millis(millis))
         };
-        let decode =
-            |part: &str| decoded(part).ok_or_else(|| refuse("its percent-encoding is broken"));
+        let decode = |part: &str| {
+            percent_decode(part).ok_or_else(|| refuse("its percent-encoding is broken"))
+        };
         let invalid = |invalid: InvalidOption| InvalidLease {
             reason: invalid.to_string(),
         };
+
         let lease =
             Self::from_parts(decode(name)?, decode(token)?, number(millis)?).map_err(invalid)?;
         let pending_expiry = pending_expiry
             .map(|text| Expiry::new(number(text)?).map_err(invalid))
             .transpose()?;
         let lock_delay = lock_delay.map_or(Ok(Duration::ZERO), number)?;
+
         // The message does not quote the text: if a colon in the name was not encoded, this part is
         // the secret token.
         let no_fence = |_| refuse("its last part, the fence, is not a number from 1 to 2^53 - 1");
         let fence = fence.map(str::parse).transpose().map_err(no_fence)?;
+
         Ok(Self {
             lock_delay,
             pending_expiry,
@@ -235,7 +243,7 @@ impl FromStr for Lease {
 }
 
 /// Percent-encodes everything but letters, digits and `-._~@`. RFC 3986 §2.1.
-fn encoded(text: &str) -> impl fmt::Display {
+fn percent_encode(text: &str) -> impl fmt::Display {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
         .remove(b'.')
@@ -245,20 +253,19 @@ fn encoded(text: &str) -> impl fmt::Display {
     utf8_percent_encode(text, ESCAPED)
 }
 
-/// `None` if a `%` lacks its two digits, which the crate would accept, or if the result is not
-/// UTF-8.
-fn decoded(text: &str) -> Option<String> {
+/// Decodes percent-encoded text. Returns `None` if a `%` lacks its two digits, which the
+/// `percent_encoding` crate would accept, or if the result is not UTF-8.
+fn percent_decode(text: &str) -> Option<String> {
     let has_digits = |rest: &str| {
         rest.as_bytes()
             .get(..2)
             .is_some_and(|pair| pair.iter().all(u8::is_ascii_hexdigit))
     };
-    let is_valid = text.split('%').skip(1).all(has_digits);
-    percent_decode_str(text)
-        .decode_utf8()
-        .ok()
-        .filter(|_| is_valid)
-        .map(Into::into)
+    if !text.split('%').skip(1).all(has_digits) {
+        return None;
+    }
+
+    percent_decode_str(text).decode_utf8().ok().map(Into::into)
 }
 
 #[cfg(feature = "serde")]

@@ -16,11 +16,12 @@ use crate::error::Lost;
 use crate::protocol::Instant;
 use crate::sync::Mutex;
 
-/// Completes when its guard is no longer exclusive. [`Guard::lost`](crate::Guard::lost) returns it.
+/// A future that completes when its guard is no longer exclusive. Returned by
+/// [`Guard::lost`](crate::Guard::lost).
 ///
 /// It completes when the guard is lost. The local clock decides that, so a server that hangs does
-/// not delay it. It also completes when the guard is released or handed on, because work under the
-/// guard must stop then too; see [`Lost::was_released`].
+/// not delay it. It also completes when the guard is released or converted to a lease, because work
+/// under the guard must stop then too; see [`Lost::was_released`].
 ///
 /// It can be cloned, sent to other tasks, and awaited in any runtime. It does not keep the lock:
 /// dropping the guard releases the lock.
@@ -46,29 +47,30 @@ impl LostSignal {
         }
     }
 
-    /// True if the guard is exclusive now. No request is sent.
+    /// Returns true if the guard is exclusive now. No request is sent.
     pub fn is_valid(&self) -> bool {
         self.state
             .may_work_until(self.state.engine.clock.now())
             .is_some()
     }
 
-    /// As [`is_valid`](LostSignal::is_valid), for use with `?` before a step that must not happen
-    /// twice.
+    /// Checks that the guard is still exclusive, like [`is_valid`](LostSignal::is_valid). Use it
+    /// with `?` before a step that must not happen twice.
     ///
     /// # Errors
     ///
     /// [`Lost`] when the guard is no longer exclusive.
     pub fn check(&self) -> Result<(), Lost> {
-        match self.is_valid() {
-            true => Ok(()),
-            false => Err(self.state.lost()),
+        if self.is_valid() {
+            Ok(())
+        } else {
+            Err(self.state.lost())
         }
     }
 
     /// Calls `work` on this thread if the guard is exclusive, and checks again when it returns.
     pub(crate) fn run<T>(&self, work: impl FnOnce(&Self) -> T) -> Result<T, Lost> {
-        let _at_work = self.blocking_work();
+        let _blocking_work = self.blocking_work();
         self.check()?;
         let output = work(self);
         self.check().map(|()| output)
@@ -84,11 +86,15 @@ impl Future for LostSignal {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Lost> {
         let signal = self.get_mut();
+
         // Registers the waker before it checks the guard, so that it does not miss a loss in
         // between.
         signal.key = Some(signal.state.listen(signal.key, context.waker()));
-        let (engine, sleeping) = (&signal.state.engine, signal.sleeping.get_mut());
+
+        let engine = &signal.state.engine;
+        let sleeping = signal.sleeping.get_mut();
         engine.ensure_renewing();
+
         while let Some(check_at) = signal.state.may_work_until(engine.clock.now()) {
             // Replaces the timer only if the deadline has moved earlier. A timer that fires too
             // early just causes another check.
@@ -98,6 +104,7 @@ impl Future for LostSignal {
             ready!(sleep.as_mut().poll(context));
             *sleeping = None;
         }
+
         *sleeping = None;
         Poll::Ready(signal.state.lost())
     }
@@ -148,12 +155,14 @@ pub(crate) async fn at_risk(state: Arc<TokenState>) {
     let clock = Arc::clone(&state.engine.clock);
     let mut lost = LostSignal::new(Arc::clone(&state));
     let mut timer: Option<(Instant, Sleep)> = None;
+
     poll_fn(move |context| {
         // Registers the waker before it reads the renewal state, so that it does not miss a renewal
         // that fails in between.
         if Pin::new(&mut lost).poll(context).is_ready() {
             return Poll::Ready(());
         }
+
         loop {
             // No timer is needed while renewals succeed: the engine wakes this task through `lost`
             // when one fails.
@@ -163,6 +172,7 @@ pub(crate) async fn at_risk(state: Arc<TokenState>) {
             if from <= clock.now() {
                 return Poll::Ready(());
             }
+
             let (_, sleep) = match &mut timer {
                 Some(timer) if timer.0 == from => timer,
                 timer => timer.insert((from, clock.sleep_until(from))),

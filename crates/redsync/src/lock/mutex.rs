@@ -23,16 +23,16 @@ use crate::redsync::Redsync;
 use crate::settings::Settings;
 use crate::wait::{TryLimit, Wait};
 
-/// A lock by name, with its options: what [`Redsync::mutex`] returns.
+/// A named lock and its options. Create it with [`Redsync::mutex`].
 ///
-/// A `Mutex` holds nothing. Each acquisition returns its own [`Guard`], so tasks can share a
-/// `Mutex`. It is cheap to clone. Go's redsync: `Mutex` before it is locked.
+/// A `Mutex` does not hold the lock itself. Each acquisition returns its own [`Guard`], so tasks
+/// can share a `Mutex`. It is cheap to clone. Go's redsync: `Mutex` before it is locked.
 ///
-/// The options have the same names as those of [`LockOptions`]. A wrong option or name is an error
-/// when the lock is first used.
+/// The options have the same names as those of [`LockOptions`]. An invalid option or name causes an
+/// error when the lock is first used.
 ///
-/// `Mutex` gives plain guards. [`fenced`](Mutex::fenced) returns a `Mutex<Fence>`, whose guards
-/// have a [`fence`](Guard::fence).
+/// A `Mutex` returns guards without fences. [`fenced`](Mutex::fenced) returns a `Mutex<Fence>`,
+/// whose guards have a [`fence`](Guard::fence).
 #[derive(Clone, Debug)]
 pub struct Mutex<F = ()> {
     pub(crate) redsync: Redsync,
@@ -47,13 +47,13 @@ pub struct Mutex<F = ()> {
 
 /// # Locks
 impl Redsync {
-    /// The lock called `name`: any text of 1 to 1,024 bytes, except the few that [`LockName`]
-    /// reserves. Go's redsync: `NewMutex`.
+    /// Returns the lock called `name`, which can be any text of 1 to 1,024 bytes, except the few
+    /// names that [`LockName`] reserves. Go's redsync: `NewMutex`.
     ///
     /// **The name is the Redis key.** Choose one that your data does not use, such as
     /// `lock:orders:42` for the data at `orders:42`.
     ///
-    /// This sends no request. A wrong name is an error when the mutex is first used.
+    /// This sends no request. An invalid name causes an error when the mutex is first used.
     pub fn mutex(&self, name: impl AsRef<str>) -> Mutex {
         let name = LockName::new(&name).map_err(|invalid| (name.as_ref().to_owned(), invalid));
         Mutex {
@@ -82,7 +82,7 @@ impl Mutex {
     /// of `spawn` or `spawn_blocking`: that work has begun before the lock is acquired.
     ///
     /// Returns the work's result even if the release fails, because the work is done. The lock then
-    /// expires, and the event `work is done, but its release failed` has the error.
+    /// expires, and the event `work is done, but its release failed` reports the error.
     ///
     /// The result is also returned if the release finds the lease gone, because a node lost it or
     /// an operator forced it. Another client may then have worked at the same time, and the event
@@ -107,15 +107,16 @@ impl Mutex {
     /// # Cancel safety
     ///
     /// Dropping the future drops `work`, and releases the lock 20 ms later. Threads that the work
-    /// has started, and requests that it has sent, go on. To give them longer, set a
-    /// [`lock_delay`](Mutex::lock_delay). If the runtime closes first, the lock stays until the
-    /// process exits or the lock expires. `docs/in-a-service.md` in the repository has all cases.
+    /// has started, and requests that it has sent, are not stopped. To give them longer, set a
+    /// [`lock_delay`](Mutex::lock_delay). If the runtime shuts down first, the lock stays held
+    /// until the process exits or the lock expires. For all cases, see `docs/in-a-service.md` in
+    /// the repository.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Error> {
         self.lock().await?.run_and_release(work).await
     }
 
-    /// As [`run`](Mutex::run) if the lock is free. If it is taken, returns `None` at once, and
-    /// `work` does not begin.
+    /// Runs `work` like [`run`](Mutex::run) if the lock is free. If it is taken, returns `None` at
+    /// once, without starting `work`.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -136,7 +137,7 @@ impl Mutex {
     ///
     /// # Cancel safety
     ///
-    /// As [`run`](Mutex::run).
+    /// The same as for [`run`](Mutex::run).
     pub async fn try_run<W: Future>(&self, work: W) -> Result<Option<W::Output>, Error> {
         let Some(guard) = self.try_lock().await? else {
             return Ok(None);
@@ -144,9 +145,9 @@ impl Mutex {
         guard.run_and_release(work).await.map(Some)
     }
 
-    /// As [`run`](Mutex::run), for work that blocks. Acquires the lock, and then calls `work` on a
-    /// thread of tokio's [blocking pool](tokio::task::spawn_blocking). The lock is held and renewed
-    /// until `work` returns.
+    /// Runs blocking work under the lock. Like [`run`](Mutex::run), but calls `work` on a thread of
+    /// tokio's [blocking pool](tokio::task::spawn_blocking). The lock is held and renewed until
+    /// `work` returns.
     ///
     /// A thread cannot be interrupted. So `work` gets a [`LostSignal`], to
     /// [`check`](LostSignal::check) before each critical step.
@@ -179,8 +180,8 @@ impl Mutex {
     ///
     /// # Cancel safety
     ///
-    /// Dropped while it waits for the lock, it never calls `work`. Dropped later, it does not stop
-    /// `work`, and the lock is released when `work` returns.
+    /// If the future is dropped while it waits for the lock, `work` is never called. If it is
+    /// dropped later, `work` continues, and the lock is released when `work` returns.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&LostSignal) -> T + Send + 'static,
@@ -215,25 +216,25 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// # Errors
     ///
-    /// * [`Error::Taken`] if the wait has reached its limit and other clients have the lock.
+    /// * [`Error::Taken`] if the wait has reached its limit and other clients hold the lock.
     /// * [`Error::NoQuorum`] if no majority of nodes answers before the limit or, without a limit,
     ///   for longer than the expiry. It is returned at once if waiting cannot help, as with a wrong
     ///   password; see [`Error::remedy`].
     /// * [`Error::ValidityExhausted`] if the nodes are so slow that each lease has expired when its
     ///   grant arrives.
-    /// * [`Error::InvalidOption`] for a wrong option or name. No request is sent.
+    /// * [`Error::InvalidOption`] for an invalid option or name. No request is sent.
     /// * [`Error::ShutDown`] after [`Redsync::shutdown`].
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The background then leaves the queue, and releases what the
+    /// May be dropped at any point. A background task then leaves the queue, and releases what the
     /// nodes have granted.
     pub async fn lock(&self) -> Result<Guard<F>, Error> {
         self.lock_with(self.settings()?, None).await
     }
 
-    /// As [`lock`](Self::lock), as a part of a longer call that has these `settings`. The limit of
-    /// the wait counts from `began`, if there is such a time.
+    /// Acquires the lock like [`lock`](Self::lock), as part of a longer call with these `settings`.
+    /// The wait's limit counts from `began`, if that is given.
     pub(crate) async fn lock_with(
         &self,
         settings: Arc<Settings>,
@@ -241,6 +242,7 @@ impl<F: MaybeFence> Mutex<F> {
     ) -> Result<Guard<F>, Error> {
         let began = began.unwrap_or(self.redsync.engine.begin_call()?);
         let mut acquiring = Acquiring::begin(&self.redsync.engine, &settings.name, began);
+
         let span = tracing::debug_span!("lock", lock = %events::EscapedName(&settings.name));
         let locked = wait_and_lock(&self.redsync.waiters, &settings, None, &mut acquiring)
             .instrument(span)
@@ -248,11 +250,11 @@ impl<F: MaybeFence> Mutex<F> {
         acquiring.end(locked)?.fenced()
     }
 
-    /// Acquires the lock if it is free, without waiting. A taken lock is an error, so `?` never
-    /// goes on without the lock. Go's redsync: `Mutex.TryLock`.
+    /// Acquires the lock if it is free, without waiting. A taken lock is an error, so the code
+    /// after `?` never runs without the lock. Go's redsync: `Mutex.TryLock`.
     ///
-    /// It is [`lock`](Mutex::lock) with [`Wait::tries(1)`](Wait::tries), whatever
-    /// [`wait`](Mutex::wait) says.
+    /// This is [`lock`](Mutex::lock) with [`Wait::tries(1)`](Wait::tries). It ignores the
+    /// [`wait`](Mutex::wait) option.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -272,7 +274,7 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// # Cancel safety
     ///
-    /// As [`try_lock`](Mutex::try_lock).
+    /// The same as for [`try_lock`](Mutex::try_lock).
     pub async fn lock_now(&self) -> Result<Guard<F>, Error> {
         self.clone().wait(Wait::tries(1)).lock().await
     }
@@ -307,7 +309,7 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The background releases what the nodes have granted.
+    /// May be dropped at any point. A background task releases what the nodes have granted.
     pub async fn try_lock(&self) -> Result<Option<Guard<F>>, Error> {
         let settings = self.settings()?;
         let mut acquiring = Acquiring::begin(
@@ -316,6 +318,7 @@ impl<F: MaybeFence> Mutex<F> {
             self.redsync.engine.clock.now(),
         );
         acquiring.tries = 1;
+
         let span = tracing::debug_span!("lock", lock = %events::EscapedName(&settings.name));
         let tried = try_once(&self.redsync.engine, &settings, TryLimit::None)
             .instrument(span)
@@ -347,11 +350,11 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// # Errors
     ///
-    /// As [`lock`](Mutex::lock), and [`Error::Cancelled`] if `cancel` completes first.
+    /// Those of [`lock`](Mutex::lock), and [`Error::Cancelled`] if `cancel` completes first.
     ///
     /// # Cancel safety
     ///
-    /// As [`lock`](Mutex::lock).
+    /// The same as for [`lock`](Mutex::lock).
     pub async fn lock_unless(
         &self,
         cancel: impl Future<Output = ()> + Send,
@@ -366,16 +369,16 @@ impl<F: MaybeFence> Mutex<F> {
 
 /// # Fencing
 impl Mutex {
-    /// The same lock, with a [`Fence`] for each holder: a number that is larger than that of every
+    /// Gives each holder of this lock a [`Fence`]: a number that is larger than that of every
     /// earlier holder.
     ///
     /// A resource that compares fences can reject the late write of a paused holder.
-    /// [`FenceCheck`](crate::FenceCheck) does so inside one process, and `docs/fencing.md` in the
-    /// repository has recipes for SQL, Redis and HTTP. Most acquisitions with a fence take no extra
-    /// round trip.
+    /// [`FenceCheck`](crate::FenceCheck) does so inside one process. For SQL, Redis and HTTP
+    /// recipes, see `docs/fencing.md` in the repository. Most acquisitions with a fence take no
+    /// extra round trip.
     ///
-    /// Each name leaves a counter on each node for 30 days. With a name for each order, set
-    /// [`fence_retention`](Mutex::fence_retention).
+    /// Each name leaves a counter on each node for 30 days. If you use many names, such as one for
+    /// each order, set [`fence_retention`](Mutex::fence_retention).
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -410,7 +413,7 @@ impl Mutex {
 
 /// # Running work with a fence
 impl Mutex<Fence> {
-    /// As `run` of a lock without fences, but passes the fence to the work:
+    /// Runs `work` under the lock like the unfenced `run`, and passes it the fence:
     /// `run(|fence| async move { … })`.
     ///
     /// # Errors
@@ -420,7 +423,7 @@ impl Mutex<Fence> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops the work. The background releases the lock.
+    /// Dropping the future drops the work. A background task releases the lock.
     pub async fn run<W: Future>(&self, work: impl FnOnce(Fence) -> W) -> Result<W::Output, Error> {
         let guard = self.lock().await?;
         let fence = guard.fence();
@@ -429,7 +432,7 @@ impl Mutex<Fence> {
             .await
     }
 
-    /// As `try_run` of a lock without fences, but passes the fence to the work:
+    /// Runs `work` if the lock is free, like the unfenced `try_run`, and passes it the fence:
     /// `try_run(|fence| async move { … })`.
     ///
     /// # Errors
@@ -439,7 +442,7 @@ impl Mutex<Fence> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops the work. The background releases the lock.
+    /// Dropping the future drops the work. A background task releases the lock.
     pub async fn try_run<W: Future>(
         &self,
         work: impl FnOnce(Fence) -> W,
@@ -447,6 +450,7 @@ impl Mutex<Fence> {
         let Some(guard) = self.try_lock().await? else {
             return Ok(None);
         };
+
         let fence = guard.fence();
         guard
             .run_and_release(async move { work(fence).await })
@@ -454,7 +458,7 @@ impl Mutex<Fence> {
             .map(Some)
     }
 
-    /// As `run_blocking` of a lock without fences, but also passes the fence to the work:
+    /// Runs blocking work like the unfenced `run_blocking`, and also passes it the fence:
     /// `run_blocking(|fence, lost| …)`.
     ///
     /// # Errors
@@ -482,7 +486,7 @@ option_methods!([F] Mutex<F>, options);
 
 /// # Other settings
 impl<F: MaybeFence> Mutex<F> {
-    /// The same lock for a reader: any number of readers can hold it at once, but never together
+    /// Makes this a reader's lock: any number of readers can hold it at once, but never together
     /// with an exclusive holder. See [`RwMutex`](crate::RwMutex).
     #[must_use]
     pub fn shared(self) -> Self {
@@ -492,14 +496,14 @@ impl<F: MaybeFence> Mutex<F> {
         }
     }
 
-    /// The same lock with `options` in place of all its options.
+    /// Replaces all of this lock's options with `options`.
     #[must_use]
     pub fn with(mut self, options: LockOptions) -> Self {
         self.options = options;
         self
     }
 
-    /// The lock's name, as given. Go's redsync: `Mutex.Name`.
+    /// Returns the lock's name, as given. Go's redsync: `Mutex.Name`.
     pub fn name(&self) -> &str {
         match &self.name {
             Ok(name) => name.as_str(),
@@ -510,9 +514,9 @@ impl<F: MaybeFence> Mutex<F> {
 
 /// # Using a lease from another process
 impl<F: MaybeFence> Mutex<F> {
-    /// Takes over a lock that is already held: by another process that handed on its [`Lease`], or
-    /// by a program that uses another library (see [`Lease::from_parts`]). Go's redsync:
-    /// `WithValue`.
+    /// Takes over a lock that is already held, either by another process that passed you its
+    /// [`Lease`], or by a program that uses another library (see [`Lease::from_parts`]). Go's
+    /// redsync: `WithValue`.
     ///
     /// It extends the lease by this mutex's expiry, and keeps the lease's lock delay unless this
     /// mutex has one. The guard is valid if a majority of nodes still has the lease.
@@ -521,8 +525,8 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// * [`Error::AlreadyExpired`], [`Error::Taken`] or [`Error::NoQuorum`], as [`Guard::extend`].
     /// * [`Error::InvalidOption`] if the lease belongs to another lock, if a
-    ///   [fenced](Mutex::fenced) mutex adopts a lease without a fence, or if only one of mutex and
-    ///   lease is a reader's.
+    ///   [fenced](Mutex::fenced) mutex adopts a lease without a fence, or if one of the mutex and
+    ///   the lease is a reader's and the other is not.
     /// * [`Error::ShutDown`] after [`Redsync::shutdown`].
     ///
     /// # Cancel safety
@@ -532,21 +536,25 @@ impl<F: MaybeFence> Mutex<F> {
     pub async fn adopt(&self, lease: &Lease) -> Result<Guard<F>, Error> {
         let settings = self.settings_for(lease, self.options.clone())?;
         F::of(lease.fence())?;
+
         if lease.token().is_shared() != self.is_shared {
-            let reason = match self.is_shared {
-                true => "its holder does not share the lock, and this is a reader's mutex",
-                false => "it is a reader's; adopt it with `shared()`",
+            let reason = if self.is_shared {
+                "its holder does not share the lock, and this is a reader's mutex"
+            } else {
+                "it is a reader's; adopt it with `shared()`"
             };
             return Err(InvalidOption::new("lease", reason).into());
         }
         if self.redsync.engine.renewer.is_shut_down() {
             return Err(Error::ShutDown);
         }
+
         let config = settings.config_for(lease.token().clone(), lease.fence());
         let state = TokenState::new(Arc::clone(&self.redsync.engine), config);
         let adopted = state.adopt(lease.pending_expiry(), lease.fence()).await;
         events::adopted(lease.name(), || state.remaining(), adopted.as_ref());
         adopted?;
+
         let guard = Guard::new(Arc::clone(&state)).announced();
         state.start_renewing();
         if self.redsync.engine.renewer.is_shut_down() {
@@ -561,7 +569,8 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// # Errors
     ///
-    /// As [`Guard::unlock`], and [`Error::InvalidOption`] if the lease belongs to another lock.
+    /// Those of [`Guard::unlock`], and [`Error::InvalidOption`] if the lease belongs to another
+    /// lock.
     ///
     /// # Cancel safety
     ///
@@ -574,6 +583,7 @@ impl<F: MaybeFence> Mutex<F> {
             Arc::clone(&self.redsync.engine),
             settings.config_for(lease.token().clone(), None),
         );
+
         self.redsync.engine.begin_call()?;
         self.redsync.engine.connect(Some(lease.name())).await;
         state.mark_adopted(lease.pending_expiry());
@@ -592,12 +602,12 @@ impl<F: MaybeFence> Mutex<F> {
         self.checked(self.options.clone()).map(Arc::new)
     }
 
-    /// The settings for a call that acquires no lease, so that `max_expiry` does not apply.
+    /// Returns the settings for a call that acquires no lease, so that `max_expiry` does not apply.
     pub(crate) fn settings_without_lease(&self) -> Result<Settings, Error> {
         self.checked(self.options.clone().restart_guard(false))
     }
 
-    /// The settings of this lock, with `options` in place of its own.
+    /// Returns this lock's settings, with `options` instead of its own.
     #[inline]
     pub(crate) fn checked(&self, options: LockOptions) -> Result<Settings, Error> {
         let mut settings = Settings::new(
@@ -605,11 +615,12 @@ impl<F: MaybeFence> Mutex<F> {
             options,
             &self.redsync.engine.defaults,
         )?;
-        (settings.is_fenced, settings.is_shared) = (F::IS_FENCED, self.is_shared);
+        settings.is_fenced = F::IS_FENCED;
+        settings.is_shared = self.is_shared;
         Ok(settings)
     }
 
-    /// The settings for using `lease`. Fails if it belongs to another lock.
+    /// Returns the settings for using `lease`. Fails if it belongs to another lock.
     fn settings_for(
         &self,
         lease: &Lease,
@@ -617,6 +628,7 @@ impl<F: MaybeFence> Mutex<F> {
     ) -> Result<Arc<Settings>, Error> {
         options.lock_delay = options.lock_delay.or(Some(lease.lock_delay()));
         let settings = Arc::new(self.checked(options)?);
+
         if settings.name != *lease.name() {
             let reason = format!("it is of lock {:?}, not {:?}", lease.name(), settings.name);
             return Err(InvalidOption::new("lease", reason).into());

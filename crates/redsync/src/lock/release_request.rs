@@ -11,8 +11,8 @@ use std::time::Duration;
 use crate::engine::state::TokenState;
 use crate::protocol::{InvalidOption, LockName};
 
-/// Another client's request to release a lock: what
-/// [`Guard::release_requested`](crate::Guard::release_requested) returns.
+/// Another client's request to release a lock. Returned by
+/// [`Guard::release_requested`](crate::Guard::release_requested).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReleaseRequest {
@@ -22,13 +22,14 @@ pub struct ReleaseRequest {
     pub reason: Option<String>,
 }
 
-/// `ops-1:77 asks to release the lock: deploy`.
+/// Formats the request like `ops-1:77 asks to release the lock: deploy`.
 impl fmt::Display for ReleaseRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} asks to release the lock", self.by)?;
-        self.reason
-            .as_ref()
-            .map_or(Ok(()), |reason| write!(f, ": {}", reason.escape_debug()))
+        if let Some(reason) = &self.reason {
+            write!(f, ": {}", reason.escape_debug())?;
+        }
+        Ok(())
     }
 }
 
@@ -38,7 +39,7 @@ pub(crate) const REQUEST_EXPIRY: Duration = Duration::from_secs(60);
 /// How often a holder polls for a request.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The name of the request to the holder with `token`.
+/// Returns the name under which a request to the holder with `token` is stored.
 pub(crate) fn name_of_request(name: &LockName, token: &str) -> Result<LockName, InvalidOption> {
     // A token may contain any text, and be too long for a name. FNV-1a is the same in all versions
     // of redsync.
@@ -51,11 +52,13 @@ pub(crate) fn name_of_request(name: &LockName, token: &str) -> Result<LockName, 
 /// Polls for a request once a second, and returns the first that any node has. Never completes once
 /// the guard has ended.
 pub(crate) async fn release_requested(state: Arc<TokenState>) -> ReleaseRequest {
-    let (engine, claim) = (&state.engine, &state.config.claim);
+    let engine = &state.engine;
+    let claim = &state.config.claim;
     let Ok(name) = name_of_request(&claim.name, claim.token.as_str()) else {
         // The name is too long, so no client can store a request either.
         return pending().await;
     };
+
     while state.is_valid() {
         let mut replies = engine.inspect(&name, engine.all_nodes(), POLL_INTERVAL);
         while let Some((_, reply)) = replies.next().await {
@@ -66,10 +69,12 @@ pub(crate) async fn release_requested(state: Arc<TokenState>) -> ReleaseRequest 
                 };
             }
         }
+
         engine
             .clock
             .sleep_until(engine.clock.now() + POLL_INTERVAL)
             .await;
     }
+
     pending().await
 }

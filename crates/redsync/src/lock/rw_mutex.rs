@@ -6,7 +6,8 @@
 use crate::lock::mutex::Mutex;
 use crate::redsync::Redsync;
 
-/// A lock that many readers hold at once, or one writer alone: what [`Redsync::rw_mutex`] returns.
+/// A lock that can be held by many readers at once, or by one writer. Create it with
+/// [`Redsync::rw_mutex`].
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -28,11 +29,12 @@ use crate::redsync::Redsync;
 /// **A crashed reader** keeps writers out until its own lease expires, whatever the other readers
 /// do.
 ///
-/// **Other programs.** The lock is the plain lock of its name. A writer is the same as
-/// [`Redsync::mutex`]. Programs that use Go's redsync, redis-py or node-redlock count as writers.
+/// **Other programs.** This is the same lock as the plain lock of that name, and a writer is the
+/// same as [`Redsync::mutex`]. Programs that use Go's redsync, redis-py or node-redlock count as
+/// writers.
 ///
 /// **No upgrade or downgrade.** A reader cannot become a writer: two readers that tried would wait
-/// for each other for ever. Release the lock, take it as a writer, and check again what you have
+/// for each other forever. Release the lock, take it as a writer, and check again what you have
 /// read. A writer that wants to become a reader must also release the lock first.
 ///
 /// **Do not** take the lock twice in one task, not even for reading: if a writer queues in between,
@@ -50,10 +52,10 @@ pub struct RwMutex {
 
 /// # Read-write locks
 impl Redsync {
-    /// The lock called `name`, for readers and writers. The name is as in
+    /// Returns the read-write lock called `name`. The name follows the same rules as in
     /// [`mutex`](Redsync::mutex).
     ///
-    /// This sends no request. A wrong name is an error when the lock is first used.
+    /// This sends no request. An invalid name causes an error when the lock is first used.
     pub fn rw_mutex(&self, name: impl AsRef<str>) -> RwMutex {
         RwMutex {
             mutex: self.mutex(name),
@@ -62,17 +64,17 @@ impl Redsync {
 }
 
 impl RwMutex {
-    /// The lock for a reader. It has the options of any [`Mutex`].
+    /// Returns the lock for a reader. It accepts the same options as any [`Mutex`].
     pub fn read(&self) -> Mutex {
         self.mutex.clone().shared()
     }
 
-    /// The lock for a writer. It has the options of any [`Mutex`].
+    /// Returns the lock for a writer. It accepts the same options as any [`Mutex`].
     pub fn write(&self) -> Mutex {
         self.mutex.clone()
     }
 
-    /// The lock's name, as given.
+    /// Returns the lock's name, as given.
     pub fn name(&self) -> &str {
         self.mutex.name()
     }
