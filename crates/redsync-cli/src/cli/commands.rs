@@ -1,4 +1,5 @@
-//! The subcommands.
+//! The subcommands, as clap's top-level definition. Their doc comments are the help and the manual
+//! page; their arguments are defined in `options`.
 
 use clap::{Parser, Subcommand};
 
@@ -273,7 +274,7 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// The arguments of a subcommand that runs a command.
+    /// Returns the arguments of a subcommand that runs a command.
     pub(crate) const fn run(&self) -> Option<&RunArgs> {
         match self {
             Self::Run(run)
@@ -283,7 +284,7 @@ impl Command {
         }
     }
 
-    /// The arguments of a subcommand that takes a lock.
+    /// Returns the arguments of a subcommand that takes a lock.
     pub(crate) const fn acquire(&mut self) -> Option<&mut AcquireArgs> {
         match self {
             Self::Run(run)
@@ -294,7 +295,8 @@ impl Command {
         }
     }
 
-    /// The names of the locks that this is about.
+    /// Returns the names of the locks that the subcommand refers to, or the pattern of `ls`.
+
     pub(crate) fn names(&self) -> Vec<&str> {
         match self {
             Self::Run(run) => run.names(),

@@ -19,18 +19,21 @@ pub(super) fn for_words(words: &[OsString]) -> Command {
         example(&RUN),
         paragraph(NO_NODES, "")
     );
+
     if is_long {
         let variables: Vec<&str> = ENVIRONMENT.iter().map(|(names, _)| *names).collect();
-        let (codes, variables) = (table(exit::CODES), paragraph(&variables.join(", "), "  "));
+        let codes = table(exit::CODES);
+        let variables = paragraph(&variables.join(", "), "  ");
         let _ = write!(end, "\nExit codes:\n{codes}\nEnvironment:\n{variables}\n");
     }
+
     screen(Cli::command(), &end, is_long).mut_subcommands(|command| {
-        let traps = paragraph(NO_NODES, "") + &paragraph(NO_QUORUM, "");
+        let pitfalls = paragraph(NO_NODES, "") + &paragraph(NO_QUORUM, "");
         let end = match command.get_name() {
-            "run" | "once" => paragraph(UNDER_LOCK, "") + "\n" + &traps,
+            "run" | "once" => paragraph(UNDER_LOCK, "") + "\n" + &pitfalls,
             "lead" => paragraph(NO_NODES, ""),
-            "hold" => paragraph(EVENTS, "") + "\n" + &traps,
-            "lock" => format!("Examples:\n{}\n{traps}", example(&LOCK)),
+            "hold" => paragraph(EVENTS, "") + "\n" + &pitfalls,
+            "lock" => format!("Examples:\n{}\n{pitfalls}", example(&LOCK)),
             _ => String::new(),
         };
         let is_hidden = !is_long && command.get_name() == "ask";
@@ -38,6 +41,7 @@ pub(super) fn for_words(words: &[OsString]) -> Command {
     })
 }
 
+/// Groups the options of `command`, shortens each to one line, and prints `end` below them.
 fn screen(mut command: Command, end: &str, is_long: bool) -> Command {
     let grouped = GROUPS
         .iter()
@@ -49,6 +53,7 @@ fn screen(mut command: Command, end: &str, is_long: bool) -> Command {
             });
         }
     }
+
     let in_one_line = |option: Arg| {
         let is_hidden =
             option.is_hide_set() || !is_long && RARE.contains(&option.get_id().as_str());
@@ -61,6 +66,7 @@ fn screen(mut command: Command, end: &str, is_long: bool) -> Command {
             option
         }
     };
+
     let more = if is_long { "" } else { "More: --help. " };
     command
         .mut_args(in_one_line)
@@ -97,6 +103,7 @@ fn table(rows: Table) -> String {
 /// Wraps `text` for a terminal of 80 columns. Each line begins with `margin`.
 fn paragraph(text: &str, margin: &str) -> String {
     let mut lines = String::new();
+
     let mut line = margin.to_owned();
     for word in text.split_whitespace() {
         if line.len() > margin.len() && line.len() + 1 + word.len() > WIDTH {

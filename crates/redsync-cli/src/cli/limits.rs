@@ -1,4 +1,5 @@
-//! Refuses arguments that exceed a limit, before redsync connects to a node.
+//! Refuses arguments that exceed a limit, before redsync connects to a node. The checks cover lock
+//! names, the number of slots, `--max-hold`, and the reason given to `ask`.
 
 use std::time::Duration;
 
@@ -10,20 +11,23 @@ use crate::cli::commands::Command;
 use crate::cli::options::{AcquireArgs, LeadArgs, OnceArgs, RunArgs};
 use crate::report::Failure;
 
+/// Fails if an argument of `command` exceeds its limit.
 pub(crate) fn check(command: &Command) -> Result<(), Failure> {
+    // `ls` takes a pattern, not a lock name.
     if !matches!(command, Command::Ls(_)) {
         for name in command.names() {
             LockName::new(name).map_err(Error::from)?;
         }
     }
+
     match command {
         Command::Run(run)
         | Command::Lead(LeadArgs { run, .. })
         | Command::Once(OnceArgs { run, .. }) => {
-            slots(run)?;
-            max_hold(run.max_hold, run.at_least, &run.acquire)
+            check_slots(run)?;
+            check_max_hold(run.max_hold, run.at_least, &run.acquire)
         }
-        Command::Hold(hold) => max_hold(hold.max_hold, None, &hold.lock.acquire),
+        Command::Hold(hold) => check_max_hold(hold.max_hold, None, &hold.lock.acquire),
         Command::Ask(ask) if ask.reason.len() > Payload::MAX_BYTES => Err(Failure::usage(format!(
             "invalid reason: it has {} bytes; the most is {}",
             ask.reason.len(),
@@ -33,17 +37,19 @@ pub(crate) fn check(command: &Command) -> Result<(), Failure> {
     }
 }
 
-fn slots(run: &RunArgs) -> Result<(), Error> {
+/// Refuses an invalid number of slots, and a name that leaves no room for the last slot's suffix.
+fn check_slots(run: &RunArgs) -> Result<(), Error> {
     let Some(slots) = run.slots else {
         return Ok(());
     };
+
     let last = Slots::new(slots)?.number() - 1;
     LockName::new(&run.name)?.slot(last)?;
     Ok(())
 }
 
 /// Refuses a limit that is shorter than the first lease, or than `--at-least`.
-fn max_hold(
+fn check_max_hold(
     max_hold: Option<Duration>,
     at_least: Option<Duration>,
     args: &AcquireArgs,

@@ -1,7 +1,7 @@
-//! The command line.
+//! The command line: clap's definitions, the parser, and the checks that need no node.
 //!
-//! The first line of a subcommand's or an option's comment is its help. Only the manual page shows
-//! the rest.
+//! The first line of the doc comment on a subcommand or an option is its help. Only the manual page
+//! shows the rest.
 
 mod commands;
 mod help_screens;

@@ -1,4 +1,5 @@
-//! The options and arguments of each subcommand.
+//! The options and arguments of each subcommand, as clap structs whose doc comments are the help.
+//! The end of the file has the value parsers, and the checks that clap cannot express.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -344,13 +345,13 @@ pub(crate) struct AcquireArgs {
 }
 
 impl AcquireArgs {
-    /// True if the client makes a single attempt.
+    /// Returns true if the client makes a single attempt.
     pub(crate) fn gives_up_at_once(&self) -> bool {
         self.no_wait || self.wait.is_some_and(|wait| wait.is_zero())
     }
 }
 
-/// Joins words by `-`, because a blank ends the label in messages.
+/// Parses an owner label. Joins its words with `-`, because a space ends the label in messages.
 fn owner(text: &str) -> Result<String, InvalidOption> {
     let words: Vec<&str> = text.split_whitespace().collect();
     OwnerLabel::new(words.join("-")).map(|label| label.as_str().to_owned())
@@ -481,7 +482,7 @@ pub(crate) enum Shell {
 }
 
 impl RunArgs {
-    /// The names of all locks, in the order of the command line.
+    /// Returns the names of all locks, in command-line order.
     pub(crate) fn names(&self) -> Vec<&str> {
         std::iter::once(&self.name)
             .chain(&self.and)
@@ -489,7 +490,7 @@ impl RunArgs {
             .collect()
     }
 
-    /// The guards of these locks in the same order, or those of the slots.
+    /// Returns the guards of the locks in command-line order, or the guards of the slots.
     pub(crate) fn in_order<'a>(&self, guards: &'a Guards) -> Vec<&'a Guard> {
         match self.slots {
             None => self
@@ -501,7 +502,7 @@ impl RunArgs {
         }
     }
 
-    /// The lock's name for a usage error: as text, and as the words of a suggested command.
+    /// Returns the lock's name for a usage error: as text, and as the words of a suggested command.
     pub(super) fn name_in_usage(&self) -> (String, String) {
         let shown = messages::start_of(&masked(self.name.clone()));
         let word = if shown == self.name {
@@ -523,12 +524,21 @@ impl RunArgs {
 
     /// Checks that there is exactly one command, and turns `-c TEXT` into one. `words` is the whole
     /// command line, and `subcommand` is `run`, `lead` or `once`.
-    pub(super) fn settle(&mut self, subcommand: &str, words: &[OsString]) -> Result<(), String> {
+    pub(super) fn resolve_command(
+        &mut self,
+        subcommand: &str,
+        words: &[OsString],
+    ) -> Result<(), String> {
         let (shown, name) = self.name_in_usage();
-        // The command is the last part of the line. After a `--` before NAME, clap takes all words
-        // for it.
-        let own = &words[..words.len().saturating_sub(self.command.len())];
-        if self.shell.is_none() && own.iter().nth_back(1).is_some_and(|word| word == "--") {
+
+        // The command is the last part of the line. After a `--` before NAME, clap treats all
+        // remaining words as the command.
+        let own_words = &words[..words.len().saturating_sub(self.command.len())];
+        let name_follows_dashes = own_words
+            .iter()
+            .nth_back(1)
+            .is_some_and(|word| word == "--");
+        if self.shell.is_none() && name_follows_dashes {
             match self.command.as_slice() {
                 [first, ..] if first == "--" => drop(self.command.remove(0)),
                 [first, _, ..] if first == "-c" || first == "--command" => {
@@ -544,6 +554,7 @@ impl RunArgs {
                 }
             }
         }
+
         match (self.shell.take(), self.command.first()) {
             (None, Some(_)) => {}
             (Some(text), None) => self.command = vec!["sh".into(), "-c".into(), text],
@@ -560,6 +571,7 @@ impl RunArgs {
                 ));
             }
         }
+
         Ok(())
     }
 }
@@ -567,9 +579,12 @@ impl RunArgs {
 /// Parses the value of `--every`.
 fn period(text: &str) -> Result<Duration, String> {
     let is_schedule = text.contains(['@', '*']) || text.split_whitespace().count() >= 5;
-    duration::parse(text).map_err(|reason| match is_schedule {
-        true => "that is a schedule; write --schedule in place of --every".to_owned(),
-        false => reason,
+    duration::parse(text).map_err(|reason| {
+        if is_schedule {
+            "that is a schedule; write --schedule in place of --every".to_owned()
+        } else {
+            reason
+        }
     })
 }
 
@@ -578,6 +593,7 @@ fn factor(text: &str) -> Result<f64, String> {
     let factor: f64 = text
         .parse()
         .map_err(|_| "it is not a number; write 0.05 for 5 %".to_owned())?;
+
     if factor > 0.0 && factor < 1.0 {
         Ok(factor)
     } else {

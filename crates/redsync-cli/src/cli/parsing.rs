@@ -1,4 +1,5 @@
-//! Parses the command line with clap, and turns clap's errors into one line without passwords.
+//! Parses the command line with clap. A `run` is first tried against a smaller definition that is
+//! cheaper to build. clap's errors are reduced to one line, with passwords masked.
 
 use std::env;
 use std::ffi::OsString;
@@ -20,6 +21,7 @@ pub(crate) fn parse(
 ) -> Result<Cli, clap::Error> {
     let words: Vec<OsString> = env::args_os().collect();
     let is_run = words.iter().any(|word| word == "run");
+
     // Tries the cheap definition of `run` first. Errors and the help need the whole definition.
     let mut cli = match is_run.then(|| OnlyRun::try_parse_from(&words)) {
         Some(Ok(OnlyRun {
@@ -36,11 +38,10 @@ pub(crate) fn parse(
                     .err()
                     .unwrap_or(error)
             }
-            _ => {
-                without_subcommand(&error, &words).unwrap_or_else(|| unknown_option(error, &words))
-            }
+            _ => suggest_run(&error, &words).unwrap_or_else(|| suggest_option(error, &words)),
         })?,
     };
+
     let refused = |kind, message: &str| Err(Cli::command().error(kind, message));
     if cli.global.quiet && cli.global.verbose {
         return refused(
@@ -48,6 +49,7 @@ pub(crate) fn parse(
             "--quiet and --verbose cannot be used together",
         );
     }
+
     let running = match &mut cli.command {
         Command::Run(run) => Some((run, "run")),
         Command::Lead(lead) => Some((&mut lead.run, "lead")),
@@ -57,8 +59,9 @@ pub(crate) fn parse(
     let Some((run, name)) = running else {
         return Ok(cli);
     };
+
     run.inherited = inherited(&cli.global);
-    run.settle(name, &words).map_err(|message| {
+    run.resolve_command(name, &words).map_err(|message| {
         let mut command = Cli::command();
         let run = command.find_subcommand_mut(name);
         run.map_or_else(Cli::command, |run| run.clone())
@@ -85,16 +88,18 @@ enum RunCommand {
 }
 
 /// Suggests `run` for a line in the form of flock(1).
-fn without_subcommand(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
+fn suggest_run(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
     let (program, arguments) = words.split_first()?;
     let line = [program.clone(), "run".into()]
         .into_iter()
         .chain(arguments.iter().cloned());
     let RunCommand::Run(run) = OnlyRun::try_parse_from(line).ok()?.command;
+
     let mut cli = Cli::command();
     if run.name == "help" || cli.find_subcommand(&run.name).is_some() || !run.has_command() {
         return None;
     }
+
     let (shown, name) = run.name_in_usage();
     let similar = match error.get(ContextKind::SuggestedSubcommand) {
         Some(ContextValue::Strings(similar)) => similar
@@ -102,7 +107,8 @@ fn without_subcommand(error: &clap::Error, words: &[OsString]) -> Option<clap::E
             .map(|similar| format!(" (did you mean `{similar}`?)")),
         _ => None,
     };
-    // It leaves out the other words, because they may contain a password.
+
+    // The message leaves out the other words, because they may contain a password.
     let message = format!(
         "{shown:?} is no subcommand{}; to run a command under this lock, write `redsync run [OPTIONS] {name} COMMAND`",
         similar.unwrap_or_default()
@@ -110,9 +116,11 @@ fn without_subcommand(error: &clap::Error, words: &[OsString]) -> Option<clap::E
     Some(cli.error(ErrorKind::InvalidSubcommand, message))
 }
 
-/// clap suggests no correction for a mistyped option if a command may follow. Parses the option
-/// alone to get the suggestion.
-fn unknown_option(error: clap::Error, words: &[OsString]) -> clap::Error {
+/// Adds advice or a correction to an error about an unknown option.
+///
+/// clap suggests no correction for a mistyped option if a command may follow, so this parses the
+/// option alone to get the suggestion.
+fn suggest_option(error: clap::Error, words: &[OsString]) -> clap::Error {
     match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) if word.starts_with('-') => {
             let cli = Cli::command();
@@ -125,6 +133,7 @@ fn unknown_option(error: clap::Error, words: &[OsString]) -> clap::Error {
                     format!("unexpected option {word}: {advice}"),
                 );
             }
+
             let command = words
                 .iter()
                 .find_map(|word| cli.find_subcommand(word))
@@ -138,7 +147,7 @@ fn unknown_option(error: clap::Error, words: &[OsString]) -> clap::Error {
     }
 }
 
-/// Options of flock(1) and of other locks, and what takes their place.
+/// Options of flock(1) and other lock tools, with advice on what to use instead.
 const FOREIGN_OPTIONS: &[(&[&str], &str)] = &[
     (
         &["-o", "--close"],
@@ -181,14 +190,16 @@ pub(crate) fn explain(error: &clap::Error) -> Exit {
             let json = env::args_os()
                 .take_while(|argument| argument != "--")
                 .any(|argument| argument == "--json");
-            Report::new(json, false).failure(&Failure::usage(message(error)))
+            Report::new(json, false).failure(&Failure::usage(one_line_message(error)))
         }
     }
 }
 
 /// Turns clap's message into one line, and hides the passwords of misplaced URLs.
-fn message(error: &clap::Error) -> String {
+fn one_line_message(error: &clap::Error) -> String {
     let mut text = masked(error.render().to_string());
+
+    // Shorten the long arguments that clap quotes.
     for argument in env::args_os().map(|argument| argument.to_string_lossy().into_owned()) {
         let value = argument.split_once('=').map_or("", |(_, value)| value);
         for long in [&*argument, value]
@@ -201,6 +212,7 @@ fn message(error: &clap::Error) -> String {
             );
         }
     }
+
     let (text, usage) = text.split_once("\n\nUsage:").unwrap_or((&text, ""));
     // After the program's name comes the subcommand, or something in brackets.
     let command = usage
@@ -210,6 +222,7 @@ fn message(error: &clap::Error) -> String {
     let command = command
         .map(|command| format!("{command} "))
         .unwrap_or_default();
+
     let text = text
         .split("\n\nFor more information")
         .next()
@@ -221,16 +234,21 @@ fn message(error: &clap::Error) -> String {
     let paragraphs = text
         .split("\n\n")
         .map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>().join(" "));
-    // For a mistyped option, clap explains how to pass it as a value. Only a command that takes
-    // nothing but a name has a use for that.
+
+    // For a mistyped option, clap explains how to pass it as a value. That only helps with a
+    // subcommand that takes nothing but a name.
     let takes_command = ["", "run ", "lead ", "once "].contains(&&*command);
     let is_mistyped = takes_command || text.contains("tip: a similar");
-    let paragraphs =
-        paragraphs.filter_map(|paragraph| match paragraph.starts_with("tip: to pass '-") {
-            false => Some(paragraph),
-            true if is_mistyped => None,
-            true => Some("write -- before a name that begins with -".to_owned()),
-        });
+    let paragraphs = paragraphs.filter_map(|paragraph| {
+        if !paragraph.starts_with("tip: to pass '-") {
+            Some(paragraph)
+        } else if is_mistyped {
+            None
+        } else {
+            Some("write -- before a name that begins with -".to_owned())
+        }
+    });
+
     let paragraphs: Vec<String> = paragraphs
         .filter(|paragraph| !paragraph.is_empty())
         .collect();

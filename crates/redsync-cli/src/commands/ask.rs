@@ -1,10 +1,11 @@
-//! `ask`: asks the holder of a lock to release it.
+//! `ask`: asks the holder of a lock to release it. It looks up the current holder, leaves a request
+//! for it on the nodes, and does not wait for the release.
 
 use redsync::LockOptions;
 use serde_json::json;
 
 use crate::cli::AskArgs;
-use crate::commands::force_unlock::holder_of;
+use crate::commands::force_unlock::require_holder;
 use crate::exit::Exit;
 use crate::report::{Failure, Report};
 use crate::show::holder;
@@ -14,16 +15,20 @@ use crate::store::nodes::Client;
 pub(crate) async fn ask(client: &Client, args: &AskArgs, report: &Report) -> Result<Exit, Failure> {
     let name = args.name.as_str();
     refuse_semaphore(client, name).await?;
-    let holder = holder_of(client, name, &client.redsync.inspect(name).await?)?;
+    let holder = require_holder(client, name, &client.redsync.inspect(name).await?)?;
+
     let mutex = client.mutex(name, LockOptions::DEFAULT_EXPIRY);
-    let (text, outcome) = match mutex.request_release(&holder, &args.reason).await? {
-        true => (format!("asked {holder} to release lock {name:?}"), "asked"),
-        false => (
+    let is_first_request = mutex.request_release(&holder, &args.reason).await?;
+
+    let (text, outcome) = if is_first_request {
+        (format!("asked {holder} to release lock {name:?}"), "asked")
+    } else {
+        (
             format!(
                 "{holder} was asked already to release lock {name:?}; the first reason stays for a minute"
             ),
             "asked_already",
-        ),
+        )
     };
     report.result(text, || {
         let mut object = json!({ "name": name, "outcome": outcome });

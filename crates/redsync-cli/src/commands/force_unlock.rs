@@ -1,4 +1,5 @@
-//! `unlock --force`: takes a lock from its holder.
+//! `unlock --force`: takes a lock from its holder. It shows the holder, asks for confirmation, and
+//! removes only that holder's lease. Then it reports who holds the lock now.
 
 use std::io::{self, BufRead, IsTerminal};
 
@@ -31,21 +32,22 @@ pub(crate) async fn unlock(
         ));
     }
     refuse_semaphore(client, name).await?;
+
     let inspection = client.redsync.inspect(name).await?;
-    let holder = holder_of(client, name, &inspection)?;
+    let holder = require_holder(client, name, &inspection)?;
     if !args.yes {
-        let (held, fence, queue) = (
-            holder::in_words_of(&holder),
-            FenceState::of(&inspection),
-            Queue::of(&inspection),
-        );
+        let held = holder::describe(&holder);
+        let fence = FenceState::from_inspection(&inspection);
+        let queue = Queue::of(&inspection);
         confirm(name, &format!("lock {name:?} is {held}{fence}; {queue}"))?;
     }
+
     let mutex = client
         .mutex(name, redsync::LockOptions::DEFAULT_EXPIRY)
         .barging(args.release.barging);
     // Takes the lock only from the holder that redsync has shown.
     let stale_from = mutex.force_unlock(&holder).await?;
+
     // The inspection waits for all nodes, so the release has then reached the slow ones too.
     let next = client
         .redsync
@@ -53,8 +55,9 @@ pub(crate) async fn unlock(
         .await
         .ok()
         .and_then(|inspection| inspection.holder());
-    let is_read = holder.token() == Token::READERS;
-    let next = next.filter(|next| is_read || next.token() != holder.token());
+    let is_shared = holder.token() == Token::READERS;
+    let next = next.filter(|next| is_shared || next.token() != holder.token());
+
     let fence = match stale_from {
         Some(fence) => format!("writes with a fence below {fence} are stale"),
         None => {
@@ -62,17 +65,21 @@ pub(crate) async fn unlock(
                 .to_owned()
         }
     };
+    let state = match &next {
+        Some(next) if next.token() == holder.token() => {
+            "held by readers that came later".to_owned()
+        }
+        Some(next) => holder::in_few_words(next),
+        None => "free".to_owned(),
+    };
     let text = format!(
-        "lock {name:?} was taken from {holder} and is now {}\n  {}\n  {fence}",
-        match &next {
-            Some(next) if next.token() == holder.token() =>
-                "held by readers that came later".to_owned(),
-            Some(next) => holder::in_few_words(next),
-            None => "free".to_owned(),
-        },
+        "lock {name:?} was taken from {holder} and is now {state}\n  {}\n  {fence}",
         notice_to_former_holder(&holder),
     );
-    let text = after_record(client, name, &holder).await.unwrap_or(text);
+    let text = finish_record_removal(client, name, &holder)
+        .await
+        .unwrap_or(text);
+
     report.result(text, || {
         let mut object = json!({ "name": name, "outcome": "forced" });
         holder::add_to(&mut object, Some(&holder));
@@ -84,22 +91,25 @@ pub(crate) async fn unlock(
     Ok(Exit::Success)
 }
 
-/// If `name` was the record of a job's run, returns what its removal means.
-async fn after_record(client: &Client, name: &str, holder: &Holder) -> Option<String> {
+/// If `name` was the record of a job's run, removes its other copies and explains what the removal
+/// means.
+async fn finish_record_removal(client: &Client, name: &str, holder: &Holder) -> Option<String> {
     let name = LockName::new(name)
         .ok()
         .filter(|_| holder.renews() != Some(true))?;
     let Some(job) = ScheduledTime::job_of(&name) else {
-        let (job, ..) = Period::job_of(&name).filter(|(.., is_of_run)| *is_of_run)?;
+        let (job, ..) = Period::job_of(&name).filter(|(.., marks_run)| *marks_run)?;
         return Some(format!(
             "the record of the last run of {job:?} is removed; the job is due again"
         ));
     };
+
     let time = ScheduledTime::in_payload(holder.payload()?)?.time;
     let removed = format!(
         "the record of the run of {job:?} for {} is removed",
         utc(time.saturating_mul(1_000))
     );
+
     let runs = ScheduledRun::all(client, job).await;
     if let Some(later) = runs.last().filter(|last| last.time.time > time) {
         return Some(format!(
@@ -107,6 +117,7 @@ async fn after_record(client: &Client, name: &str, holder: &Holder) -> Option<St
             later.name
         ));
     }
+
     // A node that has missed a run has this one under the other name.
     for run in runs.iter().filter(|run| run.time.time == time) {
         let _ = client
@@ -117,8 +128,8 @@ async fn after_record(client: &Client, name: &str, holder: &Holder) -> Option<St
     Some(format!("{removed}; the job is due again"))
 }
 
-/// The holder of the lock, or why there is none.
-pub(crate) fn holder_of(
+/// Returns the holder of the lock, or a failure that says why there is none.
+pub(crate) fn require_holder(
     client: &Client,
     name: &str,
     inspection: &Inspection,
@@ -155,7 +166,7 @@ pub(crate) fn holder_of(
     }
 }
 
-/// When the former holder notices that it has lost the lock.
+/// Says when the former holder notices that it has lost the lock.
 fn notice_to_former_holder(holder: &Holder) -> &'static str {
     match holder.renews() {
         Some(true) => {
@@ -175,13 +186,17 @@ fn confirm(name: &str, who: &str) -> Result<(), Failure> {
             "{who}; to take the lock, add --yes or run this at a terminal"
         )));
     }
+
     log::write(format!(
         "{who}\nTake {name:?} from its holder, which may still be working? [y/N] "
     ));
     log::flush();
+
     let mut answer = String::new();
-    let read = io::stdin().lock().read_line(&mut answer);
-    read.map_err(|error| Failure::system("cannot read the answer", &error))?;
+    io::stdin()
+        .lock()
+        .read_line(&mut answer)
+        .map_err(|error| Failure::system("cannot read the answer", &error))?;
     match answer.trim().to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ => Err(Failure::new(

@@ -36,8 +36,10 @@ pub(crate) async fn hold(
     report: &Report,
 ) -> Result<Exit, Failure> {
     refuse_file_as_stdin()?;
-    let (name, expiry) = (args.name.as_str(), args.acquire.expiry());
-    let mut closed = spawn_blocking(|| read_to_release(io::stdin()));
+    let name = args.name.as_str();
+    let expiry = args.acquire.expiry();
+
+    let mut closed = spawn_blocking(|| read_until_release(io::stdin()));
     let policy = HoldPolicy::Renewed {
         at_least: None,
         at_most: *max_hold,
@@ -50,8 +52,10 @@ pub(crate) async fn hold(
         }
         guard = acquire(client, name, &args.acquire, policy, signals, report) => guard?,
     };
+
     let began = SystemClock.now();
-    let (lease, guards) = (guard.lease(), Guards::from(guard));
+    let lease = guard.lease();
+    let guards = Guards::from(guard);
     // redsync may have been stopped since it got the lock.
     if !guards.is_valid() {
         return Err(Failure::new(
@@ -60,6 +64,7 @@ pub(crate) async fn hold(
             format!("lock {name:?} was lost before redsync reported it"),
         ));
     }
+
     let mut held = event("held", name, guards.remaining());
     held["token"] = json!(lease.token().as_str());
     held["fence"] = json!(lease.fence());
@@ -81,6 +86,7 @@ pub(crate) async fn hold(
         exit = signal_at_terminal(name, signals, report) => exit,
         never = report_risks(name, &guards, expiry) => match never {},
     };
+
     if exit == Exit::Lost || !guards.is_valid() {
         // The guard skips a last renewal that would gain little.
         let is_used_up = |most: &Duration| guards.valid_until() + expiry / 10 >= began + *most;
@@ -90,22 +96,24 @@ pub(crate) async fn hold(
             (Err(lost), None) => cause(&lost),
             (Ok(()), None) => format!("it could not be renewed in time{RUN_DOCTOR}"),
         };
+
         let left = guards.remaining();
         // The lease expires by itself, because the program may still work.
         drop(guards.into_leases());
         return Err(report_loss(name, left, &why));
     }
-    if may_have_crashed
-        && args
-            .acquire
-            .lock_delay
-            .is_some_and(|delay| !delay.is_zero())
-    {
+
+    let has_lock_delay = args
+        .acquire
+        .lock_delay
+        .is_some_and(|delay| !delay.is_zero());
+    if may_have_crashed && has_lock_delay {
         // No release: the program may have crashed with requests in flight, and the lock delay
         // covers those.
         drop(guards.into_leases());
         return Ok(exit);
     }
+
     match guards.unlock().await {
         Ok(()) => {}
         Err(Error::Lost(lost)) => return Err(report_loss(name, Duration::ZERO, &cause(&lost))),
@@ -137,16 +145,21 @@ fn refuse_file_as_stdin() -> Result<(), Failure> {
 
 /// Reads up to the line `release`, or to the end. Returns true if the program has written
 /// something.
-fn read_to_release(mut stdin: impl Read) -> bool {
-    let (mut has_written, mut line, mut bytes) = (false, Vec::new(), [0; 512]);
+fn read_until_release(mut stdin: impl Read) -> bool {
+    let mut has_written = false;
+    let mut line = Vec::new();
+    let mut bytes = [0; 512];
+
     loop {
         match stdin.read(&mut bytes).map_err(|error| error.kind()) {
             Ok(length @ 1..) => {
                 has_written = true;
                 for byte in &bytes[..length] {
                     if *byte != b'\n' {
-                        line.extend((line.len() <= LONGEST_LINE).then_some(byte));
-                    } else if line.len() <= LONGEST_LINE
+                        if line.len() <= MAX_LINE_LEN {
+                            line.push(*byte);
+                        }
+                    } else if line.len() <= MAX_LINE_LEN
                         && bare(&String::from_utf8_lossy(&line)) == "release"
                     {
                         return true;
@@ -156,14 +169,16 @@ fn read_to_release(mut stdin: impl Read) -> bool {
                 }
             }
             // The program may have made the pipe non-blocking.
-            Err(io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => thread::sleep(POLL),
+            Err(io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
+                thread::sleep(POLL_INTERVAL)
+            }
             Ok(0) | Err(_) => return has_written,
         }
     }
 }
 
-/// Waits for a signal if stdin is a terminal. Else it never returns: systemd and Ctrl-C also signal
-/// the program, which needs its lock while it finishes.
+/// Waits for a signal if stdin is a terminal. Otherwise it never returns, because systemd and
+/// Ctrl-C also signal the program, which needs its lock while it finishes.
 async fn signal_at_terminal(name: &str, signals: &mut Signals, report: &Report) -> Exit {
     loop {
         let signal = signals.next().await;
@@ -183,11 +198,12 @@ async fn report_risks(name: &str, guards: &Guards, expiry: Duration) -> Infallib
     loop {
         guards.at_risk().await;
         let end = guards.valid_until();
-        print_if_read(&event("at_risk", name, guards.remaining()));
+        print_without_blocking(&event("at_risk", name, guards.remaining()));
+
         while guards.valid_until() <= end || guards.remaining() <= expiry / 2 {
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
-        print_if_read(&event("renewed", name, guards.remaining()));
+        print_without_blocking(&event("renewed", name, guards.remaining()));
     }
 }
 
@@ -196,19 +212,19 @@ fn report_loss(name: &str, left: Duration, why: &str) -> Failure {
     let mut lost = event("lost", name, left);
     lost["message"] = json!(message);
     // A program that has closed the pipe learns of the loss from the exit code.
-    print_if_read(&lost);
+    print_without_blocking(&lost);
     Failure::new(Exit::Lost, "lost", message)
 }
 
 /// Prints `event`, or drops it if the pipe is full. A blocking write would stall the renewals, and
 /// the exit that reports a loss.
-fn print_if_read(event: &Value) {
+fn print_without_blocking(event: &Value) {
     let stdout = io::stdout();
-    if poll(
+    let ready = poll(
         &mut [PollFd::new(&stdout, PollFlags::OUT)],
         Some(&Timespec::default()),
-    ) != Ok(0)
-    {
+    );
+    if ready != Ok(0) {
         let _ = print(&format!("{event}\n"));
     }
 }
@@ -217,7 +233,7 @@ fn event(event: &str, name: &str, left: Duration) -> Value {
     json!({ "event": event, "name": name, "valid_for_ms": millis(left) })
 }
 
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A longer line is not `release`, whatever surrounds the word.
-const LONGEST_LINE: usize = 64;
+const MAX_LINE_LEN: usize = 64;

@@ -1,4 +1,5 @@
-//! `jobs`: the scheduled jobs and their states, for people and for monitors.
+//! `jobs`: lists the scheduled jobs and their states, with jobs in trouble first. For monitors,
+//! `--check` turns the states into an exit code, and `--prometheus` prints gauges.
 
 use std::collections::BTreeMap;
 
@@ -25,16 +26,16 @@ pub(crate) async fn jobs(
     found.sort_by_key(|job| jobs::urgency(job.state(args.grace)));
 
     if args.prometheus {
-        print(&jobs::in_prometheus_format(&found, &client.prefix))?;
+        print(&jobs::to_prometheus(&found, &client.prefix))?;
     } else if report.json || !found.is_empty() {
-        let in_json = || {
+        let to_json = || {
             let found: Value = found
                 .iter()
-                .map(|job| jobs::in_json(job, args.grace))
+                .map(|job| jobs::to_json(job, args.grace))
                 .collect();
             json!({ "jobs": found, "unmatched": unmatched })
         };
-        report.result(jobs::table(&found, args.grace), in_json)?;
+        report.result(jobs::table(&found, args.grace), to_json)?;
     }
 
     for pattern in &unmatched {

@@ -1,4 +1,4 @@
-//! `lead`: keeps a command running while this client leads. It is `run` in a loop, with a back-off
+//! `lead`: keeps a command running while this client leads. It is `run` in a loop, with a backoff
 //! after the command ends by itself.
 
 use std::process::ExitStatus;
@@ -22,7 +22,7 @@ use crate::process::terminate::TerminationResult;
 use crate::report::{Failure, Report};
 use crate::store::nodes::Client;
 
-/// Campaigns and runs the command, again and again. See
+/// Campaigns and runs the command, in a loop. See
 /// `docs/internals/decisions.md#a-leader-whose-command-ends`.
 pub(crate) async fn lead(
     client: &Client,
@@ -33,7 +33,7 @@ pub(crate) async fn lead(
 ) -> Result<Exit, Failure> {
     args.check()?;
     let run = &args.run;
-    let mut pause = Pause::default();
+    let mut backoff = Backoff::default();
     let mut stop_requests = StopRequests::default();
 
     loop {
@@ -45,12 +45,13 @@ pub(crate) async fn lead(
             Err(failure) if failure.exit == Exit::NoQuorum && !args.once => {
                 report.failure(&client.advise(failure));
                 stop_requests
-                    .obey_during(wait(Pause::SHORTEST, signals))
+                    .obey_during(wait(Backoff::SHORTEST, signals))
                     .await?;
                 continue;
             }
             guard => guard?,
         };
+
         let term = guard
             .lease()
             .fence()
@@ -60,11 +61,12 @@ pub(crate) async fn lead(
             "leads",
             &format!("this candidate leads {:?}{term}", run.name),
         );
+
         restore_signal_mask();
         let began = Instant::now();
         let guards = Guards::from(guard);
         let mut held = RunLock::new(&guards, watchdog(run, report), run, report);
-        // The next leader's command must not run beside what this one has left.
+        // The next leader's command must not run beside processes that this one left behind.
         held.ends_rest = true;
         let ended = run_under(held, run, &[], reaper, signals).await;
         stop_requests = StopRequests::listen();
@@ -80,10 +82,11 @@ pub(crate) async fn lead(
             }
             ended => ended?,
         };
+
         let next = if args.once || signals.requests_exit() {
             Next::End
         } else {
-            Next::after(&ended)
+            Next::from_ended(&ended)
         };
         let exit = exit(lost, run, ended, released, report).await?;
         match next {
@@ -93,7 +96,8 @@ pub(crate) async fn lead(
                 // Checks for a signal that came during the release. It ends this candidate, and the
                 // note below would be false.
                 wait(Duration::ZERO, signals).await?;
-                let pause = pause.after(began.elapsed());
+
+                let pause = backoff.next_pause(began.elapsed());
                 let message = format!(
                     "the command has ended ({status}), so the next candidate leads {:?}; this one campaigns \
                      again in {}",
@@ -146,8 +150,8 @@ async fn wait(pause: Duration, signals: &mut Signals) -> Result<(), Failure> {
 }
 
 impl LeadArgs {
-    /// Refuses options of `run` under which two commands could run at the same time, or leaders had
-    /// no term.
+    /// Refuses the options of `run` that would let two commands run at the same time, or leave a
+    /// leader without a term.
     fn check(&self) -> Result<(), Failure> {
         if self.run.on_lost == OnLost::Warn {
             return Err(Failure::usage(
@@ -191,7 +195,7 @@ enum Next {
 }
 
 impl Next {
-    fn after(ended: &Ended) -> Self {
+    fn from_ended(ended: &Ended) -> Self {
         match ended {
             // A second command must not start beside the first.
             Ended::ByRedsync(termination)
@@ -216,17 +220,18 @@ fn is_hang_up(status: ExitStatus) -> bool {
 /// The pause before a candidate whose command has ended campaigns again. It doubles while commands
 /// end early.
 #[derive(Default)]
-struct Pause(Duration);
+struct Backoff(Duration);
 
-impl Pause {
+impl Backoff {
     const SHORTEST: Duration = Duration::from_secs(1);
     const LONGEST: Duration = Duration::from_secs(60);
 
-    /// The next pause, after a command that ran for `ran`.
-    fn after(&mut self, ran: Duration) -> Duration {
-        self.0 = match ran < Self::LONGEST {
-            true => (self.0 * 2).clamp(Self::SHORTEST, Self::LONGEST),
-            false => Self::SHORTEST,
+    /// Returns the pause after a command that ran for `ran`.
+    fn next_pause(&mut self, ran: Duration) -> Duration {
+        self.0 = if ran < Self::LONGEST {
+            (self.0 * 2).clamp(Self::SHORTEST, Self::LONGEST)
+        } else {
+            Self::SHORTEST
         };
         self.0
     }
@@ -238,11 +243,11 @@ mod tests {
 
     #[test]
     fn a_command_that_always_ends_early_runs_once_a_minute_in_the_end() {
-        let mut pause = Pause::default();
+        let mut backoff = Backoff::default();
         let pauses: Vec<u64> = (0..8)
-            .map(|_| pause.after(Duration::ZERO).as_secs())
+            .map(|_| backoff.next_pause(Duration::ZERO).as_secs())
             .collect();
         assert_eq!(pauses, [1, 2, 4, 8, 16, 32, 60, 60]);
-        assert_eq!(pause.after(Duration::from_secs(60)).as_secs(), 1);
+        assert_eq!(backoff.next_pause(Duration::from_secs(60)).as_secs(), 1);
     }
 }

@@ -1,4 +1,5 @@
-//! `leader`: who leads, as one line or as a line for each change.
+//! `leader`: prints who leads, by observing the election. With `--watch`, it prints a line for each
+//! change; otherwise the first state also decides the exit code.
 
 use redsync::inspect::LeaderState;
 use serde_json::{Value, json};
@@ -15,6 +16,7 @@ pub(crate) async fn leader(
 ) -> Result<Exit, Failure> {
     let name = &args.name;
     let mut observer = client.redsync.election(name).observe();
+
     loop {
         let state = observer.next().await?;
         let label = if let LeaderState::Led(leader) = &state {
@@ -22,13 +24,15 @@ pub(crate) async fn leader(
         } else {
             String::new()
         };
+
         // Prints nothing without a leader, so that `$(redsync leader NAME)` is empty.
         if args.watch || report.json || !label.is_empty() {
-            report.result(label, || in_json(name, &state))?;
+            report.result(label, || to_json(name, &state))?;
         }
         if args.watch {
             continue;
         }
+
         return Ok(match state {
             LeaderState::Led(_) => Exit::Success,
             LeaderState::Vacant => {
@@ -42,9 +46,10 @@ pub(crate) async fn leader(
                     .iter()
                     .filter_map(|node| node.answer.as_ref().err());
                 let reasons: Vec<String> = failures.map(ToString::to_string).collect();
-                let why = match reasons.is_empty() {
-                    true => "`redsync status` shows each node's answer".to_owned(),
-                    false => reasons.join("; "),
+                let why = if reasons.is_empty() {
+                    "`redsync status` shows each node's answer".to_owned()
+                } else {
+                    reasons.join("; ")
                 };
                 report.note(
                     "unknown",
@@ -56,8 +61,9 @@ pub(crate) async fn leader(
     }
 }
 
-/// `leader`, `term` and `token` are null if no candidate leads, or if that is unknown.
-fn in_json(name: &str, state: &LeaderState) -> Value {
+/// Returns the state as JSON. `leader`, `term` and `token` are null if no candidate leads, or if
+/// that is unknown.
+fn to_json(name: &str, state: &LeaderState) -> Value {
     let (word, leader) = match state {
         LeaderState::Led(leader) => ("led", Some(leader)),
         LeaderState::Vacant => ("vacant", None),

@@ -35,12 +35,14 @@ pub(crate) async fn lock(
         report,
     )
     .await?;
+
     // Printed first, because the lock cannot be released without this line.
     let lease = guard.lease();
     if let Err(failure) = report.result(&lease, || Value::Object(description(&guard, &lease))) {
         let _ = guard.unlock().await;
         return Err(failure);
     }
+
     let _ = guard.into_lease();
     Ok(Exit::Success)
 }
@@ -54,6 +56,7 @@ pub(crate) async fn extend(
     let lease = read(&args.lease)?;
     let own_store = nodes::own_store(given, &lease, report);
     let client = own_store.as_ref().unwrap_or(client);
+
     let mutex = client.mutex(lease.name().as_str(), args.expiry.unwrap_or(lease.expiry()));
     let mutex = if lease.token().is_shared() {
         mutex.shared()
@@ -63,12 +66,14 @@ pub(crate) async fn extend(
     let guard = mutex
         .adopt(&lease)
         .await
-        .map_err(|error| not_there(error, &lease, client))?;
+        .map_err(|error| explain_failure(error, &lease, client))?;
+
     let lease = guard.lease();
     let mut description = description(&guard, &lease);
     // Keeps the lock even if redsync cannot print the line, because the caller still has the old
     // lease.
     let _ = guard.into_lease();
+
     description.insert("outcome".into(), json!("extended"));
     report.result(&lease, || Value::Object(description))?;
     Ok(Exit::Success)
@@ -81,26 +86,31 @@ pub(crate) async fn unlock(
     report: &Report,
 ) -> Result<Exit, Failure> {
     let is_lease = ["", "-"].contains(&args.lease.trim()) || args.lease.contains(Lease::PREFIX);
-    let lease = read(&args.lease).map_err(|failure| match is_lease {
-        true => failure,
-        false => failure.with("; to end a lock by its name, write `redsync unlock --force NAME`"),
+    let lease = read(&args.lease).map_err(|failure| {
+        if is_lease {
+            failure
+        } else {
+            failure.with("; to end a lock by its name, write `redsync unlock --force NAME`")
+        }
     })?;
+
     let own_store = nodes::own_store(given, &lease, report);
     let client = own_store.as_ref().unwrap_or(client);
-    // The time-outs of each request, and of the whole release, derive from the expiry.
+
+    // The timeouts of each request, and of the whole release, derive from the expiry.
     let mutex = client
         .mutex(lease.name().as_str(), lease.expiry())
         .barging(args.release.barging);
     mutex
         .release(&lease)
         .await
-        .map_err(|error| not_there(error, &lease, client))?;
+        .map_err(|error| explain_failure(error, &lease, client))?;
+
+    let stale_for = lease.expiry().saturating_add(lease.lock_delay());
     client
-        .wait_for_slow_nodes(
-            lease.name().as_str(),
-            lease.expiry().saturating_add(lease.lock_delay()),
-        )
+        .wait_for_slow_nodes(lease.name().as_str(), stale_for)
         .await;
+
     if report.json {
         report.result(
             "",
@@ -138,8 +148,9 @@ fn refuse_closed_stdout() -> Result<(), Failure> {
         let device = File::from(stdout.as_fd().try_clone_to_owned()?).metadata()?;
         io::Result::Ok(device.file_type().is_char_device() && device.rdev() == null.rdev())
     };
-    let is_read = fcntl_getfl(&stdout).is_ok_and(|flags| flags.contains(OFlags::RDWR));
-    if is_read && is_null().unwrap_or(false) {
+    let is_read_write = fcntl_getfl(&stdout).is_ok_and(|flags| flags.contains(OFlags::RDWR));
+
+    if is_read_write && is_null().unwrap_or(false) {
         return Err(Failure::new(
             Exit::Failure,
             "output",
@@ -150,13 +161,14 @@ fn refuse_closed_stdout() -> Result<(), Failure> {
     Ok(())
 }
 
-/// The failure to extend or release `lease`. Names the nodes that redsync queried, because the
-/// lease may be from others.
-fn not_there(error: Error, lease: &Lease, client: &Client) -> Failure {
+/// Explains a failure to extend or release `lease`. Names the nodes that redsync queried, because
+/// the lease may be from others.
+fn explain_failure(error: Error, lease: &Lease, client: &Client) -> Failure {
     let (Error::AlreadyExpired { operation, .. } | Error::Taken { operation, .. }) = &error else {
         return error.into();
     };
-    let origin = Origin::in_token(lease.token().as_str());
+
+    let origin = Origin::from_token(lease.token().as_str());
     if origin.is_none_or(|origin| origin == client.origin()) {
         if !matches!(error, Error::AlreadyExpired { .. }) {
             return client.with_location(error.into());
@@ -169,6 +181,7 @@ fn not_there(error: Error, lease: &Lease, client: &Client) -> Failure {
         );
         return client.with_location(Failure::from(error).with_message(message));
     }
+
     let message = format!(
         "cannot {operation} lock {:?}: its lease is not on {}; it is from other nodes, or these had other addresses then: use \
          the --node, --machine or REDSYNC_NODES of its `redsync lock`",

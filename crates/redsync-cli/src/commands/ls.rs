@@ -1,4 +1,5 @@
-//! `ls`: the held locks, with their holders and waiters.
+//! `ls`: lists the held locks, with their holders and waiters. It scans the nodes for a pattern,
+//! and separates real locks from the records of `once` and from leases without a majority.
 
 use redsync::Token;
 use redsync::inspect::{Holder, ListedLock, Listing, LockState, Search};
@@ -23,40 +24,44 @@ pub(crate) async fn ls(client: &Client, args: &LsArgs, report: &Report) -> Resul
     } else {
         search
     };
+
     let mut listing = client.redsync.list(&search).await?;
     // The notes of jobs are for `redsync jobs`. They show here only for a pattern that asks for
     // them.
     if !search.pattern.as_str().contains(":redsync-") {
         listing
             .locks
-            .retain(|lock| !RunRecord::of(lock).is_some_and(|record| record.is_note));
+            .retain(|lock| !RunRecord::parse(lock).is_some_and(|record| record.is_note));
     }
+
     let has_quorum = listing.failures.len() <= client.tolerated();
     if report.json {
-        print(&in_json(
+        print(&to_json(
             search.pattern.as_str(),
             client.addresses(),
             &listing,
         ))?;
     } else {
-        let mut lines = held_in_text(&listing);
+        let mut lines = held_to_text(&listing);
         let pattern = search.pattern.as_str();
-        if report.verbose || args.all || pattern.contains(":done") || pattern.contains(":redsync-")
-        {
+        let asks_for_records = pattern.contains(":done") || pattern.contains(":redsync-");
+        if report.verbose || args.all || asks_for_records {
             lines.extend(
                 listing
                     .locks
                     .iter()
-                    .filter_map(RunRecord::of)
-                    .map(|record| record.in_text()),
+                    .filter_map(RunRecord::parse)
+                    .map(|record| record.to_text()),
             );
         }
         if report.verbose {
-            lines.extend(others_in_text(&listing));
+            lines.extend(unclear_to_text(&listing));
         }
+
         if !lines.is_empty() {
             report.result(lines.join("\n"), || Value::Null)?;
         }
+
         let none = match &args.pattern {
             Some(_) => "no held lock matches",
             None => "no lock is held",
@@ -65,6 +70,7 @@ pub(crate) async fn ls(client: &Client, args: &LsArgs, report: &Report) -> Resul
             .then(|| format!("{none}; redsync asked {}", client.location()));
         report_summary(&listing, none.as_deref(), report);
     }
+
     if has_quorum {
         return Ok(Exit::Success);
     }
@@ -76,6 +82,7 @@ fn report_summary(listing: &Listing, none: Option<&str>, report: &Report) {
     for error in &listing.failures {
         report.warning("node_failed", &error.to_string());
     }
+
     if listing.is_cut {
         let most = Listing::MOST;
         report.warning(
@@ -85,7 +92,8 @@ fn report_summary(listing: &Listing, none: Option<&str>, report: &Report) {
             ),
         );
     }
-    let unclear = others(listing).count();
+
+    let unclear = unclear_locks(listing).count();
     if unclear > 0 && !report.verbose {
         let names = if unclear == 1 {
             "1 name has"
@@ -101,16 +109,18 @@ fn report_summary(listing: &Listing, none: Option<&str>, report: &Report) {
     }
 }
 
-/// One line for each held lock, in columns that explain themselves.
-fn held_in_text(listing: &Listing) -> Vec<String> {
+/// Returns one line for each held lock. The columns need no headings.
+fn held_to_text(listing: &Listing) -> Vec<String> {
     let now = now_in_millis();
     let locks = listing
         .held()
-        .filter(|(lock, _)| RunRecord::of(lock).is_none());
+        .filter(|(lock, _)| RunRecord::parse(lock).is_none());
     let rows: Vec<[String; 6]> = locks.map(|(lock, holder)| row(lock, holder, now)).collect();
+
     let width =
-        |column: usize| width_of(rows.iter().map(|row| row[column].chars().count()).collect());
+        |column: usize| column_width(rows.iter().map(|row| row[column].chars().count()).collect());
     let widths: [usize; 6] = std::array::from_fn(width);
+
     let line = |row: &[String; 6]| {
         let cells = row
             .iter()
@@ -121,18 +131,19 @@ fn held_in_text(listing: &Listing) -> Vec<String> {
     rows.iter().map(line).collect()
 }
 
-/// The width of a column with cells of these lengths. A cell that is far longer than most shifts
-/// only its own line.
-fn width_of(mut lengths: Vec<usize>) -> usize {
-    const MOST_PADDING: usize = 24;
+/// Returns the width of a column with cells of these lengths. A cell that is far longer than most
+/// shifts only its own line.
+fn column_width(mut lengths: Vec<usize>) -> usize {
+    const MAX_PADDING: usize = 24;
     lengths.sort_unstable();
+
     let median = lengths
         .get(lengths.len().saturating_sub(1) / 2)
         .copied()
         .unwrap_or_default();
     lengths
         .into_iter()
-        .rfind(|length| *length <= median + MOST_PADDING)
+        .rfind(|length| *length <= median + MAX_PADDING)
         .unwrap_or_default()
 }
 
@@ -149,6 +160,7 @@ fn row(lock: &ListedLock, holder: &Holder, now: u64) -> [String; 6] {
             },
         ],
     };
+
     [
         names::shown(lock.name.as_str()),
         holder::who(holder),
@@ -158,7 +170,7 @@ fn row(lock: &ListedLock, holder: &Holder, now: u64) -> [String; 6] {
             None if holder.token() == Token::READERS => "shared".to_owned(),
             None => "unknown age".to_owned(),
         },
-        holder::left_in_words(holder),
+        holder::describe_time_left(holder),
         fence,
         waiters,
     ]
@@ -170,16 +182,15 @@ fn purpose(lock: &ListedLock) -> Option<&'static str> {
     is_request.then_some("asks to release the lock")
 }
 
-/// The locks that no client holds on a majority of nodes.
-fn others(listing: &Listing) -> impl Iterator<Item = &ListedLock> {
-    listing
-        .locks
-        .iter()
-        .filter(|lock| !matches!(lock.state, LockState::Held(_)) && RunRecord::of(lock).is_none())
+/// Returns the locks that no client holds on a majority of nodes.
+fn unclear_locks(listing: &Listing) -> impl Iterator<Item = &ListedLock> {
+    listing.locks.iter().filter(|lock| {
+        !matches!(lock.state, LockState::Held(_)) && RunRecord::parse(lock).is_none()
+    })
 }
 
-fn others_in_text(listing: &Listing) -> impl Iterator<Item = String> {
-    others(listing).map(|lock| {
+fn unclear_to_text(listing: &Listing) -> impl Iterator<Item = String> {
+    unclear_locks(listing).map(|lock| {
         let mut holders: Vec<String> = lock.holders.iter().map(ToString::to_string).collect();
         // Sorted, because nodes answer in any order.
         holders.sort();
@@ -188,7 +199,7 @@ fn others_in_text(listing: &Listing) -> impl Iterator<Item = String> {
     })
 }
 
-/// `partial` means that the lock is free on a majority of nodes, but not on all.
+/// Names the state. `partial` means that the lock is free on a majority of nodes, but not on all.
 fn state(state: &LockState) -> &'static str {
     match state {
         LockState::Held(_) => "held",
@@ -200,28 +211,32 @@ fn state(state: &LockState) -> &'static str {
 
 /// Formats each lock separately, because one value for up to 100,000 locks would take several times
 /// the memory.
-fn in_json(pattern: &str, asked: &[String], listing: &Listing) -> String {
+fn to_json(pattern: &str, asked: &[String], listing: &Listing) -> String {
     let failed: Vec<Value> = listing.failures.iter().map(node_json).collect();
-    let (pattern, asked, failed) = (json!(pattern), json!(asked), json!(failed));
+    let failed = json!(failed);
+    let pattern = json!(pattern);
+    let asked = json!(asked);
     let is_complete = !listing.is_cut;
+
     let mut text = format!(
         "{{\"pattern\":{pattern},\"asked\":{asked},\"complete\":{is_complete},\"failed\":{failed},\"locks\":["
     );
     for (number, lock) in listing.locks.iter().enumerate() {
         let separator = if number > 0 { "," } else { "" };
-        text.push_str(&format!("{separator}{}", lock_in_json(lock)));
+        text.push_str(&format!("{separator}{}", lock_to_json(lock)));
     }
     text.push_str("]}\n");
     text
 }
 
-fn lock_in_json(lock: &ListedLock) -> Value {
+fn lock_to_json(lock: &ListedLock) -> Value {
     let mut object = json!({ "name": lock.name.as_str(), "state": state(&lock.state) });
     let holder = match &lock.state {
         LockState::Held(holder) => Some(holder),
         _ => None,
     };
     holder::add_to(&mut object, holder);
+
     object["holders"] = lock
         .holders
         .iter()

@@ -1,4 +1,5 @@
-//! `man`: the manual page, from clap's sections and the tables of the help.
+//! `man`: prints the manual page. clap_mangen renders the program and each subcommand, and this
+//! module joins them into one page and appends the tables from `help`.
 
 use std::fmt::Write;
 use std::io;
@@ -22,6 +23,7 @@ fn render() -> io::Result<String> {
     // The title only has room for one line of the version.
     let mut command = Cli::command().version(env!("CARGO_PKG_VERSION"));
     command.build();
+
     let mut subcommands: Vec<Command> = command
         .get_subcommands()
         .filter(|command| command.get_name() != "help")
@@ -29,7 +31,7 @@ fn render() -> io::Result<String> {
         .collect();
     // `run` comes first, because the others refer to it.
     subcommands.sort_by_key(|command| command.get_name() != "run");
-    let mut described = Vec::new();
+
     let main = Man::new(command);
     let mut page = Vec::new();
     main.render_title(&mut page)?;
@@ -38,10 +40,13 @@ fn render() -> io::Result<String> {
     main.render_description_section(&mut page)?;
     main.render_options_section(&mut page)?;
     let mut page = String::from_utf8_lossy(&page).into_owned();
+
+    let mut described = Vec::new();
     page.push_str(".SH COMMANDS\n");
     for subcommand in subcommands {
         page.push_str(&subsection(subcommand, &mut described)?);
     }
+
     let _ = write!(page, ".SS Durations\n{}\n", escaped(DURATIONS));
     page.push_str(&table("EXIT STATUS", exit::CODES));
     page.push_str(&table("ENVIRONMENT", ENVIRONMENT));
@@ -58,29 +63,33 @@ fn subsection(command: Command, described: &mut Vec<Arg>) -> io::Result<String> 
         .get_display_name()
         .unwrap_or(command.get_name())
         .replace('-', " ");
+
     let mut repeated = Vec::new();
     let own = command.mut_args(|argument| {
         // The top of the page describes the common options.
         if argument.is_global_set() || argument.is_hide_set() || argument.get_id() == "help" {
             return argument.hide(true);
         }
+
         let is_same = |other: &Arg| {
             other.get_id() == argument.get_id() && other.get_help() == argument.get_help()
         };
-        if let Some(long) = argument
-            .get_long()
-            .filter(|_| described.iter().any(is_same))
+        if let Some(long) = argument.get_long()
+            && described.iter().any(is_same)
         {
             repeated.push(format!("--{long}"));
             return argument.hide(true);
         }
+
         described.push(argument.clone());
         argument
     });
-    let repeated = match repeated.is_empty() {
-        true => String::new(),
-        false => format!(".PP\nAs for run: {}.\n", escaped(&repeated.join(", "))),
+    let repeated = if repeated.is_empty() {
+        String::new()
+    } else {
+        format!(".PP\nAs for run: {}.\n", escaped(&repeated.join(", ")))
     };
+
     let has_options = own.get_arguments().any(|argument| !argument.is_hide_set());
     let man = Man::new(own);
     let mut text = Vec::new();
@@ -89,6 +98,8 @@ fn subsection(command: Command, described: &mut Vec<Arg>) -> io::Result<String> 
     if has_options {
         man.render_options_section(&mut text)?;
     }
+
+    // clap_mangen's section headings become paragraph breaks within the subsection.
     let text = String::from_utf8_lossy(&text);
     let lines = text.lines().map(|line| {
         if line.starts_with(".SH ") {
@@ -138,9 +149,13 @@ fn escaped(text: &str) -> String {
         .replace('\'', "\\(aq")
         .replace('`', "\\(ga");
     let text = text.replace('~', "\\(ti").replace('^', "\\(ha");
-    let lines = text.lines().map(|line| match line.starts_with('.') {
-        true => format!("\\&{line}"),
-        false => line.to_owned(),
+
+    let lines = text.lines().map(|line| {
+        if line.starts_with('.') {
+            format!("\\&{line}")
+        } else {
+            line.to_owned()
+        }
     });
     lines.collect::<Vec<_>>().join("\n")
 }

@@ -1,4 +1,5 @@
-//! One file for each subcommand.
+//! The subcommands, one file each, except that `lease` has `lock`, `extend` and `unlock`.
+//! `dispatch` calls them with their parsed arguments, and each returns how redsync exits.
 
 pub(crate) mod ask;
 pub(crate) mod completions;

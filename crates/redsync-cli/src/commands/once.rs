@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::acquire::{HoldPolicy, acquire};
-use crate::cli::OnceArgs;
+use crate::cli::{OnceArgs, RunArgs};
 use crate::commands::run::{exit, release, run_under, watchdog};
 use crate::exit::Exit;
 use crate::process::reaper::Reaper;
@@ -36,30 +36,11 @@ pub(crate) async fn once(
     report: &Report,
 ) -> Result<Exit, Failure> {
     let run = &args.run;
-    for (is_given, why) in [
-        (
-            run.at_least.is_some(),
-            "--at-least is for `run`; `once` already runs the command once in each period",
-        ),
-        (
-            run.acquire.shared,
-            "--shared is for `run`; `once` runs its command on one machine",
-        ),
-        (
-            !run.and.is_empty(),
-            "--and is for `run`; `once` runs its command under one lock",
-        ),
-        (
-            run.slots.is_some(),
-            "--slots is for `run`; `once` runs its command under one lock",
-        ),
-    ] {
-        if is_given {
-            return Err(Failure::usage(why));
-        }
-    }
+    refuse_run_only_options(run)?;
+
     let job = job(client, args).for_this_call()?;
-    let refused = |error| refused(error, client, args);
+    let refused = |error| explain_refusal(error, client, args);
+
     // If the job is done already, this call does not wait for the lock.
     let Some(call) = signals
         .or_signal(async { job.call().await.map_err(refused) })
@@ -67,6 +48,7 @@ pub(crate) async fn once(
     else {
         return signals.or_signal(skipped(&job, client, args, report)).await;
     };
+
     let policy = HoldPolicy::Renewed {
         at_least: None,
         at_most: run.max_hold,
@@ -76,19 +58,20 @@ pub(crate) async fn once(
         guard = acquire(client, &run.name, &run.acquire, policy, signals, report) => {
             Some(guard.map_err(|failure| with_advice_to_wait(failure, client, args))?)
         }
-        () = end_of_wait(client, args, job.time_until_next().or(args.every).unwrap_or_default()) => None,
+        () = wait_limit_reached(client, args, job.time_until_next().or(args.every).unwrap_or_default()) => None,
     };
+
     let begun = async {
         // The record of --at-most-once would stand for a run that cannot begin.
-        let failure = match (
-            guard,
-            args.at_most_once
-                .then(|| certain_failure(&run.command))
-                .flatten(),
-        ) {
+        let start_failure = if args.at_most_once {
+            certain_failure(&run.command)
+        } else {
+            None
+        };
+        let failure = match (guard, start_failure) {
             (Some(guard), None) => return call.begin_under(guard).await.map_err(refused),
             (Some(_), Some(failure)) => failure,
-            (None, _) => left_to_next_call(args),
+            (None, _) => still_taken_failure(args),
         };
         if call.is_done().await.unwrap_or(false) {
             Ok(None)
@@ -99,6 +82,7 @@ pub(crate) async fn once(
     let Some(mut turn) = signals.or_signal(begun).await? else {
         return signals.or_signal(skipped(&job, client, args, report)).await;
     };
+
     if let Some(guess) = turn.guess() {
         let why = match guess {
             Guess::RunIfUnknown => "--unknown run says so",
@@ -112,12 +96,14 @@ pub(crate) async fn once(
         );
         report.warning("guessed", &message);
     }
+
     let variables = [(SCHEDULED, turn.scheduled().as_secs().to_string())];
     let log = turn.take_log();
     let (guard, record) = turn.split();
     let guards = Guards::from(guard);
     let held = RunLock::new(&guards, watchdog(run, report), run, report);
     let ended = run_under(held, run, &variables, reaper, signals).await;
+
     let lost = guards.lost();
     let recorded = match &ended {
         // With --at-most-once, the command has had its turn, even if it failed.
@@ -125,7 +111,7 @@ pub(crate) async fn once(
         _ => Ok(()),
     };
 
-    let failure = why_it_failed(&ended);
+    let failure = failure_details(&ended);
     let noting = async move {
         let Some(log) = &log else { return };
         match failure {
@@ -133,6 +119,7 @@ pub(crate) async fn once(
             None => log.succeeded().await,
         }
     };
+
     let released = match recorded {
         // The note must not delay the release, or the lock could be lost meanwhile.
         Ok(()) => tokio::join!(release(guards, run, &ended), noting).0,
@@ -146,11 +133,37 @@ pub(crate) async fn once(
             Ok(())
         }
     };
+
     exit(lost, run, ended?, released, report).await
 }
 
+/// Refuses the options of `run` that make no sense for `once`.
+fn refuse_run_only_options(run: &RunArgs) -> Result<(), Failure> {
+    if run.at_least.is_some() {
+        return Err(Failure::usage(
+            "--at-least is for `run`; `once` already runs the command once in each period",
+        ));
+    }
+    if run.acquire.shared {
+        return Err(Failure::usage(
+            "--shared is for `run`; `once` runs its command on one machine",
+        ));
+    }
+    if !run.and.is_empty() {
+        return Err(Failure::usage(
+            "--and is for `run`; `once` runs its command under one lock",
+        ));
+    }
+    if run.slots.is_some() {
+        return Err(Failure::usage(
+            "--slots is for `run`; `once` runs its command under one lock",
+        ));
+    }
+    Ok(())
+}
+
 /// Returns the exit code and the reason of a failed run. The reason never quotes the command.
-fn why_it_failed(ended: &Result<Ended, Failure>) -> Option<(Option<i32>, String)> {
+fn failure_details(ended: &Result<Ended, Failure>) -> Option<(Option<i32>, String)> {
     let reason = match ended {
         Ok(ended) if ended.is_success() => return None,
         Ok(Ended::ByItself(status) | Ended::WithoutLock(status)) => match status.code() {
@@ -176,6 +189,7 @@ fn with_advice_to_wait(failure: Failure, client: &Client, args: &OnceArgs) -> Fa
     {
         return failure;
     }
+
     client
         .advise(failure)
         .with(", and pass --wait so that a job outlasts an outage")
@@ -189,6 +203,7 @@ fn job(client: &Client, args: &OnceArgs) -> Once {
     if let Some(factor) = args.run.acquire.timeout_factor {
         options = options.timeout_factor(factor);
     }
+
     // `--try` needs a wait limit too. The smallest is enough, because `acquire` takes the lock.
     let limit = if args.run.acquire.gives_up_at_once() {
         Some(Duration::from_millis(1))
@@ -198,6 +213,7 @@ fn job(client: &Client, args: &OnceArgs) -> Once {
     if let Some(limit) = limit {
         options = options.wait(Wait::up_to(limit).with_whole_first_try());
     }
+
     let job = match &args.schedule {
         Some(schedule) => client.redsync.once_at(&args.run.name, schedule),
         None => client
@@ -216,11 +232,12 @@ fn job(client: &Client, args: &OnceArgs) -> Once {
 
 /// Completes when this call has waited behind others for `limit`. The next callers then take over,
 /// so that processes do not pile up while a job fails or hangs. `--wait` replaces this limit.
-async fn end_of_wait(client: &Client, args: &OnceArgs, limit: Duration) {
+async fn wait_limit_reached(client: &Client, args: &OnceArgs, limit: Duration) {
     if args.run.acquire.wait.is_some() || args.run.acquire.gives_up_at_once() {
         return pending().await;
     }
     sleep(limit).await;
+
     // A wait for failed or restarted nodes ends by itself, and names its own cause.
     while let Ok(inspection) = client.redsync.inspect(&args.run.name).await {
         let withheld = Withheld::of(
@@ -239,7 +256,7 @@ async fn end_of_wait(client: &Client, args: &OnceArgs, limit: Duration) {
     pending::<()>().await;
 }
 
-fn left_to_next_call(args: &OnceArgs) -> Failure {
+fn still_taken_failure(args: &OnceArgs) -> Failure {
     let exit = args
         .run
         .acquire
@@ -260,8 +277,8 @@ fn left_to_next_call(args: &OnceArgs) -> Failure {
     .with_advice(", so this call leaves the job to the next one; pass --wait to wait longer")
 }
 
-/// Explains `error`. Nodes that lost their data get one sentence together.
-fn refused(error: Error, client: &Client, args: &OnceArgs) -> Failure {
+/// Explains `error`. The nodes that may have lost their data are summed up in one sentence.
+fn explain_refusal(error: Error, client: &Client, args: &OnceArgs) -> Failure {
     if matches!(
         error,
         Error::NoQuorum {
@@ -271,13 +288,16 @@ fn refused(error: Error, client: &Client, args: &OnceArgs) -> Failure {
     ) {
         return error.into();
     }
+
     let wait = |node: &NodeError| match node {
         NodeError::Withheld { wait, .. } => *wait,
         _ => None,
     };
     let mut waits: Vec<Duration> = error.nodes().iter().filter_map(wait).collect();
     waits.sort_unstable();
-    let (total, tolerated) = (client.size(), client.tolerated());
+
+    let total = client.size();
+    let tolerated = client.tolerated();
     // This many restarted nodes must vote again for a quorum. If fewer have restarted, other nodes
     // are the cause.
     let lacking = error.nodes().len().saturating_sub(tolerated);
@@ -287,11 +307,13 @@ fn refused(error: Error, client: &Client, args: &OnceArgs) -> Failure {
         .filter(|_| args.unknown.is_none());
     let failure = Failure::from(error);
     let Some(wait) = wait else { return failure };
+
     let nodes = match total {
         1 => "the servers".to_owned(),
         _ => format!("{} of {total} nodes", waits.len()),
     };
-    let (name, wait) = (&args.run.name, in_words(*wait));
+    let name = &args.run.name;
+    let wait = in_words(*wait);
     let when = if args.every.is_some() {
         format!("for another {wait}")
     } else {
@@ -309,9 +331,11 @@ async fn skipped(
     args: &OnceArgs,
     report: &Report,
 ) -> Result<Exit, Failure> {
-    let (name, last) = (&args.run.name, job.last_run().await.ok().flatten());
+    let name = &args.run.name;
+    let last = job.last_run().await.ok().flatten();
     let is_guess =
         last.is_none() && args.unknown == Some(false) && job.is_done().await.unwrap_or(true);
+
     let message = match &last {
         Some(last) if last.has_other_schedule => format!(
             "{name:?} is skipped, because it ran on {} under another schedule; if these are two jobs, give each its own name",
@@ -321,7 +345,8 @@ async fn skipped(
             let when = holder
                 .since()
                 .map(|since| format!(" {}", ago(since, now_in_millis())));
-            let (who, due_in) = (holder::who(holder), in_words(*due_in));
+            let who = holder::who(holder);
+            let due_in = in_words(*due_in);
             format!(
                 "{name:?} ran on {who}{}; it is due again in {due_in}",
                 when.unwrap_or_default()
@@ -332,6 +357,7 @@ async fn skipped(
         ),
         None => format!("{name:?} ran while this call waited; it is due again"),
     };
+
     let holder = last.as_ref().map(|last| &last.holder);
     let mut facts =
         json!({ "name": name, "due_in_ms": last.as_ref().map(|last| millis(last.due_in)) });
@@ -347,21 +373,21 @@ async fn skipped(
             client.prefix,
             args.schedule
         );
-        let skip = format!("{is_guess} {:?}", number_of_run(job, args));
+        let skip = format!("{is_guess} {:?}", run_number(job, args));
         risks::is_new("skipped", &subject, &skip, report)
     };
-    Report {
+    let report = Report {
         quiet: report.quiet && !is_news,
         ..*report
-    }
-    .note_with("skipped", &message, facts);
+    };
+    report.note_with("skipped", &message, facts);
 
     Ok(args.skipped.map_or(Exit::Success, Exit::Conflict))
 }
 
 /// Identifies the run that this call is for: by its scheduled time, or by the count of periods
 /// since 1970.
-fn number_of_run(job: &Once, args: &OnceArgs) -> Option<u64> {
+fn run_number(job: &Once, args: &OnceArgs) -> Option<u64> {
     match args.every {
         Some(period) => (now_in_millis() / 1000).checked_div(period.as_secs()),
         None => job.time_of_call().map(|time| time.as_secs()),

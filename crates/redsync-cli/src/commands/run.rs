@@ -33,9 +33,11 @@ pub(crate) async fn run(
             "--shared takes one lock; it cannot be used with --and",
         ));
     }
+
     let (guards, watchdog) = lock(client, args, signals, report).await?;
     let held = RunLock::new(&guards, watchdog, args, report);
     let ended = run_under(held, args, &[], reaper, signals).await;
+
     // redsync releases the locks only after the command has ended, or has not started.
     let lost = guards.lost();
     let released = match &ended {
@@ -61,19 +63,17 @@ pub(crate) async fn release(
     args: &RunArgs,
     ended: &Result<Ended, Failure>,
 ) -> Result<(), Error> {
-    match ended {
-        // Requests of the command may still be under way. The lock delay is for them.
-        Ok(Ended::ByRedsync(_))
-            if args
-                .acquire
-                .lock_delay
-                .is_some_and(|delay| !delay.is_zero()) =>
-        {
-            drop(guards.into_leases());
-            Ok(())
-        }
-        _ => guards.unlock().await,
+    let has_lock_delay = args
+        .acquire
+        .lock_delay
+        .is_some_and(|delay| !delay.is_zero());
+    if has_lock_delay && matches!(ended, Ok(Ended::ByRedsync(_))) {
+        // The command's requests may still be in flight, and the lock delay covers those.
+        drop(guards.into_leases());
+        return Ok(());
     }
+
+    guards.unlock().await
 }
 
 /// Runs the command while the client holds the locks, with `variables` in its environment.
@@ -90,13 +90,16 @@ pub(crate) async fn run_under(
         held.watchdog = watchdog(args, held.report);
         held.expect_command();
     }
+
     match Child::spawn(args, held.guards, variables, &held.watchdog, held.report) {
         Ok(child) => {
             reaper.exclude(child.group.leader);
             held.send_deadline();
+
             let mut job = Job::new(child.tree.clone(), job_signals, &held);
             let ended = supervise(child, &mut job, &held, signals).await;
             job.finish();
+
             if ended.is_ok() {
                 held.watchdog.dismiss(reaper);
             }
@@ -109,7 +112,7 @@ pub(crate) async fn run_under(
     }
 }
 
-/// Returns how redsync ends after its command has ended and the locks were released.
+/// Returns how redsync exits after its command has ended and the locks were released.
 pub(crate) async fn exit(
     lost: LostSignals,
     args: &RunArgs,
@@ -176,10 +179,13 @@ async fn lock(
             None => acquire_all(client, args.names(), &args.acquire, policy, signals, report).await,
         }
     });
+
+    // Poll once, so that the first request is under way before the watchdog starts.
     let early = match poll_fn(|context| Poll::Ready(locking.as_mut().poll(context))).await {
         Poll::Ready(locked) => Some(locked?),
         Poll::Pending => None,
     };
+
     // If redsync gets no lock, the watchdog ends with it.
     let watchdog = watchdog(args, report);
     let guards = match early {
@@ -206,8 +212,8 @@ fn exit_without_lock(status: ExitStatus) -> Exit {
     }
 }
 
-/// True if a failed release proves that the lock was lost: the guard says so, or every node that
-/// did not release it has replied.
+/// Returns true if a failed release proves that the lock was lost: the guard says so, or every node
+/// that did not release it has replied.
 pub(crate) fn is_certain_loss(error: &Error) -> bool {
     let silent =
         |node: &NodeError| matches!(node, NodeError::Timeout { .. } | NodeError::Failed { .. });

@@ -1,4 +1,5 @@
-//! `schedule`: the next times of a schedule. It needs no nodes.
+//! `schedule`: prints the next times of a schedule, in its own time zone and in UTC. It needs no
+//! nodes.
 
 use std::time::Duration;
 
@@ -22,8 +23,9 @@ pub(crate) fn schedule(args: &ScheduleArgs, report: &Report) -> Result<Exit, Fai
             relative(*time, now)
         ));
     }
-    let in_json =
+
+    let to_json =
         || json!({ "times": times.iter().map(|(time, _)| time.as_secs()).collect::<Value>() });
-    report.result(lines.join("\n"), in_json)?;
+    report.result(lines.join("\n"), to_json)?;
     Ok(Exit::Success)
 }

@@ -1,4 +1,5 @@
-//! `status`: the holder and the waiters, as text and as JSON.
+//! `status`: shows the holder and the waiters, as text and as JSON. It inspects the name as a lock,
+//! a semaphore and a job at the same time, and reduces the result to one state for the exit code.
 
 use std::time::Duration;
 
@@ -27,22 +28,25 @@ pub(crate) async fn status(
 ) -> Result<Exit, Failure> {
     let (inspection, slots, (last_run, runs)) = tokio::join!(
         client.redsync.inspect(&args.name),
-        Slots::of(client, &args.name),
+        Slots::inspect(client, &args.name),
         job_history(client, args, report)
     );
     let inspection = inspection?;
+
     // The expiry of the next client is unknown. Assumes the default.
     let withheld = Withheld::of(
         &inspection,
         client.restart_guard_for(LockOptions::DEFAULT_EXPIRY),
     );
+    let state = State::new(&inspection, &withheld);
     let state = match &slots {
-        Some(slots) => State::of(&inspection, &withheld).with(slots),
-        None => State::of(&inspection, &withheld),
+        Some(slots) => state.with_slots(slots),
+        None => state,
     };
+
     let mut text = match &slots {
-        Some(slots) => slots.in_text(&args.name, &inspection),
-        None => in_text(&args.name, &inspection, &withheld),
+        Some(slots) => slots.to_text(&args.name, &inspection),
+        None => to_text(&args.name, &inspection, &withheld),
     };
     text.push_str(&runs);
     if let Some(store) = client.store() {
@@ -51,14 +55,16 @@ pub(crate) async fn status(
         // The lock may be held on other nodes. Several nodes have a line each.
         text.push_str(&format!("\n  {}", client.location()));
     }
+
     report.result(text, || {
-        let mut object = in_json(&args.name, &inspection, &withheld);
-        object["state"] = json!(state.in_json());
-        object["slots"] = slots.as_ref().map_or(Value::Null, Slots::in_json);
-        object["last_run"] = last_run.as_ref().map_or(Value::Null, ScheduledRun::in_json);
-        object["store"] = client.store().map_or(Value::Null, LocalStore::in_json);
+        let mut object = to_json(&args.name, &inspection, &withheld);
+        object["state"] = json!(state.as_str());
+        object["slots"] = slots.as_ref().map_or(Value::Null, Slots::to_json);
+        object["last_run"] = last_run.as_ref().map_or(Value::Null, ScheduledRun::to_json);
+        object["store"] = client.store().map_or(Value::Null, LocalStore::to_json);
         object
     })?;
+
     Ok(match state {
         State::Unknown => Exit::needing(inspection.remedy()),
         _ if !args.exit_code => Exit::Success,
@@ -95,17 +101,17 @@ async fn job_history(
             } else {
                 run.time.until
             };
-            run.in_text(next) + &jobs::status_lines(&job)
+            run.to_text(next) + &jobs::status_lines(&job)
         }
         (None, Some(Some(job))) => jobs::status_lines(&job),
-        (Some(run), None) => run.in_text(run.time.until),
+        (Some(run), None) => run.to_text(run.time.until),
         (None, _) if is_for_script => String::new(),
         (None, _) => run_records::last_runs(client, &args.name).await,
         // The job was taken off the list, perhaps because it has moved to --every.
         (Some(run), Some(None)) => {
             let runs = run_records::last_runs(client, &args.name).await;
             if runs.is_empty() {
-                run.in_text(run.time.until)
+                run.to_text(run.time.until)
             } else {
                 runs
             }
@@ -127,7 +133,7 @@ enum State {
 }
 
 impl State {
-    fn of(inspection: &Inspection, withheld: &Withheld<'_>) -> Self {
+    fn new(inspection: &Inspection, withheld: &Withheld<'_>) -> Self {
         match inspection.state() {
             LockState::Free if withheld.blocks_quorum() => Self::Withheld,
             LockState::Free => Self::Free,
@@ -137,9 +143,9 @@ impl State {
         }
     }
 
-    /// The state of a semaphore with these slots. `self` is that of its own name, which a waiter
-    /// may hold.
-    fn with(self, slots: &Slots) -> Self {
+    /// Returns the state of a semaphore with these slots. `self` is the state of the lock with its
+    /// name, which a waiter may hold.
+    fn with_slots(self, slots: &Slots) -> Self {
         match self {
             Self::Unknown => self,
             _ if slots.are_all_taken() => Self::Held,
@@ -148,7 +154,7 @@ impl State {
         }
     }
 
-    const fn in_json(self) -> &'static str {
+    const fn as_str(self) -> &'static str {
         match self {
             Self::Free => "free",
             Self::Withheld => "withheld",
@@ -159,7 +165,7 @@ impl State {
     }
 }
 
-fn in_text(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> String {
+fn to_text(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> String {
     let total = inspection.nodes().len();
     let failed = inspection
         .nodes()
@@ -170,10 +176,11 @@ fn in_text(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Stri
         .nodes()
         .iter()
         .any(|node| withheld.vote(node).is_some());
-    let fence = FenceState::of(inspection);
+    let fence = FenceState::from_inspection(inspection);
+
     let name = names::shown(name);
-    let mut text = match (State::of(inspection, withheld), inspection.holder()) {
-        (_, Some(holder)) => format!("{name} is {}{fence}", holder::in_words_of(&holder)),
+    let mut text = match (State::new(inspection, withheld), inspection.holder()) {
+        (_, Some(holder)) => format!("{name} is {}{fence}", holder::describe(&holder)),
         (State::Withheld, _) => {
             format!("{name} is free, but cannot be taken yet: too few nodes vote")
         }
@@ -186,30 +193,32 @@ fn in_text(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Stri
             )
         }
     };
+
     let readers = inspection.readers();
     if !readers.is_empty() {
-        text.push_str(&format!("; {}", holder::readers_in_words(&readers)));
+        text.push_str(&format!("; {}", holder::describe_readers(&readers)));
     }
     let queue = Queue::of(inspection);
     if !queue.is_empty() {
         text.push_str(&format!("; {queue}"));
     }
+
     if total > 1 || failed > 0 || is_withheld {
         for node in inspection.nodes() {
             text.push_str("\n  ");
-            text.push_str(&node_in_text(node));
-            text.push_str(&fence.on(node));
-            let queue_there = Queue::on(node, inspection);
+            text.push_str(&node_to_text(node));
+            text.push_str(&fence.describe_counter(node));
+            let queue_there = Queue::from_node(node, inspection);
             if node.answer.is_ok() && queue_there != queue {
                 text.push_str(&format!("; {queue_there}"));
             }
-            text.push_str(&vote_in_text(withheld.vote(node)));
+            text.push_str(&vote_to_text(withheld.vote(node)));
         }
     }
     text
 }
 
-fn vote_in_text(vote: Option<Vote>) -> String {
+fn vote_to_text(vote: Option<Vote>) -> String {
     match vote {
         None => String::new(),
         Some(Vote::For(time)) => {
@@ -221,7 +230,7 @@ fn vote_in_text(vote: Option<Vote>) -> String {
     }
 }
 
-fn node_in_text(report: &NodeReport) -> String {
+fn node_to_text(report: &NodeReport) -> String {
     match &report.answer {
         Ok(None) => format!("{}: free", report.node),
         Ok(Some(holder)) => format!("{}: {}", report.node, holder::in_few_words(holder)),
@@ -230,14 +239,16 @@ fn node_in_text(report: &NodeReport) -> String {
     }
 }
 
-fn in_json(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Value {
-    let node = |report| node_in_json(report, inspection, withheld.vote(report));
+fn to_json(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Value {
+    let node = |report| node_to_json(report, inspection, withheld.vote(report));
     let nodes: Vec<Value> = inspection.nodes().iter().map(node).collect();
     let mut object = json!({ "name": name, "nodes": nodes });
     holder::add_to(&mut object, inspection.holder().as_ref());
+
     let readers = inspection.readers();
-    object["readers"] = readers.iter().map(holder::reader_in_json).collect();
-    object["fence"] = json!(FenceState::of(inspection).fence());
+    object["readers"] = readers.iter().map(holder::reader_to_json).collect();
+    object["fence"] = json!(FenceState::from_inspection(inspection).fence());
+
     let queue = Queue::of(inspection);
     let has_answer = inspection
         .nodes()
@@ -248,31 +259,35 @@ fn in_json(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Valu
     } else {
         Value::Null
     };
-    object["queue"] = queue.in_json();
+    object["queue"] = queue.to_json();
     // An alias of `queue`, which scripts rely on.
     object["line"] = object["queue"].clone();
     object
 }
 
+/// Returns one node's report as JSON.
+///
 /// `withheld` is true if the node's vote does not count. `withheld_for_ms` says for how much
 /// longer, if that is known.
-fn node_in_json(report: &NodeReport, inspection: &Inspection, vote: Option<Vote>) -> Value {
+fn node_to_json(report: &NodeReport, inspection: &Inspection, vote: Option<Vote>) -> Value {
     let (state, holder, error) = match &report.answer {
         Ok(None) => ("free", None, None),
         Ok(Some(holder)) => ("held", Some(holder), None),
         Err(error) => ("failed", None, Some(error.to_string())),
     };
+
     let mut object = json!({ "node": report.node, "state": state, "error": error });
     object["withheld"] = json!(vote.is_some());
     object["withheld_for_ms"] = match vote {
         Some(Vote::For(time)) => millis(time),
         Some(Vote::UnknownUptime) | None => Value::Null,
     };
+
     holder::add_to(&mut object, holder);
     // The node's counter, which is not necessarily the fence of the holder.
     object["fence"] = json!(report.fence);
     object["waiting"] = match report.answer {
-        Ok(_) => Queue::on(report, inspection).waiting_in_json(),
+        Ok(_) => Queue::from_node(report, inspection).waiting_in_json(),
         Err(_) => Value::Null,
     };
     object

@@ -1,4 +1,5 @@
-//! The holder's fence, derived from the nodes' counters, and advice about broken counters.
+//! Derives the holder's fence from the nodes' counters, for `status` and `unlock --force`. Also
+//! gives advice if a node cannot raise its counter.
 
 use std::fmt;
 
@@ -20,12 +21,13 @@ pub(crate) enum FenceState {
 }
 
 impl FenceState {
-    /// Only the counters of nodes where the holder has a lease count. Failed attempts may have
-    /// raised the others.
-    pub(crate) fn of(inspection: &Inspection) -> Self {
+    /// Derives the state from an inspection. It uses only the counters of nodes where the holder
+    /// has a lease, because failed attempts may have raised the others.
+    pub(crate) fn from_inspection(inspection: &Inspection) -> Self {
         let Some(holder) = inspection.holder() else {
             return Self::Nothing;
         };
+
         let has_counter = |report: &NodeReport| {
             report.fence.is_some()
                 && matches!(&report.answer, Ok(Some(there)) if there.token() == holder.token())
@@ -44,8 +46,8 @@ impl FenceState {
         }
     }
 
-    /// A node's counter, for a node's line in `status`. Empty if a majority agrees.
-    pub(crate) fn on(self, report: &NodeReport) -> String {
+    /// Describes a node's counter for its line in `status`. Empty if a majority agrees.
+    pub(crate) fn describe_counter(self, report: &NodeReport) -> String {
         match (self, report.fence) {
             (Self::Unclear, Some(counter)) if report.answer.is_ok() => {
                 format!("; fence counter at {counter}")
@@ -67,11 +69,13 @@ impl fmt::Display for FenceState {
     }
 }
 
-/// Advice for a lock whose counter a node cannot raise. `None` for other errors.
+/// Returns advice for a lock whose counter a node cannot raise, or `None` for other errors.
 pub(crate) fn advice(error: &Error, prefix: &str) -> Option<String> {
     let is_uncounted = |error: &&NodeError| matches!(error, NodeError::Failed { source, .. } if source.code() == Some(UNCOUNTED));
     let mut uncounted = error.nodes().iter().filter(is_uncounted).peekable();
     uncounted.peek()?;
+
+    // Only a server has a key that the user can delete.
     let key = error
         .name()
         .filter(|_| uncounted.any(|error| !error.node().starts_with("sqlite:")));

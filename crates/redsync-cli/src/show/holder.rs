@@ -1,4 +1,5 @@
-//! The holder of a lock, as text and as JSON.
+//! Describes the holder of a lock, as text and as JSON. The text comes in a long form for `status`,
+//! and in short forms for tables and messages.
 
 use redsync::Token;
 use redsync::inspect::{Holder, TimeLeft};
@@ -9,9 +10,9 @@ use serde_json::{Value, json};
 use crate::report::millis;
 use crate::show::time::{ago, now_in_millis, utc};
 
-/// `held by web-1:20, renewing (free in 5.3 s unless renewed), requested 3 min 2 s ago
-/// (2026-07-29T08:02:43Z)`.
-pub(crate) fn in_words_of(holder: &Holder) -> String {
+/// Describes the holder in full: `held by web-1:20, renewing (free in 5.3 s unless renewed),
+/// requested 3 min 2 s ago (2026-07-29T08:02:43Z)`.
+pub(crate) fn describe(holder: &Holder) -> String {
     let who = who(holder);
     let mut text = match (holder.time_left(), holder.renews()) {
         (TimeLeft::For(left), Some(true)) => {
@@ -32,6 +33,7 @@ pub(crate) fn in_words_of(holder: &Holder) -> String {
         }
         (TimeLeft::Unknown, _) => format!("held by {who}, for an unknown time"),
     };
+
     if holder.renews() == Some(false) {
         text.push_str(", not renewing");
     }
@@ -41,24 +43,27 @@ pub(crate) fn in_words_of(holder: &Holder) -> String {
     text
 }
 
-/// `2 readers: web-1:20 "report", web-3:7`.
-pub(crate) fn readers_in_words(readers: &[Holder]) -> String {
+/// Lists the readers: `2 readers: web-1:20 "report", web-3:7`.
+pub(crate) fn describe_readers(readers: &[Holder]) -> String {
     let names: Vec<String> = readers.iter().take(MAX_NAMED).map(who).collect();
     let more = match readers.len() - names.len() {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    let (number, ending) = (readers.len(), if readers.len() == 1 { "" } else { "s" });
+
+    let number = readers.len();
+    let ending = if number == 1 { "" } else { "s" };
     format!("{number} reader{ending}: {}{more}", names.join(", "))
 }
 
 /// How many readers a message names.
 const MAX_NAMED: usize = 10;
 
-/// One of several readers. The members are those of a lock's holder.
-pub(crate) fn reader_in_json(reader: &Holder) -> Value {
+/// Returns one reader as JSON. The members are those of a lock's holder.
+pub(crate) fn reader_to_json(reader: &Holder) -> Value {
     let mut object = json!({});
     add_to(&mut object, Some(reader));
+
     object["token"] = object["holder"].take();
     if let Some(members) = object.as_object_mut() {
         members.remove("holder");
@@ -66,25 +71,25 @@ pub(crate) fn reader_in_json(reader: &Holder) -> Value {
     object
 }
 
-/// `held by web-1:20, renewing (5.3 s left)`, for short lines.
+/// Describes the holder for a short line: `held by web-1:20, renewing (5.3 s left)`.
 pub(crate) fn in_few_words(holder: &Holder) -> String {
-    format!("held by {}, {}", who(holder), left_in_words(holder))
+    format!("held by {}, {}", who(holder), describe_time_left(holder))
 }
 
-/// `web-1:20`, or `web-1:20 "nightly backup"` if the holder has a payload.
+/// Names the holder: `web-1:20`, or `web-1:20 "nightly backup"` if it has a payload.
 pub(crate) fn who(holder: &Holder) -> String {
     // The payload of a run record is not for people.
-    let is_of_record = |payload: &str| {
+    let is_run_record = |payload: &str| {
         ScheduledTime::in_payload(payload).is_some_and(|time| time.payload() == payload)
     };
-    match holder.payload().filter(|payload| !is_of_record(payload)) {
+    match holder.payload().filter(|payload| !is_run_record(payload)) {
         Some(payload) => format!("{holder} {payload:?}"),
         None => holder.to_string(),
     }
 }
 
-/// The time left of the lease. A holder that renews may be dead, and then the lease ends too.
-pub(crate) fn left_in_words(holder: &Holder) -> String {
+/// Describes the lease's remaining time. That applies to a renewing holder too, which may be dead.
+pub(crate) fn describe_time_left(holder: &Holder) -> String {
     match (holder.time_left(), holder.renews()) {
         (TimeLeft::For(left), Some(true)) => format!("renewing ({} left)", in_words(left)),
         (TimeLeft::For(left), _) if holder.token() == Token::READERS => {
@@ -105,6 +110,7 @@ pub(crate) fn left_in_words(holder: &Holder) -> String {
 pub(crate) fn add_to(object: &mut Value, holder: Option<&Holder>) {
     let left = holder.map(Holder::time_left);
     let since = holder.and_then(Holder::since);
+
     object["holder"] = json!(holder.map(Holder::token));
     object["owner"] = json!(holder.and_then(Holder::owner));
     object["payload"] = json!(holder.and_then(Holder::payload));
@@ -142,18 +148,18 @@ mod tests {
     #[test]
     fn the_text_distinguishes_a_renewed_lock_from_one_that_ends() {
         let left = TimeLeft::For(Duration::from_millis(7_300));
-        let renewed = in_words_of(&holder(Some(true), left));
+        let renewed = describe(&holder(Some(true), left));
         assert!(
             renewed.starts_with(
                 "held by web-1:20, renewing (free in 7.3 s unless renewed), requested 3 min "
             ),
             "{renewed}"
         );
-        let not_renewed = in_words_of(&holder(Some(false), left));
+        let not_renewed = describe(&holder(Some(false), left));
         let begin = "held by web-1:20 for another 7.3 s, not renewing, requested 3 min ";
         assert!(not_renewed.starts_with(begin), "{not_renewed}");
         assert_eq!(
-            in_words_of(&holder(None, left)),
+            describe(&holder(None, left)),
             "held by web-1:20 for another 7.3 s"
         );
         assert_eq!(
@@ -170,7 +176,7 @@ mod tests {
     fn readers_are_named_together() {
         let readers = Holder::new(Token::READERS, TimeLeft::For(Duration::from_millis(7_300)));
         assert_eq!(
-            in_words_of(&readers),
+            describe(&readers),
             "held by readers (free in 7.3 s unless one of them renews)"
         );
         assert_eq!(
@@ -178,13 +184,13 @@ mod tests {
             "held by readers, free in 7.3 s unless renewed"
         );
         let reader = || holder(Some(true), TimeLeft::Forever);
-        assert_eq!(readers_in_words(&[reader()]), "1 reader: web-1:20");
-        let many = readers_in_words(&std::array::from_fn::<_, 12, _>(|_| reader()));
+        assert_eq!(describe_readers(&[reader()]), "1 reader: web-1:20");
+        let many = describe_readers(&std::array::from_fn::<_, 12, _>(|_| reader()));
         assert!(
             many.starts_with("12 readers: web-1:20, ") && many.ends_with(" and 2 more"),
             "{many}"
         );
-        assert_eq!(reader_in_json(&reader())["owner"], "web-1:20");
+        assert_eq!(reader_to_json(&reader())["owner"], "web-1:20");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Scheduled jobs as a table, as JSON, and in the text format of Prometheus.
+//! Formats scheduled jobs as a table, as JSON, and in the Prometheus text format. The table moves
+//! its last columns to lines of their own if it would be too wide.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::report::millis;
 use crate::show::time::{now_in_millis, relative, roughly};
 use crate::text::names;
 
-/// Sorts trouble first.
+/// Returns a sort key that puts jobs in trouble first.
 pub(crate) const fn urgency(state: JobState) -> u8 {
     match state {
         JobState::Ok => 3,
@@ -41,7 +42,7 @@ pub(crate) fn table(jobs: &[Job], grace: Duration) -> String {
     let mut lines = vec![line(&HEADINGS, &widths)];
     for (job, row) in jobs.iter().zip(&rows) {
         lines.push(line(row, &widths));
-        if let Some(running) = running_in_text(job) {
+        if let Some(running) = running_to_text(job) {
             lines.push(format!("  {running}"));
         }
         for (heading, cell) in HEADINGS.iter().zip(row).skip(widths.len()) {
@@ -53,7 +54,7 @@ pub(crate) fn table(jobs: &[Job], grace: Duration) -> String {
     lines.join("\n")
 }
 
-/// The lines of `status` that the run record cannot give. Each begins with a line break.
+/// Returns the lines of `status` that the run record cannot provide. Each begins with a line break.
 pub(crate) fn status_lines(job: &Job) -> String {
     let now = Duration::from_millis(now_in_millis());
     let mut text = format!(
@@ -70,13 +71,13 @@ pub(crate) fn status_lines(job: &Job) -> String {
     if let Some(failure) = &job.last_failure {
         text.push_str(&format!(
             "\n  it last failed {}",
-            attempt_in_text(failure, now)
+            attempt_to_text(failure, now)
         ));
     }
     text
 }
 
-pub(crate) fn in_json(job: &Job, grace: Duration) -> Value {
+pub(crate) fn to_json(job: &Job, grace: Duration) -> Value {
     let running =
         |holder: &Holder| json!({ "owner": holder.owner(), "for_ms": job.running_for.map(millis) });
     json!({
@@ -86,18 +87,19 @@ pub(crate) fn in_json(job: &Job, grace: Duration) -> Value {
         "next": job.next.as_secs(),
         "due": job.due.as_secs(),
         "running": job.running.as_ref().map(running),
-        "last_success": job.last_success.as_ref().map(attempt_in_json),
-        "last_failure": job.last_failure.as_ref().map(attempt_in_json),
+        "last_success": job.last_success.as_ref().map(attempt_to_json),
+        "last_failure": job.last_failure.as_ref().map(attempt_to_json),
     })
 }
 
 /// Returns the same gauge that the library's loop records.
-pub(crate) fn in_prometheus_format(jobs: &[Job], prefix: &str) -> String {
+pub(crate) fn to_prometheus(jobs: &[Job], prefix: &str) -> String {
     const GAUGE: &str = "redsync_job_due_timestamp_seconds";
 
     let mut text =
         format!("# HELP {GAUGE} The first scheduled time of a job since its last success.\n");
     text.push_str(&format!("# TYPE {GAUGE} gauge\n"));
+
     for job in jobs {
         let mut labels = format!("name={}", label_value(job.name.as_str()));
         if !prefix.is_empty() {
@@ -119,7 +121,7 @@ fn label_value(text: &str) -> String {
 
 fn row(job: &Job, grace: Duration, now: Duration) -> [String; 6] {
     let attempt = |attempt: &Option<JobAttempt>| match attempt {
-        Some(attempt) => attempt_in_text(attempt, now),
+        Some(attempt) => attempt_to_text(attempt, now),
         None => NOTHING.to_owned(),
     };
     [
@@ -140,8 +142,8 @@ fn line(cells: &[impl AsRef<str>], widths: &[usize]) -> String {
     line.trim_end().to_owned()
 }
 
-/// `running for 3 h 2 min on web-1:20`.
-fn running_in_text(job: &Job) -> Option<String> {
+/// Describes the current run: `running for 3 h 2 min on web-1:20`.
+fn running_to_text(job: &Job) -> Option<String> {
     let owner = owner(job.running.as_ref()?);
     Some(match job.running_for {
         Some(time) => format!("running for {} on {owner}", roughly(time)),
@@ -149,8 +151,8 @@ fn running_in_text(job: &Job) -> Option<String> {
     })
 }
 
-/// `3 h 2 min ago on web-1:20: exit code 3`.
-fn attempt_in_text(attempt: &JobAttempt, now: Duration) -> String {
+/// Describes an attempt: `3 h 2 min ago on web-1:20: exit code 3`.
+fn attempt_to_text(attempt: &JobAttempt, now: Duration) -> String {
     // The other machine's clock may be a little ahead.
     let began = attempt
         .holder
@@ -166,13 +168,14 @@ fn attempt_in_text(attempt: &JobAttempt, now: Duration) -> String {
     }
 }
 
-fn attempt_in_json(attempt: &JobAttempt) -> Value {
+fn attempt_to_json(attempt: &JobAttempt) -> Value {
     let outcome = match attempt.outcome {
         JobOutcome::Succeeded => "succeeded",
         JobOutcome::Failed => "failed",
         JobOutcome::Crashed => "crashed",
         _ => "unknown",
     };
+
     json!({
         "scheduled": attempt.scheduled.as_secs(),
         "started": attempt.holder.since().map(|since| since / 1_000),

@@ -1,4 +1,5 @@
-//! Formats the results of inspections, as text and as JSON.
+//! Formats the results of inspections, as text and as JSON. Each file covers one aspect of a lock
+//! or a job, so that all subcommands describe it in the same words.
 
 pub(crate) mod fence;
 pub(crate) mod holder;

@@ -1,4 +1,5 @@
-//! The waiters of a lock.
+//! Describes the waiters of a lock. Nodes list only the start of a long queue, so a [`Queue`] keeps
+//! both the listed entries and the total count.
 
 use std::fmt;
 
@@ -14,7 +15,7 @@ pub(crate) struct Queue<'a> {
 }
 
 impl<'a> Queue<'a> {
-    /// The queue of all nodes together.
+    /// Returns the queue of all nodes together.
     pub(crate) fn of(inspection: &'a Inspection) -> Self {
         Self::behind(
             inspection.holder().as_ref(),
@@ -23,8 +24,8 @@ impl<'a> Queue<'a> {
         )
     }
 
-    /// The queue of one node.
-    pub(crate) fn on(report: &'a NodeReport, inspection: &Inspection) -> Self {
+    /// Returns the queue of one node.
+    pub(crate) fn from_node(report: &'a NodeReport, inspection: &Inspection) -> Self {
         Self::behind(inspection.holder().as_ref(), &report.queue, report.waiting)
     }
 
@@ -34,6 +35,7 @@ impl<'a> Queue<'a> {
             |entry: &&QueueEntry| holder.is_none_or(|holder| holder.token() != entry.token());
         let first: Vec<&QueueEntry> = queue.iter().filter(waits).collect();
         let holders = queue.len() - first.len();
+
         Self {
             first,
             waiting: waiting.saturating_sub(holders as u64),
@@ -44,7 +46,7 @@ impl<'a> Queue<'a> {
         self.waiting == 0
     }
 
-    /// The position of the waiter with `token`, if known.
+    /// Returns the position of the waiter with `token`, if known.
     pub(crate) fn position_of(&self, token: &str) -> Option<Position> {
         let shown = self.first.len();
         match self.first.iter().position(|entry| entry.token() == token) {
@@ -54,13 +56,14 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// The number of waiters, as JSON.
+    /// Returns the number of waiters as JSON.
     pub(crate) fn waiting_in_json(&self) -> Value {
         json!(self.waiting)
     }
 
-    /// The first waiters, as JSON. `since_ms` is when each came, in milliseconds since 1970.
-    pub(crate) fn in_json(&self) -> Value {
+    /// Returns the first waiters as JSON. `since_ms` is when each arrived, in milliseconds
+    /// since 1970.
+    pub(crate) fn to_json(&self) -> Value {
         let entry = |entry: &&QueueEntry| {
             json!({
                 "token": entry.token(),
@@ -80,6 +83,7 @@ impl fmt::Display for Queue<'_> {
             1 => f.write_str("1 waiter: ")?,
             waiting => write!(f, "{waiting} waiters: ")?,
         }
+
         let names: Vec<String> = self
             .first
             .iter()
@@ -87,6 +91,7 @@ impl fmt::Display for Queue<'_> {
             .map(ToString::to_string)
             .collect();
         f.write_str(&names.join(", "))?;
+
         match self.waiting.saturating_sub(names.len() as u64) {
             0 => Ok(()),
             more => write!(f, " and {more} more"),

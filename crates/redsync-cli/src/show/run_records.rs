@@ -1,4 +1,6 @@
-//! The records that `once` leaves on the nodes, for `status` and `ls`.
+//! Reads the records that `once` leaves on the nodes, for `status` and `ls`. A record is a lease
+//! with a special name. Those of a scheduled job can be looked up by name, whereas those of
+//! `--every` need a scan.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,33 +25,36 @@ pub(crate) struct ScheduledRun {
 }
 
 impl ScheduledRun {
-    /// The records of `job`, the latest last. Leaves out those of nodes that fail.
+    /// Returns the records of `job`, the latest last. Skips nodes that fail.
     pub(crate) async fn all(client: &Client, job: &str) -> Vec<Self> {
         let names = LockName::new(job).and_then(|job| ScheduledTime::names(&job));
-        let mut runs = Vec::new();
         let inspections = join_all(
             names
                 .into_iter()
                 .flatten()
                 .map(async |name| (client.redsync.inspect(&name).await, name)),
         );
+
+        let mut runs = Vec::new();
         for (inspection, name) in inspections.await {
             let nodes = inspection.iter().flat_map(Inspection::nodes);
             for holder in nodes.filter_map(|node| node.answer.as_ref().ok()?.as_ref()) {
-                let time = holder.payload().and_then(ScheduledTime::in_payload);
-                runs.extend(time.map(|time| Self {
-                    name: name.clone(),
-                    holder: holder.clone(),
-                    time,
-                }));
+                if let Some(time) = holder.payload().and_then(ScheduledTime::in_payload) {
+                    runs.push(Self {
+                        name: name.clone(),
+                        holder: holder.clone(),
+                        time,
+                    });
+                }
             }
         }
+
         runs.sort_by_key(|run| run.time.time);
         runs
     }
 
-    /// A line of `status`, after a line break. `next` is the job's next time.
-    pub(crate) fn in_text(&self, next: u64) -> String {
+    /// Returns a line for `status`, which begins with a line break. `next` is the job's next time.
+    pub(crate) fn to_text(&self, next: u64) -> String {
         let [time, next] = [self.time.time, next].map(|time| time.saturating_mul(1_000));
         let when = match next.checked_sub(now_in_millis()) {
             Some(left) => format!(
@@ -59,6 +64,7 @@ impl ScheduledRun {
             ),
             None => format!("was {}, and has no run on record", utc(next)),
         };
+
         format!(
             "\n  the job last ran for {}, on {}; its next time {when}",
             utc(time),
@@ -66,7 +72,7 @@ impl ScheduledRun {
         )
     }
 
-    pub(crate) fn in_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         json!({ "scheduled": self.time.time, "next": self.time.until, "owner": self.holder.owner() })
     }
 }
@@ -83,23 +89,22 @@ pub(crate) async fn last_runs(client: &Client, name: &str) -> String {
             .into_iter()
             .chain([c])
     };
-    let Ok(search) = Search::matching(format!(
-        "{}{}*",
-        name.chars().flat_map(escaped).collect::<String>(),
-        Period::INFIX
-    )) else {
+    let job: String = name.chars().flat_map(escaped).collect();
+    let Ok(search) = Search::matching(format!("{job}{}*", Period::INFIX)) else {
         return String::new();
     };
-    let Ok(Ok(listing)) = timeout(LONGEST_SCAN, client.redsync.list(&search)).await else {
+    let Ok(Ok(listing)) = timeout(SCAN_TIMEOUT, client.redsync.list(&search)).await else {
         return String::new();
     };
+
     let mut records: Vec<RunRecord<'_>> = listing
         .locks
         .iter()
-        .filter_map(RunRecord::of)
-        .filter(|record| record.is_of_run && record.job == name)
+        .filter_map(RunRecord::parse)
+        .filter(|record| record.marks_run && record.job == name)
         .collect();
-    records.sort_by_key(|record| left_of(record.holder));
+    records.sort_by_key(|record| time_left(record.holder));
+
     // Sorted by time left, so the latest record of each period wins.
     let latest: BTreeMap<Duration, RunRecord<'_>> = records
         .into_iter()
@@ -116,44 +121,45 @@ pub(crate) struct RunRecord<'a> {
     job: &'a str,
     /// `None` for a job with a schedule.
     period: Option<Period>,
-    is_of_run: bool,
+    marks_run: bool,
     pub(crate) is_note: bool,
     holder: &'a Holder,
 }
 
 impl<'a> RunRecord<'a> {
     /// Returns `None` for a real lock, even if its name has the form of a record's.
-    pub(crate) fn of(lock: &'a ListedLock) -> Option<Self> {
-        let (job, period, is_of_run) = match Period::job_of(&lock.name) {
-            Some((job, period, is_of_run)) => (job, Some(period), is_of_run),
+    pub(crate) fn parse(lock: &'a ListedLock) -> Option<Self> {
+        let (job, period, marks_run) = match Period::job_of(&lock.name) {
+            Some((job, period, marks_run)) => (job, Some(period), marks_run),
             None => (ScheduledTime::job_of(&lock.name)?, None, true),
         };
-        let holder = lock.holders.iter().max_by_key(|holder| left_of(holder))?;
+
+        let holder = lock.holders.iter().max_by_key(|holder| time_left(holder))?;
         let is_lock = lock.fence.is_some() || lock.waiting > 0 || holder.renews() == Some(true);
         let is_note = is_job_note(&lock.name);
         (!is_lock).then_some(Self {
             name: lock.name.as_str(),
             job,
             period,
-            is_of_run,
+            marks_run,
             is_note,
             holder,
         })
     }
 
-    /// A line of `ls`.
-    pub(crate) fn in_text(&self) -> String {
+    /// Returns a line for `ls`.
+    pub(crate) fn to_text(&self) -> String {
         let name = names::shown(self.name);
         if self.is_note {
             format!("{name}  is a note about a job")
-        } else if self.is_of_run {
+        } else if self.marks_run {
             format!("{name}  {}  marks a run of a job", self.run())
         } else {
             format!("{name}  marks a call of a job")
         }
     }
 
-    /// `ran on web-1:20 3 min 2 s ago (2026-07-29T08:02:43Z)`.
+    /// Describes the run: `ran on web-1:20 3 min 2 s ago (2026-07-29T08:02:43Z)`.
     fn run(&self) -> String {
         let when = self
             .holder
@@ -166,12 +172,13 @@ impl<'a> RunRecord<'a> {
         )
     }
 
-    /// `; it is due again in 5 min`, or nothing if the record does not show that.
+    /// Returns `; it is due again in 5 min`, or nothing if the record does not show that.
     fn next_run(&self) -> String {
-        match self
-            .period
-            .and_then(|period| Some(period.wait(period.began(left_of(self.holder))?, true)))
-        {
+        let wait = self.period.and_then(|period| {
+            let began = period.began(time_left(self.holder))?;
+            Some(period.wait(began, true))
+        });
+        match wait {
             None => String::new(),
             Some(Duration::ZERO) => "; it is due again".to_owned(),
             Some(wait) => format!("; it is due again in {}", in_words(wait)),
@@ -179,7 +186,7 @@ impl<'a> RunRecord<'a> {
     }
 }
 
-fn left_of(holder: &Holder) -> Duration {
+fn time_left(holder: &Holder) -> Duration {
     if let TimeLeft::For(left) = holder.time_left() {
         left
     } else {
@@ -187,5 +194,5 @@ fn left_of(holder: &Holder) -> Duration {
     }
 }
 
-/// The time-out of the scan for records.
-const LONGEST_SCAN: Duration = Duration::from_secs(2);
+/// The timeout of the scan for records.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,4 +1,5 @@
-//! The slots of a semaphore and their holders, for `status`.
+//! Describes the slots of a semaphore and their holders, for `status`. Each slot is a lock of its
+//! own, and the lock with the semaphore's name belongs to the first waiter.
 
 use redsync::LockName;
 use redsync::inspect::{self, Holder, Inspection, SemaphoreInspection};
@@ -17,22 +18,23 @@ pub(crate) struct Slots {
 
 impl Slots {
     /// Inspects the slots of `name`. Returns `None` if it is not a semaphore in use.
-    pub(crate) async fn of(client: &Client, name: &str) -> Option<Self> {
+    pub(crate) async fn inspect(client: &Client, name: &str) -> Option<Self> {
         let inspection = client.redsync.inspect_semaphore(name).await.ok()??;
         Some(Self { inspection })
     }
 
-    /// True if a caller would find no slot free.
+    /// Returns true if a caller would find no slot free.
     pub(crate) fn are_all_taken(&self) -> bool {
         self.inspection.taken() as usize == self.inspection.slots().len()
     }
 
-    /// A summary, and a line for each slot that is taken. `entry_lock` is the lock with the
+    /// Returns a summary, and a line for each slot that is taken. `entry_lock` is the lock with the
     /// semaphore's own name, which the first waiter holds.
-    pub(crate) fn in_text(&self, name: &str, entry_lock: &Inspection) -> String {
+    pub(crate) fn to_text(&self, name: &str, entry_lock: &Inspection) -> String {
         let taken = self.inspection.taken();
         let all = self.inspection.slots().len();
         let mut text = format!("{}: {taken} of {all} slots are taken", names::shown(name));
+
         if let Some(first) = entry_lock.holder() {
             let does = if self.are_all_taken() {
                 "waits for one"
@@ -41,19 +43,21 @@ impl Slots {
             };
             text.push_str(&format!("; {first} {does}"));
         }
+
         let behind = Queue::of(entry_lock);
         if !behind.is_empty() {
             text.push_str(&format!("; behind it, {behind}"));
         }
+
         for (slot, lock) in self.inspection.slots().iter().enumerate() {
             if let Some(holder) = &lock.holder() {
-                text.push_str(&format!("\n  slot {slot}: {}", holder::in_words_of(holder)));
+                text.push_str(&format!("\n  slot {slot}: {}", holder::describe(holder)));
             }
         }
         text
     }
 
-    pub(crate) fn in_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         let slot = |(slot, lock): (usize, &Inspection)| {
             let mut object = json!({ "slot": slot });
             holder::add_to(&mut object, lock.holder().as_ref());
@@ -72,7 +76,8 @@ impl Slots {
 /// because a waiter of the semaphore would have taken that slot.
 pub(crate) async fn plain_holder(client: &Client, name: &str) -> Option<Holder> {
     let holder = client.redsync.inspect(name).await.ok()?.holder()?;
-    (!Slots::of(client, name).await?.are_all_taken()).then_some(holder)
+    let slots = Slots::inspect(client, name).await?;
+    (!slots.are_all_taken()).then_some(holder)
 }
 
 /// Fails if `name` is a semaphore in use. Its holders have locks of their own, and the lock `name`
@@ -81,9 +86,10 @@ pub(crate) async fn refuse_semaphore(client: &Client, name: &str) -> Result<(), 
     let Ok(name) = LockName::new(name) else {
         return Ok(());
     };
-    let (Some(number), Ok(slot)) = (number_of(client, &name).await, name.slot(0)) else {
+    let (Some(number), Ok(slot)) = (slot_count(client, &name).await, name.slot(0)) else {
         return Ok(());
     };
+
     Err(Failure::usage(format!(
         "{name:?} is a semaphore with {number} slots; name the lock of one: {} and so on \
          (`redsync status` shows who has which)",
@@ -91,8 +97,8 @@ pub(crate) async fn refuse_semaphore(client: &Client, name: &str) -> Result<(), 
     )))
 }
 
-/// How many slots the semaphore has, if `name` is one in use.
-async fn number_of(client: &Client, name: &LockName) -> Option<u32> {
+/// Returns the number of slots, if `name` is a semaphore in use.
+async fn slot_count(client: &Client, name: &LockName) -> Option<u32> {
     let capacity = client.redsync.inspect(name.slots_mark().ok()?).await.ok()?;
     Some(inspect::Slots::in_token(capacity.holder()?.token())?.number())
 }

@@ -1,4 +1,5 @@
-//! The last line of a terminal, with a spinner and a text that changes.
+//! A progress line at the bottom of a terminal. The caller sets the text, and [`StatusLine::spin`]
+//! redraws it with a spinner at each tick.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -23,13 +24,13 @@ impl StatusLine {
         }
     }
 
-    /// Draws the line again and again.
+    /// Redraws the line forever.
     pub(crate) async fn spin(&self) -> Infallible {
         let mut frames = "⠁⠉⠙⠚⠒⠖⠦⠤⠴⠲⠓⠋".chars().cycle();
         loop {
             if !self.text.borrow().is_empty() && log::is_idle() {
                 let line = format!("{} {}", frames.next().unwrap_or(' '), self.text.borrow());
-                log::write(format!("{CLEAR}{}", fitted(&line)));
+                log::write(format!("{CLEAR}{}", truncate_to_width(&line)));
             }
             sleep(TICK).await;
         }
@@ -44,9 +45,9 @@ impl Drop for StatusLine {
     }
 }
 
-/// As much of `line` as certainly fits the terminal. Any character beyond ASCII may take two
+/// Returns as much of `line` as certainly fits the terminal. Any non-ASCII character may take two
 /// columns.
-fn fitted(line: &str) -> String {
+fn truncate_to_width(line: &str) -> String {
     let columns = tcgetwinsize(io::stderr()).map_or(0, |size| size.ws_col);
     let mut left = i32::from(if columns == 0 { 80 } else { columns });
     let fits = |c: &char| {

@@ -1,11 +1,12 @@
-//! Points in time, as text.
+//! Formats points in time, in UTC or relative to now. Times in tokens come from other machines'
+//! clocks, so they may lie in the future.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use redsync::clock::{Clock, SystemClock};
 use redsync_proto::words::in_words;
 
-/// Milliseconds since 1970 by this machine's wall clock. For messages only.
+/// Returns the milliseconds since 1970 by this machine's wall clock. For messages only.
 pub(crate) fn now_in_millis() -> u64 {
     SystemClock.wall_micros() / 1_000
 }
@@ -21,12 +22,12 @@ pub(crate) fn ago(since: u64, now: u64) -> String {
     }
 }
 
-/// `3 min 2 s`.
+/// Formats the time between `since` and `now`: `3 min 2 s`.
 pub(crate) fn elapsed(since: u64, now: u64) -> String {
     in_words(Duration::from_millis(now.saturating_sub(since)))
 }
 
-/// `in 16 h 59 min`, or `31 h ago`. Both times count from 1970.
+/// Formats `time` relative to `now`: `in 16 h 59 min`, or `31 h ago`. Both count from 1970.
 pub(crate) fn relative(time: Duration, now: Duration) -> String {
     let distance = roughly(time.abs_diff(now));
     if time > now {
@@ -36,7 +37,7 @@ pub(crate) fn relative(time: Duration, now: Duration) -> String {
     }
 }
 
-/// A duration for a narrow column: `12 s`, `7 min`, `2 h 30 min`, `31 h` or `29 days`.
+/// Formats a duration for a narrow column: `12 s`, `7 min`, `2 h 30 min`, `31 h` or `29 days`.
 pub(crate) fn roughly(duration: Duration) -> String {
     let minutes = duration.as_secs() / 60;
     let hours = minutes / 60;
@@ -49,7 +50,7 @@ pub(crate) fn roughly(duration: Duration) -> String {
     }
 }
 
-/// RFC 3339, to the second, in UTC.
+/// Formats a time as RFC 3339, to the second, in UTC.
 pub(crate) fn utc(millis: u64) -> String {
     // `humantime` fails after the year 9999. The times in tokens end in the year 5188.
     const END_OF_9999: u64 = 253_402_300_799;

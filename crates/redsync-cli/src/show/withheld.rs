@@ -1,4 +1,6 @@
-//! Votes that the restart guard withholds: a restarted node may have forgotten the holder.
+//! Describes the votes that the restart guard withholds. A restarted node may have forgotten the
+//! holder, so its vote does not count yet. This module works out for how long, and whether that
+//! alone blocks the lock.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -29,7 +31,7 @@ pub(crate) enum Vote {
 }
 
 impl<'a> Withheld<'a> {
-    /// The votes that the restart guard withholds from a lock with this expiry.
+    /// Returns the votes that the restart guard withholds from a lock with this expiry.
     pub(crate) const fn of(inspection: &'a Inspection, expiry: Option<Duration>) -> Self {
         Self {
             inspection,
@@ -38,7 +40,7 @@ impl<'a> Withheld<'a> {
         }
     }
 
-    /// The same for the waiter with `token`.
+    /// Returns the same votes, as the waiter with `token` sees them.
     pub(crate) const fn seen_by(self, token: &'a str) -> Self {
         Self {
             token: Some(token),
@@ -56,8 +58,8 @@ impl<'a> Withheld<'a> {
         }
     }
 
-    /// True if only the withheld votes keep clients from the lock: a majority is free with them,
-    /// but not without them.
+    /// Returns true if only the withheld votes keep clients from the lock: a majority is free with
+    /// them, but not without them.
     pub(crate) fn blocks_quorum(&self) -> bool {
         let nodes = self.inspection.nodes();
         let majority = Quorum::majority_of(nodes.len());
@@ -67,6 +69,7 @@ impl<'a> Withheld<'a> {
             Ok(Some(holder)) => self.token == Some(holder.token()),
             Err(_) => false,
         });
+
         let (withheld, counted): (Vec<_>, Vec<_>) =
             free.partition(|report| self.vote(report).is_some());
         counted.len() < majority && counted.len() + withheld.len() >= majority
@@ -100,17 +103,19 @@ impl fmt::Display for Withheld<'_> {
                 Vote::UnknownUptime => silent.push(node),
             }
         }
-        let mut begin = "restarted nodes do not vote";
+
+        let mut intro = "restarted nodes do not vote";
         for (Reverse(seconds), nodes) in by_seconds {
             let time = in_words(Duration::from_secs(seconds));
-            write!(f, "{begin} for another {time}: {}", nodes.join(", "))?;
-            begin = ";";
+            write!(f, "{intro} for another {time}: {}", nodes.join(", "))?;
+            intro = ";";
         }
+
         if !silent.is_empty() {
-            let begin = if begin == ";" { "; " } else { "" };
+            let intro = if intro == ";" { "; " } else { "" };
             write!(
                 f,
-                "{begin}nodes that refuse writes or hide their uptime do not vote: {}",
+                "{intro}nodes that refuse writes or hide their uptime do not vote: {}",
                 silent.join(", ")
             )?;
         }

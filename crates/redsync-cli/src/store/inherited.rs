@@ -20,7 +20,7 @@ use crate::text::variables;
 
 pub(crate) const VARIABLE: &str = "REDSYNC_INHERITED";
 
-/// What REDSYNC_INHERITED says.
+/// The contents of REDSYNC_INHERITED.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Inherited {
     /// The variable that redsync set: REDSYNC_NODES or REDSYNC_MACHINE.
@@ -30,13 +30,14 @@ pub(crate) struct Inherited {
 }
 
 impl Inherited {
-    /// Returns `None` if the variable that redsync set has been changed since.
+    /// Reads REDSYNC_INHERITED. Returns `None` if the variable that redsync set has changed since.
     pub(crate) fn from_environment() -> Option<Self> {
         let text: Value = serde_json::from_str(&env::var(VARIABLE).ok()?).ok()?;
         let is_same = |variable: &&str| {
             env::var(variable)
                 .is_ok_and(|value| text[*variable].as_str() == Some(&fingerprint(&value)))
         };
+
         Some(Self {
             variable: [NODES, MACHINE].into_iter().find(is_same)?,
             restart_guard: text["restart_guard"]
@@ -46,16 +47,17 @@ impl Inherited {
         })
     }
 
-    /// What a command with these arguments inherits. `None` if it names its own nodes.
-    pub(crate) fn by(given: &Global) -> Option<Self> {
+    /// Returns what a command with these arguments inherits, or `None` if it names its own nodes.
+    pub(crate) fn for_args(given: &Global) -> Option<Self> {
         let names_own = !given.nodes.is_empty() || given.machine;
         Self::from_environment()
-            .filter(|inherited| !names_own && !is_set_beside(inherited.variable))
+            .filter(|inherited| !names_own && !is_overridden(inherited.variable))
     }
 }
 
-/// True if the user has chosen a store by the variable that redsync did not set, or by a file.
-fn is_set_beside(variable: &str) -> bool {
+/// Returns true if the user has chosen a store with the variable that redsync did not set, or with
+/// a nodes file.
+fn is_overridden(variable: &str) -> bool {
     is_set(if variable == MACHINE { NODES } else { MACHINE }) || NodesFile::find().is_some()
 }
 
@@ -66,12 +68,12 @@ pub(crate) fn is_set(variable: &str) -> bool {
     }
 }
 
-/// A hash that identifies a variable's value without revealing its secrets.
+/// Returns a hash that identifies a variable's value without revealing its secrets.
 pub(crate) fn fingerprint(value: &str) -> String {
     let addresses: Vec<String> = node_list::split(value)
         .unwrap_or_default()
         .into_iter()
         .map(redacted)
         .collect();
-    Origin::of(&addresses).to_string()
+    Origin::from_addresses(&addresses).to_string()
 }

@@ -13,8 +13,8 @@ use crate::store::local_store::{LocalStore, Scope};
 use crate::store::nodes::Client;
 use crate::store::origin::hash;
 
-/// Records that this user takes the locks `names` here. If the user did not name the nodes, or no
-/// prefix, warns of each lock that was last taken elsewhere.
+/// Records that this user takes the locks `names` here. If the user did not name the nodes or the
+/// prefix, warns about each lock that was last taken elsewhere.
 pub(crate) fn remember(
     names: &[&str],
     client: &Client,
@@ -22,20 +22,19 @@ pub(crate) fn remember(
     is_prefix_named: bool,
     report: &Report,
 ) {
-    let created = || {
-        Some(
-            LocalStore::of_this_user(&Report::new(false, true))
-                .ok()?
-                .directory()
-                .to_owned(),
-        )
-    };
-    let directory =
-        LocalStore::directory_of_this_user().or_else(|| client.store().is_none().then(created)?);
+    let directory = LocalStore::existing_user_directory().or_else(|| {
+        if client.store().is_some() {
+            return None;
+        }
+        let created = LocalStore::for_this_user(&Report::new(false, true)).ok()?;
+        Some(created.directory().to_owned())
+    });
     let Some(directory) = directory else { return };
+
     for name in names {
         // `backup-2026-12-24` and `backup-2026-12-25` count as one name.
         let job = name.replace(|c: char| c.is_ascii_digit(), "");
+
         if has_moved(&job, client.origin().as_number(), are_named, &directory) {
             let why = match client.store() {
                 Some(LocalStore {
@@ -51,6 +50,7 @@ pub(crate) fn remember(
             );
             report.warning("moved", &message);
         }
+
         let has_prefix = (!client.prefix.is_empty()).into();
         if has_moved(
             &format!("{job} {}", client.origin()),
@@ -67,8 +67,10 @@ pub(crate) fn remember(
     }
 }
 
-/// Records the `place` of `name`. Returns true if it has changed and the user did not name it. That
-/// happens only once for each name, because two scripts may use it in two places every minute.
+/// Records the `place` of `name`. Returns true if it has changed and the user did not name it.
+///
+/// Returns true only once for each name, because two scripts may use the same name in two places
+/// every minute.
 fn has_moved(name: &str, place: u16, is_named: bool, directory: &Path) -> bool {
     let hash = hash(name);
     let offset = u64::from(hash % ENTRIES) * 4;
@@ -82,18 +84,23 @@ fn has_moved(name: &str, place: u16, is_named: bool, directory: &Path) -> bool {
         .open(path);
     // Without the file, the user only misses a warning.
     let Ok(file) = file else { return false };
+
+    // An entry is the upper half of the name's hash, followed by the place.
     let entry = |place: u16| {
         [(hash >> 16) as u16, place]
             .map(u16::to_le_bytes)
             .as_flattened()
             .to_owned()
     };
-    let (present, reported) = (entry(place), entry(REPORTED));
+    let present = entry(place);
+    let reported = entry(REPORTED);
+
     let mut former = [0; 4];
     let is_known = file.read_exact_at(&mut former, offset).is_ok() && former[..2] == present[..2];
     if is_known && (former[..] == present || former[..] == reported) {
         return false;
     }
+
     let has_moved = is_known && !is_named;
     let _ = file.write_all_at(if has_moved { &reported } else { &present }, offset);
     has_moved
@@ -102,5 +109,5 @@ fn has_moved(name: &str, place: u16, is_named: bool, directory: &Path) -> bool {
 /// Replaces the place of a name once the warning has been printed.
 const REPORTED: u16 = u16::MAX;
 
-/// The file has at most 4 KiB.
+/// The number of entries, which limits the file to 4 KiB.
 const ENTRIES: u32 = 1024;

@@ -30,7 +30,7 @@ pub(crate) enum Scope {
 }
 
 impl Scope {
-    /// The note that explains which processes such a store's locks exclude.
+    /// Returns the note that explains which processes such a store's locks exclude.
     pub(crate) fn note(self) -> String {
         match self {
             Self::User => format!(
@@ -48,18 +48,19 @@ impl Scope {
 
 impl LocalStore {
     /// Opens the store of this user, and creates its directory.
-    pub(crate) fn of_this_user(report: &Report) -> Result<Self, Failure> {
+    pub(crate) fn for_this_user(report: &Report) -> Result<Self, Failure> {
         let me = Uid::effective();
         let directory = state_home(me, report)?.join("redsync");
+
         let created = DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&directory);
-        created.map_err(|error| {
-            let within = directory
+        if let Err(error) = created {
+            let ancestor = directory
                 .ancestors()
                 .find_map(|path| fs::metadata(path).ok().map(|found| (path, found)));
-            let owner = match within.filter(|(_, found)| found.uid() != me.as_raw()) {
+            let owner = match ancestor.filter(|(_, found)| found.uid() != me.as_raw()) {
                 Some((path, found)) => {
                     format!(
                         " ({} belongs to user {})",
@@ -69,11 +70,12 @@ impl LocalStore {
                 }
                 None => String::new(),
             };
-            cannot_use(format!(
+            return Err(cannot_use(format!(
                 "cannot create {}: {error}{owner}{INSTEAD}",
                 directory.display()
-            ))
-        })?;
+            )));
+        }
+
         restrict_access(&directory, me)?;
         Ok(Self {
             path: directory.join("locks.db"),
@@ -81,31 +83,29 @@ impl LocalStore {
         })
     }
 
-    /// The directory of this user's store, if it exists.
-    pub(crate) fn directory_of_this_user() -> Option<PathBuf> {
+    /// Returns the directory of this user's store, if it exists.
+    pub(crate) fn existing_user_directory() -> Option<PathBuf> {
         let home = state_home(Uid::effective(), &Report::new(false, true)).ok()?;
         Some(home.join("redsync")).filter(|directory| directory.is_dir())
     }
 
-    /// The store of all users of this machine, and its node.
-    pub(crate) fn of_this_machine() -> (Self, SqliteNode) {
+    /// Returns the store shared by all users of this machine, and its node.
+    pub(crate) fn for_this_machine() -> (Self, SqliteNode) {
         let node = SqliteNode::for_all_users();
-        (
-            Self {
-                path: node.path().to_owned(),
-                scope: Scope::Machine,
-            },
-            node,
-        )
+        let store = Self {
+            path: node.path().to_owned(),
+            scope: Scope::Machine,
+        };
+        (store, node)
     }
 
-    /// The directory that contains the store.
+    /// Returns the directory that contains the store.
     pub(crate) fn directory(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
 
     /// Returns a warning if the store is on a network file system.
-    pub(crate) fn risk_of_disk(&self) -> Option<String> {
+    pub(crate) fn network_disk_warning(&self) -> Option<String> {
         let system = network_file_system(self.directory())?;
         Some(format!(
             "the local store {}; {ON_A_LOCAL_DISK}",
@@ -113,8 +113,8 @@ impl LocalStore {
         ))
     }
 
-    /// True at the first use. A stamp file beside the user's store records this. For the store of
-    /// all users, its creator prints the note.
+    /// Returns true if this is the store's first use. A stamp file beside the user's store records
+    /// that. For the machine-wide store, the process that creates it prints the note.
     pub(crate) fn is_first_use(&self) -> bool {
         match self.scope {
             Scope::User => {
@@ -131,8 +131,8 @@ impl LocalStore {
         }
     }
 
-    /// The store as part of a sentence.
-    pub(crate) fn in_words(&self) -> String {
+    /// Describes the store as part of a sentence.
+    pub(crate) fn describe(&self) -> String {
         let path = self.path.display();
         match self.scope {
             Scope::User => {
@@ -145,8 +145,8 @@ impl LocalStore {
         }
     }
 
-    /// The store in `status --json`.
-    pub(crate) fn in_json(&self) -> Value {
+    /// Describes the store for `status --json`.
+    pub(crate) fn to_json(&self) -> Value {
         let scope = match self.scope {
             Scope::User => "user",
             Scope::Machine => "machine",
@@ -170,7 +170,7 @@ impl fmt::Display for LocalStore {
     }
 }
 
-/// The part of that warning that follows the store's name.
+/// Returns the part of the network file system warning that follows the store's name.
 pub(crate) fn on_a_network(system: &str) -> String {
     format!("is on a network file system ({system}), where two machines can hold one lock")
 }
@@ -184,13 +184,15 @@ fn cannot_use(message: String) -> Failure {
     Failure::new(Exit::NoStore, "store", message)
 }
 
+/// Returns the directory for this user's state, from XDG_STATE_HOME or HOME.
+///
 /// XDG Base Directory Specification: "All paths set in these environment variables must be
 /// absolute. If an implementation encounters a relative path […] it should consider the path
 /// invalid and ignore it."
 ///
-/// redsync creates nothing in another user's home, as under a `sudo` that keeps HOME. Directories
-/// of root there would lock out the user's own programs. redsync then uses the home from the user
-/// database.
+/// redsync creates nothing in another user's home, as under a `sudo` that keeps HOME. Root-owned
+/// directories there would lock out that user's own programs. redsync then uses the home from the
+/// user database.
 fn state_home(me: Uid, report: &Report) -> Result<PathBuf, Failure> {
     let absolute = |name| {
         env::var_os(name)
@@ -199,21 +201,23 @@ fn state_home(me: Uid, report: &Report) -> Result<PathBuf, Failure> {
     };
     let (variable, candidate) = match (absolute("XDG_STATE_HOME"), absolute("HOME")) {
         (Some(state), _) => ("XDG_STATE_HOME", StateHome { home: None, state }),
-        (None, Some(home)) => ("HOME", StateHome::below(home)),
+        (None, Some(home)) => ("HOME", StateHome::in_home(home)),
         (None, None) => {
             return Err(cannot_use(format!(
                 "no place for local locks: neither HOME nor XDG_STATE_HOME is an absolute path{INSTEAD}"
             )));
         }
     };
-    let Err(reason) = candidate.suits(me) else {
+
+    let Err(reason) = candidate.check_usable(me) else {
         return Ok(candidate.state);
     };
+
     let own = User::from_uid(me)
         .ok()
         .flatten()
-        .map(|user| StateHome::below(user.dir));
-    match own.filter(|own| own.state != candidate.state && own.suits(me).is_ok()) {
+        .map(|user| StateHome::in_home(user.dir));
+    match own.filter(|own| own.state != candidate.state && own.check_usable(me).is_ok()) {
         Some(own) => {
             let state = own.state.display();
             report.note(
@@ -235,7 +239,7 @@ struct StateHome {
 }
 
 impl StateHome {
-    fn below(home: PathBuf) -> Self {
+    fn in_home(home: PathBuf) -> Self {
         Self {
             state: home.join(".local/state"),
             home: Some(home),
@@ -243,20 +247,20 @@ impl StateHome {
     }
 
     /// Fails if `me` should not create anything there.
-    fn suits(&self, me: Uid) -> Result<(), String> {
+    fn check_usable(&self, me: Uid) -> Result<(), String> {
         if let Some(home) = self.home.as_ref().filter(|home| !home.is_dir()) {
             return Err(format!("there is no directory {}", home.display()));
         }
+
+        let home = self
+            .home
+            .as_deref()
+            .and_then(|home| Some((home, fs::metadata(home).ok()?)));
         let existing = self
             .state
             .ancestors()
             .find_map(|path| fs::metadata(path).ok().map(|found| (path, found)));
-        for (path, found) in self
-            .home
-            .iter()
-            .filter_map(|home| Some((&**home, fs::metadata(home).ok()?)))
-            .chain(existing)
-        {
+        for (path, found) in home.into_iter().chain(existing) {
             let owner = Uid::from_raw(found.uid());
             // Accepts directories of root, because a container's user may have a home that root
             // created.
@@ -279,13 +283,16 @@ fn restrict_access(directory: &Path, me: Uid) -> Result<(), Failure> {
     let shown = directory.display();
     let found = fs::metadata(directory)
         .map_err(|error| cannot_use(format!("cannot use {shown}: {error}")))?;
+
     let owner = Uid::from_raw(found.uid());
     if owner != me {
-        let (owner, me) = (user_name(owner), user_name(me));
+        let owner = user_name(owner);
+        let me = user_name(me);
         return Err(cannot_use(format!(
             "{shown} belongs to user {owner}, but redsync runs as user {me}{INSTEAD}"
         )));
     }
+
     if found.mode() & 0o022 == 0 {
         return Ok(());
     }
@@ -296,7 +303,7 @@ fn restrict_access(directory: &Path, me: Uid) -> Result<(), Failure> {
     })
 }
 
-/// The user's name, or the number of a user without a name.
+/// Returns the user's name, or the uid of a user without a name.
 fn user_name(user: Uid) -> String {
     User::from_uid(user)
         .ok()

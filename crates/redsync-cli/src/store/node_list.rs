@@ -13,13 +13,14 @@ pub(crate) const MACHINE: &str = "REDSYNC_MACHINE";
 /// URL may list several hosts, and a connection string its options.
 pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str> {
     let mut addresses = Vec::new();
-    // The quotes that have begun, and not ended.
+    // The quotes that are still open.
     let mut open: Vec<char> = Vec::new();
+
     loop {
         text = text.trim_start_matches(is_separator);
         if let Some(rest) = open
             .last()
-            .and_then(|quote| closed(quote, text, str::strip_prefix))
+            .and_then(|quote| strip_closing_quote(quote, text, str::strip_prefix))
         {
             open.pop();
             text = rest;
@@ -29,7 +30,7 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str>
             }
             open.push(quote);
             text = &text[quote.len_utf8()..];
-        } else if let Some(rest) = after_name(text).filter(|_| addresses.is_empty()) {
+        } else if let Some(rest) = strip_variable_name(text).filter(|_| addresses.is_empty()) {
             text = rest;
         } else if text.starts_with('#') {
             // A comment.
@@ -46,7 +47,7 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str>
             // The last closing quote belongs to the first opening one.
             for first in 0..open.len() {
                 let strip = |address: &'a str, quote| {
-                    closed(
+                    strip_closing_quote(
                         quote,
                         address.trim_end_matches(is_separator),
                         str::strip_suffix,
@@ -58,6 +59,7 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str>
                     break;
                 }
             }
+
             addresses.push(address);
             text = &text[end..];
         }
@@ -65,11 +67,12 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str>
 }
 
 /// Returns the address in `text`, the value of `--node`.
-pub(crate) fn one(text: &str) -> Result<&str, &'static str> {
+pub(crate) fn parse_one(text: &str) -> Result<&str, &'static str> {
     let url = text.trim();
     let is_file = url
         .get(.."sqlite:".len())
         .is_some_and(|start| start.eq_ignore_ascii_case("sqlite:"));
+
     match split(url)?.as_slice() {
         // The name of a file may end in a comma, and so may a password in the parameters.
         _ if is_file => Ok(url),
@@ -85,8 +88,8 @@ pub(crate) fn one(text: &str) -> Result<&str, &'static str> {
 /// Each gap, a run of separators and quotes, is tested once, so that the time is linear.
 fn end_of_address(text: &str) -> usize {
     let is_url = has_scheme(text);
-    // The name of a file may have a `#`.
-    let may_have_remark = is_url && !is_local(text);
+    // A file name may contain a `#`.
+    let may_have_comment = is_url && !is_local(text);
     let mut has_options = false;
     // The text before this position has an `@` later in its line.
     let mut login_end = 0;
@@ -107,8 +110,8 @@ fn end_of_address(text: &str) -> usize {
             return gap_start;
         }
 
-        // A password before its `@` may have a `#` too.
-        if may_have_remark && next.starts_with("# ") && word_start >= login_end {
+        // A password before its `@` may contain a `#` too.
+        if may_have_comment && next.starts_with("# ") && word_start >= login_end {
             match next
                 .find(['@', '\n'])
                 .filter(|at| next[*at..].starts_with('@'))
@@ -122,7 +125,7 @@ fn end_of_address(text: &str) -> usize {
     text.len()
 }
 
-/// True for the URL of a file or of a store in memory.
+/// Returns true for the URL of a file or an in-memory store.
 fn is_local(url: &str) -> bool {
     let scheme = url.split(':').next().unwrap_or_default();
     ["sqlite", "memory"]
@@ -131,13 +134,13 @@ fn is_local(url: &str) -> bool {
 }
 
 /// Returns what follows `export REDSYNC_NODES=`, with or without `export`.
-fn after_name(text: &str) -> Option<&str> {
+fn strip_variable_name(text: &str) -> Option<&str> {
     let name = text.strip_prefix("export").map_or(text, str::trim_start);
     name.strip_prefix(NODES)?.trim_start().strip_prefix('=')
 }
 
-/// Removes the end of a quotation that `open` began.
-fn closed<'a>(
+/// Removes the quote that closes `open` from `text`, at the end that `strip` looks at.
+fn strip_closing_quote<'a>(
     open: &char,
     text: &'a str,
     strip: impl Fn(&'a str, char) -> Option<&'a str>,
@@ -162,7 +165,8 @@ fn is_separator(c: char) -> bool {
     matches!(c, ',' | ';' | '\u{feff}') || c.is_whitespace()
 }
 
-/// RFC 3986, 3.1: a letter, then letters, digits, `+`, `-` and `.`.
+/// Returns true if `text` starts with a URL scheme. RFC 3986, 3.1: a letter, then letters, digits,
+/// `+`, `-` and `.`.
 fn has_scheme(text: &str) -> bool {
     let is_part = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
     let (scheme, rest) = text.split_at(text.find(|c| !is_part(c)).unwrap_or(text.len()));
@@ -297,15 +301,15 @@ mod tests {
             "sqlite:///srv/locks,",
             "redis+unix:///run/redis.sock?password=a,",
         ] {
-            assert_eq!(one(url), Ok(url));
+            assert_eq!(parse_one(url), Ok(url));
         }
         for text in [
             "redis://a:1/2,\n",
             "'redis://a:1/2'",
             "\u{feff}REDSYNC_NODES=redis://a:1/2",
         ] {
-            assert_eq!(one(text), Ok("redis://a:1/2"));
+            assert_eq!(parse_one(text), Ok("redis://a:1/2"));
         }
-        assert!(one("redis://a,redis://b").is_err() && one("").is_err());
+        assert!(parse_one("redis://a,redis://b").is_err() && parse_one("").is_err());
     }
 }

@@ -1,5 +1,5 @@
 //! Chooses the nodes and opens them as a [`Client`]. They come from the command line, else from the
-//! environment, else from the file of nodes. Without any of these, redsync uses a store on this
+//! environment, else from the nodes file. Without any of these, redsync uses a store on this
 //! machine.
 
 use std::env;
@@ -25,7 +25,7 @@ use crate::store::settings::Settings;
 use crate::store::{prefix, risks};
 use crate::text::variables;
 
-/// The nodes that keep the locks.
+/// The library's client, together with what the command knows about its nodes.
 pub(crate) struct Client {
     pub(crate) redsync: Redsync,
     /// The addresses of the nodes, without secrets.
@@ -42,7 +42,7 @@ pub(crate) struct Client {
     urls: Vec<String>,
     /// The longest expiry of any client, if the user has set one.
     pub(crate) max_expiry: Option<Duration>,
-    /// What all keys begin with. It may be empty.
+    /// The prefix of all keys. It may be empty.
     pub(crate) prefix: String,
 }
 
@@ -55,7 +55,7 @@ pub(crate) enum Nodes {
     User,
 }
 
-/// What names the nodes.
+/// Where the list of nodes came from.
 pub(crate) enum Source {
     CommandLine,
     Environment,
@@ -71,7 +71,7 @@ impl Source {
                 let is_refused = |url: &str| {
                     refuse_memory(url).is_err() || Redsync::builder().urls([url]).build().is_err()
                 };
-                match file.first_line_with(is_refused) {
+                match file.find_line(is_refused) {
                     Some(line) => failure.at(&format!("{self}: line {line}")),
                     None => failure.at(&self.to_string()),
                 }
@@ -93,7 +93,7 @@ impl fmt::Display for Source {
 
 /// Opens `nodes`.
 ///
-/// `among_machines` is the lock of a command whose purpose is to coordinate several machines.
+/// `among_machines` is the lock's name if the command's purpose is to coordinate several machines.
 pub(crate) async fn open(
     nodes: Nodes,
     settings: &Settings,
@@ -101,11 +101,13 @@ pub(crate) async fn open(
     among_machines: Option<&str>,
     report: &Report,
 ) -> Result<Client, Failure> {
-    let (mut builder, max_expiry) = (settings.builder(), settings.max_expiry);
+    let max_expiry = settings.max_expiry;
     let prefix = settings.prefix.clone().unwrap_or_default();
+    let mut builder = settings.builder();
     if let Some(owner) = owner {
         builder = builder.owner(owner);
     }
+
     if let Some(name) = among_machines {
         let lacks_nodes = matches!(nodes, Nodes::User).then(|| Scope::User.note());
         // `backup-2026-12-24` and `backup-2026-12-25` are one job, but `db1` and `db2` are two.
@@ -115,6 +117,7 @@ pub(crate) async fn open(
         let job = name.replace(|c: char| has_year && c.is_ascii_digit(), "");
         risks::report("local_only", &job, lacks_nodes.as_slice(), report);
     }
+
     let (store, node) = match nodes {
         Nodes::Urls(urls, source) => {
             let client = open_urls(urls, &source, builder, report)
@@ -127,36 +130,36 @@ pub(crate) async fn open(
                 ..client
             });
         }
-        Nodes::Machine => LocalStore::of_this_machine(),
+        Nodes::Machine => LocalStore::for_this_machine(),
         Nodes::User => {
-            let store = LocalStore::of_this_user(report)?;
+            let store = LocalStore::for_this_user(report)?;
             let node = SqliteNode::new(&store.path);
             (store, node)
         }
     };
-    report_scope(
-        &store,
-        among_machines.is_some() && store.scope == Scope::User,
-        report,
-    );
+
+    let is_reported = among_machines.is_some() && store.scope == Scope::User;
+    report_scope(&store, is_reported, report);
+
     Ok(Client {
         prefix,
         ..open_store(store, node, builder)?
     })
 }
 
-/// Notes which processes the store's locks exclude, unless that `is_reported` already: at the first
-/// use, or always with `--verbose`. Warns about a network file system.
+/// Prints which processes the store's locks exclude, at the first use or always with `--verbose`,
+/// unless that `is_reported` already. Also warns about a network file system.
 fn report_scope(store: &LocalStore, is_reported: bool, report: &Report) {
     let is_due = report.verbose || !report.quiet && store.is_first_use();
     if is_due && !is_reported {
         report.note("local_only", &store.scope.note());
     }
+
     if is_due || is_reported || report.quiet {
         risks::report(
             "network_disk",
             &store.path.to_string_lossy(),
-            store.risk_of_disk().as_slice(),
+            store.network_disk_warning().as_slice(),
             report,
         );
     }
@@ -181,13 +184,15 @@ fn open_store(store: LocalStore, node: SqliteNode, builder: Builder) -> Result<C
 /// Returns this user's store if it granted `lease`, and the current nodes are only inherited from
 /// an enclosing `run`.
 pub(crate) fn own_store(given: &Global, lease: &Lease, report: &Report) -> Option<Client> {
-    Inherited::by(given)?;
-    let origin = Origin::in_token(lease.token().as_str())?;
-    LocalStore::directory_of_this_user()?;
-    let store = LocalStore::of_this_user(report).ok()?;
+    Inherited::for_args(given)?;
+    let origin = Origin::from_token(lease.token().as_str())?;
+    LocalStore::existing_user_directory()?;
+
+    let store = LocalStore::for_this_user(report).ok()?;
     let node = SqliteNode::new(&store.path);
     let prefix = prefix::own(given).unwrap_or_default();
     let own = open_store(store, node, Redsync::builder().prefix(&prefix)).ok()?;
+
     (own.origin() == origin).then_some(Client { prefix, ..own })
 }
 
@@ -201,6 +206,7 @@ async fn open_urls(
         refuse_memory(url)?;
         builder = builder.urls([url]);
     }
+
     let size = urls.len();
     let addresses: Vec<String> = urls.iter().map(|url| redacted(url)).collect();
     let quorum = match size {
@@ -214,7 +220,9 @@ async fn open_urls(
         "nodes",
         &format!("{quorum}: {} (from {source})", addresses.join(", ")),
     );
-    let (redsync, is_local) = (builder.build()?, are_files(&urls));
+
+    let redsync = builder.build()?;
+    let is_local = are_files(&urls);
     let mut client = Client {
         redsync,
         addresses,
@@ -231,7 +239,7 @@ async fn open_urls(
 }
 
 impl Client {
-    /// The store on this machine, if no nodes are named.
+    /// Returns the store on this machine, if no nodes are named.
     pub(crate) fn store(&self) -> Option<&LocalStore> {
         self.store.as_ref()
     }
@@ -246,7 +254,8 @@ impl Client {
         // Keeps the fence counter at least as long as the lock, even for an expiry of months.
         let retention = Proposal::DEFAULT_RETENTION.max(expiry);
         let options = LockOptions::new().expiry(expiry).fence_retention(retention);
-        // A longer time-out for a file: a slow reply means a busy machine, and no other node could
+
+        // A longer timeout for a file: a slow reply means a busy machine, and no other node could
         // vote instead.
         if self.is_local {
             options.timeout_factor(LOCAL_TIMEOUT_FACTOR)
@@ -255,27 +264,27 @@ impl Client {
         }
     }
 
-    /// True if all nodes are files on this machine.
+    /// Returns true if all nodes are files on this machine.
     pub(crate) const fn is_local(&self) -> bool {
         self.is_local
     }
 
-    /// The number of nodes.
+    /// Returns the number of nodes.
     pub(crate) const fn size(&self) -> usize {
         self.addresses.len()
     }
 
-    /// How many nodes are a quorum.
+    /// Returns how many nodes make a quorum.
     pub(crate) const fn majority(&self) -> usize {
         Quorum::majority_of(self.size())
     }
 
-    /// How many nodes may fail, and still leave a quorum.
+    /// Returns how many nodes may fail and still leave a quorum.
     pub(crate) const fn tolerated(&self) -> usize {
         self.size().saturating_sub(self.majority())
     }
 
-    /// The addresses of the nodes, without secrets.
+    /// Returns the addresses of the nodes, without secrets.
     pub(crate) fn addresses(&self) -> &[String] {
         &self.addresses
     }
@@ -284,7 +293,7 @@ impl Client {
     pub(crate) fn location(&self) -> String {
         let location = match &self.source {
             Some(source) => format!("{} (from {source})", self.addresses.join(", ")),
-            None => self.store.iter().map(LocalStore::in_words).collect(),
+            None => self.store.iter().map(LocalStore::describe).collect(),
         };
         if self.prefix.is_empty() {
             location
@@ -293,8 +302,8 @@ impl Client {
         }
     }
 
-    /// Whom the locks exclude: `user` or `machine` for the store of either, or all clients of the
-    /// `nodes`.
+    /// Returns whom the locks exclude: `user` or `machine` for a local store, or `nodes` for all
+    /// clients of the nodes.
     pub(crate) fn scope(&self) -> &'static str {
         match self.store.as_ref().map(|store| store.scope) {
             Some(Scope::User) => "user",
@@ -303,9 +312,9 @@ impl Client {
         }
     }
 
-    /// True if the user has named these nodes, or this store.
+    /// Returns true if the user has named these nodes, or this store.
     pub(crate) fn is_named(&self, given: &Global) -> bool {
-        Inherited::by(given).is_none()
+        Inherited::for_args(given).is_none()
             && self
                 .store
                 .as_ref()
@@ -324,6 +333,7 @@ impl Client {
         if !failure.needs_doctor() {
             return failure;
         }
+
         failure.with_advice(&match (&self.source, &self.store) {
             (Some(Source::CommandLine), _) => format!("{RUN_DOCTOR} with the same --node"),
             // A shell lacks the variables of a crontab, and `doctor` would check the local store.
@@ -340,9 +350,9 @@ impl Client {
         })
     }
 
-    /// The origin that the tokens for these nodes are tagged with.
+    /// Returns the origin that the tokens for these nodes are tagged with.
     pub(crate) fn origin(&self) -> Origin {
-        Origin::of(&self.addresses)
+        Origin::from_addresses(&self.addresses)
     }
 
     /// Returns `expiry` if the restart guard is on.
@@ -353,48 +363,50 @@ impl Client {
     /// Warns about nodes that are unfit to hold locks. The client learns this when it connects, so
     /// this sends no request.
     pub(crate) async fn report_health_warnings(&self, report: &Report) {
-        let Ok((warnings, are_all)) = self.redsync.health().await else {
+        let Ok((warnings, is_complete)) = self.redsync.health().await else {
             return;
         };
         let warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
-        // The parameters of a URL decide about some risks.
+
+        // Some risks depend on a URL's parameters, so the subject is the URLs as given.
         risks::report_known(
             "unfit_node",
             &self.urls.join(" "),
             &warnings,
-            are_all,
+            is_complete,
             report,
         );
     }
 
-    /// True if a node can fail over to another server.
+    /// Returns true if a node can fail over to another server.
     pub(crate) fn may_fail_over(&self) -> bool {
         self.urls
             .iter()
             .any(|url| RedisNode::open(url).is_ok_and(|node| node.may_fail_over()))
     }
 
-    /// Waits for the nodes outside the quorum to apply a change to the lock `name`. `stays` is how
-    /// long they would otherwise be out of date.
+    /// Waits for the nodes outside the quorum to apply a change to the lock `name`. `stale_for` is
+    /// how long they would otherwise be out of date.
     ///
-    /// A slow node cannot be distinguished from a hung one, so the time-out for its connection is a
-    /// share of `stays`.
-    pub(crate) async fn wait_for_slow_nodes(&self, name: &str, stays: Duration) {
+    /// A slow node cannot be distinguished from a hung one, so the timeout for its connection is a
+    /// fraction of `stale_for`.
+    pub(crate) async fn wait_for_slow_nodes(&self, name: &str, stale_for: Duration) {
         // This sends no request, and completes when each node has connected or failed, or after a
         // second.
         let connected = self.redsync.health_warnings();
-        if self.size() == 1 || timeout(stays / 40, connected).await.is_err() {
+        if self.size() == 1 || timeout(stale_for / 40, connected).await.is_err() {
             return;
         }
+
         let began = Instant::now();
         let Ok(inspection) = self.redsync.inspect(name).await else {
             return;
         };
-        if !inspection
+        let has_timed_out = inspection
             .nodes()
             .iter()
-            .any(|node| matches!(node.answer, Err(NodeError::Timeout { .. })))
-        {
+            .any(|node| matches!(node.answer, Err(NodeError::Timeout { .. })));
+        if !has_timed_out {
             // The change may need further round trips, such as one to load its script. None takes
             // longer than this inspection.
             self.redsync.drain(began.elapsed() * 3).await;
@@ -410,23 +422,24 @@ impl Client {
         if self.size() == 1 {
             return Ok(());
         }
+
         let began = Instant::now();
         let checked = self.redsync.check_nodes().await;
         self.reply_time = Some(began.elapsed());
+
         match checked {
             Err(error @ Error::DuplicateNode { .. }) => Err(error.into()),
             _ => Ok(()),
         }
     }
 
-    /// How long pending releases may delay the exit: as long as the nodes took to reply at the
-    /// start. Every release has been sent by then, except to nodes without a connection. Leases
+    /// Returns how long pending releases may delay the exit: as long as the nodes took to reply at
+    /// the start. Every release has been sent by then, except to nodes without a connection. Leases
     /// that remain expire.
     pub(crate) fn drain_limit(&self) -> Duration {
-        const LEAST: Duration = Duration::from_millis(25);
-        const MOST: Duration = Duration::from_millis(500);
-        self.reply_time
-            .map_or(MOST, |after| after.clamp(LEAST, MOST))
+        const MIN: Duration = Duration::from_millis(25);
+        const MAX: Duration = Duration::from_millis(500);
+        self.reply_time.map_or(MAX, |after| after.clamp(MIN, MAX))
     }
 }
 
@@ -435,14 +448,15 @@ pub(crate) fn refuse_memory(url: &str) -> Result<(), Failure> {
     if !url.trim_start().to_ascii_lowercase().starts_with("memory:") {
         return Ok(());
     }
+
     let url = redacted(url);
     Err(Failure::usage(format!(
         "node {url} exists only within one process; use sqlite:///PATH to lock on one machine"
     )))
 }
 
-/// The command line overrides the environment, and the environment the file. Contradictory
-/// variables are an error.
+/// Chooses the nodes. The command line overrides the environment, which overrides the nodes file.
+/// Contradictory variables are an error.
 pub(crate) fn nodes(given: &Global) -> Result<Nodes, Failure> {
     match named_nodes(given)? {
         Nodes::Urls(urls, source) if urls.len() > MAX_NODES => Err(Failure::usage(format!(
@@ -461,7 +475,7 @@ fn named_nodes(given: &Global) -> Result<Nodes, Failure> {
             ));
         }
         (false, false) => {
-            let one = |text: &String| match node_list::one(text) {
+            let parse_url = |text: &String| match node_list::parse_one(text) {
                 Ok(url) => Ok(url.to_owned()),
                 Err(reason) => Err(Failure::usage(format!(
                     "--node {}: {reason}",
@@ -471,21 +485,24 @@ fn named_nodes(given: &Global) -> Result<Nodes, Failure> {
             return given
                 .nodes
                 .iter()
-                .map(one)
+                .map(parse_url)
                 .collect::<Result<_, _>>()
                 .map(|urls| Nodes::Urls(urls, Source::CommandLine));
         }
         (true, true) => return Ok(Nodes::Machine),
         (true, false) => {}
     }
+
     let inherited = Inherited::from_environment().map(|inherited| inherited.variable);
-    let is_users = |variable: &str| inherited != Some(variable) && inherited::is_set(variable);
-    if !is_users(NODES)
-        && !is_users(MACHINE)
+    let is_set_by_user =
+        |variable: &str| inherited != Some(variable) && inherited::is_set(variable);
+    if !is_set_by_user(NODES)
+        && !is_set_by_user(MACHINE)
         && let Some(mut file) = NodesFile::find()
     {
         return Ok(Nodes::Urls(file.read()?, Source::File(file)));
     }
+
     match (urls_from_environment()?, machine_from_environment()?) {
         // The user's own variable overrides the one that redsync set.
         (Some(_), true) if inherited == Some(NODES) => Ok(Nodes::Machine),
@@ -501,8 +518,8 @@ fn named_nodes(given: &Global) -> Result<Nodes, Failure> {
     }
 }
 
-/// The variables to set for the command of `run` with these arguments. Those with `None` are to be
-/// removed.
+/// Returns the variables to set for the command that `run` starts. `None` means that the variable
+/// must be removed.
 pub(crate) fn for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
     [nodes_for_command(given), prefix::for_command(given)].concat()
 }
@@ -517,13 +534,13 @@ fn nodes_for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
         let absolute = absolute.and_then(|path| path.into_os_string().into_string().ok());
         return Vec::from_iter(absolute.map(|path| (nodes_file::VARIABLE, Some(path))));
     }
+
     let (variable, other, value) = match nodes(given) {
         Ok(Nodes::Urls(urls, Source::CommandLine)) => {
             let value = urls.join(",");
+            let expected: Vec<&str> = urls.iter().map(String::as_str).collect();
             // An address that the variable cannot hold is not passed on.
-            if node_list::split(&value).as_deref()
-                != Ok(&urls.iter().map(String::as_str).collect::<Vec<_>>())
-            {
+            if node_list::split(&value).as_deref() != Ok(&expected) {
                 return Vec::new();
             }
             (NODES, MACHINE, value)
@@ -531,11 +548,13 @@ fn nodes_for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
         Ok(Nodes::Machine) if given.machine => (MACHINE, NODES, "1".to_owned()),
         _ => return Vec::new(),
     };
+
     let former = Inherited::from_environment().map(|inherited| inherited.variable);
-    let is_users = |variable: &str| former != Some(variable) && inherited::is_set(variable);
-    if is_users(variable) || is_users(other) {
+    let is_set_by_user = |variable: &str| former != Some(variable) && inherited::is_set(variable);
+    if is_set_by_user(variable) || is_set_by_user(other) {
         return Vec::new();
     }
+
     let mut passed_on = json!({ variable: inherited::fingerprint(&value) });
     if let Some(switch) = given.restart_guard {
         passed_on["restart_guard"] = json!(if switch == Switch::On { "on" } else { "off" });
@@ -543,6 +562,7 @@ fn nodes_for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
     if let Some(expiry) = given.max_expiry {
         passed_on["max_expiry_ms"] = millis(expiry);
     }
+
     vec![
         (variable, Some(value)),
         (other, None),
@@ -550,8 +570,10 @@ fn nodes_for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
     ]
 }
 
-/// Returns `None` if the variable is not set. An empty value is an error: a script probably uses an
-/// unset variable, and a local lock would not exclude other machines.
+/// Reads REDSYNC_NODES, or returns `None` if it is not set.
+///
+/// An empty value is an error: a script probably expands an unset variable, and a local lock would
+/// not exclude other machines.
 fn urls_from_environment() -> Result<Option<Vec<String>>, Failure> {
     let text = match env::var(NODES) {
         Ok(text) => text,
@@ -561,6 +583,7 @@ fn urls_from_environment() -> Result<Option<Vec<String>>, Failure> {
             return Err(Failure::usage(format!("{NODES} is not valid UTF-8")));
         }
     };
+
     let urls =
         node_list::split(&text).map_err(|reason| Failure::usage(format!("{NODES}: {reason}")))?;
     if urls.is_empty() {
@@ -572,7 +595,7 @@ fn urls_from_environment() -> Result<Option<Vec<String>>, Failure> {
     Ok(Some(urls.into_iter().map(str::to_owned).collect()))
 }
 
-/// True if all nodes are files on this machine.
+/// Returns true if all nodes are files on this machine.
 fn are_files(urls: &[String]) -> bool {
     let is_file = |url: &String| url.trim_start().to_ascii_lowercase().starts_with("sqlite:");
     urls.iter().all(is_file)

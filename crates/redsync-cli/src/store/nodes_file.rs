@@ -1,4 +1,4 @@
-//! The file that names the nodes of a machine, for commands that have no environment, as under
+//! The nodes file, which names a machine's nodes for commands that have no environment, as under
 //! cron.
 //!
 //! Only the absence of the default file leads to the local store. Any other fault is an error,
@@ -35,7 +35,7 @@ pub(crate) struct NodesFile {
 
 #[derive(Default)]
 struct Contents {
-    /// Each with the number of its line.
+    /// Each address, with its line number.
     addresses: Vec<(usize, String)>,
     settings: Settings,
     suspect_lines: Vec<SuspectLine>,
@@ -61,11 +61,12 @@ enum Mistake {
 impl NodesFile {
     /// Returns the file that redsync has to read if nothing else names the nodes.
     pub(crate) fn find() -> Option<Self> {
-        let at = |path: PathBuf| Self {
+        let unread = |path: PathBuf| Self {
             path,
             settings: Settings::default(),
             suspect_lines: Vec::new(),
         };
+
         match env::var_os(VARIABLE) {
             Some(path) => {
                 // The name of a file may end in a blank or a quote.
@@ -75,19 +76,21 @@ impl NodesFile {
                 } else {
                     variables::read(VARIABLE).unwrap_or_default().into()
                 };
-                (path != "none").then(|| at(path.into()))
+                (path != "none").then(|| unread(path.into()))
             }
-            None => may_exist(Path::new(DEFAULT)).then(|| at(DEFAULT.into())),
+            None => may_exist(Path::new(DEFAULT_PATH)).then(|| unread(DEFAULT_PATH.into())),
         }
     }
 
-    /// Returns the file if it names the same nodes as `urls`, which are from elsewhere. Its faults
-    /// do not matter.
-    pub(crate) fn naming(urls: &[String]) -> Option<Self> {
-        let origin =
-            |urls: &[String]| Origin::of(&urls.iter().map(|url| redacted(url)).collect::<Vec<_>>());
+    /// Returns the file if it names the same nodes as `urls`, which come from elsewhere. Errors in
+    /// the file are ignored.
+    pub(crate) fn find_matching(urls: &[String]) -> Option<Self> {
+        let origin = |urls: &[String]| {
+            Origin::from_addresses(&urls.iter().map(|url| redacted(url)).collect::<Vec<_>>())
+        };
         let mut file = Self::find().filter(|file| file.path.is_file())?;
-        (origin(&file.read().ok()?) == origin(urls)).then_some(file)
+        let file_urls = file.read().ok()?;
+        (origin(&file_urls) == origin(urls)).then_some(file)
     }
 
     /// Reads the settings, and returns the addresses, at least one. An error quotes nothing from
@@ -98,15 +101,20 @@ impl NodesFile {
             settings,
             suspect_lines,
         } = self.contents()?;
+
         self.settings = settings;
         self.suspect_lines = suspect_lines;
         Ok(addresses.into_iter().map(|(_, address)| address).collect())
     }
 
-    /// The number of the first line with an address that `is_wanted`.
-    pub(crate) fn first_line_with(&self, is_wanted: impl Fn(&str) -> bool) -> Option<usize> {
-        // A second reading of a pipe would wait for its writer.
-        let Contents { addresses, .. } = self.path.is_file().then(|| self.contents().ok())??;
+    /// Returns the number of the first line with an address that `is_wanted`.
+    pub(crate) fn find_line(&self, is_wanted: impl Fn(&str) -> bool) -> Option<usize> {
+        // Reading a pipe a second time would wait for its writer.
+        if !self.path.is_file() {
+            return None;
+        }
+
+        let Contents { addresses, .. } = self.contents().ok()?;
         addresses
             .into_iter()
             .find(|(_, address)| is_wanted(address))
@@ -132,6 +140,7 @@ impl NodesFile {
                 _ => format!("cannot read the nodes in {path}: {error}"),
             }));
         }
+
         parse(&bytes).map_err(|reason| Failure::usage(format!("{path}: {reason}")))
     }
 
@@ -148,7 +157,7 @@ impl NodesFile {
     }
 
     /// Returns the same warnings for `doctor`.
-    pub(crate) fn findings_of_suspect_lines(&self) -> Vec<Finding> {
+    pub(crate) fn suspect_line_findings(&self) -> Vec<Finding> {
         let finding = |line: &SuspectLine| {
             Finding::new(Severity::Warning, SUSPECT_LINE, self.describe(line))
                 .with_fix(line.mistake.remedy())
@@ -156,7 +165,7 @@ impl NodesFile {
         self.suspect_lines.iter().map(finding).collect()
     }
 
-    /// Quotes nothing from the line, which may have a password.
+    /// Describes a suspect line without quoting it, because it may contain a password.
     fn describe(&self, line: &SuspectLine) -> String {
         format!(
             "{}: line {}: {}, so this machine may not exclude the others",
@@ -169,24 +178,28 @@ impl NodesFile {
     /// Returns a warning if all users can read this file, and one of its `urls` has a password.
     pub(crate) fn exposed_password(&self, urls: &[String]) -> Option<Finding> {
         let is_public = fs::metadata(&self.path).ok()?.mode() & 0o004 != 0;
-        (is_public && urls.iter().any(|url| has_password(url))).then(|| {
-            let (path, word) = (self.path.display(), for_shell(&self.path.to_string_lossy()));
-            Finding::new(
-                Severity::Warning,
-                "readable_password",
-                format!("all users can read the passwords in {path}"),
-            )
-            .with_fix(format!(
-                "give it the group of the users that lock, and chmod 0640 {word}"
-            ))
-        })
+        if !is_public || !urls.iter().any(|url| has_password(url)) {
+            return None;
+        }
+
+        let path = self.path.display();
+        let word = for_shell(&self.path.to_string_lossy());
+        let finding = Finding::new(
+            Severity::Warning,
+            "readable_password",
+            format!("all users can read the passwords in {path}"),
+        );
+        Some(finding.with_fix(format!(
+            "give it the group of the users that lock, and chmod 0640 {word}"
+        )))
     }
 }
 
 impl Contents {
     /// Adds the setting or the addresses in `line`, which has no comment.
     fn add_line(&mut self, number: usize, line: &str) -> Result<(), String> {
-        let mistake = if let Some(setting) = setting_in(line)? {
+        let mistake = if let Some(setting) = parse_setting(line)? {
+            // The order of merging matters only if the two disagree about a setting.
             let merged = self.settings.clone().or(&setting);
             if merged != setting.or(&self.settings) {
                 return Err(
@@ -255,6 +268,7 @@ impl Mistake {
         if ends_in_comment || (line.starts_with(';') && !addresses.is_empty()) {
             return Some(Self::SemicolonBeforeNode);
         }
+
         if line.ends_with('\'') {
             return None;
         }
@@ -309,7 +323,7 @@ impl Mistake {
     }
 }
 
-/// True if `text` seems to end in a URL or a connection string.
+/// Returns true if `text` seems to end in a URL or a connection string.
 fn has_address(text: &str) -> bool {
     let has_parameter = text
         .split_once(',')
@@ -322,7 +336,8 @@ fn has_setting(text: &str) -> bool {
         .is_some_and(|(_, rest)| rest.contains('='))
 }
 
-/// True if `url` has a password before its `@`, or in a parameter. A lone word there may be a user.
+/// Returns true if `url` has a password before its `@`, or in a parameter. A lone word before the
+/// `@` may be a user name.
 fn has_password(url: &str) -> bool {
     let authority = url
         .split_once("://")
@@ -337,7 +352,7 @@ fn has_password_parameter(url: &str) -> bool {
         .any(|name| url.to_ascii_lowercase().contains(name))
 }
 
-/// True unless the file is certainly absent. A link without a target counts, and so does a
+/// Returns true unless the file is certainly absent. It may exist behind a dangling link, or in a
 /// directory that this user cannot search.
 fn may_exist(path: &Path) -> bool {
     match fs::symlink_metadata(path).map_err(|error| error.kind()) {
@@ -356,22 +371,28 @@ fn parse(bytes: &[u8]) -> Result<Contents, String> {
             MAX_BYTES / 1024
         ));
     }
+
     // A comment may be in any encoding.
     let text = decoded(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into_owned());
 
     let mut contents = Contents::default();
+
     for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
-        let mut marks = line.match_indices('#').map(|(at, _)| &line[..at]);
-        let before =
-            marks.find(|before| before.is_empty() || before.ends_with(char::is_whitespace));
-        if before.is_some_and(|before| {
+        // A `#` starts a comment at the start of the line, or after whitespace.
+        let before = line
+            .match_indices('#')
+            .map(|(at, _)| &line[..at])
+            .find(|before| before.is_empty() || before.ends_with(char::is_whitespace));
+        let is_ambiguous = before.is_some_and(|before| {
             !before.contains('#')
                 && (before.to_lowercase().contains("sqlite:") || has_password_parameter(before))
-        }) {
+        });
+        if is_ambiguous {
             return Err(format!(
                 "line {number}: its # may belong to a path or password; give a comment a line of its own"
             ));
         }
+
         let line = before.unwrap_or(line);
         if line.contains(['\0', char::REPLACEMENT_CHARACTER]) {
             return Err(format!("line {number} is neither UTF-8 nor UTF-16"));
@@ -393,12 +414,13 @@ fn parse(bytes: &[u8]) -> Result<Contents, String> {
 /// Returns the setting in a line such as `REDSYNC_PREFIX=prod:`, or `None` for any other line.
 ///
 /// Versions without settings take such a line for an invalid address, so they refuse the file.
-fn setting_in(line: &str) -> Result<Option<Settings>, String> {
+fn parse_setting(line: &str) -> Result<Option<Settings>, String> {
     let line = line.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
     let line = line.strip_prefix("export ").map_or(line, str::trim_start);
     let Some((word, rest)) = line.find(['=', ' ', '\t']).map(|at| line.split_at(at)) else {
         return Ok(None);
     };
+
     // Also recognizes other spellings, such as that of the option, in order to name the right one.
     let meant = bare(word)
         .trim_start_matches('-')
@@ -418,6 +440,7 @@ fn setting_in(line: &str) -> Result<Option<Settings>, String> {
         }
         return Ok(None);
     };
+
     let Some(value) = rest
         .trim_start()
         .strip_prefix('=')
@@ -428,12 +451,14 @@ fn setting_in(line: &str) -> Result<Option<Settings>, String> {
             "it is neither a URL nor a setting; write {name}=VALUE"
         ));
     };
+
     let is_quoted = value.len() > 1 && value.starts_with(is_quote) && value.ends_with(is_quote);
     if !is_quoted && value.contains(|c: char| is_quote(c) || c.is_whitespace()) {
         return Err(format!(
             "the value of {name} has a blank or an open quote; put it into quotes, with no blank before a #"
         ));
     }
+
     let mut setting = Settings::default();
     setting
         .set(name, bare(value))
@@ -443,7 +468,7 @@ fn setting_in(line: &str) -> Result<Option<Settings>, String> {
 
 pub(crate) const VARIABLE: &str = "REDSYNC_NODES_FILE";
 
-const DEFAULT: &str = "/etc/redsync/nodes";
+const DEFAULT_PATH: &str = "/etc/redsync/nodes";
 
 /// The kind of the warning, and the code of the finding.
 const SUSPECT_LINE: &str = "suspect_line";
@@ -485,10 +510,10 @@ mod tests {
             "redsync-prod.example:6380,password=p",
             "REDSYNC_1:6379,ssl=True,password=p",
         ] {
-            assert_eq!(setting_in(line), Ok(None), "{line}");
+            assert_eq!(parse_setting(line), Ok(None), "{line}");
         }
         for line in ["REDSYNC_PERFIX=a,b", "redsync-perfix=a"] {
-            assert!(setting_in(line).is_err(), "{line}");
+            assert!(parse_setting(line).is_err(), "{line}");
         }
     }
 

@@ -12,9 +12,10 @@ use std::fmt;
 pub(crate) struct Origin(u16);
 
 impl Origin {
-    /// The origin of the leases on nodes with these addresses, which contain no login.
-    pub(crate) fn of(addresses: &[String]) -> Self {
-        let mut addresses: Vec<String> = addresses.iter().map(|address| normal(address)).collect();
+    /// Returns the origin of leases on the nodes with these addresses, which contain no login.
+    pub(crate) fn from_addresses(addresses: &[String]) -> Self {
+        let mut addresses: Vec<String> =
+            addresses.iter().map(|address| normalize(address)).collect();
         addresses.sort_unstable();
         let hash = hash(&addresses.join(" "));
         Self((hash >> 16 ^ hash) as u16)
@@ -26,22 +27,19 @@ impl Origin {
 
     /// Returns `token` with this origin's tag.
     pub(crate) fn tag(self, token: &str) -> String {
-        match (token.get(..TAG), token.get(END..)) {
-            (Some(random), Some(rest)) => {
-                format!(
-                    "{random}{:08x}{rest}",
-                    hash(random) ^ (u32::from(self.0) * TWICE)
-                )
-            }
-            _ => token.to_owned(),
-        }
+        let (Some(random), Some(rest)) = (token.get(..TAG_START), token.get(TAG_END..)) else {
+            return token.to_owned();
+        };
+
+        let tag = hash(random) ^ (u32::from(self.0) * TWICE);
+        format!("{random}{tag:08x}{rest}")
     }
 
-    /// The origin in a token. `None` for a token without a tag, as from the library or from an
-    /// earlier version. One in 65,536 of these seems to have one by chance.
-    pub(crate) fn in_token(token: &str) -> Option<Self> {
-        let tag = u32::from_str_radix(token.get(TAG..END)?, 16).ok()?;
-        let twice = tag ^ hash(token.get(..TAG)?);
+    /// Reads the origin from a token. Returns `None` for a token without a tag, such as one from
+    /// the library or an earlier version. One in 65,536 of those seems to have a tag by chance.
+    pub(crate) fn from_token(token: &str) -> Option<Self> {
+        let tag = u32::from_str_radix(token.get(TAG_START..TAG_END)?, 16).ok()?;
+        let twice = tag ^ hash(token.get(..TAG_START)?);
         twice
             .is_multiple_of(TWICE)
             .then_some(Self((twice / TWICE) as u16))
@@ -55,27 +53,29 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Two addresses of the same server, such as `valkey://A:6379/0` and `redis://a`, become the same
-/// text.
-fn normal(address: &str) -> String {
+/// Normalizes an address, so that two spellings of the same server, such as `valkey://A:6379/0`
+/// and `redis://a`, become the same text.
+fn normalize(address: &str) -> String {
     let (scheme, rest) = address.split_once("://").unwrap_or(("", address));
     let scheme = scheme
         .to_ascii_lowercase()
         .replace("valkey", "redis")
         .replace("rediss", "redis");
+
     let (hosts, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let port = if scheme.ends_with("+sentinel") {
+    let default_port = if scheme.ends_with("+sentinel") {
         ":26379"
     } else {
         ":6379"
     };
     let mut hosts: Vec<String> = hosts.split(',').map(str::to_ascii_lowercase).collect();
-    hosts.iter_mut().for_each(|host| {
-        if let Some(alone) = host.strip_suffix(port) {
+    for host in &mut hosts {
+        if let Some(alone) = host.strip_suffix(default_port) {
             host.truncate(alone.len());
         }
-    });
+    }
     hosts.sort_unstable();
+
     let path = path.trim_end_matches('/');
     format!(
         "{scheme}://{}{}",
@@ -84,7 +84,7 @@ fn normal(address: &str) -> String {
     )
 }
 
-/// FNV-1a, because it is the same in all versions of redsync.
+/// Hashes `text` with FNV-1a, whose result is the same in all versions of redsync.
 pub(crate) fn hash(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5, |hash, byte| {
         (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
@@ -92,8 +92,8 @@ pub(crate) fn hash(text: &str) -> u32 {
 }
 
 /// Where the tag begins and ends, in hexadecimal digits.
-const TAG: usize = 32;
-const END: usize = 40;
+const TAG_START: usize = 32;
+const TAG_END: usize = 40;
 
 /// Multiplying by this repeats a 16-bit number in both halves of 32 bits. Equal halves distinguish
 /// a tag from random digits.
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     fn origin(addresses: &[&str]) -> Origin {
-        Origin::of(
+        Origin::from_addresses(
             &addresses
                 .iter()
                 .map(ToString::to_string)
@@ -123,10 +123,10 @@ mod tests {
         for _ in 0..1_000 {
             let drawn = redsync::node::drawn_token(&owner, 1_785_312_345_678, true);
             let tagged = here.tag(drawn.as_str());
-            assert_eq!(Origin::in_token(&tagged), Some(here));
+            assert_eq!(Origin::from_token(&tagged), Some(here));
             assert_eq!(
-                (&tagged[..TAG], &tagged[END..]),
-                (&drawn.as_str()[..TAG], &drawn.as_str()[END..])
+                (&tagged[..TAG_START], &tagged[TAG_END..]),
+                (&drawn.as_str()[..TAG_START], &drawn.as_str()[TAG_END..])
             );
             assert_eq!(Token::from_text(&tagged).unwrap().owner(), Some("web-1:20"));
         }
@@ -136,16 +136,16 @@ mod tests {
     fn tokens_without_a_tag_are_of_unknown_origin() {
         let owner = OwnerLabel::new("web-1:20").unwrap();
         let seem_tagged =
-            (0..10_000).filter(|_| Origin::in_token(random_token(&owner).as_str()).is_some());
+            (0..10_000).filter(|_| Origin::from_token(random_token(&owner).as_str()).is_some());
         assert!(seem_tagged.count() < 5);
         for token in ["", "5f1c", "q1Zx+/b4u0r3o0B3m9nD3A==", &"ñ".repeat(40)] {
-            assert_eq!(Origin::in_token(token), None, "{token}");
+            assert_eq!(Origin::from_token(token), None, "{token}");
             assert_eq!(tagged_here(token), token);
         }
     }
 
     fn tagged_here(token: &str) -> String {
-        if token.len() < END {
+        if token.len() < TAG_END {
             origin(&["redis://a"]).tag(token)
         } else {
             token.to_owned()

@@ -1,4 +1,5 @@
-//! Waits for password files that a sidecar or an agent has yet to write.
+//! Waits for password files that a sidecar or an agent has yet to write. It polls the files until a
+//! majority of the nodes have theirs, or the time is up.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -14,23 +15,26 @@ use crate::report::Report;
 
 /// Waits until a majority of `urls` have their files, or until `limit`. Returns how long that took.
 pub(crate) async fn wait(urls: &[String], limit: Option<Duration>, report: &Report) -> Duration {
-    let (began, mut waited) = (Instant::now(), Duration::ZERO);
+    let began = Instant::now();
+    let mut waited = Duration::ZERO;
     let files: Vec<Vec<PathBuf>> = urls
         .iter()
         .map(|url| RedisNode::password_files(url))
         .collect();
+
     loop {
         let late = urls
             .iter()
             .zip(&files)
             .filter(|(_, files)| files.iter().any(is_missing));
         let late: Vec<String> = late.map(|(url, _)| redacted(url)).collect();
-        let left = limit.map_or(POLL, |limit| limit.saturating_sub(waited));
+        let left = limit.map_or(POLL_INTERVAL, |limit| limit.saturating_sub(waited));
         if urls.len() - late.len() >= Quorum::majority_of(urls.len()) || left.is_zero() {
             return waited;
         }
+
         if waited.is_zero() {
-            // Leaves the path out, because a password may stand there by mistake.
+            // Leave out the path, because it may be a password that was put there by mistake.
             let message = format!(
                 "waiting for the password file of {}, which is missing or empty",
                 late.join(", ")
@@ -42,12 +46,14 @@ pub(crate) async fn wait(urls: &[String], limit: Option<Duration>, report: &Repo
                 report.warning("waiting", &message);
             }
         }
-        sleep(left.min(POLL)).await;
+
+        sleep(left.min(POLL_INTERVAL)).await;
         waited = began.elapsed();
     }
 }
 
-/// Any other fault does not pass by itself, and the attempt reports it.
+/// Returns true if the file is absent or empty. Waiting does not fix any other fault, and the lock
+/// attempt reports it.
 fn is_missing(path: &PathBuf) -> bool {
     match fs::metadata(path) {
         Ok(file) => file.is_file() && file.len() == 0,
@@ -55,4 +61,4 @@ fn is_missing(path: &PathBuf) -> bool {
     }
 }
 
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -11,30 +11,33 @@ use crate::text::variables;
 pub(crate) const VARIABLE: &str = "REDSYNC_PREFIX";
 const INHERITED: &str = "REDSYNC_INHERITED_PREFIX";
 
-pub(crate) fn of(given: &Global) -> Option<String> {
+/// Returns the prefix that the user has chosen, or else the inherited one.
+pub(crate) fn get(given: &Global) -> Option<String> {
     own(given).or_else(inherited)
 }
 
-/// The prefix that the user has chosen for this very command.
+/// Returns the prefix that the user has chosen for this very command.
 pub(crate) fn own(given: &Global) -> Option<String> {
-    given.prefix.clone().or_else(of_user)
+    given.prefix.clone().or_else(from_user_variable)
 }
 
-/// The variables to set for the command of `run`.
+/// Returns the variables to set for the command that `run` starts.
 pub(crate) fn for_command(given: &Global) -> Vec<(&'static str, Option<String>)> {
     match &given.prefix {
-        Some(prefix) if of_user().is_none() => [VARIABLE, INHERITED]
+        Some(prefix) if from_user_variable().is_none() => [VARIABLE, INHERITED]
             .map(|name| (name, Some(prefix.clone())))
             .into(),
         _ => Vec::new(),
     }
 }
 
-fn of_user() -> Option<String> {
+/// Returns REDSYNC_PREFIX, unless an enclosing `run` has set it.
+fn from_user_variable() -> Option<String> {
     variables::read(VARIABLE).filter(|_| inherited().is_none())
 }
 
-/// The prefix that an enclosing `run` has set. It is not trimmed, because `--prefix` is not.
+/// Returns the prefix that an enclosing `run` has set. It is not trimmed, because `--prefix` is
+/// not.
 fn inherited() -> Option<String> {
     env::var(VARIABLE)
         .ok()

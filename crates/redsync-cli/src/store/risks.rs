@@ -2,7 +2,7 @@
 //! the first time, and again when it changes.
 //!
 //! cron mails all output, and people ignore a warning that comes every minute. For each subject
-//! with a risk, a file beside the user's store has the hashes of the warnings printed. If redsync
+//! with a risk, a file beside the user's store holds the hashes of the warnings printed. If redsync
 //! cannot write there, it warns each time.
 
 use std::collections::BTreeSet;
@@ -18,29 +18,26 @@ pub(crate) fn report(kind: &str, subject: &str, risks: &[String], report: &Repor
     report_known(kind, subject, risks, true, report);
 }
 
-/// As [`report()`]. If `are_all` is false, as while a node is down, a recorded risk that is not in
-/// `risks` stays recorded.
+/// Works like [`report()`]. If `is_complete` is false, as while a node is down, a recorded risk
+/// that is not in `risks` stays recorded.
 pub(crate) fn report_known(
     kind: &str,
     subject: &str,
     risks: &[String],
-    are_all: bool,
+    is_complete: bool,
     report: &Report,
 ) {
     let reported = if report.quiet {
-        record(&format!("{kind} {subject}"), risks, are_all)
+        record(&format!("{kind} {subject}"), risks, is_complete)
     } else {
         None
     };
-    let is_new = |risk: &&String| {
-        reported
-            .as_ref()
-            .is_none_or(|reported| !reported.contains(&line_of(risk)))
-    };
-    risks
-        .iter()
-        .filter(is_new)
-        .for_each(|risk| report.warning(kind, risk));
+
+    for risk in risks {
+        if is_unreported(reported.as_deref(), risk) {
+            report.warning(kind, risk);
+        }
+    }
 }
 
 /// A warning that does not quote its cause, because that may be secret.
@@ -50,7 +47,7 @@ pub(crate) struct Warning {
     pub(crate) cause: String,
 }
 
-/// As [`report()`], but a warning also counts as new if its cause has changed.
+/// Works like [`report()`], but a warning also counts as new if its cause has changed.
 pub(crate) fn report_warnings(kind: &str, subject: &str, warnings: &[Warning], report: &Report) {
     let risks: Vec<String> = warnings
         .iter()
@@ -63,48 +60,57 @@ pub(crate) fn report_warnings(kind: &str, subject: &str, warnings: &[Warning], r
     };
 
     for (warning, risk) in warnings.iter().zip(&risks) {
-        if reported
-            .as_ref()
-            .is_none_or(|reported| !reported.contains(&line_of(risk)))
-        {
+        if is_unreported(reported.as_deref(), risk) {
             report.warning(kind, &warning.message);
         }
     }
 }
 
-/// True if a message about `risk`, the only one of its `kind` that `subject` has, is to be printed.
+/// Returns true if a message about `risk` should be printed. `risk` is the only one of its `kind`
+/// that `subject` has.
 pub(crate) fn is_new(kind: &str, subject: &str, risk: &str, report: &Report) -> bool {
     let reported = if report.quiet {
         record(&format!("{kind} {subject}"), &[risk.to_owned()], true)
     } else {
         None
     };
-    reported.is_none_or(|reported| !reported.contains(&line_of(risk)))
+    is_unreported(reported.as_deref(), risk)
 }
 
-/// Records `risks`, and returns the last record.
-fn record(subject: &str, risks: &[String], are_all: bool) -> Option<String> {
+/// Returns true unless the previous record, if there is one, lists `risk`.
+fn is_unreported(record: Option<&str>, risk: &str) -> bool {
+    record.is_none_or(|record| !record.contains(&record_line(risk)))
+}
+
+/// Records `risks`, and returns the previous record.
+fn record(subject: &str, risks: &[String], is_complete: bool) -> Option<String> {
     let name = format!("risks/{:08x}", hash(subject));
     if risks.is_empty() {
-        let _ = fs::remove_file(
-            LocalStore::directory_of_this_user()
-                .filter(|_| are_all)?
-                .join(name),
-        );
+        let directory = LocalStore::existing_user_directory()?;
+        if is_complete {
+            let _ = fs::remove_file(directory.join(name));
+        }
         return None;
     }
-    let path = LocalStore::of_this_user(&Report::new(false, true))
+
+    let path = LocalStore::for_this_user(&Report::new(false, true))
         .ok()?
         .directory()
         .join(name);
     let last = fs::read_to_string(&path).ok();
+
     let kept = last
         .iter()
-        .filter(|_| !are_all)
+        .filter(|_| !is_complete)
         .flat_map(|last| last.split_inclusive('\n'))
         .map(str::to_owned);
-    let lines: BTreeSet<String> = risks.iter().map(|risk| line_of(risk)).chain(kept).collect();
+    let lines: BTreeSet<String> = risks
+        .iter()
+        .map(|risk| record_line(risk))
+        .chain(kept)
+        .collect();
     let present = lines.into_iter().collect();
+
     if last.as_ref() != Some(&present) {
         let _ = DirBuilder::new().mode(0o700).create(path.parent()?);
         let _ = fs::write(path, present);
@@ -112,6 +118,6 @@ fn record(subject: &str, risks: &[String], are_all: bool) -> Option<String> {
     last
 }
 
-fn line_of(risk: &str) -> String {
+fn record_line(risk: &str) -> String {
     format!("{:08x}\n", hash(risk))
 }

@@ -1,7 +1,7 @@
 //! The settings on which all clients of the same nodes must agree.
 //!
 //! Each comes from its option, else from its variable, else from an enclosing `run`, else from the
-//! file of nodes. A line of the file looks like the variable, and counts only if the nodes are from
+//! nodes file. A line in the file looks like the variable, and counts only if the nodes are from
 //! that file.
 
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::store::nodes_file::NodesFile;
 use crate::store::{prefix, risks};
 use crate::text::{duration, variables};
 
-/// `None` stands for the default.
+/// The shared settings. `None` stands for the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
     pub(crate) prefix: Option<String>,
@@ -34,7 +34,8 @@ const MAX_EXPIRY: &str = "REDSYNC_MAX_EXPIRY";
 const CONFIRM_GRANTS: &str = "REDSYNC_CONFIRM_GRANTS";
 
 impl Settings {
-    /// The settings for `nodes`. Warns if they differ from what the file says about the same nodes.
+    /// Returns the settings for `nodes`. Warns if they differ from what the file says about the
+    /// same nodes.
     pub(crate) fn of(given: &Global, nodes: &Nodes, report: &Report) -> Result<Self, Failure> {
         let own = Self::without_file(given)?;
         match nodes {
@@ -47,7 +48,7 @@ impl Settings {
                 Ok(settings)
             }
             Nodes::Urls(urls, source) => {
-                if let Some(file) = NodesFile::naming(urls) {
+                if let Some(file) = NodesFile::find_matching(urls) {
                     let why = format!("; the file's settings do not apply to nodes from {source}");
                     own.warn_of_differences(&file, &why, report);
                 }
@@ -60,16 +61,16 @@ impl Settings {
     fn without_file(given: &Global) -> Result<Self, Failure> {
         let is_on = |switch| switch == Switch::On;
         let mut own = Self {
-            prefix: prefix::of(given),
+            prefix: prefix::get(given),
             restart_guard: given.restart_guard.map(is_on),
             max_expiry: given.max_expiry,
             confirm_grants: None,
         };
-        for (name, _) in own
-            .in_words()
-            .into_iter()
-            .filter(|(_, value)| value.is_none())
-        {
+
+        for (name, current) in own.entries() {
+            if current.is_some() {
+                continue;
+            }
             let Some(value) = variables::read(name) else {
                 continue;
             };
@@ -80,7 +81,8 @@ impl Settings {
                 })
             })?;
         }
-        let inherited = Inherited::by(given).map(|inherited| Self {
+
+        let inherited = Inherited::for_args(given).map(|inherited| Self {
             restart_guard: inherited.restart_guard.map(is_on),
             max_expiry: inherited.max_expiry,
             ..Self::default()
@@ -88,7 +90,7 @@ impl Settings {
         Ok(own.or(&inherited.unwrap_or_default()))
     }
 
-    /// Sets the one of [`NAMES`] that is called `name`.
+    /// Parses `value` into the setting `name`, which is one of [`NAMES`].
     pub(crate) fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let is_on = || match Switch::from_str(value, true) {
             Ok(switch) => Ok(Some(switch == Switch::On)),
@@ -103,7 +105,7 @@ impl Settings {
         Ok(())
     }
 
-    /// These settings, with those of `other` in place of defaults.
+    /// Returns these settings, with those of `other` in place of defaults.
     pub(crate) fn or(self, other: &Self) -> Self {
         Self {
             prefix: self.prefix.or_else(|| other.prefix.clone()),
@@ -113,7 +115,7 @@ impl Settings {
         }
     }
 
-    /// A client with these settings.
+    /// Returns a client builder with these settings.
     pub(crate) fn builder(&self) -> Builder {
         let mut builder =
             redsync::Redsync::builder().prefix(self.prefix.as_deref().unwrap_or_default());
@@ -129,22 +131,27 @@ impl Settings {
         builder
     }
 
-    /// `settings: REDSYNC_PREFIX="prod:"`, if the file of `nodes` has any. The user may not know of
-    /// those.
+    /// Returns a line such as `settings: REDSYNC_PREFIX="prod:"` if the nodes file has any
+    /// settings, because the user may not know about them.
     pub(crate) fn summary(&self, nodes: &Nodes) -> Option<String> {
         let Nodes::Urls(_, Source::File(file)) = nodes else {
             return None;
         };
-        let set = self
-            .in_words()
+
+        if file.settings == Self::default() {
+            return None;
+        }
+
+        let assignments: Vec<String> = self
+            .entries()
             .into_iter()
-            .filter_map(|(name, value)| Some(format!("{name}={}", value?)));
-        (file.settings != Self::default())
-            .then(|| format!("settings: {}", set.collect::<Vec<_>>().join(", ")))
+            .filter_map(|(name, value)| Some(format!("{name}={}", value?)))
+            .collect();
+        Some(format!("settings: {}", assignments.join(", ")))
     }
 
-    /// Each name with its value, as the file could have it.
-    fn in_words(&self) -> [(&'static str, Option<String>); 4] {
+    /// Returns each name with its value, written as in the nodes file.
+    fn entries(&self) -> [(&'static str, Option<String>); 4] {
         let switch = |is_on: bool| if is_on { "on" } else { "off" }.to_owned();
         [
             (
@@ -162,12 +169,12 @@ impl Settings {
 
     fn warn_of_differences(&self, file: &NodesFile, why: &str, report: &Report) {
         let path = file.path.display();
-        for ((name, own), (_, agreed)) in self.in_words().into_iter().zip(file.settings.in_words())
-        {
+        for ((name, own), (_, agreed)) in self.entries().into_iter().zip(file.settings.entries()) {
             let Some(agreed) = agreed.filter(|agreed| own.as_deref().unwrap_or("\"\"") != agreed)
             else {
                 continue;
             };
+
             let own = own.unwrap_or_else(|| "the default".to_owned());
             let message = format!(
                 "{path} has {name}={agreed}, but this call uses {own}, so it may hold a lock beside other callers{why}"

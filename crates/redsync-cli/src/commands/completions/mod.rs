@@ -1,5 +1,6 @@
-//! Completion scripts. After the lock's name, `redsync run`, `lead` and `once` complete a command
-//! as the shell would.
+//! `completions`: prints a completion script. clap_complete generates it, and this module patches
+//! it so that `redsync run`, `lead` and `once` complete a command after the lock's name, as the
+//! shell would.
 
 use std::fmt::Write;
 
@@ -20,11 +21,12 @@ pub(crate) fn completions(shell: Shell) -> Result<Exit, Failure> {
 }
 
 fn bash() -> String {
-    let script = generated(shells::Bash);
+    let script = generate_script(shells::Bash);
     // The last lines register the function that completes.
     let Some((functions, registration)) = script.rsplit_once("\nif [[") else {
         return script;
     };
+
     let registration = registration.replace("-F _redsync ", "-F _redsync_or_command ");
     let run = include_str!("run.bash").replace(WITH_VALUES, &options_with_values("|"));
     format!("{functions}{run}\nif [[{registration}")
@@ -34,22 +36,23 @@ fn zsh() -> String {
     // `*:::` passes only the words after the command's first one, so the script puts that word back
     // in front. Directly after a `--`, it passes the first word too.
     let command = "'*::command -- The command and its arguments:_default'";
-    generated(shells::Zsh).replace(command, include_str!("run.zsh").trim_end())
+    generate_script(shells::Zsh).replace(command, include_str!("run.zsh").trim_end())
 }
 
 fn fish() -> String {
     let run = include_str!("run.fish").replace(WITH_VALUES, &options_with_values(" "));
-    generated(shells::Fish) + &run
+    generate_script(shells::Fish) + &run
 }
 
-fn generated(shell: impl Generator) -> String {
+fn generate_script(shell: impl Generator) -> String {
     // Renders into memory, because clap_complete panics if it cannot write.
     let mut script = Vec::new();
     generate(shell, &mut Cli::command(), "redsync", &mut script);
     String::from_utf8_lossy(&script).into_owned()
 }
 
-/// The options of `run`, `lead` and `once` that take a value. `once` has all options of the others.
+/// Returns the options of `run`, `lead` and `once` that take a value. `once` has all options of the
+/// others.
 fn options_with_values(separator: &str) -> String {
     let mut all = Cli::command();
     all.build();
@@ -57,6 +60,7 @@ fn options_with_values(separator: &str) -> String {
         .find_subcommand("once")
         .into_iter()
         .flat_map(Command::get_opts);
+
     let mut options = String::new();
     for argument in arguments.filter(|argument| argument.get_action().takes_values()) {
         if let Some(short) = argument.get_short() {
@@ -66,6 +70,7 @@ fn options_with_values(separator: &str) -> String {
             let _ = write!(options, "{separator}--{long}");
         }
     }
+
     options.split_off(separator.len())
 }
 

@@ -44,13 +44,14 @@ impl Target {
                     .map(|url| Self::open(url.trim()).map_err(|failure| source.locate(failure)))
                     .collect();
             }
-            Nodes::Machine => LocalStore::of_this_machine(),
+            Nodes::Machine => LocalStore::for_this_machine(),
             Nodes::User => {
-                let store = LocalStore::of_this_user(report)?;
+                let store = LocalStore::for_this_user(report)?;
                 let node = SqliteNode::new(&store.path);
                 (store, node)
             }
         };
+
         let redsync = Redsync::new(node)?;
         Ok(vec![Self::Store {
             name: store.to_string(),
@@ -73,12 +74,12 @@ impl Target {
         }
     }
 
-    /// True if this node can fail over to another server.
+    /// Returns true if this node can fail over to another server.
     pub(crate) fn may_fail_over(&self) -> bool {
         matches!(self, Self::Server(node) if node.may_fail_over())
     }
 
-    /// Connects, and examines the node for at most [`LIMIT`].
+    /// Connects, and examines the node for at most [`EXAMINE_TIMEOUT`].
     pub(crate) async fn check(
         self,
         expiry: Expiry,
@@ -87,20 +88,24 @@ impl Target {
     ) -> Checkup {
         match self {
             Self::Server(node) => {
-                // Connecting has a time-out of its own.
+                // Connecting has a timeout of its own.
                 if let Some(connecting) = node.connecting(None)
                     && let Err(fault) = connecting.await
                 {
                     return Checkup::failed(node.to_string(), fault.into());
                 }
-                let examined =
-                    tokio::time::timeout(LIMIT, node.examine(expiry, max_expiry, restart_guard))
-                        .await;
+
+                let examined = tokio::time::timeout(
+                    EXAMINE_TIMEOUT,
+                    node.examine(expiry, max_expiry, restart_guard),
+                )
+                .await;
                 match examined {
-                    Ok(Ok(examination)) => Checkup::of_server(node.to_string(), examination),
+                    Ok(Ok(examination)) => Checkup::from_server(node.to_string(), examination),
                     Ok(Err(fault)) => Checkup::failed(node.to_string(), fault.into()),
                     Err(_) => {
-                        let message = format!("it stopped answering, and was given {LIMIT:?}");
+                        let message =
+                            format!("it stopped answering, and was given {EXAMINE_TIMEOUT:?}");
                         Checkup::failed(
                             node.to_string(),
                             Finding::new(Severity::Error, "timeout", message),
@@ -112,38 +117,36 @@ impl Target {
                 name,
                 path,
                 redsync,
-            } => match take_a_lock(&redsync).await {
-                Ok(()) => Checkup::of_store(name, &path),
-                Err(error) => Checkup::failed(
-                    name,
-                    match error.nodes() {
+            } => match take_test_lock(&redsync).await {
+                Ok(()) => Checkup::from_store(name, &path),
+                Err(error) => {
+                    let finding = match error.nodes() {
                         [NodeError::Failed { source, .. }] => source.clone().into(),
                         _ => Finding::new(Severity::Error, "failed", error.to_string()),
-                    },
-                ),
+                    };
+                    Checkup::failed(name, finding)
+                }
             },
         }
     }
 }
 
-/// Takes a lock of its own in a store, and releases it. A store may be read-only or full.
-async fn take_a_lock(redsync: &Redsync) -> Result<(), Error> {
+/// Takes and releases a test lock in a store, because the store may be read-only or full.
+async fn take_test_lock(redsync: &Redsync) -> Result<(), Error> {
     redsync.check_nodes().await?;
+
     let mutex = redsync
         .mutex(format!("redsync-doctor:{}", std::process::id()))
-        .renew(false);
-    match mutex
-        .timeout_factor(nodes::LOCAL_TIMEOUT_FACTOR)
-        .try_lock()
-        .await?
-    {
+        .renew(false)
+        .timeout_factor(nodes::LOCAL_TIMEOUT_FACTOR);
+    match mutex.try_lock().await? {
         Some(guard) => guard.unlock().await,
         None => Ok(()),
     }
 }
 
 /// An examination takes some 15 round trips, and a request may take 400 ms by default.
-const LIMIT: Duration = Duration::from_secs(6);
+const EXAMINE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// What is known about a node.
 pub(crate) struct Checkup {
@@ -159,11 +162,11 @@ pub(crate) struct Checkup {
     /// For the text output: version, uptime, and so on.
     facts: Vec<String>,
     /// The same for `--json`.
-    facts_in_json: Value,
+    json_facts: Value,
 }
 
 impl Checkup {
-    fn of_server(node: String, examination: Examination) -> Self {
+    fn from_server(node: String, examination: Examination) -> Self {
         let Examination {
             server,
             run_id,
@@ -173,12 +176,13 @@ impl Checkup {
             ..
         } = examination;
         let round_trip = round_trip.as_secs_f64() * 1000.0;
-        let facts_in_json = json!({
+        let json_facts = json!({
             "server": server,
             "uptime_ms": uptime.map(millis),
             "round_trip_ms": (round_trip * 1000.0).round() / 1000.0,
             "clock_ahead_ms": clock_ahead_micros.map(|micros| micros / 1000),
         });
+
         let uptime = uptime.map(|uptime| format!("up {}", in_words(uptime)));
         let facts = [server, uptime, Some(format!("{round_trip:.1} ms"))];
         Self {
@@ -189,11 +193,11 @@ impl Checkup {
             withheld_for: examination.withheld_for,
             findings: examination.findings,
             facts: facts.into_iter().flatten().collect(),
-            facts_in_json,
+            json_facts,
         }
     }
 
-    fn of_store(node: String, path: &Path) -> Self {
+    fn from_store(node: String, path: &Path) -> Self {
         let file = fs::metadata(path).ok();
         let mode = file
             .as_ref()
@@ -202,8 +206,9 @@ impl Checkup {
         let free = disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         let facts = [
             mode.as_ref().map(|mode| format!("mode {mode}")),
-            free.map(in_bytes),
+            free.map(format_free_space),
         ];
+
         let is_full = free.is_some_and(|free| free < STORE_SIZE);
         let full = is_full.then(|| {
             let message = "its disk is almost full, so it may refuse new locks";
@@ -213,6 +218,7 @@ impl Checkup {
             let message = format!("it {}", on_a_network(&system));
             Finding::new(Severity::Warning, "network_disk", message).with_fix(ON_A_LOCAL_DISK)
         });
+
         Self {
             identity: file.map_or_else(
                 || node.clone(),
@@ -224,7 +230,7 @@ impl Checkup {
             withheld_for: None,
             findings: full.into_iter().chain(shared).collect(),
             facts: facts.into_iter().flatten().collect(),
-            facts_in_json: json!({ "mode": mode, "free_bytes": free }),
+            json_facts: json!({ "mode": mode, "free_bytes": free }),
         }
     }
 
@@ -237,7 +243,7 @@ impl Checkup {
             withheld_for: None,
             findings: vec![finding],
             facts: Vec::new(),
-            facts_in_json: json!({}),
+            json_facts: json!({}),
         }
     }
 
@@ -247,27 +253,27 @@ impl Checkup {
             .sort_by_key(|finding| Reverse(finding.severity));
     }
 
-    /// How bad the worst finding is.
+    /// Returns the severity of the worst finding.
     pub(crate) fn severity(&self) -> Option<Severity> {
         self.findings.first().map(|finding| finding.severity)
     }
 
-    /// What a person has to change before the node can grant locks.
+    /// Returns what a person has to change before the node can grant locks.
     pub(crate) fn remedy(&self) -> Option<Remedy> {
         self.findings.iter().find_map(|finding| finding.remedy)
     }
 
-    /// True if the node grants locks that count, now or once `withheld_for` is over.
+    /// Returns true if the node grants locks that count, now or once `withheld_for` is over.
     pub(crate) fn keeps_locks(&self) -> bool {
         self.severity() < Some(Severity::Error)
     }
 
-    pub(crate) fn in_json(&self) -> Value {
-        let mut object = self.facts_in_json.clone();
+    pub(crate) fn to_json(&self) -> Value {
+        let mut object = self.json_facts.clone();
         object["node"] = json!(self.node);
         object["keeps_locks"] = json!(self.keeps_locks());
         object["withheld_for_ms"] = json!(self.withheld_for.map(millis));
-        object["findings"] = self.findings.iter().map(finding_in_json).collect();
+        object["findings"] = self.findings.iter().map(finding_to_json).collect();
         object
     }
 }
@@ -278,27 +284,33 @@ impl fmt::Display for Checkup {
         if !self.facts.is_empty() {
             write!(f, " ({})", self.facts.join(", "))?;
         }
+
         if self.findings.is_empty() {
             return f.write_str(": ok");
         }
-        self.findings
-            .iter()
-            .try_for_each(|finding| write!(f, "\n{}", finding_in_text(finding)))
+        for finding in &self.findings {
+            write!(f, "\n{}", finding_to_text(finding))?;
+        }
+        Ok(())
     }
 }
 
-pub(crate) fn finding_in_text(finding: &Finding) -> String {
+pub(crate) fn finding_to_text(finding: &Finding) -> String {
     let fix = finding
         .fix
         .as_ref()
         .map(|fix| format!("\n    fix: {fix}"))
         .unwrap_or_default();
-    format!("  {}: {}{fix}", name(finding.severity), finding.message)
+    format!(
+        "  {}: {}{fix}",
+        severity_name(finding.severity),
+        finding.message
+    )
 }
 
-pub(crate) fn finding_in_json(finding: &Finding) -> Value {
+pub(crate) fn finding_to_json(finding: &Finding) -> Value {
     json!({
-        "severity": name(finding.severity),
+        "severity": severity_name(finding.severity),
         "kind": finding.kind,
         "message": finding.message,
         "fix": finding.fix,
@@ -306,7 +318,7 @@ pub(crate) fn finding_in_json(finding: &Finding) -> Value {
     })
 }
 
-const fn name(severity: Severity) -> &'static str {
+const fn severity_name(severity: Severity) -> &'static str {
     match severity {
         Severity::Note => "note",
         Severity::Warning => "warning",
@@ -317,8 +329,8 @@ const fn name(severity: Severity) -> &'static str {
 /// What a new store reserves on its disk, rounded up.
 const STORE_SIZE: u64 = 2_000_000;
 
-/// `812 MB free`, `12 GB free`.
-fn in_bytes(free: u64) -> String {
+/// Formats the free disk space: `812 MB free`, `12 GB free`.
+fn format_free_space(free: u64) -> String {
     match free / 1_000_000 {
         megabytes @ 0..10_000 => format!("{megabytes} MB free"),
         megabytes => format!("{} GB free", megabytes / 1000),

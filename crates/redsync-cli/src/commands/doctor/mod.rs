@@ -1,6 +1,6 @@
-//! `doctor`: whether clients can take locks on the nodes, and what to change. It checks all nodes
-//! at once (`checkup`), compares their identities and clocks, and derives a verdict by the majority
-//! rule.
+//! `doctor`: reports whether clients can take locks on the nodes, and what to change. It checks all
+//! nodes at once (`checkup`), compares their identities and clocks, and derives a verdict by the
+//! majority rule.
 
 mod checkup;
 
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::cli::Global;
-use crate::commands::doctor::checkup::{Checkup, Target, finding_in_json, finding_in_text};
+use crate::commands::doctor::checkup::{Checkup, Target, finding_to_json, finding_to_text};
 use crate::exit::Exit;
 use crate::report::{Failure, Report, millis};
 use crate::store::nodes::{self, Nodes, Source};
@@ -33,6 +33,7 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
     };
     let settings = Settings::of(given, &named, report)?;
     let targets = Target::all(&named, report)?;
+
     // The same defaults as for a lock.
     let may_fail_over = targets.iter().any(Target::may_fail_over);
     let restart_guard = settings
@@ -47,6 +48,8 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
         .map(Expiry::new)
         .transpose()
         .map_err(Error::from)?;
+
+    // Check all nodes at once, then restore their order.
     let check = |(number, target): (usize, Target)| async move {
         (
             number,
@@ -63,8 +66,9 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
     if nodes.iter().any(|node| !node.is_store) {
         this_machine.extend(fast_slewing(&chrony_settings()));
     }
+
     let (mut exit, verdict) = if has_duplicates {
-        refused()
+        duplicates_verdict()
     } else {
         verdict(&nodes)
     };
@@ -79,7 +83,7 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
 
     // A suspect line may be intended, so it does not change the exit code.
     let suspect_lines = match &named {
-        Nodes::Urls(_, Source::File(file)) => file.findings_of_suspect_lines(),
+        Nodes::Urls(_, Source::File(file)) => file.suspect_line_findings(),
         _ => Vec::new(),
     };
     let has_warnings = exit != Exit::Success || !suspect_lines.is_empty();
@@ -92,7 +96,7 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
             .map(|source| format!("nodes from {source}"))
             .chain(settings.summary(&named));
         let heading: String = heading.map(|line| line + "\n").collect();
-        let text = heading + &in_text(&nodes, &this_machine, &verdict, report.quiet);
+        let text = heading + &to_text(&nodes, &this_machine, &verdict, report.quiet);
         report.result(text, || {
             json!({
                 "can_lock": matches!(exit, Exit::Success | Exit::Failure),
@@ -104,36 +108,38 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
                     "max_expiry_ms": settings.max_expiry.map(millis),
                     "confirm_grants": settings.confirm_grants,
                 },
-                "nodes": nodes.iter().map(Checkup::in_json).collect::<Value>(),
-                "findings": this_machine.iter().map(finding_in_json).collect::<Value>(),
+                "nodes": nodes.iter().map(Checkup::to_json).collect::<Value>(),
+                "findings": this_machine.iter().map(finding_to_json).collect::<Value>(),
             })
         })?;
     }
     Ok(exit)
 }
 
-/// With `quiet`, leaves out everything that is no warning.
-fn in_text(nodes: &[Checkup], this_machine: &[Finding], verdict: &str, quiet: bool) -> String {
+/// Formats the results. With `quiet`, shows only warnings and errors.
+fn to_text(nodes: &[Checkup], this_machine: &[Finding], verdict: &str, quiet: bool) -> String {
     let is_shown = |node: &&Checkup| !quiet || node.severity() >= Some(Severity::Warning);
     let mut blocks: Vec<String> = nodes
         .iter()
         .filter(is_shown)
         .map(ToString::to_string)
         .collect();
+
     let mut findings = this_machine
         .iter()
         .filter(|finding| !quiet || finding.severity >= Severity::Warning)
         .peekable();
     if findings.peek().is_some() {
         blocks.push("this machine".to_owned());
-        blocks.extend(findings.map(finding_in_text));
+        blocks.extend(findings.map(finding_to_text));
     }
+
     blocks.push(verdict.to_owned());
     blocks.join("\n")
 }
 
-/// Every other command refuses to work with such nodes.
-fn refused() -> (Exit, String) {
+/// Returns the verdict if a server is listed twice. Every other command refuses such nodes.
+fn duplicates_verdict() -> (Exit, String) {
     (
         Exit::Usage,
         "no lock can be taken: a server is listed twice".to_owned(),
@@ -142,7 +148,8 @@ fn refused() -> (Exit, String) {
 
 /// Returns the exit code, and whether clients can take locks.
 fn verdict(nodes: &[Checkup]) -> (Exit, String) {
-    let (total, majority) = (nodes.len(), Quorum::majority_of(nodes.len()));
+    let total = nodes.len();
+    let majority = Quorum::majority_of(total);
     let able: Vec<&Checkup> = nodes.iter().filter(|node| node.keeps_locks()).collect();
     let count = match total {
         1 if nodes.iter().all(|node| node.is_store) => {
@@ -154,6 +161,7 @@ fn verdict(nodes: &[Checkup]) -> (Exit, String) {
             able.len()
         ),
     };
+
     let mut waits: Vec<Duration> = able
         .iter()
         .map(|node| node.withheld_for.unwrap_or_default())
@@ -173,14 +181,12 @@ fn verdict(nodes: &[Checkup]) -> (Exit, String) {
             let is_fine = nodes
                 .iter()
                 .all(|node| node.severity() < Some(Severity::Warning));
-            (
-                if is_fine {
-                    Exit::Success
-                } else {
-                    Exit::Failure
-                },
-                count,
-            )
+            let exit = if is_fine {
+                Exit::Success
+            } else {
+                Exit::Failure
+            };
+            (exit, count)
         }
         Some(wait) => {
             let wait = in_words(wait);
@@ -192,7 +198,7 @@ fn verdict(nodes: &[Checkup]) -> (Exit, String) {
     }
 }
 
-/// What a person has to change first, if the nodes that need no change are no majority.
+/// Returns what a person has to change first, if the nodes that need no change are not a majority.
 fn remedy(nodes: &[Checkup]) -> Option<Remedy> {
     Remedy::of_too_many(
         nodes.iter().filter_map(Checkup::remedy),
@@ -229,14 +235,17 @@ fn compare_clocks(nodes: &mut [Checkup]) -> Option<Finding> {
     const TOLERANCE: i64 = 1_000_000;
     const FIX: &str = "synchronise the clocks (NTP)";
     let difference = |ahead: i64| in_words(Duration::from_micros(ahead.unsigned_abs()));
+
     let clocks: Vec<i64> = nodes
         .iter()
         .filter_map(|node| node.clock_ahead_micros)
         .collect();
-    let (first, last) = (*clocks.iter().min()?, *clocks.iter().max()?);
+    let first = *clocks.iter().min()?;
+    let last = *clocks.iter().max()?;
     let is_off = |ahead: i64| ahead.saturating_abs() > TOLERANCE;
-    if clocks.len() > 1 && is_off(first) && is_off(last) && last.saturating_sub(first) <= TOLERANCE
-    {
+
+    let nodes_agree = clocks.len() > 1 && last.saturating_sub(first) <= TOLERANCE;
+    if nodes_agree && is_off(first) && is_off(last) {
         let side = if first > 0 { "behind" } else { "ahead of" };
         let message = format!(
             "its clock is {} {side} all nodes: locks work, but `status` shows wrong times",
@@ -244,6 +253,7 @@ fn compare_clocks(nodes: &mut [Checkup]) -> Option<Finding> {
         );
         return Some(Finding::new(Severity::Note, "clock", message).with_fix(FIX));
     }
+
     for node in nodes {
         let Some(ahead) = node.clock_ahead_micros.filter(|ahead| is_off(*ahead)) else {
             continue;
@@ -283,8 +293,9 @@ fn chrony_settings() -> String {
 fn fast_slewing(settings: &str) -> Option<Finding> {
     // The drift allowance is 1 %. The clocks of a client and a node may be off in opposite
     // directions.
-    const MOST: f64 = 5_000.0;
-    const USUAL: f64 = 83_333.0;
+    const MAX_SAFE_PPM: f64 = 5_000.0;
+    const CHRONY_DEFAULT_PPM: f64 = 83_333.0;
+
     let lines = settings
         .lines()
         .map(str::trim)
@@ -293,17 +304,21 @@ fn fast_slewing(settings: &str) -> Option<Finding> {
         .filter(|line| !line.starts_with(['#', '!', ';', '%']))
         .peekable();
     lines.peek()?;
+
     let mut rates = lines.filter_map(|line| {
         let (name, rate) = line.split_once(char::is_whitespace)?;
-        name.eq_ignore_ascii_case("maxslewrate")
-            .then(|| rate.trim().parse().ok())?
+        if !name.eq_ignore_ascii_case("maxslewrate") {
+            return None;
+        }
+        rate.trim().parse().ok()
     });
-    let rate: f64 = rates.next_back().unwrap_or(USUAL);
+    let rate: f64 = rates.next_back().unwrap_or(CHRONY_DEFAULT_PPM);
+
     let message = format!(
         "chrony may correct its clock by {:.1} %, and locks allow for 1 %: a lock may end too late here",
         rate / 10_000.0
     );
-    (rate > MOST)
+    (rate > MAX_SAFE_PPM)
         .then(|| Finding::new(Severity::Note, "slewing", message).with_fix("set maxslewrate 4000"))
 }
 
