@@ -98,8 +98,8 @@ pub(crate) enum Exit {
 }
 
 impl Exit {
-    /// The exit for an error of the library.
-    pub(crate) fn of(error: &Error) -> Self {
+    /// Returns the exit for a library error.
+    pub(crate) fn from_error(error: &Error) -> Self {
         match error {
             Error::Taken {
                 operation: Operation::Lock,
@@ -117,7 +117,7 @@ impl Exit {
         }
     }
 
-    /// The exit without a quorum. `remedy` is what a person has to change first.
+    /// Returns the exit for a missing quorum. `remedy` is what a person has to change first.
     pub(crate) const fn needing(remedy: Option<Remedy>) -> Self {
         match remedy {
             Some(Remedy::Access) => Self::NoAccess,
@@ -136,7 +136,7 @@ impl Exit {
         }
     }
 
-    /// The signal that ended the wait or the command.
+    /// Returns the signal that ended the wait or the command.
     pub(crate) fn signal(self) -> Option<Signal> {
         match self {
             Self::Signal(signal) => Some(signal),
@@ -145,7 +145,7 @@ impl Exit {
         }
     }
 
-    /// True if a line on stderr explains this exit.
+    /// Returns true if a line on stderr explains this exit.
     pub(crate) const fn is_error(self) -> bool {
         !matches!(
             self,

@@ -29,8 +29,8 @@ impl Report {
         }
     }
 
-    /// The same, but without notes unless stderr is a terminal or `--verbose` is set, because cron
-    /// mails all output.
+    /// Returns a report that prints no notes unless stderr is a terminal or `--verbose` is set,
+    /// because cron mails all output.
     pub(crate) fn if_interactive(self) -> Self {
         Self {
             quiet: self.quiet || !(self.verbose || io::stderr().is_terminal()),
@@ -60,33 +60,37 @@ impl Report {
     /// in the exit code, as with flock(1).
     pub(crate) fn failure(&self, failure: &Failure) -> Exit {
         let is_silent = self.quiet && matches!(failure.exit, Exit::Taken | Exit::Conflict(_));
-        if let Some(Explanation {
+        if !is_silent && let Some(explanation) = &failure.explanation {
+            self.explain(explanation);
+        }
+        failure.exit
+    }
+
+    fn explain(&self, explanation: &Explanation) {
+        let Explanation {
             kind,
             message,
             nodes,
             remedy,
             facts,
             ..
-        }) = failure.explanation.as_ref().filter(|_| !is_silent)
-        {
-            let message = shortened(message);
-            if self.json {
-                let mut object =
-                    json!({ "error": kind, "message": message, "nodes": nodes, "remedy": remedy });
-                facts
-                    .iter()
-                    .for_each(|(name, value)| object[*name] = value.clone());
-                write_line(&object);
-            } else {
-                match cause_and_remedy(&one_line(&message)) {
-                    (cause, Some(remedy)) => {
-                        write_line(&format_args!("redsync: {cause}\n  {remedy}"))
-                    }
-                    (cause, None) => write_line(&format_args!("redsync: {cause}")),
-                }
+        } = explanation;
+        let message = shortened(message);
+
+        if self.json {
+            let mut object =
+                json!({ "error": kind, "message": message, "nodes": nodes, "remedy": remedy });
+            for (name, value) in facts {
+                object[*name] = value.clone();
             }
+            write_line(&object);
+            return;
         }
-        failure.exit
+
+        match cause_and_remedy(&one_line(&message)) {
+            (cause, Some(remedy)) => write_line(&format_args!("redsync: {cause}\n  {remedy}")),
+            (cause, None) => write_line(&format_args!("redsync: {cause}")),
+        }
     }
 
     /// Prints a warning on one line, also with `--quiet`.
@@ -107,6 +111,7 @@ impl Report {
         if !self.json {
             return self.warning(kind, message);
         }
+
         let mut object = json!({ "warning": kind, "message": message });
         if let (Some(object), Value::Object(facts)) = (object.as_object_mut(), facts) {
             object.extend(facts);
@@ -151,22 +156,21 @@ struct Explanation {
 
 impl Failure {
     pub(crate) fn new(exit: Exit, kind: &'static str, message: impl Into<String>) -> Self {
-        let (message, nodes, facts) = (message.into(), Vec::new(), Vec::new());
         Self {
             exit,
             explanation: Some(Explanation {
                 kind,
-                message,
-                nodes,
+                message: message.into(),
+                nodes: Vec::new(),
                 remedy: None,
-                facts,
+                facts: Vec::new(),
                 needs_doctor: false,
                 is_broken_pipe: false,
             }),
         }
     }
 
-    /// A failure without a message, for a signal: its sender knows the reason.
+    /// Creates a failure without a message, for a signal: its sender knows the reason.
     pub(crate) const fn silent(exit: Exit) -> Self {
         Self {
             exit,
@@ -174,7 +178,7 @@ impl Failure {
         }
     }
 
-    /// The program that reads stdout has ended, as in `redsync ls | head`.
+    /// Creates the failure for a stdout whose reader has ended, as in `redsync ls | head`.
     fn broken_pipe() -> Self {
         let mut failure = Self::new(
             Exit::Failure,
@@ -217,7 +221,7 @@ impl Failure {
         self
     }
 
-    /// True if `redsync doctor` is the next step.
+    /// Returns true if `redsync doctor` is the next step.
     pub(crate) fn needs_doctor(&self) -> bool {
         self.explanation
             .as_ref()
@@ -262,10 +266,11 @@ impl From<Error> for Failure {
             ErrorKind::Invalid => "usage",
             _ => "failed",
         };
+
         let nodes = error.nodes().iter().map(node_json).collect();
         let remedy = error.remedy().and_then(remedy_name);
         Self {
-            exit: Exit::of(&error),
+            exit: Exit::from_error(&error),
             explanation: Some(Explanation {
                 kind,
                 message: error.to_string(),
@@ -287,16 +292,17 @@ impl From<InvalidLease> for Failure {
 
 /// Returns `error` as the end of a warning, with the next step if the nodes gave no quorum.
 pub(crate) fn with_next_step(error: &Error) -> String {
-    format!(
-        "{error}{}",
-        if needs_doctor(error) { RUN_DOCTOR } else { "" }
-    )
+    let next_step = if needs_doctor(error) { RUN_DOCTOR } else { "" };
+    format!("{error}{next_step}")
 }
 
-/// True if no quorum replied. Missing permissions are an exception: their message ends with a
-/// command to copy.
+/// Returns true if no quorum replied. Missing permissions are an exception: their message ends with
+/// a command to copy.
 fn needs_doctor(error: &Error) -> bool {
-    let has_acl_command = |node: &NodeError| matches!(node, NodeError::Failed { source, .. } if source.has_acl_command());
+    let has_acl_command = |node: &NodeError| match node {
+        NodeError::Failed { source, .. } => source.has_acl_command(),
+        _ => false,
+    };
     error.kind() == ErrorKind::NoQuorum && !error.nodes().iter().any(has_acl_command)
 }
 
@@ -322,7 +328,7 @@ fn write_line(line: &impl Display) {
     log::write(format!("{line}\n"));
 }
 
-/// A node's error as JSON.
+/// Converts a node's error to JSON.
 pub(crate) fn node_json(error: &NodeError) -> Value {
     let kind = match error {
         NodeError::Taken { .. } => "taken",
@@ -331,6 +337,7 @@ pub(crate) fn node_json(error: &NodeError) -> Value {
         NodeError::Withheld { .. } => "withheld",
         _ => "failed",
     };
+
     let mut object = json!({ "node": error.node(), "error": kind, "message": error.to_string() });
     object["remedy"] = json!(error.remedy().and_then(remedy_name));
     if let NodeError::Withheld { wait, .. } = error {
@@ -339,7 +346,7 @@ pub(crate) fn node_json(error: &NodeError) -> Value {
     object
 }
 
-/// What a person has to change before waiting can help, as JSON.
+/// Returns the JSON name for what a person has to change before waiting can help.
 pub(crate) const fn remedy_name(remedy: Remedy) -> Option<&'static str> {
     match remedy {
         Remedy::Access => Some("access"),
@@ -349,7 +356,7 @@ pub(crate) const fn remedy_name(remedy: Remedy) -> Option<&'static str> {
     }
 }
 
-/// A duration in milliseconds, as JSON.
+/// Converts a duration to a JSON number of milliseconds.
 pub(crate) fn millis(duration: Duration) -> Value {
     json!(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }
