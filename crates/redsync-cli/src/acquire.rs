@@ -47,8 +47,8 @@ pub(crate) enum HoldPolicy {
 }
 
 impl HoldPolicy {
-    /// True if the guard renews the lock at all. It does not if `at_most` ends with the first
-    /// lease.
+    /// Returns true if the guard renews the lock at all. It does not if `at_most` ends with the
+    /// first lease.
     fn renews(self, expiry: Duration) -> bool {
         match self {
             Self::UntilExpiry => false,
@@ -74,20 +74,23 @@ pub(crate) async fn acquire(
     report: &Report,
 ) -> Result<Guard, Failure> {
     let wait = Waiting::begin(client, vec![name], args, policy, signals).await?;
+
     let lock = client.redsync.rw_mutex(name);
     let mutex = if args.shared {
         lock.read()
     } else {
         lock.write()
-    }
-    .with(wait.options()?);
+    };
+    let mutex = mutex.with(wait.options()?);
+
     let locking = async {
-        match args.no_fence {
-            true => mutex.lock().await,
-            false => mutex.fenced().lock().await.map(Guard::from),
+        if args.no_fence {
+            mutex.lock().await
+        } else {
+            mutex.fenced().lock().await.map(Guard::from)
         }
     };
-    wait.until(locking, signals, report).await
+    wait.complete(locking, signals, report).await
 }
 
 /// Takes all locks called `names`, as [`acquire`] takes one.
@@ -100,14 +103,17 @@ pub(crate) async fn acquire_all(
     report: &Report,
 ) -> Result<Guards, Failure> {
     let wait = Waiting::begin(client, names, args, policy, signals).await?;
+
     let locks = client.redsync.lock_all(&wait.names).with(wait.options()?);
+
     let locking = async {
-        match args.no_fence {
-            true => locks.lock().await,
-            false => locks.fenced().lock().await.map(Guards::from),
+        if args.no_fence {
+            locks.lock().await
+        } else {
+            locks.fenced().lock().await.map(Guards::from)
         }
     };
-    wait.until(locking, signals, report).await
+    wait.complete(locking, signals, report).await
 }
 
 /// Takes as many of the `slots` of a semaphore as the command needs.
@@ -119,31 +125,39 @@ pub(crate) async fn acquire_slots(
     signals: &mut Signals,
     report: &Report,
 ) -> Result<Guards, Failure> {
-    let (name, args, permits) = (run.name.as_str(), &run.acquire, run.permits.unwrap_or(1));
+    let name = run.name.as_str();
+    let args = &run.acquire;
+    let permits = run.permits.unwrap_or(1);
+
+    // A wait with a limit cannot deadlock.
     if args.wait.is_none() && !args.gives_up_at_once() {
         signals
             .or_signal(nesting::refuse_full(client, name, (slots, permits)))
             .await?;
     }
+
     let wait = Waiting {
         slots: Some(slots),
         ..Waiting::begin(client, vec![name], args, policy, signals).await?
     };
+
     let semaphore = client.redsync.semaphore(name, slots).with(wait.options()?);
     let acquiring = async {
-        match args.no_fence {
-            true => semaphore
+        if args.no_fence {
+            semaphore
                 .acquire_many(permits)
                 .await
-                .map(Permit::into_guards),
-            false => semaphore
+                .map(Permit::into_guards)
+        } else {
+            semaphore
                 .fenced()
                 .acquire_many(permits)
                 .await
-                .map(|permit| permit.into_guards().into()),
+                .map(|permit| permit.into_guards().into())
         }
     };
-    let failure = match wait.until(acquiring, signals, report).await {
+
+    let failure = match wait.complete(acquiring, signals, report).await {
         // Only waiters take the lock `name`, so its holder cannot be why a single attempt failed.
         Err(failure)
             if matches!(failure.exit, Exit::Taken | Exit::Conflict(_))
@@ -153,11 +167,14 @@ pub(crate) async fn acquire_slots(
         }
         outcome => return outcome,
     };
+
     let holder = timeout(INSPECT_INTERVAL, plain_holder(client, name))
         .await
         .ok()
         .flatten();
-    Err(match holder.filter(|holder| !wait.tokens.has(holder.token()) && !holder.seems_no_lock()) {
+    let holder =
+        holder.filter(|holder| !wait.tokens.contains(holder.token()) && !holder.seems_no_lock());
+    Err(match holder {
         Some(holder) => failure.with_message(format!(
             "semaphore {name:?} has free slots, but {holder} {HOLDS_THE_NAME}; pass --slots everywhere, or use two names"
         )),
@@ -165,18 +182,27 @@ pub(crate) async fn acquire_slots(
     })
 }
 
-fn refused(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure {
+/// Converts the error that ended a wait into a failure, with advice and the exit code of `-E`.
+fn explain_refusal(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure {
     let args = wait.args;
     let waited = began.elapsed();
+
     let will_vote = |node: &NodeError| matches!(node, NodeError::Withheld { wait: Some(_), .. });
     let will_pass = !error.nodes().is_empty() && error.nodes().iter().all(will_vote);
     let is_withheld = error.kind() == ErrorKind::NoQuorum && error.nodes().iter().any(will_vote);
+
     let advice = fence::advice(&error, &wait.client.prefix)
         .or_else(|| wait.advice_on_long_guard().filter(|_| is_withheld));
-    let failure = Failure::from(error).with(if is_withheld { wait.first_use() } else { "" });
+    let remark = if is_withheld {
+        wait.first_use_remark()
+    } else {
+        ""
+    };
+    let failure = Failure::from(error).with(remark);
     if let Some(advice) = advice {
         return failure.with_advice(&advice);
     }
+
     if will_pass {
         let step = if args.gives_up_at_once() {
             " (without --try, redsync waits)"
@@ -185,9 +211,11 @@ fn refused(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure {
         };
         return failure.with_advice(step);
     }
+
     if failure.exit != Exit::Taken {
         return failure;
     }
+
     let mut failure = failure;
     failure.exit = args.conflict_exit_code.map_or(Exit::Taken, Exit::Conflict);
     if waited < NOTICEABLE_WAIT {
@@ -196,14 +224,14 @@ fn refused(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure {
     failure.with(&format!(" (waited {})", in_words(waited)))
 }
 
-/// The tokens that this call has drawn, the latest last. They identify its queue entry among
-/// waiters with the same label, and the locks that it already has.
+/// The tokens that this call has generated, the latest last. They identify its queue entry among
+/// waiters with the same label, and the locks that it already holds.
 #[derive(Clone, Default)]
 struct OwnTokens(Arc<Mutex<VecDeque<String>>>);
 
 impl OwnTokens {
-    /// Draws a new token for the next attempt.
-    fn draw(
+    /// Generates and remembers a new token for the next attempt.
+    fn generate(
         &self,
         owner: &OwnerLabel,
         payload: Option<&Payload>,
@@ -216,9 +244,11 @@ impl OwnTokens {
         } else {
             drawn_token
         };
+
         let token = draw(owner, now_in_millis(), renews);
         let token = payload.map_or_else(|| token.clone(), |payload| token.with_payload(payload));
         let token = origin.tag(token.as_str());
+
         let mut tokens = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if tokens.len() == MAX_TOKENS {
             tokens.pop_front();
@@ -236,7 +266,7 @@ impl OwnTokens {
             .unwrap_or_default()
     }
 
-    fn has(&self, token: &str) -> bool {
+    fn contains(&self, token: &str) -> bool {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -252,15 +282,15 @@ struct Waiting<'a> {
     names: Vec<&'a str>,
     args: &'a AcquireArgs,
     policy: HoldPolicy,
-    /// How many slots the name has, if it is that of a semaphore.
+    /// The number of slots, if the name is a semaphore's.
     slots: Option<u32>,
     tokens: OwnTokens,
-    /// True once the wait has warned that a key seems to be no lock.
+    /// True once the wait has warned that a key does not seem to be a lock.
     has_warned_of_key: Cell<bool>,
 }
 
 impl<'a> Waiting<'a> {
-    /// Refuses a wait that would deadlock.
+    /// Prepares the wait for `names`. Fails if it would deadlock.
     async fn begin(
         client: &'a Client,
         mut names: Vec<&'a str>,
@@ -270,6 +300,7 @@ impl<'a> Waiting<'a> {
     ) -> Result<Self, Failure> {
         names.sort_unstable();
         names.dedup();
+
         // A wait with a limit cannot deadlock.
         if args.wait.is_none() && !args.gives_up_at_once() {
             for name in &names {
@@ -278,6 +309,7 @@ impl<'a> Waiting<'a> {
                     .await?;
             }
         }
+
         Ok(Self {
             client,
             names,
@@ -302,9 +334,11 @@ impl<'a> Waiting<'a> {
     /// If an option makes the restart guard longer than usual, returns that option, the guard's
     /// length, and the remedy.
     fn long_guard(&self) -> Option<(&'static str, Duration, &'static str)> {
-        let (guard, most) = (self.restart_guard()?, self.client.max_expiry);
-        let lease = most.unwrap_or(self.lease());
-        let (option, remedy) = match most {
+        let guard = self.restart_guard()?;
+        let max_expiry = self.client.max_expiry;
+        let lease = max_expiry.unwrap_or(self.lease());
+
+        let (option, remedy) = match max_expiry {
             _ if guard > lease => {
                 return Some(("--at-least", guard, "use `redsync once` for a periodic job"));
             }
@@ -334,10 +368,11 @@ impl<'a> Waiting<'a> {
     }
 
     /// Returns a remark for a message about restarted nodes, if they may only be new to redsync.
-    fn first_use(&self) -> &'static str {
-        match self.client.may_fail_over() {
-            true => " (a server that redsync has not used before counts as restarted)",
-            false => "",
+    fn first_use_remark(&self) -> &'static str {
+        if self.client.may_fail_over() {
+            " (a server that redsync has not used before counts as restarted)"
+        } else {
+            ""
         }
     }
 
@@ -348,41 +383,37 @@ impl<'a> Waiting<'a> {
             .saturating_add(self.args.lock_delay.unwrap_or_default())
     }
 
+    /// Builds the library's lock options from the arguments.
     fn options(&self) -> Result<LockOptions, Failure> {
-        let (args, policy) = (self.args, self.policy);
-        let owner = args
-            .owner
-            .as_ref()
-            .map_or_else(|| Ok(this_process()), OwnerLabel::new);
-        let owner = owner.map_err(Error::from)?;
-        let (tokens, renews) = (self.tokens.clone(), policy.renews(args.expiry()));
+        let args = self.args;
+        let owner = match &args.owner {
+            Some(owner) => OwnerLabel::new(owner).map_err(Error::from)?,
+            None => this_process(),
+        };
+        let tokens = self.tokens.clone();
+        let renews = self.policy.renews(args.expiry());
         let payload = args.payload.clone();
-        let options = self
+        let shares = args.shared;
+        let origin = self.client.origin();
+
+        let mut options = self
             .client
             .options(args.expiry())
-            .barging(args.release.barging);
-        let options = options.lock_delay(args.lock_delay.unwrap_or_default());
-        let (shares, origin) = (args.shared, self.client.origin());
-        let options =
-            options.token_fn(move || tokens.draw(&owner, payload.as_ref(), renews, shares, origin));
-        let options = match args.timeout_factor {
-            Some(factor) => options.timeout_factor(factor),
-            None => options,
-        };
-        let options = match policy {
-            HoldPolicy::Renewed {
-                at_most: Some(max_hold),
-                ..
-            } => options.max_hold(max_hold),
-            _ => options,
-        };
-        let options = match policy {
-            HoldPolicy::Renewed {
-                at_least: Some(at_least),
-                ..
-            } => options.hold_at_least(at_least),
-            _ => options,
-        };
+            .barging(args.release.barging)
+            .lock_delay(args.lock_delay.unwrap_or_default())
+            .token_fn(move || tokens.generate(&owner, payload.as_ref(), renews, shares, origin));
+        if let Some(factor) = args.timeout_factor {
+            options = options.timeout_factor(factor);
+        }
+        if let HoldPolicy::Renewed { at_least, at_most } = self.policy {
+            if let Some(at_most) = at_most {
+                options = options.max_hold(at_most);
+            }
+            if let Some(at_least) = at_least {
+                options = options.hold_at_least(at_least);
+            }
+        }
+
         // Uses `lock` for `--try` too, because `try_lock` does not return the holder.
         Ok(match args.wait {
             _ if args.gives_up_at_once() => options.wait(Wait::tries(1)),
@@ -392,7 +423,7 @@ impl<'a> Waiting<'a> {
     }
 
     /// Waits for the result of `locking`, and shows the progress meanwhile.
-    async fn until<T>(
+    async fn complete<T>(
         &self,
         locking: impl Future<Output = Result<T, Error>>,
         signals: &mut Signals,
@@ -411,35 +442,34 @@ impl<'a> Waiting<'a> {
                 Ok(_) => self.forget_foreign_keys(report),
                 Err(error) => {
                     self.look_up_time_left(error).await;
-                    self.warn_of_refusal_by_foreign_key(error, report);
+                    self.warn_if_refused_by_foreign_key(error, report);
                 }
             }
-            outcome.map_err(|error| refused(error, self, began))
+            outcome.map_err(|error| explain_refusal(error, self, began))
         };
         signals.or_signal(locked).await
     }
 
-    /// Inspects the lock that the client waits for: the first one that it does not have.
+    /// Inspects the lock that the client waits for: the first one that it does not hold yet.
     async fn inspect(&self) -> (&'a str, Result<Inspection, Error>) {
         let mut names = self.names.iter().copied();
         let mut name = names.next().unwrap_or_default();
         loop {
             let inspection = self.client.redsync.inspect(name).await;
             let holder = inspection.as_ref().ok().and_then(Inspection::holder);
-            name = match names
-                .next()
-                .filter(|_| holder.is_some_and(|holder| self.tokens.has(holder.token())))
-            {
-                Some(next) => next,
-                None => return (name, inspection),
-            };
+            let is_own = holder.is_some_and(|holder| self.tokens.contains(holder.token()));
+            match names.next() {
+                Some(next) if is_own => name = next,
+                _ => return (name, inspection),
+            }
         }
     }
 
-    /// Warns once if the client waits behind a key that is probably no lock. That wait may never
+    /// Warns once if the client waits behind a key that is probably not a lock. That wait may never
     /// end.
     async fn warn_of_foreign_key(&self, report: &Report) -> Infallible {
         sleep(FOREIGN_KEY_DELAY).await;
+
         // With several names, a later one may be such a key.
         loop {
             let (name, inspection) = self.inspect().await;
@@ -453,33 +483,36 @@ impl<'a> Waiting<'a> {
                     message,
                     cause: holder.token().to_owned(),
                 };
-                risks::report_warnings(NO_LOCK, &self.subject_of_warning(name), &[warning], report);
+                risks::report_warnings(NO_LOCK, &self.warning_subject(name), &[warning], report);
                 self.has_warned_of_key.set(true);
                 break;
             }
+
             if self.names.len() == 1 {
                 break;
             }
             sleep(LOG_DELAY).await;
         }
+
         pending().await
     }
 
     /// Adds the time left to the foreign holders in `error`. An attempt without a fence does not
-    /// learn it, but it may be the only sign that a key is no lock.
+    /// learn it, but it may be the only sign that a key is not a lock.
     async fn look_up_time_left(&self, error: &mut Error) {
         let Error::Taken { name, nodes, .. } = error else {
             return;
         };
+
         let is_unclear = |holder: &Holder| {
             holder.time_left() == TimeLeft::Unknown
                 && !holder.has_redsync_token()
                 && !holder.seems_no_lock()
         };
-        if !nodes
+        let has_unclear_holder = nodes
             .iter()
-            .any(|node| matches!(node, NodeError::Taken { holder, .. } if is_unclear(holder)))
-        {
+            .any(|node| matches!(node, NodeError::Taken { holder, .. } if is_unclear(holder)));
+        if !has_unclear_holder {
             return;
         }
 
@@ -500,14 +533,16 @@ impl<'a> Waiting<'a> {
         }
     }
 
-    /// Warns if `error` is due to a key that is probably no lock, unless the wait has said so.
-    fn warn_of_refusal_by_foreign_key(&self, error: &Error, report: &Report) {
+    /// Warns if `error` is due to a key that is probably not a lock, unless the wait has warned
+    /// already.
+    fn warn_if_refused_by_foreign_key(&self, error: &Error, report: &Report) {
         let Error::Taken { name, nodes, .. } = error else {
             return;
         };
         if self.has_warned_of_key.get() {
             return;
         }
+
         let value = nodes.iter().find_map(|node| match node {
             NodeError::Taken { holder, .. } if holder.seems_no_lock() => Some(holder.token()),
             _ => None,
@@ -519,17 +554,17 @@ impl<'a> Waiting<'a> {
             message: self.advice_on_foreign_key(name),
             cause: value.to_owned(),
         };
-        risks::report_warnings(NO_LOCK, &self.subject_of_warning(name), &[warning], report);
+        risks::report_warnings(NO_LOCK, &self.warning_subject(name), &[warning], report);
     }
 
     /// Lets `--quiet` warn again if other data returns to the keys that the client has just locked.
     fn forget_foreign_keys(&self, report: &Report) {
         for name in &self.names {
-            risks::report_warnings(NO_LOCK, &self.subject_of_warning(name), &[], report);
+            risks::report_warnings(NO_LOCK, &self.warning_subject(name), &[], report);
         }
     }
 
-    fn subject_of_warning(&self, name: &str) -> String {
+    fn warning_subject(&self, name: &str) -> String {
         format!("{} {}{name}", self.client.origin(), self.client.prefix)
     }
 
@@ -547,12 +582,12 @@ impl<'a> Waiting<'a> {
         } else if report.json || !io::stderr().is_terminal() {
             self.log(report).await
         } else {
-            self.show(if report.verbose {
+            let delay = if report.verbose {
                 FIRST_INSPECTION
             } else {
                 NOTICEABLE_WAIT
-            })
-            .await
+            };
+            self.show_status_line(delay).await
         }
     }
 
@@ -567,6 +602,7 @@ impl<'a> Waiting<'a> {
         } else {
             LOG_DELAY
         };
+
         sleep(FIRST_INSPECTION).await;
         loop {
             let waited = began.elapsed();
@@ -585,13 +621,14 @@ impl<'a> Waiting<'a> {
                     let advice = self.advice_on_long_guard().unwrap_or_default();
                     let message = format!(
                         "waiting for lock {name:?}: {withheld}{}{advice}",
-                        self.first_use()
+                        self.first_use_remark()
                     );
                     report.note("withheld", &message);
                 } else if is_due {
                     self.log_obstacle(name, inspection, waited, report);
                 }
             }
+
             if is_due {
                 due = next_log_line(waited);
             }
@@ -611,6 +648,7 @@ impl<'a> Waiting<'a> {
             Ok(inspection) => self.obstacle(inspection),
             Err(error) => error.to_string(),
         };
+
         let mut facts = json!({ "name": name, "waited_ms": millis(waited) });
         if let Ok(inspection) = inspection {
             holder::add_to(&mut facts, inspection.holder().as_ref());
@@ -621,6 +659,7 @@ impl<'a> Waiting<'a> {
             };
             facts["waiting"] = queue.waiting_in_json();
         }
+
         report.note_with(
             "waiting",
             &format!("still waiting for lock {name:?} after {so_far}: {why}"),
@@ -628,21 +667,25 @@ impl<'a> Waiting<'a> {
         );
     }
 
-    /// Shows a status line at a terminal, after `quiet`. Dropping the future clears the line.
-    async fn show(&self, quiet: Duration) -> Infallible {
+    /// Shows a status line at a terminal, after `delay`. Dropping the future clears the line.
+    async fn show_status_line(&self, delay: Duration) -> Infallible {
         let began = Instant::now();
-        sleep(quiet).await;
+        sleep(delay).await;
+
         let line = StatusLine::default();
+
         let updating = async {
             loop {
                 let (name, inspection) = self.inspect().await;
                 let why = inspection
                     .map_or_else(|error| error.to_string(), |found| self.obstacle(&found));
-                let (name, so_far) = (names::shown(name), began.elapsed().as_secs());
+                let name = names::shown(name);
+                let so_far = began.elapsed().as_secs();
                 line.set(one_line(&format!("waiting for {name} ({so_far} s): {why}")));
                 sleep(INSPECT_INTERVAL).await;
             }
         };
+
         tokio::select! {
             never = updating => never,
             never = line.spin() => never,
@@ -658,9 +701,12 @@ impl<'a> Waiting<'a> {
             .position_of(&token)
             .map(|position| format!("{position}; "))
             .unwrap_or_default();
+
         match inspection.state() {
-            // The first waiter has the lock of this name.
-            LockState::Held(first) if self.slots.is_some() && !self.tokens.has(first.token()) => {
+            // The first waiter holds the lock with this name.
+            LockState::Held(first)
+                if self.slots.is_some() && !self.tokens.contains(first.token()) =>
+            {
                 format!(
                     "{position}behind {first}, who waits for a slot or holds the lock without --slots"
                 )
@@ -705,8 +751,8 @@ impl<'a> Waiting<'a> {
     }
 }
 
-/// When the next log line is due: 5 s after the beginning, and then every minute. `waited` is the
-/// time of the last one.
+/// Returns when the next log line is due: 5 s after the beginning, and then every minute. `waited`
+/// is the time of the last one.
 const fn next_log_line(waited: Duration) -> Duration {
     match waited.as_secs().checked_sub(LOG_DELAY.as_secs()) {
         None => LOG_DELAY,
@@ -714,10 +760,10 @@ const fn next_log_line(waited: Duration) -> Duration {
     }
 }
 
-/// The kind of the warning about a key that is probably no lock.
+/// The kind of the warning about a key that is probably not a lock.
 const NO_LOCK: &str = "no_lock";
 
-/// How many tokens a call remembers. It draws at most a few new ones each second.
+/// How many tokens a call remembers. It generates at most a few new ones each second.
 const MAX_TOKENS: usize = 1_000;
 
 /// Taking a free lock takes less time than this. A shorter wait needs no report.

@@ -28,9 +28,10 @@ use crate::{log, sys};
 
 pub(crate) fn main() -> ExitCode {
     sys::become_command_if_asked();
-    if let Some(watchdog) = watchdog::InternalProcess::from_arguments() {
-        return watchdog.begin().into();
+    if let Some(process) = watchdog::InternalProcess::from_arguments() {
+        return process.run().into();
     }
+
     let mut cli = cli::parse(nodes::for_command);
     let exit = match &mut cli {
         Ok(cli) => {
@@ -39,6 +40,8 @@ pub(crate) fn main() -> ExitCode {
         }
         Err(error) => cli::explain(error),
     };
+
+    // How long the exit may wait for stderr depends on what the caller waits for.
     match (cli.as_ref().map(|cli| &cli.command), exit) {
         // The exit tells the caller to stop its work, or to begin.
         (Ok(Command::Hold(_)), Exit::Lost) | (Ok(Command::Lock(_)), Exit::Success) => {
@@ -49,10 +52,10 @@ pub(crate) fn main() -> ExitCode {
             if !exit.is_error()
                 && (command.run().is_some() || matches!(command, Command::Hold(_))) =>
         {
-            log::flush_unless_full(LOG_PATIENCE);
+            log::flush_unless_full(LOG_TIMEOUT);
         }
         // A signal has told redsync to end.
-        (_, Exit::Signal(_) | Exit::CtrlC) => log::flush_unless_full(LOG_PATIENCE),
+        (_, Exit::Signal(_) | Exit::CtrlC) => log::flush_unless_full(LOG_TIMEOUT),
         _ => {
             // A late signal replaces the exit code only if stderr is full.
             log::flush_unless_full(Duration::ZERO);
@@ -61,6 +64,7 @@ pub(crate) fn main() -> ExitCode {
             }
         }
     }
+
     if exit == Exit::CtrlC {
         signals::die_by_interrupt();
     }
@@ -80,12 +84,14 @@ fn explain(failure: &Failure, command: &Command, report: &Report) -> Exit {
             | Command::Man
             | Command::Completions { .. }
     );
+
     // A closed pipe, as in `redsync ls | head`, needs no message.
     let exit = if is_read_only && failure.is_broken_pipe() {
         failure.exit
     } else {
         report.failure(failure)
     };
+
     let code_is_answer = match command {
         Command::Status(args) => args.exit_code,
         Command::Jobs(args) => args.check,
@@ -105,11 +111,13 @@ fn execute(cli: &mut Cli, report: &Report) -> Result<Exit, Failure> {
         Command::Schedule(args) => schedule::schedule(args, report),
         command => {
             cli::limits::check(command)?;
-            has_room_for_files()?;
+            check_file_limit()?;
+
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build();
             let runtime = runtime.map_err(|error| Failure::system("cannot start", &error))?;
+
             let outcome = runtime.block_on(execute_with_nodes(cli, report));
             // Does not wait for the replies of a hung node.
             runtime.shutdown_background();
@@ -120,7 +128,7 @@ fn execute(cli: &mut Cli, report: &Report) -> Result<Exit, Failure> {
 
 /// Checks that this process can open enough files, because tokio panics if it cannot open those it
 /// needs for signals.
-fn has_room_for_files() -> Result<(), Failure> {
+fn check_file_limit() -> Result<(), Failure> {
     let mut files = Vec::new();
     for _ in 0..FILES_AT_START {
         match File::open("/") {
@@ -142,23 +150,28 @@ async fn execute_with_nodes(cli: &mut Cli, report: &Report) -> Result<Exit, Fail
     if matches!(cli.command, Command::Doctor) {
         return doctor::doctor(&cli.global, report).await;
     }
+
     if cli.command.acquire().is_none() {
         let client = open(cli, report).await?;
         let outcome = manage(&client, cli, report).await;
         return finish(&client, &cli.command, outcome).await;
     }
+
     // Before the first request to a node: from here on, no signal ends this process while it holds
     // a lock.
-    let mut signals = Signals::listen(match &cli.command {
+    let on_reload = match &cli.command {
         command if command.run().is_some_and(|run| run.signal_command_only) => OnReload::Ignore,
-        Command::Lead(_) => OnReload::EndAndSay,
+        Command::Lead(_) => OnReload::EndAndReport,
         _ => OnReload::End,
-    })?;
+    };
+    let mut signals = Signals::listen(on_reload)?;
+
     let outcome = async {
         let client = signals.or_signal(open_interruptibly(cli, report)).await?;
         let outcome = take_lock(&client, &cli.command, &mut signals, report).await;
         finish(&client, &cli.command, outcome).await
     };
+
     match outcome.await {
         Ok(exit) => Ok(signals.blame_ctrl_c(exit)),
         Err(mut failure) => {
@@ -168,22 +181,24 @@ async fn execute_with_nodes(cli: &mut Cli, report: &Report) -> Result<Exit, Fail
     }
 }
 
-/// As [`open`], but a signal also ends a read that blocks, as of a nodes file or a certificate that
-/// is a pipe.
+/// Like [`open`], but a signal also ends a blocking read, as when a nodes file or a certificate is
+/// a pipe.
 async fn open_interruptibly(cli: &mut Cli, report: &Report) -> Result<Client, Failure> {
     let mut opening = pin!(open(cli, report));
     poll_fn(|context| signals::interruptible(|| opening.as_mut().poll(context))).await
 }
 
-/// Opens the nodes. The time that this waits for password files is taken from `--wait`.
+/// Opens the nodes. The time spent waiting for password files counts against `--wait`.
 async fn open(Cli { command, global }: &mut Cli, report: &Report) -> Result<Client, Failure> {
     names::warn_of_unusual(&command.names(), report);
+
     let nodes = nodes::nodes(global)?;
     if let Nodes::Urls(_, Source::File(file)) = &nodes {
         file.warn_of_suspect_lines(report);
     }
 
     let settings = Settings::of(global, &nodes, report)?;
+
     let is_lead = matches!(command, Command::Lead(_));
     if let (Nodes::Urls(urls, _), Some(args)) = (&nodes, command.acquire())
         && (is_lead || args.wait.is_some())
@@ -192,12 +207,14 @@ async fn open(Cli { command, global }: &mut Cli, report: &Report) -> Result<Clie
         let waited = password_files::wait(urls, args.wait, report).await;
         args.wait = args.wait.map(|wait| wait.saturating_sub(waited));
     }
+
     let owner = command.acquire().and_then(|args| args.owner.clone());
     let among_machines = command
         .run()
         .filter(|_| !matches!(command, Command::Run(_)))
         .map(|run| &*run.name);
     let client = nodes::open(nodes, &settings, owner.as_deref(), among_machines, report).await?;
+
     if command.acquire().is_some() {
         last_store::remember(
             &command.names(),
@@ -228,27 +245,26 @@ async fn take_lock(
             _ => Ok(Exit::Success),
         }
     };
+
     let exit = tokio::select! {
         biased;
         outcome = with_health_warnings(working, client, report) => outcome?,
         // After `working`, which reaps the command itself.
         never = reaper.reap() => match never {},
     };
+
     if let Command::Once(once) = command {
         // Waits until the record of the run is on all nodes. On a bare majority, the loss of one
         // node would let the job run again.
-        let _ = signals
-            .or_signal(
-                client
-                    .wait_for_slow_nodes(&once.run.name, once.every.unwrap_or(Duration::MAX))
-                    .map(Ok),
-            )
-            .await;
+        let period = once.every.unwrap_or(Duration::MAX);
+        let waiting = client.wait_for_slow_nodes(&once.run.name, period).map(Ok);
+        let _ = signals.or_signal(waiting).await;
     }
+
     Ok(exit)
 }
 
-/// Runs a subcommand that looks at locks, or changes one that it has not taken.
+/// Runs a subcommand that inspects locks, or changes one that it has not taken.
 async fn manage(
     client: &Client,
     Cli { command, global }: &Cli,
@@ -271,7 +287,7 @@ async fn manage(
     }
 }
 
-/// Warns of unfit nodes beside `work`, which does not wait for that.
+/// Warns about unhealthy nodes while `work` runs. `work` does not wait for the warnings.
 async fn with_health_warnings<T>(
     work: impl Future<Output = T>,
     client: &Client,
@@ -301,11 +317,12 @@ async fn finish(
         };
         client.redsync.drain(within).await;
     }
+
     outcome.map_err(|failure| client.advise(failure))
 }
 
 /// How long warnings may delay the exit. The manual states this value.
-const LOG_PATIENCE: Duration = Duration::from_secs(1);
+const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The file descriptors that the runtime, the local store and the start of a command need. Each
 /// node needs one more, and reports its own failure.

@@ -15,10 +15,10 @@ fn durations() {
                 assert!(!duration.is_zero());
                 assert!(!redsync_proto::words::in_words(duration).is_empty());
                 assert_eq!(
-                    duration::parse(&spelled(duration)),
+                    duration::parse(&format_duration(duration)),
                     Ok(duration),
                     "{}",
-                    spelled(duration)
+                    format_duration(duration)
                 );
             }
             Err(reason) => assert!(!reason.is_empty()),
@@ -27,9 +27,11 @@ fn durations() {
 }
 
 /// Formats a duration as a user may write it: `1h2m3.000000004s`.
-fn spelled(duration: Duration) -> String {
-    let (seconds, nanos) = (duration.as_secs(), duration.subsec_nanos());
-    let (hours, minutes, seconds) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+fn format_duration(duration: Duration) -> String {
+    let hours = duration.as_secs() / 3600;
+    let minutes = duration.as_secs() / 60 % 60;
+    let seconds = duration.as_secs() % 60;
+    let nanos = duration.subsec_nanos();
     format!("{hours}h{minutes}m{seconds}.{nanos:09}s")
 }
 
@@ -41,7 +43,7 @@ fn lease_lines() {
         include_str!("fuzz/lease_lines.txt"),
         |input| {
             let line = String::from_utf8_lossy(input);
-            match lease_text::lease_in(&line) {
+            match lease_text::parse_lease(&line) {
                 Ok(lease) => assert_eq!(lease.to_string().parse(), Ok(lease)),
                 // Errors must not contain the token, because it gives control of the lock.
                 Err(failure) => assert!(!format!("{failure:?}").contains("hunter2"), "{failure:?}"),

@@ -1,4 +1,5 @@
-//! stderr, written by a thread of its own.
+//! Writes to stderr from a dedicated thread. Callers put their texts into a bounded queue, which
+//! drops the oldest text when it is full.
 //!
 //! SAFETY RULE (protocol §11): while a lock is held or awaited, nothing waits for stderr. A pipe
 //! that nobody reads, or a terminal after Ctrl-S, would otherwise stop the renewal. stderr itself
@@ -17,25 +18,30 @@ use rustix::io::Errno;
 /// Writes `text` to stderr, or queues it if stderr is full.
 pub(crate) fn write(text: String) {
     let mut queue = queue();
-    queue.has_writer = queue.has_writer || thread::Builder::new().spawn(write_queued).is_ok();
     if !queue.has_writer {
+        queue.has_writer = thread::Builder::new().spawn(write_queued).is_ok();
+    }
+    if !queue.has_writer {
+        // The thread cannot start. Drops the text rather than block.
         if has_room(Some(Duration::ZERO)) {
             write_all(&text);
         }
         return;
     }
+
     let was_idle = queue.is_idle();
     if queue.texts.len() == MAX_QUEUED {
         queue.texts.pop_front();
     }
     queue.texts.push_back(text);
     CHANGED.notify_all();
+
     if was_idle {
         drop(CHANGED.wait_timeout_while(queue, HEAD_START, |queue| !queue.is_idle()));
     }
 }
 
-/// True if all texts are written.
+/// Returns true if all texts are written.
 pub(crate) fn is_idle() -> bool {
     queue().is_idle()
 }
@@ -45,14 +51,14 @@ pub(crate) fn flush() {
     drop(CHANGED.wait_while(queue(), |queue| !queue.is_idle()));
 }
 
-/// Like [`flush`], but gives up if stderr is still full after `patience`.
-pub(crate) fn flush_unless_full(mut patience: Duration) {
+/// Like [`flush`], but gives up if stderr is still full after `timeout`.
+pub(crate) fn flush_unless_full(mut timeout: Duration) {
     loop {
-        drop(CHANGED.wait_timeout_while(queue(), patience, |queue| !queue.is_idle()));
+        drop(CHANGED.wait_timeout_while(queue(), timeout, |queue| !queue.is_idle()));
         if is_idle() || !has_room(Some(Duration::ZERO)) {
             return;
         }
-        patience = HEAD_START;
+        timeout = HEAD_START;
     }
 }
 
@@ -83,20 +89,23 @@ fn queue() -> MutexGuard<'static, Queue> {
 fn write_queued() {
     // After `stty tostop`, the kernel would stop redsync for a write from the background.
     let _ = SigSet::from(Signal::SIGTTOU).thread_block();
+
     loop {
         let mut waiting = queue();
         waiting.is_writing = false;
         CHANGED.notify_all();
+
         let waiting = CHANGED.wait_while(waiting, |queue| queue.texts.is_empty());
         let mut waiting = waiting.unwrap_or_else(PoisonError::into_inner);
         let text = waiting.texts.pop_front().unwrap_or_default();
         waiting.is_writing = true;
         drop(waiting);
+
         write_all(&text);
     }
 }
 
-/// Ignores errors, because there is no other place to report them.
+/// Writes `text` to stderr. Ignores errors, because there is no other place to report them.
 fn write_all(text: &str) {
     let mut bytes = text.as_bytes();
     while !bytes.is_empty() {
@@ -110,13 +119,12 @@ fn write_all(text: &str) {
     }
 }
 
-/// True if stderr takes a line, or fails, `within` that time.
+/// Returns true if stderr accepts a line, or fails, `within` that time.
 fn has_room(within: Option<Duration>) -> bool {
     let within = within.map(|within| Timespec::try_from(within).unwrap_or_default());
-    poll(
-        &mut [PollFd::new(&io::stderr(), PollFlags::OUT)],
-        within.as_ref(),
-    ) != Ok(0)
+    let stderr = io::stderr();
+    let mut events = [PollFd::new(&stderr, PollFlags::OUT)];
+    poll(&mut events, within.as_ref()) != Ok(0)
 }
 
 /// How long a caller lets an idle writer work, so that a line comes before the output that follows

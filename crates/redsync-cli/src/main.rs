@@ -1,10 +1,10 @@
-//! The `redsync` command: `flock(1)` for a fleet.
+//! The `redsync` command: `flock(1)` across machines.
 //!
 //! `cli` parses the command line, `store` opens the nodes, and `dispatch` calls the subcommand,
-//! which has a file in `commands`. `acquire` takes the lock, and `process` runs the user's program
-//! under it; comments call that program *the command*. `report` words all output, `log` writes
-//! stderr, and `exit` has the exit codes. `sys` has what differs between Linux and other kinds of
-//! Unix.
+//! which is a file in `commands`. `acquire` takes the lock, and `process` runs the user's program
+//! under it; comments call that program *the command*. `report` formats all output, `log` writes to
+//! stderr, and `exit` defines the exit codes. `sys` contains what differs between Linux and other
+//! kinds of Unix.
 
 #[cfg(unix)]
 mod acquire;

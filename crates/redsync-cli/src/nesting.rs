@@ -33,7 +33,8 @@ impl Enclosing {
         held.with(innermost)
     }
 
-    /// Ignores entries that redsync did not write. At worst, a deadlock goes undetected.
+    /// Parses the value of [`HELD`]. Ignores entries that redsync did not write. At worst, a
+    /// deadlock goes undetected.
     fn parse(text: &str) -> Self {
         let pairs: Vec<Value> = serde_json::from_str(text).unwrap_or_default();
         let pair = |pair: &Value| {
@@ -50,7 +51,7 @@ impl Enclosing {
         self
     }
 
-    /// The variable's value for a command that runs under these locks too.
+    /// Returns the variable's value for a command that runs under `locks` too.
     pub(crate) fn and<'a>(
         self,
         locks: impl IntoIterator<Item = (&'a LockName, &'a Token)>,
@@ -59,6 +60,8 @@ impl Enclosing {
             Some((name.as_str().to_owned(), token.as_str().to_owned()))
         };
         let pairs = locks.into_iter().map(pair).fold(self, Self::with).0;
+
+        // Keeps as many of the innermost locks as fit.
         let mut length = 0;
         let fits = |pair: &&(String, String)| {
             length += json!(pair).to_string().len() + 1;
@@ -68,9 +71,9 @@ impl Enclosing {
         json!(pairs[first..]).to_string()
     }
 
-    /// True if an enclosing `run` holds the lock `name` with `token`. For a shared lock, the nodes
-    /// show [`Token::READERS`] instead of a reader's own token.
-    fn has(&self, name: &str, token: &str) -> bool {
+    /// Returns true if an enclosing `run` holds the lock `name` with `token`. For a shared lock,
+    /// the nodes show [`Token::READERS`] instead of a reader's own token.
+    fn holds(&self, name: &str, token: &str) -> bool {
         let is_reader = |own: &str| Token::from_text(own).is_ok_and(|own| own.is_shared());
         let is_own = |own: &str| own == token || token == Token::READERS && is_reader(own);
         self.0.iter().any(|(n, t)| n == name && is_own(t))
@@ -83,12 +86,13 @@ pub(crate) async fn refuse_deadlock(client: &Client, name: &str) -> Result<(), F
     if !enclosing.0.iter().any(|(held, _)| held == name) {
         return Ok(());
     }
+
     // Without a quorum, the attempt to lock reports the error.
     let Ok(inspection) = client.redsync.inspect(name).await else {
         return Ok(());
     };
     match inspection.holder() {
-        Some(holder) if enclosing.has(name, holder.token()) => Err(Failure::new(
+        Some(holder) if enclosing.holds(name, holder.token()) => Err(Failure::new(
             Exit::Usage,
             "would_deadlock",
             format!(
@@ -110,27 +114,29 @@ pub(crate) async fn refuse_full(
     let Ok(name) = LockName::new(name) else {
         return Ok(());
     };
+
     let mut held = 0;
     for slot in (0..slots).filter_map(|slot| name.slot(slot).ok()) {
         if enclosing.0.iter().any(|(held, _)| held == slot.as_str())
             && let Ok(inspection) = client.redsync.inspect(&slot).await
             && inspection
                 .holder()
-                .is_some_and(|holder| enclosing.has(slot.as_str(), holder.token()))
+                .is_some_and(|holder| enclosing.holds(slot.as_str(), holder.token()))
         {
             held += 1;
         }
     }
-    match held > 0 && permits > slots.saturating_sub(held) {
-        false => Ok(()),
-        true => Err(Failure::new(
+
+    if held > 0 && permits > slots.saturating_sub(held) {
+        return Err(Failure::new(
             Exit::Usage,
             "would_deadlock",
             format!(
                 "enclosing `redsync run` commands hold {held} of the {slots} slots of {name:?}: waiting would deadlock"
             ),
-        )),
+        ));
     }
+    Ok(())
 }
 
 /// The longest value of the variable, because the kernel limits it to 128 KiB. Deeper nesting drops
@@ -178,6 +184,6 @@ mod tests {
             written = Enclosing::parse(&written).and([(&name, &token)]);
         }
         assert!(written.len() < 120_000, "{}", written.len());
-        assert!(Enclosing::parse(&written).has(name.as_str(), "99"));
+        assert!(Enclosing::parse(&written).holds(name.as_str(), "99"));
     }
 }

@@ -1,4 +1,5 @@
-//! Starts the command in a process group of its own, and waits for it.
+//! Starts the command in a process group of its own, and waits for it. The lock is checked once
+//! more just before the start, and the watchdog gets the pid just after it.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -44,37 +45,44 @@ impl Child {
         watchdog: &Watchdog,
         report: &Report,
     ) -> Result<Self, Failure> {
-        let (command, on_lost) = (&args.command, args.on_lost);
+        let command = &args.command;
         let (name, arguments) = command
             .split_first()
             .ok_or_else(|| Failure::usage("the command is missing"))?;
+
         // Searches PATH before the fork, to keep the time until exec(2) short. Until then, the
         // child has redsync's signal handlers, which would swallow the parent-death signal.
-        let mut start = Command::new(setuid::find_in_path(name).unwrap_or_else(|| name.into()));
+        let program = setuid::find_in_path(name).unwrap_or_else(|| name.into());
+        let mut start = Command::new(program);
         start.arg0(name).args(arguments);
-        environment::describe(args, guards, &mut start);
+        environment::set_variables(args, guards, &mut start);
         start.envs(variables.iter().map(|(name, value)| (name, value)));
+
         setuid::warn_if_setuid(command, report);
         shell_text::warn_of_background(command, report);
+
         let token = args
             .in_order(guards)
             .first()
             .map_or(NO_TOKEN, |first| random_digits(first.token()));
         let search = Search::before_command(token);
+
         // redsync may have been stopped since it got the lock.
         if let Some(lost) = guards.iter().find(|guard| !guard.is_valid()) {
             let message = format!("lock {:?} was lost before the command started", lost.name());
             return Err(Failure::new(Exit::Lost, "lost", message));
         }
+
         start.process_group(0);
-        let process = sys::spawn(start, name, on_lost == OnLost::Terminate);
+        let process = sys::spawn(start, name, args.on_lost == OnLost::Terminate);
         let process = process.map_err(|error| start_failure(command, &error))?;
         let leader = process.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let leader =
             leader.ok_or_else(|| start_failure(command, &io::ErrorKind::NotFound.into()))?;
+
         // Without delay: until the watchdog has the pid, it can find the command only by its token.
         watchdog.watch(leader);
-        let group = Group::of(leader);
+        let group = Group::new(leader);
         Ok(Self {
             process,
             group,
@@ -88,7 +96,7 @@ impl Child {
         status.map_err(|error| Failure::system("cannot wait for the command", &error))
     }
 
-    /// The command's status, if it has ended.
+    /// Returns the command's status, if it has ended.
     pub(crate) fn status(&mut self) -> Option<ExitStatus> {
         self.process.try_wait().ok().flatten()
     }

@@ -1,11 +1,11 @@
-//! Tells the command's daemons from its work.
+//! Distinguishes the command's daemons from its work, by scanning for orphans periodically.
 //!
 //! A *daemon* is an orphan in another session, such as an ssh agent or a service that a script has
 //! started. Nobody waits for it, so after Ctrl-C, a hang-up or a crash it runs on without the lock.
 //!
 //! SAFETY RULE (protocol §11): a process that a signal has made an orphan is still work. redsync
-//! learns of the signal only afterwards, so an orphan counts from the look after the one that found
-//! it, and the looks end with the first signal.
+//! learns of the signal only afterwards, so an orphan counts as a daemon only from the scan after
+//! the one that found it, and the scans end with the first signal.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -23,39 +23,42 @@ use crate::process::tree::Tree;
 pub(crate) struct Daemons {
     tree: Tree,
     daemons: Rc<RefCell<Vec<Identity>>>,
-    /// What the last look has found.
+    /// The orphans that the last scan found.
     detached: Vec<Identity>,
-    next_look: Option<Instant>,
+    next_scan: Option<Instant>,
 }
 
 impl Daemons {
-    pub(crate) fn of(tree: Tree) -> Self {
-        let next_look = Some(next_tick(LONGEST_TICK));
+    pub(crate) fn new(tree: Tree) -> Self {
+        let next_scan = Some(next_tick(LONGEST_TICK));
         Self {
             tree,
             daemons: Rc::default(),
             detached: Vec::new(),
-            next_look,
+            next_scan,
         }
     }
 
-    /// The tree without its daemons. It follows later changes of the list.
+    /// Returns the tree without its daemons. It follows later changes to the list.
     pub(crate) fn work(&self) -> Tree {
         self.tree.without(Rc::clone(&self.daemons))
     }
 
-    /// Looks for daemons until [`stop_looking`](Self::stop_looking). Cancel safe.
-    pub(crate) async fn look(&mut self) -> Infallible {
-        while let Some(next) = self.next_look {
+    /// Scans for daemons until [`stop_scanning`](Self::stop_scanning). Cancel safe.
+    pub(crate) async fn scan(&mut self) -> Infallible {
+        while let Some(next) = self.next_scan {
             SystemClock.sleep_until(next).await;
-            self.daemons
-                .replace(std::mem::replace(&mut self.detached, self.tree.detached()));
+
+            // Only the orphans from the previous scan become daemons.
+            let previous = std::mem::replace(&mut self.detached, self.tree.detached());
+            self.daemons.replace(previous);
+
             let has_new = self
                 .detached
                 .iter()
                 .any(|process| !self.daemons.borrow().contains(process));
-            self.next_look = Some(if has_new {
-                SystemClock.now() + SECOND_LOOK
+            self.next_scan = Some(if has_new {
+                SystemClock.now() + RESCAN_DELAY
             } else {
                 next_tick(LONGEST_TICK)
             });
@@ -63,18 +66,18 @@ impl Daemons {
         pending().await
     }
 
-    /// Nothing becomes a daemon after this.
-    pub(crate) const fn stop_looking(&mut self) {
-        self.next_look = None;
+    /// Ends the scans. No process becomes a daemon after this.
+    pub(crate) const fn stop_scanning(&mut self) {
+        self.next_scan = None;
     }
 
-    /// From now on, all processes count as work.
+    /// Counts all processes as work from now on.
     pub(crate) fn count_as_work(&mut self) {
-        self.stop_looking();
+        self.stop_scanning();
         self.daemons.take();
     }
 }
 
-/// The time from the look that finds an orphan to the next. With a tick, that is the manual's
-/// "second".
-const SECOND_LOOK: Duration = Duration::from_millis(350);
+/// The time from the scan that finds an orphan to the next one. Together with [`LONGEST_TICK`], it
+/// makes the one second that the manual states.
+const RESCAN_DELAY: Duration = Duration::from_millis(350);

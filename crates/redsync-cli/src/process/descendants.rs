@@ -1,4 +1,4 @@
-//! Finds the command's processes by scans, also those that have strayed: left its process group, or
+//! Finds the command's processes by scanning, including those that have left its process group or
 //! lost their parent.
 //!
 //! While redsync runs on Linux, all processes of the command are its descendants. After its death,
@@ -18,11 +18,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use redsync::Token;
 use rustix::process::{Pid, Signal, getpid};
 
-use crate::process::group::{Group, send_to};
+use crate::process::group::{Group, send_to_each};
 use crate::process::process_table::Process;
 use crate::sys;
 
-/// The random digits at the start of a token of `run`. No other token has them.
+/// The random digits at the start of a `run` token. They are unique to that token.
 pub(crate) type RandomDigits = [u8; 40];
 
 /// Stands for a token without these digits.
@@ -68,7 +68,7 @@ impl DescendantScanner {
         self.known().group = Some(group);
     }
 
-    /// The processes that the scans have found. Some may have ended.
+    /// Returns the processes that the scans have found. Some may have ended.
     pub(crate) fn processes(&self) -> Vec<Process> {
         self.known().processes.clone()
     }
@@ -85,16 +85,19 @@ impl DescendantScanner {
     /// Finds the descendants of redsync, of the command and of known processes. On Linux, reads
     /// nothing about other processes.
     pub(crate) fn scan_descendants(&self) -> Vec<Process> {
-        let (own, group, known) = (Process::of(getpid()), self.living_group(), self.processes());
+        let own = Process::from_pid(getpid());
+        let group = self.living_group();
+        let known = self.processes();
+
         self.record(Process::families(|| {
             let mut roots = self
                 .living_redsync()
-                .map(Process::children_of)
+                .map(Process::children)
                 .unwrap_or_default();
             // Children that are older than the watchdog belong to a program that became redsync by
             // exec(2).
             roots.retain(|child| own.is_some_and(|own| is_later(child, &own)));
-            roots.extend(group.and_then(|group| Process::of(group.leader)));
+            roots.extend(group.and_then(|group| Process::from_pid(group.leader)));
             roots.extend(known.iter().filter_map(Process::refreshed));
             roots
         }))
@@ -109,11 +112,10 @@ impl DescendantScanner {
         };
         let group = self.living_group();
         let (all, has_token) = sys::processes_with_environments(&self.token);
-        let (redsync, own) = (
-            self.living_redsync(),
-            all.iter().find(|process| process.pid == getpid()),
-        );
-        let mut found = Process::below(&all, |process| {
+        let redsync = self.living_redsync();
+        let own = all.iter().find(|process| process.pid == getpid());
+
+        let mut found = Process::subtrees(&all, |process| {
             group.is_some_and(|group| process.group == Some(group.leader))
                 || known.iter().any(|known| process.is_same_as(known))
                 || (redsync.is_some()
@@ -128,14 +130,17 @@ impl DescendantScanner {
     /// Sends a signal to the group, and to those of `processes` that are outside it.
     pub(crate) fn send(&self, processes: &[Process], signal: Signal) {
         let group = self.group();
-        group.inspect(|group| group.send(signal));
+        if let Some(group) = group {
+            group.send(signal);
+        }
+
         let outside = processes
             .iter()
             .filter(|process| group.is_none_or(|group| process.group != Some(group.leader)));
-        send_to(&outside.map(Process::identity).collect::<Vec<_>>(), signal);
+        send_to_each(&outside.map(Process::identity).collect::<Vec<_>>(), signal);
     }
 
-    /// True if all processes that were found have ended.
+    /// Returns true if all processes that were found have ended.
     pub(crate) fn are_gone(&self) -> bool {
         self.processes()
             .iter()
@@ -145,12 +150,14 @@ impl DescendantScanner {
     /// Stores the result of a scan, merged with what other threads have found meanwhile.
     fn record(&self, mut found: Vec<Process>) -> Vec<Process> {
         found.retain(|process| process.pid != getpid());
+
         let pids: HashSet<Pid> = found.iter().map(|process| process.pid).collect();
         let others = self
             .processes()
             .into_iter()
             .filter(|process| !pids.contains(&process.pid));
         found.extend(others.filter_map(|process| process.refreshed()));
+
         self.known().processes.clone_from(&found);
         found
     }
@@ -158,12 +165,13 @@ impl DescendantScanner {
     fn living_group(&self) -> Option<Group> {
         let group = self.group()?;
         let has_ended = group.is_empty() || group.is_replaced();
+
         let mut known = self.known();
         known.has_group_ended |= has_ended;
         (!known.has_group_ended).then_some(group)
     }
 
-    /// redsync's pid, or `None` after its death, when another process may reuse the pid.
+    /// Returns redsync's pid, or `None` after its death, when another process may reuse the pid.
     fn living_redsync(&self) -> Option<Pid> {
         self.redsync
             .filter(|redsync| rustix::process::getppid() == Some(*redsync))
@@ -174,8 +182,8 @@ impl DescendantScanner {
     }
 }
 
-/// True if `process` started after `other`. Linux counts start times in hundredths of a second,
-/// other systems in seconds. If they are equal, the pids decide.
+/// Returns true if `process` started after `other`. Linux counts start times in hundredths of a
+/// second, other systems in seconds. If they are equal, the pids decide.
 fn is_later(process: &Process, other: &Process) -> bool {
     let start = |process: &Process| (process.started, process.pid.as_raw_nonzero());
     start(process) > start(other)
@@ -198,11 +206,11 @@ mod tests {
                 .unwrap()
         });
         let [leader, orphan] = children.each_ref().map(Pid::from_child);
-        let strays = DescendantScanner::new(None, NO_TOKEN);
-        strays.set_group(Group::of(leader));
-        strays.record(vec![Process::of(orphan).unwrap()]);
+        let scanner = DescendantScanner::new(None, NO_TOKEN);
+        scanner.set_group(Group::new(leader));
+        scanner.record(vec![Process::from_pid(orphan).unwrap()]);
 
-        let found = strays.scan();
+        let found = scanner.scan();
 
         let is_forgotten = !found.iter().any(|process| process.pid == orphan);
         for child in &mut children {
@@ -214,7 +222,7 @@ mod tests {
 
     #[test]
     fn the_larger_pid_is_later_within_one_clock_tick() {
-        let own = Process::of(getpid()).expect("the system shows this process");
+        let own = Process::from_pid(getpid()).expect("the system shows this process");
         let other = |started, pid| {
             let mut process = own;
             (process.started, process.pid) = (started, Pid::from_raw(pid).expect("not 0"));

@@ -14,7 +14,7 @@ use rustix::process::{
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::process::daemons::Daemons;
-use crate::process::group::{Group, named};
+use crate::process::group::{Group, describe_command};
 use crate::process::run_lock::RunLock;
 use crate::process::signals::{JobSignal, JobSignals, name};
 use crate::process::terminal::Terminal;
@@ -33,14 +33,15 @@ pub(crate) struct Job {
     signals: JobSignals,
     terminal: Option<Terminal>,
     listener: Option<TerminalSignalListener>,
-    /// When the key listener starts. The delay saves short commands the cost of that process.
+    /// When the terminal signal listener starts. The delay saves short commands the cost of that
+    /// process.
     listens_from: Option<Instant>,
     /// The signals that redsync has forwarded, and that may have ended the command before its
     /// children.
     forwarded: Vec<Signal>,
     /// The last signal that the terminal has sent to the command.
     received: Option<Signal>,
-    /// True if the command's group has got SIGINT, even if the command ignored it then.
+    /// True if the command's group has received SIGINT, even if the command ignored it then.
     was_interrupted: bool,
     /// The key that ended the command, until redsync passes it on to its own group.
     key: Option<Signal>,
@@ -49,7 +50,7 @@ pub(crate) struct Job {
     ignores_stop_until: Option<Instant>,
     /// True once the command itself has ended. Processes that it started may still run.
     has_ended: bool,
-    /// What the next Ctrl-C sends, while redsync waits for the rest.
+    /// What the next Ctrl-C sends, while redsync waits for the command's remaining processes.
     escalation: Option<Signal>,
     report: Report,
 }
@@ -76,12 +77,15 @@ impl Job {
     /// Creates the job of a command that has just started, and gives it the terminal if it needs
     /// one.
     pub(crate) fn new(tree: Tree, signals: JobSignals, held: &RunLock<'_>) -> Self {
-        let (command, terminal) = (tree.group, Terminal::open(tree.group.leader));
+        let command = tree.group;
+        let terminal = Terminal::open(command.leader);
         let listens_from = terminal.as_ref().map(|_| Instant::now() + SHORT_COMMAND);
-        let mut daemons = Daemons::of(tree.clone());
+
+        let mut daemons = Daemons::new(tree.clone());
         if held.ends_rest {
             daemons.count_as_work();
         }
+
         Self {
             command,
             tree,
@@ -102,7 +106,7 @@ impl Job {
         }
     }
 
-    /// The command's processes, without its daemons.
+    /// Returns the command's processes, without its daemons.
     pub(crate) fn work(&self) -> Tree {
         self.daemons.work()
     }
@@ -113,19 +117,20 @@ impl Job {
 
     /// Forwards a signal that redsync has received.
     pub(crate) fn forward(&mut self, signal: Signal, may_be_ctrl_c: bool) {
-        self.include_daemons_in(signal);
-        let harder = self.escalation.take_if(|_| may_be_ctrl_c);
-        if harder.is_some() {
+        self.include_daemons_if_terminating(signal);
+
+        let escalated = self.escalation.take_if(|_| may_be_ctrl_c);
+        if escalated.is_some() {
             self.escalation = Some(Signal::KILL);
         }
-        self.send(harder.unwrap_or(signal));
+        self.send(escalated.unwrap_or(signal));
     }
 
-    /// Of the signals that end a job, only those that a terminal may have sent spare the daemons.
-    fn include_daemons_in(&mut self, signal: Signal) {
-        if TERMINATING.contains(&signal)
-            && !(self.has_terminal() && TERMINAL_SIGNALS.contains(&signal))
-        {
+    /// Counts the daemons as work if `signal` ends a job. Only a signal that a terminal may have
+    /// sent spares them.
+    fn include_daemons_if_terminating(&mut self, signal: Signal) {
+        let may_be_from_terminal = self.has_terminal() && TERMINAL_SIGNALS.contains(&signal);
+        if TERMINATING.contains(&signal) && !may_be_from_terminal {
             self.daemons.count_as_work();
         }
     }
@@ -133,8 +138,10 @@ impl Job {
     /// Sends a signal to the processes that it is meant for. Warns about those that redsync may not
     /// signal.
     fn send(&mut self, signal: Signal) {
-        let (work, is_for_command) = (self.work(), self.is_command_only && !self.has_ended);
+        let work = self.work();
+        let is_for_command = self.is_command_only && !self.has_ended;
         let mut forbidden = work.forbidden();
+
         if is_for_command {
             forbidden.retain(|pid| *pid == self.command.leader);
             self.send_to_command(signal);
@@ -148,14 +155,17 @@ impl Job {
         } else {
             self.command.send(signal);
         }
+
         if TERMINATING.contains(&signal) {
-            self.daemons.stop_looking();
+            self.daemons.stop_scanning();
         }
         if (is_for_command || TERMINATING.contains(&signal)) && !self.forwarded.contains(&signal) {
             self.forwarded.push(signal);
         }
+
         if !forbidden.is_empty() {
-            let (name, command) = (name(signal), named(&forbidden));
+            let name = name(signal);
+            let command = describe_command(&forbidden);
             let message = format!("cannot forward {name} to {command}: no permission to signal it");
             self.report.warning("not_forwarded", &message);
         }
@@ -198,15 +208,18 @@ impl Job {
                 }
                 self.command.send(Signal::CONT);
             }
+
             let signal = tokio::select! {
-                biased;
-                signal = self.signals.next() => signal,
-                () = sleep_until(self.listens_from.unwrap_or_else(Instant::now)), if self.listens_from.is_some() => {
-                    (self.listener, self.listens_from) = (TerminalSignalListener::start(self.command), None);
-                    continue;
-                }
-                never = self.daemons.look() => match never {},
-            };
+                            biased;
+                            signal = self.signals.next() => signal,
+                            () = sleep_until(self.listens_from.unwrap_or_else(Instant::now)), if self.listens_from.is_some() => {
+            self.listener = TerminalSignalListener::start(self.command);
+            self.listens_from = None;
+                                continue;
+                            }
+            never = self.daemons.scan() => match never {},
+                        };
+
             match signal {
                 JobSignal::WindowChanged if self.is_command_only => {
                     self.send_to_command(Signal::WINCH)
@@ -225,26 +238,28 @@ impl Job {
 
     /// Stops the command and then redsync itself. Returns when redsync continues; the command is
     /// still stopped. The command first gets SIGTSTP, and [`STOP_GRACE`] to handle it, unless
-    /// `cut_off` completes earlier.
+    /// `cancel` completes earlier.
     ///
-    /// Processes outside the group go on, as under a shell. The watchdog stops them at the
+    /// Processes outside the group keep running, as under a shell. The watchdog stops them at the
     /// deadline.
-    pub(crate) async fn stop(&mut self, cut_off: impl Future<Output = ()>) {
+    pub(crate) async fn stop(&mut self, cancel: impl Future<Output = ()>) {
         let has_stopped_by_itself = matches!(state(self.command.leader), State::Stopped(_));
         if !has_stopped_by_itself {
             self.command.send(Signal::TSTP);
             tokio::select! {
                 biased;
                 () = self.command_stopped() => {}
-                () = cut_off => {}
+                () = cancel => {}
                 () = sleep(STOP_GRACE) => {}
             }
         }
+
         // Processes that catch or ignore TSTP would run on without the lock.
         self.command.send(Signal::STOP);
         if state(self.command.leader) == State::Ended && !self.has_ended {
             return;
         }
+
         let mut not_stopped = self.tree.unstoppable();
         if !not_stopped.is_empty() && has_stopped_by_itself {
             // The terminal stops these processes too, but not at once.
@@ -256,17 +271,19 @@ impl Job {
             // the processes that did stop.
             let message = format!(
                 "cannot stop {}: no permission to signal it; redsync keeps running too",
-                named(&not_stopped)
+                describe_command(&not_stopped)
             );
             self.report.warning("not_stopped", &message);
             return self.signals.discard_stop().await;
         }
+
         if let Some(terminal) = &self.terminal {
             terminal.take_back();
         }
+
         // redsync stops itself with TTIN. The kernel ignores TTIN if no process could continue
         // redsync: in an orphaned group, or as the first process of a container. STOP would stop
-        // redsync there for ever, and TSTP goes to redsync's own handler.
+        // redsync there forever, and TSTP goes to redsync's own handler.
         if has_stopped_by_itself {
             // The terminal stopped its foreground group, which is the command's. The shell waits
             // for redsync's group, and so may a script in that group. One signal stops them
@@ -278,6 +295,7 @@ impl Job {
             let _ = kill_process(getpid(), Signal::TTIN);
             self.signals.continued(STOP_TIMEOUT).await;
         }
+
         self.signals.discard_stop().await;
     }
 
@@ -302,36 +320,44 @@ impl Job {
 
     /// Ends the listener, which would count as a process of the command.
     fn stop_listening(&mut self) {
-        (self.listener, self.listens_from) = (None, None);
+        self.listener = None;
+        self.listens_from = None;
     }
 
     /// Takes the terminal back after the command has ended. Returns `None` if it ended by itself.
     pub(crate) fn ended(&mut self, status: ExitStatus) -> Option<Cause> {
         let fatal = status.signal().and_then(Signal::from_named_raw);
-        self.listener
-            .iter()
-            .for_each(TerminalSignalListener::catch_up);
+        if let Some(listener) = &self.listener {
+            listener.catch_up();
+        }
         self.relay();
+
         let has_listened = self.listener.is_some();
         self.stop_listening();
-        self.daemons.stop_looking();
-        // redsync may have missed this signal, and taken the orphans that it made for daemons.
-        fatal.inspect(|signal| self.include_daemons_in(*signal));
+        self.daemons.stop_scanning();
+
+        // redsync may have missed this signal, and mistaken the resulting orphans for daemons.
+        if let Some(signal) = fatal {
+            self.include_daemons_if_terminating(signal);
+        }
+
         self.has_ended = true;
         let had_terminal = self.terminal.as_ref().is_some_and(Terminal::take_back);
         let is_new =
             |signal: &Signal| TERMINAL_SIGNALS.contains(signal) && !self.forwarded.contains(signal);
         self.key = fatal.filter(|key| had_terminal && is_new(key) && *key != Signal::HUP);
-        let is_unseen =
-            |signal: &Signal| !self.forwarded.contains(signal) && self.received.is_none();
-        if let Some(signal) =
-            fatal.filter(|signal| TERMINATING.contains(signal) && is_unseen(signal))
+
+        if let Some(signal) = fatal
+            && TERMINATING.contains(&signal)
+            && !self.forwarded.contains(&signal)
+            && self.received.is_none()
             && !self.is_command_only
         {
             // The command's group got a signal that redsync missed: a key before the listener
             // started, or `kill 0`. The rest of the work needs it too.
             self.work().pass_on(signal);
         }
+
         if let Some(signal) = self.key.or(self.received) {
             // Without a listener, redsync concludes from the command's death, as shells do.
             let is_ctrl_c =
@@ -341,8 +367,8 @@ impl Job {
         (status.signal().is_some() || !self.forwarded.is_empty()).then_some(Cause::Signal)
     }
 
-    /// Call this before the wait for the work that a signal has left. `may_run` is false after the
-    /// deadline.
+    /// Wakes the processes that remain after a signal has ended the command. Call this before
+    /// waiting for them. `may_run` is false after the deadline.
     pub(crate) fn wake_rest(&mut self, may_run: bool) {
         let work = self.work();
         if self.is_command_only {
@@ -363,7 +389,7 @@ impl Job {
         }
     }
 
-    /// Passes a signal of the terminal on to the processes outside the group. Returns false if
+    /// Passes a signal from the terminal on to the processes outside the group. Returns false if
     /// there was none.
     fn relay(&mut self) -> bool {
         let Some(signal) = self
@@ -373,9 +399,11 @@ impl Job {
         else {
             return false;
         };
+
         let command = self.command.leader;
-        self.daemons.stop_looking();
+        self.daemons.stop_scanning();
         self.was_interrupted |= signal == Signal::INT;
+
         // A key at the prompt of a shell is not meant for its background jobs.
         if !sys::ignores(command, signal) && (signal == Signal::HUP || !sys::controls_jobs(command))
         {
@@ -407,7 +435,8 @@ enum State {
     Ended,
 }
 
-/// Does not reap the process, so that `child` still gets its status.
+/// Returns the state of `child`. Does not reap it, so that the `child` module still gets its
+/// status.
 fn state(child: Pid) -> State {
     let options = WaitIdOptions::STOPPED
         | WaitIdOptions::EXITED

@@ -12,20 +12,21 @@ use crate::sys::{self, State, UNKNOWN_START, are_children_listed, listed_childre
 pub(crate) type Identity = (Pid, u64);
 
 impl Process {
-    /// The children of this process. Call this on the main thread, which starts, inherits and reaps
-    /// them.
+    /// Returns the children of this process. Call this on the main thread, which starts, inherits
+    /// and reaps them.
     pub(crate) fn own_children() -> Vec<Self> {
         Self::own_children_with(|_| true)
     }
 
-    /// The same, but reads only the children whose pid `is_wanted`.
+    /// Like [`own_children`](Self::own_children), but reads only the children whose pid
+    /// `is_wanted`.
     pub(crate) fn own_children_with(is_wanted: impl Fn(Pid) -> bool) -> Vec<Self> {
         let own = Some(getpid());
         match sys::children_of_main_thread(getpid()) {
             Some(pids) => pids
                 .into_iter()
                 .filter(|pid| is_wanted(*pid))
-                .filter_map(Self::of)
+                .filter_map(Self::from_pid)
                 .collect(),
             None => sys::all_processes()
                 .filter(|other| other.parent == own && is_wanted(other.pid))
@@ -33,60 +34,63 @@ impl Process {
         }
     }
 
-    /// The children of all threads of a process, with zombies.
-    pub(crate) fn children_of(parent: Pid) -> Vec<Self> {
-        match are_children_listed() {
-            true => listed_children(parent),
-            false => sys::all_processes()
+    /// Returns the children of all threads of a process, including zombies.
+    pub(crate) fn children(parent: Pid) -> Vec<Self> {
+        if are_children_listed() {
+            listed_children(parent)
+        } else {
+            sys::all_processes()
                 .filter(|process| process.parent == Some(parent))
-                .collect(),
+                .collect()
         }
     }
 
-    /// The running processes among the roots and their descendants, parents first.
+    /// Returns the running processes among the roots and their descendants, parents first.
     ///
     /// Follows the kernel's lists of children if it has any. Then the time does not depend on the
     /// other processes of the machine.
     pub(crate) fn families(roots: impl Fn() -> Vec<Self>) -> Vec<Self> {
         let mut found = Vec::new();
         if are_children_listed() {
-            let (mut seen, mut next) = (HashSet::new(), 0);
+            let mut seen = HashSet::new();
+            let mut next = 0;
+
             // Two passes, because a process whose parent ends during the scan moves to a list that
             // was already read.
             for _ in 0..2 {
                 found.extend(roots().into_iter().filter(|root| seen.insert(root.pid)));
                 while let Some(parent) = found.get(next).map(|parent| parent.pid) {
-                    found.extend(
-                        listed_children(parent)
-                            .into_iter()
-                            .filter(|child| seen.insert(child.pid)),
-                    );
+                    let children = listed_children(parent).into_iter();
+                    found.extend(children.filter(|child| seen.insert(child.pid)));
                     next += 1;
                 }
             }
         } else {
-            let (all, roots) = (sys::all_processes().collect::<Vec<_>>(), roots());
-            found = Self::below(&all, |process| {
+            let all: Vec<_> = sys::all_processes().collect();
+            let roots = roots();
+            found = Self::subtrees(&all, |process| {
                 roots.iter().any(|root| root.pid == process.pid)
             });
         }
+
         found.retain(|process| !process.is_zombie());
         found
     }
 
-    /// `None` if the process does not exist or is not visible.
-    pub(crate) fn of(pid: Pid) -> Option<Self> {
+    /// Reads a process. Returns `None` if it does not exist or is not visible.
+    pub(crate) fn from_pid(pid: Pid) -> Option<Self> {
         sys::process(pid)
     }
 
-    /// The roots among `all`, and all their descendants.
-    pub(crate) fn below(all: &[Self], is_root: impl Fn(&Self) -> bool) -> Vec<Self> {
+    /// Returns the roots among `all`, and all their descendants.
+    pub(crate) fn subtrees(all: &[Self], is_root: impl Fn(&Self) -> bool) -> Vec<Self> {
         let mut found: Vec<Self> = all
             .iter()
             .filter(|process| is_root(process))
             .copied()
             .collect();
         let mut seen: HashSet<Pid> = found.iter().map(|process| process.pid).collect();
+
         let mut next = 0;
         while let Some(parent) = found.get(next).copied() {
             let children = all
@@ -98,34 +102,38 @@ impl Process {
         found
     }
 
-    /// The process with this identity, if it still runs. Another one may have its pid by now.
+    /// Returns the process with this identity, if it still runs. Its pid may have been reused.
     pub(crate) fn if_alive(&(pid, started): &Identity) -> Option<Self> {
-        Self::of(pid).filter(|process| process.may_have_started_at(started) && !process.is_zombie())
+        Self::from_pid(pid)
+            .filter(|process| process.may_have_started_at(started) && !process.is_zombie())
     }
 
-    /// This process as it is now, if it still runs.
+    /// Returns a new snapshot of this process, if it still runs.
     pub(crate) fn refreshed(&self) -> Option<Self> {
-        Self::of(self.pid).filter(|now| now.is_same_as(self) && !now.is_zombie())
+        Self::from_pid(self.pid).filter(|now| now.is_same_as(self) && !now.is_zombie())
     }
 
-    /// True if `earlier` is a snapshot of this process. If the system hides a start time, the
-    /// groups must match, because another user's process may have reused the pid.
+    /// Returns true if `earlier` is a snapshot of this process. If the system hides a start time,
+    /// the groups must match, because another user's process may have reused the pid.
     pub(crate) fn is_same_as(&self, earlier: &Self) -> bool {
+        if self.pid != earlier.pid {
+            return false;
+        }
+
         let is_hidden = [self.started, earlier.started].contains(&UNKNOWN_START);
-        self.pid == earlier.pid
-            && if is_hidden {
-                self.group == earlier.group
-            } else {
-                self.started == earlier.started
-            }
+        if is_hidden {
+            self.group == earlier.group
+        } else {
+            self.started == earlier.started
+        }
     }
 
     pub(crate) fn identity(&self) -> Identity {
         (self.pid, self.started)
     }
 
-    /// False if this process certainly did not start at `started`, which means that its pid was
-    /// reused.
+    /// Returns false if this process certainly did not start at `started`, which means that its pid
+    /// was reused.
     pub(crate) fn may_have_started_at(&self, started: u64) -> bool {
         self.started == started || [self.started, started].contains(&UNKNOWN_START)
     }
@@ -153,7 +161,7 @@ mod tests {
             started: 0,
         };
         let all = [(9, 8), (8, 7), (7, 1), (6, 1), (5, 6), (4, 7)].map(process);
-        let below = Process::below(&all, |process| process.pid.as_raw_nonzero().get() == 7);
+        let below = Process::subtrees(&all, |process| process.pid.as_raw_nonzero().get() == 7);
         let mut numbers: Vec<i32> = below
             .iter()
             .map(|process| process.pid.as_raw_nonzero().get())
@@ -164,7 +172,7 @@ mod tests {
 
     #[test]
     fn a_hidden_start_does_not_make_a_process_another_one() {
-        let own = Process::of(getpid()).unwrap();
+        let own = Process::from_pid(getpid()).unwrap();
         assert!(
             Process {
                 started: UNKNOWN_START,
@@ -178,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_process_with_a_hidden_start_in_another_group_is_another_process() {
-        let own = Process::of(getpid()).unwrap();
+        let own = Process::from_pid(getpid()).unwrap();
         let hidden = Process {
             started: UNKNOWN_START,
             ..own

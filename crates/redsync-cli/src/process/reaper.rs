@@ -47,6 +47,7 @@ impl Reaper {
         let Ok(mut changes) = signal(SignalKind::child()) else {
             return pending().await;
         };
+
         loop {
             self.reap_ended();
             changes.recv().await;
@@ -57,6 +58,7 @@ impl Reaper {
         let is_dying =
             |killed: &Pid| matches!(waitpid(Some(*killed), WaitOptions::NOHANG), Ok(None));
         self.killed.set(self.killed.get().filter(is_dying));
+
         // Skips the scan if the command itself has ended: `child` reaps it, and redsync ends soon.
         let is_command = |child| has_ended(WaitId::Pid(child));
         if !has_ended(WaitId::All) || self.command.get().is_some_and(is_command) {
@@ -65,6 +67,7 @@ impl Reaper {
         if !sys::shows_any_process() {
             return self.reap_unseen();
         }
+
         let is_orphan =
             |child: &Process| child.is_zombie() && self.command.get() != Some(child.pid);
         for child in Process::own_children().into_iter().filter(is_orphan) {
@@ -72,8 +75,8 @@ impl Reaper {
         }
     }
 
-    /// Without /proc, waitid(2) returns one ended child, and the same one until it is reaped. If
-    /// that is the command, the other children wait until `child` has reaped it.
+    /// Reaps children without /proc. waitid(2) returns one ended child, and the same one until it
+    /// is reaped. If that is the command, the other children wait until `child` has reaped it.
     fn reap_unseen(&self) {
         while let Some(child) =
             sys::ended_child().filter(|child| self.command.get() != Some(*child))
@@ -93,7 +96,7 @@ impl Drop for Reaper {
     }
 }
 
-/// True if the child has ended. Does not reap it.
+/// Returns true if the child has ended. Does not reap it.
 fn has_ended(child: WaitId<'_>) -> bool {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
     matches!(waitid(child, options), Ok(Some(_)))

@@ -29,7 +29,7 @@ pub(crate) struct RunLock<'a> {
     pub(crate) ends_rest: bool,
     /// `--signal-command-only`.
     pub(crate) signals_command_only: bool,
-    /// What the command gets when the lock is at risk.
+    /// The signal that the command gets when the lock is at risk.
     pub(crate) warn_signal: Option<Signal>,
     pub(crate) ask_signal: Option<Signal>,
     expiry: Duration,
@@ -37,7 +37,7 @@ pub(crate) struct RunLock<'a> {
 }
 
 impl<'a> RunLock<'a> {
-    /// Call this when the client has just acquired the locks: `--max-hold` begins here.
+    /// Call this directly after acquiring the locks, because `--max-hold` counts from here.
     pub(crate) fn new(
         guards: &'a Guards,
         watchdog: Watchdog,
@@ -66,11 +66,11 @@ impl<'a> RunLock<'a> {
     /// Sends the watchdog the token that the command will have in its environment, and the first
     /// deadline. Returns false if the watchdog has ended.
     pub(crate) fn expect_command(&self) -> bool {
-        let is_told = self
+        let is_sent = self
             .first
             .is_none_or(|guard| self.watchdog.expect(guard.token()));
         self.send_deadline();
-        is_told
+        is_sent
     }
 
     /// Sends the watchdog the deadline, after which no process of the command may run.
@@ -86,6 +86,7 @@ impl<'a> RunLock<'a> {
             if self.guards.remaining() > self.margins.terminate {
                 self.send_deadline();
             }
+
             // `until_left` checks at the same interval.
             SystemClock
                 .sleep_until(next_tick(self.margins.terminate / 2))
@@ -93,12 +94,13 @@ impl<'a> RunLock<'a> {
         }
     }
 
-    /// True if the lock lasts long enough for a stopped command to continue. Extends it first if
-    /// little time is left.
+    /// Returns true if the lock lasts long enough for a stopped command to continue. Extends it
+    /// first if little time is left.
     pub(crate) async fn lasts_or_extends(&self) -> bool {
         let Self {
             guards, margins, ..
         } = *self;
+
         if guards.remaining() <= margins.terminate && self.may_extend() {
             tokio::select! {
                 biased;
@@ -113,11 +115,11 @@ impl<'a> RunLock<'a> {
     /// Returns `--max-hold` if the lock ends because of it.
     pub(crate) fn reached(&self) -> Option<MaxHold> {
         self.max_hold
-            .filter(|limit| limit.is_end_of(self.guards, self.expiry))
+            .filter(|limit| limit.is_used_up(self.guards, self.expiry))
     }
 
-    /// True if `--max-hold` leaves room for one more expiry. The guard applies the limit to its own
-    /// renewals, but not to calls of `extend`.
+    /// Returns true if `--max-hold` leaves room for one more expiry. The guard applies the limit to
+    /// its own renewals, but not to calls of `extend`.
     pub(crate) fn may_extend(&self) -> bool {
         self.max_hold
             .is_none_or(|limit| SystemClock.now() + self.expiry <= limit.end)
@@ -165,9 +167,9 @@ impl MaxHold {
         }
     }
 
-    /// True if the guard has used up this limit. The guard shortens its last renewals to fit the
-    /// limit, and skips a renewal that would gain little.
-    fn is_end_of(self, guards: &Guards, expiry: Duration) -> bool {
+    /// Returns true if the guard has used up this limit. The guard shortens its last renewals to
+    /// fit the limit, and skips a renewal that would gain little.
+    fn is_used_up(self, guards: &Guards, expiry: Duration) -> bool {
         guards.valid_until() + expiry / 20 + Duration::from_millis(10) >= self.end
     }
 }
@@ -188,6 +190,7 @@ pub(crate) async fn until_left(guards: &Guards, margin: Duration) {
         if left.is_zero() {
             return;
         }
+
         // The validity shrinks if a node reports that it has no lease, and `lost` fires only when
         // none is left. So this polls, and is late by at most half of the margin.
         let next_check = next_tick(margin / 2).min(now + left);
@@ -199,8 +202,8 @@ pub(crate) async fn until_left(guards: &Guards, margin: Duration) {
     }
 }
 
-/// The next time for a check that is due every `interval`, or more often. All checks use the same
-/// times, so an idle redsync wakes once for all of them.
+/// Returns the next time for a check that is due every `interval`, or more often. All checks use
+/// the same times, so an idle redsync wakes once for all of them.
 pub(crate) fn next_tick(interval: Duration) -> Instant {
     let interval = u64::try_from(interval.min(LONGEST_TICK).as_nanos())
         .unwrap_or(u64::MAX)

@@ -1,4 +1,5 @@
-//! Detects a command that runs as another user, which redsync may not be able to signal.
+//! Detects a command that runs as another user, which redsync may not be able to signal. It finds
+//! the program in PATH, and checks the file's owner and setuid bit.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::fs::MetadataExt;
@@ -17,22 +18,25 @@ pub(crate) fn warn_if_setuid(command: &[OsString], report: &Report) {
     let Some(program) = command.first() else {
         return;
     };
-    if let Some(owner) = foreign_owner(program) {
-        let user = if owner == 0 {
-            "root".to_owned()
-        } else {
-            format!("user {owner}")
-        };
-        report.note(
-            "other_rights",
-            &format!(
-                "command {program:?} runs as {user} (setuid): redsync may be unable to end it if the lock is lost; run redsync itself as {user} instead"
-            ),
-        );
-    }
+    let Some(owner) = foreign_owner(program) else {
+        return;
+    };
+
+    let user = if owner == 0 {
+        "root".to_owned()
+    } else {
+        format!("user {owner}")
+    };
+    report.note(
+"other_rights",
+&format!(
+"command {program:?} runs as {user} (setuid): redsync may be unable to end it if the lock is lost; run redsync itself as {user} instead"
+),
+);
 }
 
-/// The user that a setuid program becomes. `None` if redsync may signal that user's processes.
+/// Returns the user that a setuid program becomes, or `None` if redsync may signal that user's
+/// processes.
 fn foreign_owner(program: &OsStr) -> Option<u32> {
     let user = geteuid();
     let file = fs::metadata(find_in_path(program)?).ok()?;
@@ -40,6 +44,7 @@ fn foreign_owner(program: &OsStr) -> Option<u32> {
     if user.is_root() || !is_setuid || file.uid() == user.as_raw() {
         return None;
     }
+
     sys::may_setuid_hinder_signals().then(|| file.uid())
 }
 
@@ -48,6 +53,7 @@ pub(crate) fn find_in_path(program: &OsStr) -> Option<PathBuf> {
     if program.as_encoded_bytes().contains(&b'/') {
         return Some(Path::new(program).to_owned());
     }
+
     let is_program = |path: &PathBuf| path.is_file() && access(path, Access::EXEC_OK).is_ok();
     env::split_paths(&env::var_os("PATH")?)
         .map(|directory| directory.join(program))

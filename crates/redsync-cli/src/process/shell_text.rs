@@ -1,4 +1,5 @@
-//! Detects shell text that does not do under `sh` what it does under bash, and so escapes its lock.
+//! Detects shell text that behaves differently under `sh` than under bash, and so escapes its lock.
+//! A small scanner searches the text for `&>`, and skips quotes and comments.
 
 use std::ffi::OsString;
 use std::fs;
@@ -13,6 +14,7 @@ pub(crate) fn warn_of_background(command: &[OsString], report: &Report) {
     let [shell, option, text, ..] = command else {
         return;
     };
+
     let text = text.to_string_lossy();
     let is_dash = || {
         let file = find_in_path(shell).and_then(|file| fs::canonicalize(file).ok());
@@ -21,6 +23,7 @@ pub(crate) fn warn_of_background(command: &[OsString], report: &Report) {
     let takes_text = option
         .to_str()
         .is_some_and(|option| option.starts_with('-') && option.ends_with('c'));
+
     if takes_text && has_unquoted_redirection(&text) && is_dash() {
         let message = "sh reads `&>` as `& >`, so that job goes on in the background, without the lock; \
                        write `>FILE 2>&1`";
@@ -28,9 +31,12 @@ pub(crate) fn warn_of_background(command: &[OsString], report: &Report) {
     }
 }
 
-/// True if `&>` stands outside of quotes and comments.
+/// Returns true if `&>` occurs outside quotes and comments.
 fn has_unquoted_redirection(text: &str) -> bool {
-    let (mut characters, mut quote, mut last) = (text.chars(), None, ' ');
+    let mut characters = text.chars();
+    let mut quote = None;
+    let mut last = ' ';
+
     while let Some(character) = characters.next() {
         match (quote, character) {
             (Some(open), _) if character == open => quote = None,

@@ -1,5 +1,5 @@
-//! The signals that redsync itself receives, as async events. [`Signals`] interrupt a wait or go on
-//! to the command; [`JobSignals`] drive job control.
+//! The signals that redsync itself receives, as async events. [`Signals`] interrupt a wait or are
+//! forwarded to the command; [`JobSignals`] drive job control.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -37,9 +37,9 @@ pub(crate) struct Signals {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnReload {
     End,
-    /// Nobody expects a standby to end, so it says why.
-    EndAndSay,
-    /// It waits on, unless its terminal was closed.
+    /// Like `End`, but prints the reason, because nobody expects a standby to end.
+    EndAndReport,
+    /// redsync keeps waiting, unless its terminal was closed.
     Ignore,
 }
 
@@ -65,12 +65,13 @@ impl Signals {
         let streams = wanted
             .map(|signal| Ok((signal, stream(signal)?)))
             .collect::<Result<_, Failure>>()?;
+
         let interrupt = (!sys::was_ignored_at_start(Signal::INT)).then_some(Signal::INT.as_raw());
         let interrupts = File::open("/dev/tty")
             .and_then(|_| SignalsInfo::new(interrupt))
             .ok();
 
-        install_exits(on_reload, interrupts.is_some())?;
+        install_exit_handlers(on_reload, interrupts.is_some())?;
         Ok(Self {
             streams,
             interrupts,
@@ -91,6 +92,7 @@ impl Signals {
             Poll::Pending
         })
         .await;
+
         self.record(signal, false);
         signal
     }
@@ -101,18 +103,19 @@ impl Signals {
         self.requests_exit |= [Signal::INT, Signal::TERM, Signal::QUIT].contains(&signal);
     }
 
-    /// True if INT, TERM or QUIT has arrived. Other signals, such as HUP, may be meant for the
-    /// command alone.
+    /// Returns true if INT, TERM or QUIT has arrived. Other signals, such as HUP, may be meant for
+    /// the command alone.
     pub(crate) const fn requests_exit(&self) -> bool {
         self.requests_exit
     }
 
-    /// True if `signal`, which [`next`](Self::next) has just returned, may be from the key, and not
-    /// from kill(2).
+    /// Returns true if `signal`, which [`next`](Self::next) has just returned, may be from Ctrl-C,
+    /// and not from kill(2).
     pub(crate) fn may_be_ctrl_c(&mut self, signal: Signal) -> bool {
         let (Signal::INT, Some(interrupts)) = (signal, &mut self.interrupts) else {
             return false;
         };
+
         let senders: Vec<_> = interrupts
             .pending()
             .map(|sender| sys::is_from_terminal(sender.si_code))
@@ -124,12 +127,14 @@ impl Signals {
     /// Returns [`Exit::CtrlC`] if that is why redsync ends with `exit`.
     pub(crate) fn blame_ctrl_c(&mut self, exit: Exit) -> Exit {
         self.may_be_ctrl_c(Signal::INT);
-        // A redsync around this one forwards the key by kill(2), and has to see that it was fatal.
+
+        // An enclosing redsync forwards Ctrl-C by kill(2), and has to see that it was fatal.
         let is_inner = || {
             getppid()
-                .and_then(sys::name_of)
-                .is_some_and(|it| Some(it) == sys::name_of(getpid()))
+                .and_then(sys::process_name)
+                .is_some_and(|parent| Some(parent) == sys::process_name(getpid()))
         };
+
         let is_ctrl_c = exit.signal() == Some(Signal::INT) && (self.has_seen_ctrl_c || is_inner());
         if is_ctrl_c { Exit::CtrlC } else { exit }
     }
@@ -146,11 +151,12 @@ impl Signals {
                 signal = self.next() => signal,
                 outcome = &mut work => return outcome,
             };
+
             let is_reload = [Signal::HUP, Signal::USR1, Signal::USR2].contains(&signal);
             let is_hang_up = signal == Signal::HUP && self.interrupts.is_some();
             match self.on_reload {
                 OnReload::Ignore if is_reload && !is_hang_up => {}
-                OnReload::EndAndSay if is_reload => {
+                OnReload::EndAndReport if is_reload => {
                     let message = format!(
                         "{} ends this standby, which has no command to forward it to; pass --signal-command-only \
                          to let it wait on",
@@ -174,7 +180,7 @@ pub(crate) fn interruptible<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// Installs the handlers that end the process within [`interruptible`], as a signal ends a wait.
-fn install_exits(on_reload: OnReload, has_terminal: bool) -> Result<(), Failure> {
+fn install_exit_handlers(on_reload: OnReload, has_terminal: bool) -> Result<(), Failure> {
     for signal in [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT] {
         let is_reload = signal == Signal::HUP && on_reload == OnReload::Ignore && !has_terminal;
         if is_reload || sys::was_ignored_at_start(signal) {
@@ -206,7 +212,7 @@ pub(crate) fn die_by_interrupt() {
     }
 }
 
-/// `SIGTERM`.
+/// Returns the name of a signal, such as `SIGTERM`.
 pub(crate) fn name(signal: Signal) -> &'static str {
     nix::sys::signal::Signal::try_from(signal.as_raw())
         .map_or("a signal", nix::sys::signal::Signal::as_str)
@@ -229,10 +235,13 @@ impl JobSignals {
     /// Installs the handlers. Call this before the command starts.
     pub(crate) fn listen() -> Result<Self, Failure> {
         let unless_ignored = |signal| {
-            (!sys::was_ignored_at_start(signal))
-                .then(|| stream(signal))
-                .transpose()
+            if sys::was_ignored_at_start(signal) {
+                Ok(None)
+            } else {
+                stream(signal).map(Some)
+            }
         };
+
         Ok(Self {
             stop_requests: unless_ignored(Signal::TSTP)?,
             window_changes: unless_ignored(Signal::WINCH)?,
@@ -257,7 +266,7 @@ impl JobSignals {
         self.command_changed.recv().await;
     }
 
-    /// True if CONT has arrived, or arrives within `within`.
+    /// Returns true if CONT has arrived, or arrives `within` that time.
     pub(crate) async fn continued(&mut self, within: Duration) -> bool {
         timeout(within, self.continued.recv()).await.is_ok()
     }

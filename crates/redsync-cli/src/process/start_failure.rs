@@ -21,16 +21,18 @@ pub(crate) fn start_failure(command: &[OsString], error: &io::Error) -> Failure 
     let name = command.first().map(OsString::as_os_str).unwrap_or_default();
     // If the user forgets --node, the "command" is the node's URL, which may contain a password.
     let program = masked(name.to_string_lossy().into_owned());
+
     if error.kind() == io::ErrorKind::NotFound {
-        let message = match missing(name) {
+        let message = match describe_missing_interpreter(name) {
             Some(missing) => format!("cannot start {program:?}: {missing}"),
-            None if is_for_a_shell(&program) => {
+            None if is_shell_syntax(&program) => {
                 format!("command {program:?} not found; if it is shell text, write -c before it")
             }
             None => format!("command {program:?} not found"),
         };
         return Failure::new(Exit::NotFound, "command_not_found", message);
     }
+
     let cannot = format!("cannot execute {program:?}");
     match Errno::from_io_error(error) {
         Some(
@@ -53,20 +55,20 @@ pub(crate) fn start_failure(command: &[OsString], error: &io::Error) -> Failure 
 /// Returns how a start of `command` would fail, if its program is missing or may not be executed.
 pub(crate) fn certain_failure(command: &[OsString]) -> Option<Failure> {
     let name = command.first()?;
-    let files: Vec<PathBuf> = match name.as_encoded_bytes().contains(&b'/') {
-        true => vec![name.into()],
+    let files: Vec<PathBuf> = if name.as_encoded_bytes().contains(&b'/') {
+        vec![name.into()]
+    } else {
         // Without PATH, execvp(3) searches some of these.
-        false => {
-            let path = env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/bin:/usr/bin".into());
-            env::split_paths(&path)
-                .map(|directory| directory.join(name))
-                .collect()
-        }
+        let path = env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/bin:/usr/bin".into());
+        env::split_paths(&path)
+            .map(|directory| directory.join(name))
+            .collect()
     };
-    let error = match files
+
+    let executable = files
         .iter()
-        .find(|file| file.is_file() && access(*file, Access::EXEC_OK).is_ok())
-    {
+        .find(|file| file.is_file() && access(*file, Access::EXEC_OK).is_ok());
+    let error = match executable {
         Some(file)
             if interpreter(file.as_os_str()).is_none_or(|file| Path::new(&file).exists()) =>
         {
@@ -80,14 +82,15 @@ pub(crate) fn certain_failure(command: &[OsString]) -> Option<Failure> {
 
 /// Describes the missing interpreter of a program whose file exists. execve(2) returns ENOENT for
 /// both.
-fn missing(program: &OsStr) -> Option<String> {
-    let head = beginning(program)?;
-    if head.starts_with(ELF) {
+fn describe_missing_interpreter(program: &OsStr) -> Option<String> {
+    let head = read_head(program)?;
+    if head.starts_with(ELF_MAGIC) {
         return Some(
             "its dynamic loader is missing, so it was built for another system or C library"
                 .to_owned(),
         );
     }
+
     let interpreter = interpreter(program)?;
     Some(match interpreter.strip_suffix('\r') {
         Some(meant) => format!(
@@ -100,9 +103,9 @@ fn missing(program: &OsStr) -> Option<String> {
     })
 }
 
-/// The interpreter that the first line of a script names.
+/// Returns the interpreter that the first line of a script names.
 fn interpreter(program: &OsStr) -> Option<String> {
-    let head = beginning(program)?;
+    let head = read_head(program)?;
     let line = head
         .strip_prefix(b"#!")?
         .split(|byte| *byte == b'\n')
@@ -114,24 +117,21 @@ fn interpreter(program: &OsStr) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// The first bytes of the program's file.
-fn beginning(program: &OsStr) -> Option<Vec<u8>> {
+/// Reads the first bytes of the program's file.
+fn read_head(program: &OsStr) -> Option<Vec<u8>> {
     let mut head = Vec::new();
     // The kernel reads 256 bytes of a script's first line too. Only a regular file is opened,
     // because a FIFO would block.
     let path = setuid::find_in_path(program).filter(|path| path.is_file())?;
-    File::open(path)
-        .ok()?
-        .take(256)
-        .read_to_end(&mut head)
-        .ok()?;
+    let file = File::open(path).ok()?;
+    file.take(256).read_to_end(&mut head).ok()?;
     Some(head)
 }
 
-/// True if only a shell gives this word a meaning.
-fn is_for_a_shell(word: &str) -> bool {
+/// Returns true if only a shell gives this word a meaning.
+fn is_shell_syntax(word: &str) -> bool {
     word.contains(|c: char| c.is_whitespace() || "=&|;<>$`*()".contains(c))
         || ["cd", "export", "source", "ulimit", "umask"].contains(&word)
 }
 
-const ELF: &[u8] = b"\x7fELF";
+const ELF_MAGIC: &[u8] = b"\x7fELF";

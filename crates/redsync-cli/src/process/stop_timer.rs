@@ -13,7 +13,7 @@ use redsync::clock::{Clock, Instant, SystemClock};
 use rustix::process::Signal;
 
 use crate::process::descendants::DescendantScanner;
-use crate::process::group::send_to;
+use crate::process::group::send_to_each;
 use crate::process::process_table::{Identity, Process};
 
 /// The processes that the watchdog has stopped, besides the group.
@@ -22,9 +22,11 @@ pub(crate) struct Stopped(Vec<Identity>);
 impl Stopped {
     /// Stops the group and the known processes. Then scans, and stops new processes, until a scan
     /// finds none.
-    pub(crate) fn stop_all(strays: &DescendantScanner) -> Self {
-        strays.send(&[], Signal::STOP);
-        let (mut seen, mut stopped) = (HashSet::new(), Vec::new());
+    pub(crate) fn stop_all(scanner: &DescendantScanner) -> Self {
+        scanner.send(&[], Signal::STOP);
+
+        let mut seen = HashSet::new();
+        let mut stopped = Vec::new();
         let mut stop = |processes: Vec<Process>| {
             let new: Vec<Identity> = processes
                 .iter()
@@ -32,7 +34,7 @@ impl Stopped {
                 .filter(|new| seen.insert(*new))
                 .collect();
             for process in new.iter().filter_map(Process::if_alive) {
-                send_to(&[process.identity()], Signal::STOP);
+                send_to_each(&[process.identity()], Signal::STOP);
                 // A process that was stopped already is not ours to continue.
                 if !process.is_stopped() {
                     stopped.push(process.identity());
@@ -40,9 +42,10 @@ impl Stopped {
             }
             !new.is_empty()
         };
-        stop(strays.processes());
+
+        stop(scanner.processes());
         for _ in 0..MAX_SCANS {
-            if !stop(strays.scan()) {
+            if !stop(scanner.scan()) {
                 break;
             }
         }
@@ -51,10 +54,10 @@ impl Stopped {
 
     /// Continues the processes. Children come first, because some parents stop when they see a
     /// stopped child.
-    pub(crate) fn resume(mut self, strays: &DescendantScanner) {
+    pub(crate) fn resume(mut self, scanner: &DescendantScanner) {
         self.0.reverse();
-        send_to(&self.0, Signal::CONT);
-        strays.send(&[], Signal::CONT);
+        send_to_each(&self.0, Signal::CONT);
+        scanner.send(&[], Signal::CONT);
     }
 }
 
@@ -62,7 +65,7 @@ impl Stopped {
 /// `request_scan` at `scan_at`, and stops the command at `deadline`.
 pub(crate) fn with_stop_timer(
     deadline: Instant,
-    strays: &DescendantScanner,
+    scanner: &DescendantScanner,
     (scan_at, request_scan): (Instant, &(dyn Fn() + Sync)),
     work: impl FnOnce(),
 ) {
@@ -70,23 +73,24 @@ pub(crate) fn with_stop_timer(
         let (_cancel, cancelled) = mpsc::channel::<()>();
         // If the thread cannot start, the caller still sends its own signals after `work`.
         let _ = thread::Builder::new().spawn_scoped(scope, move || {
-            let lasts_until = |moment: Instant| {
+            let is_still_working_at = |moment: Instant| {
                 cancelled.recv_timeout(moment.saturating_since(SystemClock.now()))
                     == Err(RecvTimeoutError::Timeout)
             };
-            if lasts_until(scan_at) {
+            if is_still_working_at(scan_at) {
                 request_scan();
             }
-            if lasts_until(deadline) {
-                Stopped::stop_all(strays);
+            if is_still_working_at(deadline) {
+                Stopped::stop_all(scanner);
             }
         });
+
         work();
     });
 }
 
 /// The most scans of one [`Stopped::stop_all`]. A process that the watchdog may not stop can start
-/// new ones for ever.
+/// new ones forever.
 const MAX_SCANS: usize = 20;
 
 #[cfg(test)]
@@ -109,10 +113,10 @@ mod tests {
             .process_group(0)
             .spawn()
             .unwrap()];
-        let strays = DescendantScanner::new(None, NO_TOKEN);
-        strays.set_group(Group::of(Pid::from_child(&children[0])));
+        let scanner = DescendantScanner::new(None, NO_TOKEN);
+        scanner.set_group(Group::new(Pid::from_child(&children[0])));
         wait_until("one has left the group", Duration::from_secs(10), || {
-            strays
+            scanner
                 .scan()
                 .iter()
                 .filter(|process| process.group == Some(process.pid))
@@ -122,19 +126,19 @@ mod tests {
 
         with_stop_timer(
             SystemClock.now(),
-            &strays,
+            &scanner,
             (SystemClock.now(), &|| {}),
             || {
                 wait_until("both stop", Duration::from_secs(10), || {
-                    strays
+                    scanner
                         .processes()
                         .iter()
-                        .all(|process| Process::of(process.pid).unwrap().is_stopped())
+                        .all(|process| Process::from_pid(process.pid).unwrap().is_stopped())
                 });
             },
         );
 
-        strays.send(&strays.processes(), Signal::KILL);
+        scanner.send(&scanner.processes(), Signal::KILL);
         for child in &mut children {
             child.kill().unwrap();
             child.wait().unwrap();

@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use tokio::time::timeout;
 
 use crate::process::child::Child;
-use crate::process::group::listed;
+use crate::process::group::describe_processes;
 use crate::process::job_control::{Action, Cause, Job};
 use crate::process::run_lock::{RunLock, cause, until_left};
 use crate::process::signals::Signals;
@@ -38,7 +38,7 @@ impl Ended {
     }
 }
 
-/// Returns when the lock may be released.
+/// Supervises the command, and returns when the lock may be released.
 pub(crate) async fn supervise(
     mut child: Child,
     job: &mut Job,
@@ -57,16 +57,16 @@ pub(crate) async fn supervise(
         job,
         held,
         signals,
-        chores: chores(held, &has_warned),
+        side_tasks: side_tasks(held, &has_warned),
     };
 
     let Some(status) = supervisor.while_held(child.ended()).await else {
         // The command may have ended by itself while redsync stalled. Death by SIGKILL does not
         // count, because the watchdog may have sent it.
-        return match child
+        let status = child
             .status()
-            .filter(|status| status.signal() != Some(Signal::KILL.as_raw()))
-        {
+            .filter(|status| status.signal() != Some(Signal::KILL.as_raw()));
+        return match status {
             Some(status) => {
                 supervisor.job.ended(status);
                 supervisor.terminate_rest(child, status).await
@@ -74,12 +74,14 @@ pub(crate) async fn supervise(
             None => supervisor.terminate(child).await,
         };
     };
+
     let status = status?;
     let cause = supervisor.job.ended(status);
     if let Some(Cause::Terminal { signal, is_ctrl_c }) = cause {
         supervisor.signals.record(signal, is_ctrl_c);
     }
-    // `lead` does not wait for left-over processes: they could keep the lock for ever, while no
+
+    // `lead` does not wait for leftover processes: they could keep the lock forever, while no
     // leader works.
     if held.ends_rest && (cause.is_none() || !supervisor.signals.requests_exit()) {
         return supervisor.terminate_rest(child, status).await;
@@ -102,16 +104,18 @@ struct Supervisor<'a> {
     job: &'a mut Job,
     held: &'a RunLock<'a>,
     signals: &'a mut Signals,
-    chores: FuturesUnordered<SideTask<'a>>,
+    side_tasks: FuturesUnordered<SideTask<'a>>,
 }
 
-/// Something that goes on beside the command. It may end with a signal for the command.
+/// A task that runs beside the command. It may return a signal to send to the command.
 type SideTask<'a> = LocalBoxFuture<'a, Option<Signal>>;
 
 impl Supervisor<'_> {
     /// Waits for `event`. Returns `None` if the command has to end first, because its lock does.
     async fn while_held<T>(&mut self, event: impl Future<Output = T>) -> Option<T> {
-        let (held, mut event) = (self.held, pin!(event));
+        let held = self.held;
+        let mut event = pin!(event);
+
         loop {
             tokio::select! {
                 biased;
@@ -126,7 +130,11 @@ impl Supervisor<'_> {
                 }
                 action = self.job.next() => self.stop_or_continue(action).await?,
                 () = until_left(held.guards, held.margins.terminate), if held.ends_command => return None,
-                Some(signal) = self.chores.next() => signal.into_iter().for_each(|it| self.job.notify(it)),
+                Some(signal) = self.side_tasks.next() => {
+                    if let Some(signal) = signal {
+                        self.job.notify(signal);
+                    }
+                }
             }
         }
     }
@@ -138,11 +146,12 @@ impl Supervisor<'_> {
         if action == Action::Stop {
             self.job.stop(until_left(guards, margins.terminate)).await;
         }
+
         self.resume().await?;
         if self.held.may_extend() {
             // The extension shows early whether the lock is lost. The guards record its result.
-            self.chores
-                .push(Box::pin(guards.extend_without_retries().map(|_| None)));
+            let extending = guards.extend_without_retries().map(|_| None);
+            self.side_tasks.push(Box::pin(extending));
         }
         Some(())
     }
@@ -154,6 +163,7 @@ impl Supervisor<'_> {
         if held.ends_command && !held.lasts_or_extends().await {
             return None;
         }
+
         held.send_deadline();
         if held.watchdog.take_missed_deadline() {
             self.job.expect_watchdog_resume();
@@ -164,7 +174,9 @@ impl Supervisor<'_> {
 
     /// Ends the command because its lock ends.
     async fn terminate(self, child: Child) -> Result<Ended, Failure> {
-        let (in_time, max_hold) = (self.held.guards.is_valid(), self.held.reached());
+        let in_time = self.held.guards.is_valid();
+        let max_hold = self.held.reached();
+
         let result = terminate(child, self.job, self.held, self.signals).await?;
         Ok(Ended::ByRedsync(Termination {
             in_time,
@@ -179,6 +191,7 @@ impl Supervisor<'_> {
         if (0..2).all(|_| child.tree.is_gone()) {
             return Ok(Ended::ByItself(status));
         }
+
         Ok(match self.terminate(child).await? {
             ended @ Ended::ByRedsync(Termination {
                 result: TerminationResult::StillRuns(_),
@@ -189,23 +202,28 @@ impl Supervisor<'_> {
     }
 }
 
-/// What goes on beside the command from its start. `has_warned` is set at a loss under
-/// `--on-lost warn`.
-fn chores<'a>(held: &'a RunLock<'_>, has_warned: &'a Cell<bool>) -> FuturesUnordered<SideTask<'a>> {
+/// Creates the tasks that run beside the command from its start. They set `has_warned` if the lock
+/// is lost under `--on-lost warn`.
+fn side_tasks<'a>(
+    held: &'a RunLock<'_>,
+    has_warned: &'a Cell<bool>,
+) -> FuturesUnordered<SideTask<'a>> {
     let RunLock { guards, report, .. } = *held;
-    let chores = FuturesUnordered::<SideTask<'a>>::new();
-    chores.push(Box::pin(held.update_watchdog().map(|never| match never {})));
+    let side_tasks = FuturesUnordered::<SideTask<'a>>::new();
+
+    side_tasks.push(Box::pin(held.update_watchdog().map(|never| match never {})));
     if let Some(signal) = held.warn_signal {
-        chores.push(Box::pin(guards.at_risk().map(move |()| Some(signal))));
+        side_tasks.push(Box::pin(guards.at_risk().map(move |()| Some(signal))));
     }
     if let Some(signal) = held.ask_signal {
-        chores.push(Box::pin(async move {
+        side_tasks.push(Box::pin(async move {
             report.note("asked", &guards.release_requested().await.to_string());
             Some(signal)
         }));
     }
+
     if !held.ends_command {
-        chores.push(Box::pin(async move {
+        side_tasks.push(Box::pin(async move {
             let lost = guards.lost().await;
             let name = lost.name();
             let message = match held.reached().filter(|_| lost.cause().is_none()) {
@@ -222,19 +240,22 @@ fn chores<'a>(held: &'a RunLock<'_>, has_warned: &'a Cell<bool>) -> FuturesUnord
             None
         }));
     }
-    chores
+
+    side_tasks
 }
 
 /// Waits until the rest of the `work` has ended, and names it if that takes long.
 async fn wait_for_rest(work: Tree, has_terminal: bool, held: &RunLock<'_>) {
     let mut gone = pin!(work.gone());
     let mut named = Vec::new();
+
     while timeout(SLOW_REST, &mut gone).await.is_err() {
         let rest = work.living();
-        // Again if all that were named have ended, but have left others.
-        if !rest.is_empty() && held.guards.is_valid() && !rest.iter().any(|pid| named.contains(pid))
-        {
-            let (name, processes) = (held.name, listed(&rest));
+        // Warns again if all that were named have ended, but have left others behind.
+        let is_new = !rest.is_empty() && !rest.iter().any(|pid| named.contains(pid));
+        if is_new && held.guards.is_valid() {
+            let name = held.name;
+            let processes = describe_processes(&rest);
             let keys = if has_terminal {
                 "; Ctrl-C sends SIGTERM, and then SIGKILL"
             } else {

@@ -1,4 +1,5 @@
-//! The controlling terminal, and which process group is in its foreground.
+//! The controlling terminal. redsync lends its foreground to the command's process group, and takes
+//! it back when the command stops or ends.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal};
@@ -36,10 +37,12 @@ impl Terminal {
             .write(true)
             .open("/dev/tty")
             .ok()?;
+
         // While the command has the foreground, the kernel would stop redsync (TTOU) when it writes
         // or takes the foreground back. Blocked only after the command's start, because the command
         // would inherit the mask.
         SigSet::from(Signal::SIGTTOU).thread_block().ok()?;
+
         let is_wanted = io::stdin().is_terminal() && io::stdout().is_terminal();
         let mut terminal = Self {
             tty,
@@ -53,13 +56,13 @@ impl Terminal {
     /// Gives the command the foreground if redsync's group has it. Returns true if the command has
     /// it now.
     pub(crate) fn lend(&mut self) -> bool {
-        let has_it = match tcgetpgrp(&self.tty) {
-            Ok(front) if front == self.command => true,
-            Ok(front) if front == getpgrp() => tcsetpgrp(&self.tty, self.command).is_ok(),
+        let is_in_foreground = match tcgetpgrp(&self.tty) {
+            Ok(foreground) if foreground == self.command => true,
+            Ok(foreground) if foreground == getpgrp() => tcsetpgrp(&self.tty, self.command).is_ok(),
             _ => false,
         };
-        self.is_wanted |= has_it;
-        has_it
+        self.is_wanted |= is_in_foreground;
+        is_in_foreground
     }
 
     /// Gives the command the foreground again if it had it before.
@@ -73,9 +76,10 @@ impl Terminal {
     /// may have given it to another job.
     pub(crate) fn take_back(&self) -> bool {
         // The command may be a shell whose own job had the foreground and has ended.
-        let is_lent = |front: Pid| {
-            front == self.command
-                || (front != getpgrp() && test_kill_process_group(front) == Err(Errno::SRCH))
+        let is_lent = |foreground: Pid| {
+            foreground == self.command
+                || (foreground != getpgrp()
+                    && test_kill_process_group(foreground) == Err(Errno::SRCH))
         };
         tcgetpgrp(&self.tty).is_ok_and(is_lent) && tcsetpgrp(&self.tty, getpgrp()).is_ok()
     }

@@ -1,5 +1,5 @@
-//! The key listener: a process in the command's group that reports which signals the terminal has
-//! sent to that group.
+//! The terminal signal listener: a process in the command's group that reports which signals the
+//! terminal has sent to that group.
 //!
 //! Ctrl-C goes to the foreground group, so redsync does not get it. A script may catch it and exit
 //! with any code, while its worker goes on. The listener blocks all signals, and wakes redsync with
@@ -27,7 +27,8 @@ pub(crate) struct TerminalSignalListener {
 impl TerminalSignalListener {
     /// Returns `None` if the system shows no processes, or if the group is gone.
     pub(crate) fn start(command: Group) -> Option<Self> {
-        let mut child = Command::new(sys::this_program().filter(|_| sys::shows_any_process())?)
+        let program = sys::this_program().filter(|_| sys::shows_any_process())?;
+        let mut child = Command::new(program)
             .arg0("redsync")
             .arg(ARGUMENT)
             .env_clear()
@@ -38,20 +39,18 @@ impl TerminalSignalListener {
             .process_group(command.leader.as_raw_nonzero().get())
             .spawn()
             .ok()?;
+
         Some(Self {
-            process: Process::of(Pid::from_child(&child))?.identity(),
+            process: Process::from_pid(Pid::from_child(&child))?.identity(),
             _pipe: child.stdin.take(),
             output: child.stdout.take()?,
         })
     }
 
-    /// The one of [`TERMINAL_SIGNALS`] that the group has received, if any.
+    /// Returns the one of [`TERMINAL_SIGNALS`] that the group has received, if any.
     pub(crate) fn received(&self) -> Option<Signal> {
-        sys::received_key(
-            Process::if_alive(&self.process)?.pid,
-            &self.output,
-            &TERMINAL_SIGNALS,
-        )
+        let listener = Process::if_alive(&self.process)?;
+        sys::received_key(listener.pid, &self.output, &TERMINAL_SIGNALS)
     }
 
     /// Call this before the last [`received`](Self::received): the command may end before the
@@ -77,10 +76,13 @@ impl Drop for TerminalSignalListener {
 pub(crate) fn listen() {
     let _ = SigSet::all().thread_block();
     sys::set_process_name(c"redsync-keys");
+
     let keys = TERMINAL_SIGNALS
         .iter()
         .filter_map(|key| nix::sys::signal::Signal::try_from(key.as_raw()).ok());
     sys::report_key(keys.collect());
+
+    // Stays alive until redsync closes the pipe.
     let _ = io::copy(&mut io::stdin(), &mut io::sink());
 }
 

@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal};
 use tokio::time::sleep;
 
 use crate::process::child::Child;
-use crate::process::group::named;
+use crate::process::group::describe_command;
 use crate::process::job_control::Job;
 use crate::process::run_lock::{Margins, MaxHold, RunLock, cause, until_left};
 use crate::process::signals::Signals;
@@ -39,9 +39,11 @@ pub(crate) async fn terminate(
         report,
         ..
     } = *held;
+
     let in_time = guards.is_valid();
     let tree = child.tree.clone();
     job.begin_termination();
+
     // A late renewal does not move the deadline. Otherwise a command that ignores SIGTERM would
     // keep the lock.
     let deadline = in_time.then(|| guards.valid_until() - margins.kill);
@@ -51,6 +53,7 @@ pub(crate) async fn terminate(
             .watchdog
             .shorten_deadline(SystemClock.now() + TERM_GRACE),
     }
+
     let outside = tree.send(Signal::TERM);
     held.watchdog.send_terminated();
     // A stopped process handles SIGTERM only after SIGCONT. After the deadline, it has to stay
@@ -58,15 +61,17 @@ pub(crate) async fn terminate(
     if deadline.is_some_and(|deadline| SystemClock.now() < deadline) {
         tree.send(Signal::CONT);
     }
+
     let mut grace = pin!(grace(guards, margins, deadline));
     let mut loss_timeout = pin!(async {
-        // The time-out starts only when all locks are lost: a lock that is still held keeps other
+        // The timeout starts only when all locks are lost: a lock that is still held keeps other
         // clients out.
         for guard in guards {
             guard.lost().await;
         }
         sleep(LOSS_TIMEOUT).await;
     });
+
     let mut is_killed = false;
     let mut has_warned_of_renewal = false;
     let mut pause = MAX_POLL;
@@ -78,6 +83,7 @@ pub(crate) async fn terminate(
     } else {
         TerminationResult::AllFoundEnded
     };
+
     loop {
         tokio::select! {
             biased;
@@ -101,7 +107,8 @@ pub(crate) async fn terminate(
                 // last for hours.
                 pause = (pause * 2).min(MAX_KILL_INTERVAL);
                 if !unreached.is_empty() && !has_warned_of_renewal && guards.remaining() > margins.terminate {
-                    let (name, command) = (held.name, named(&unreached));
+                    let name = held.name;
+                    let command = describe_command(&unreached);
                     let message = format!(
                         "cannot end {command}: no permission to signal it; lock {name:?} was renewed and stays held until it ends"
                     );
@@ -113,7 +120,8 @@ pub(crate) async fn terminate(
                 lost_at = Some(SystemClock.now());
                 survivors = Survivors::find(&tree, is_killed && in_time);
                 if let Some(survivors) = &survivors {
-                    let (name, still_runs) = (lost.name(), survivors.in_words());
+                    let name = lost.name();
+                    let still_runs = survivors.describe();
                     report.warning("not_ended", &format!("lock {name:?} is lost, but {still_runs}"));
                 }
             }
@@ -122,6 +130,7 @@ pub(crate) async fn terminate(
             }
         }
     }
+
     Ok(match (survivors, lost_at) {
         (Some(survivors), Some(lost_at)) => {
             TerminationResult::EndedLate(survivors, SystemClock.now().saturating_since(lost_at))
@@ -172,19 +181,22 @@ impl Survivors {
     fn find(tree: &Tree, is_killed: bool) -> Option<Self> {
         let forbidden = tree.forbidden();
         let is_forbidden = !forbidden.is_empty();
-        let pids = match is_forbidden {
-            true => forbidden,
-            false if is_killed => tree.living(),
-            false => Vec::new(),
+        let pids = if is_forbidden {
+            forbidden
+        } else if is_killed {
+            tree.living()
+        } else {
+            Vec::new()
         };
         (!pids.is_empty()).then_some(Self { pids, is_forbidden })
     }
 
-    fn in_words(&self) -> String {
-        let command = named(&self.pids);
-        match self.is_forbidden {
-            true => format!("{command} still runs: no permission to signal it"),
-            false => format!("{command} still runs: SIGKILL has not ended it yet"),
+    fn describe(&self) -> String {
+        let command = describe_command(&self.pids);
+        if self.is_forbidden {
+            format!("{command} still runs: no permission to signal it")
+        } else {
+            format!("{command} still runs: SIGKILL has not ended it yet")
         }
     }
 }
@@ -200,7 +212,7 @@ pub(crate) struct Termination {
 }
 
 impl Termination {
-    /// The last message that `run` prints.
+    /// Returns the last message that `run` prints.
     pub(crate) fn last_line(&self, lost: &Lost) -> String {
         let name = lost.name();
         let why = match &self.max_hold {
@@ -208,6 +220,7 @@ impl Termination {
             None if self.in_time => format!("lock {name:?} could not be renewed in time"),
             None => format!("lock {name:?} was lost"),
         };
+
         let what = match &self.result {
             TerminationResult::AllEnded => "so redsync ended the command".to_owned(),
             TerminationResult::AllFoundEnded => {
@@ -216,37 +229,34 @@ impl Termination {
             TerminationResult::EndedByItself(pids) => {
                 format!(
                     "and {} ended by itself: no permission to signal it",
-                    named(pids)
+                    describe_command(pids)
                 )
             }
             TerminationResult::EndedLate(survivors, after) => {
-                let (command, after) = (named(&survivors.pids), in_words(*after));
-                match survivors.is_forbidden {
-                    true => format!(
-                        "and {command} ran without it for {after}: no permission to signal it"
-                    ),
-                    false => {
-                        format!("and {command} ran without it for {after}, in spite of SIGKILL")
-                    }
+                let command = describe_command(&survivors.pids);
+                let after = in_words(*after);
+                if survivors.is_forbidden {
+                    format!("and {command} ran without it for {after}: no permission to signal it")
+                } else {
+                    format!("and {command} ran without it for {after}, in spite of SIGKILL")
                 }
             }
             TerminationResult::StillRuns(survivors) => {
-                let command = named(&survivors.pids);
-                match survivors.is_forbidden {
-                    true => format!(
+                let command = describe_command(&survivors.pids);
+                if survivors.is_forbidden {
+                    format!(
                         "and {command} still runs: no permission to signal it; end it as root or as its own user"
-                    ),
-                    false => format!("and {command} still runs, in spite of SIGKILL"),
+                    )
+                } else {
+                    format!("and {command} still runs, in spite of SIGKILL")
                 }
             }
         };
-        let cause = match (&self.max_hold, self.in_time) {
-            (Some(_), _) => String::new(),
-            (None, true) => lost
-                .cause()
-                .map(|_| format!(": {}", cause(lost)))
-                .unwrap_or_default(),
-            (None, false) => format!(": {}", cause(lost)),
+
+        let cause = if self.max_hold.is_some() || (self.in_time && lost.cause().is_none()) {
+            String::new()
+        } else {
+            format!(": {}", cause(lost))
         };
         format!("{why}, {what}{cause}")
     }

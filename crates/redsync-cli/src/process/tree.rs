@@ -6,8 +6,8 @@
 //! Without /proc, it only knows the group.
 //!
 //! Other systems have no subreapers. There, redsync scans all processes as the watchdog does
-//! (`strays`). A thread also scans the command's descendants periodically, so that they are known
-//! before they lose their parents.
+//! (`descendants`). A thread also scans the command's descendants periodically, so that they are
+//! known before they lose their parents.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -21,9 +21,9 @@ use tokio::time::sleep;
 
 use crate::process::descendants::{DescendantScanner, RandomDigits};
 use crate::process::forwarders::without_forwarded;
-use crate::process::group::{Group, is_forbidden, send_to};
+use crate::process::group::{Group, is_forbidden, send_to_each};
 use crate::process::process_table::{Identity, Process};
-use crate::sys::{self, name_of};
+use crate::sys::{self, process_name};
 
 /// The command and all processes that it started.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ pub(crate) struct Tree {
     pub(crate) group: Group,
     search: Search,
     /// Children of redsync that do not count, and neither do their descendants.
-    left_out: Rc<RefCell<Vec<Identity>>>,
+    excluded: Rc<RefCell<Vec<Identity>>>,
 }
 
 /// How redsync finds the command's processes.
@@ -45,46 +45,48 @@ pub(crate) enum Search {
 }
 
 impl Search {
-    /// Makes redsync a subreaper if it can. Call this before the command starts, which has `token`
-    /// in its environment.
+    /// Makes redsync a subreaper if it can. Call this before starting the command, whose
+    /// environment contains `token`.
     pub(crate) fn before_command(token: RandomDigits) -> Self {
-        match sys::become_subreaper() {
-            true => Self::Children {
-                others: Process::own_children()
-                    .iter()
-                    .map(Process::identity)
-                    .collect(),
-            },
-            false => Self::Everywhere(Arc::new(DescendantScanner::new(None, token))),
+        if !sys::become_subreaper() {
+            return Self::Everywhere(Arc::new(DescendantScanner::new(None, token)));
         }
+
+        let others = Process::own_children()
+            .iter()
+            .map(Process::identity)
+            .collect();
+        Self::Children { others }
     }
 
     pub(crate) fn with_command(self, group: Group) -> Tree {
-        if let Self::Everywhere(strays) = &self {
-            strays.set_group(group);
-            let strays = Arc::downgrade(strays);
+        if let Self::Everywhere(scanner) = &self {
+            scanner.set_group(group);
+            let scanner = Arc::downgrade(scanner);
             // If the thread cannot start, scans still find processes by their group and their
             // token.
-            let _ = thread::Builder::new().spawn(move || keep_scanning(&strays));
+            let _ = thread::Builder::new().spawn(move || keep_scanning(&scanner));
         }
+
         Tree {
             group,
             search: self,
-            left_out: Rc::default(),
+            excluded: Rc::default(),
         }
     }
 }
 
-/// Scans with back-off until the tree is dropped. Most commands start their workers early.
-fn keep_scanning(strays: &Weak<DescendantScanner>) {
+/// Scans with backoff until the tree is dropped. Most commands start their workers early.
+fn keep_scanning(scanner: &Weak<DescendantScanner>) {
     let mut pause = FIRST_PAUSE;
     loop {
         thread::sleep(pause);
-        let Some(strays) = strays.upgrade() else {
+        let Some(scanner) = scanner.upgrade() else {
             return;
         };
+
         let began = Instant::now();
-        strays.scan_descendants();
+        scanner.scan_descendants();
         // A scan reads all processes, so a slow one lengthens the pause.
         pause = (pause * 2)
             .min(LONGEST_PAUSE)
@@ -93,22 +95,23 @@ fn keep_scanning(strays: &Weak<DescendantScanner>) {
 }
 
 impl Tree {
-    /// This tree without the orphans that are in `left_out` at the time of a call, and their
-    /// descendants.
-    pub(crate) fn without(&self, left_out: Rc<RefCell<Vec<Identity>>>) -> Self {
+    /// Returns this tree without the orphans that are in `excluded` at the time of a call, and
+    /// their descendants.
+    pub(crate) fn without(&self, excluded: Rc<RefCell<Vec<Identity>>>) -> Self {
         Self {
-            left_out,
+            excluded,
             ..self.clone()
         }
     }
 
-    /// The orphans that have left redsync's session. There are none without subreapers.
+    /// Returns the orphans that have left redsync's session. There are none without subreapers.
     ///
     /// Includes those of an inner redsync, because they become this one's when it ends.
     pub(crate) fn detached(&self) -> Vec<Identity> {
         let Search::Children { others } = &self.search else {
             return Vec::new();
         };
+
         // Through `nix`, because `rustix` panics if the session's leader is in another PID
         // namespace.
         let session = |pid: Pid| getsid(Some(unistd::Pid::from_raw(pid.as_raw_nonzero().get())));
@@ -117,8 +120,10 @@ impl Tree {
             child != self.group.leader && differ(child, getpid())
         });
         found.retain(|child| !others.contains(&child.identity()));
+
+        // Searches the processes nearest to the command for an inner redsync.
         let mut parents = vec![self.group.leader];
-        for index in 0..SEARCHED_FOR_INNER {
+        for index in 0..INNER_SEARCH_LIMIT {
             let Some(&parent) = parents.get(index) else {
                 break;
             };
@@ -128,8 +133,8 @@ impl Tree {
                 .copied()
                 .filter(|child| differ(*child, parent))
                 .collect();
-            if !detached.is_empty() && name_of(parent) == name_of(getpid()) {
-                found.extend(detached.into_iter().filter_map(Process::of));
+            if !detached.is_empty() && process_name(parent) == process_name(getpid()) {
+                found.extend(detached.into_iter().filter_map(Process::from_pid));
             }
             parents.extend(children);
         }
@@ -139,21 +144,21 @@ impl Tree {
     /// Sends a signal to all processes that redsync may signal, or to their forwarders. Returns
     /// those outside the group.
     pub(crate) fn send(&self, signal: Signal) -> Vec<Identity> {
-        // Scans first, because processes that start after the signal are part of the clean-up, and
+        // Scans first, because processes that start after the signal are part of the cleanup, and
         // must not get it.
         let all: Vec<Process> = self.processes().collect();
-        let outside = self.outside_among(&all);
+        let outside = self.filter_outside(&all);
         self.group.send_with(&self.recipients(all), signal);
         outside
     }
 
-    /// Passes on a signal that the group has got already.
+    /// Passes on a signal that the group has already received.
     pub(crate) fn pass_on(&self, signal: Signal) {
-        send_to(&self.recipients(self.processes().collect()), signal);
+        send_to_each(&self.recipients(self.processes().collect()), signal);
     }
 
     fn recipients(&self, all: Vec<Process>) -> Vec<Identity> {
-        self.outside_among(&without_forwarded(all, name_of(getpid()).as_deref()))
+        self.filter_outside(&without_forwarded(all, process_name(getpid()).as_deref()))
     }
 
     /// Sends SIGKILL to all processes that redsync may signal. `known` are those that an earlier
@@ -162,7 +167,7 @@ impl Tree {
         self.group.kill_with(&[known, &self.outside()].concat());
     }
 
-    /// True if no process is left. Zombies do not count.
+    /// Returns true if no process is left. Zombies do not count.
     ///
     /// The scan may miss a process whose parent ends meanwhile. Call this twice to be sure.
     pub(crate) fn is_gone(&self) -> bool {
@@ -172,8 +177,8 @@ impl Tree {
             }
             // A scan misses a member that forks and ends meanwhile, and its child. So kill(2) must
             // also report the group as empty.
-            Search::Everywhere(strays) => (
-                strays.are_gone() && strays.scan_all().is_empty(),
+            Search::Everywhere(scanner) => (
+                scanner.are_gone() && scanner.scan_all().is_empty(),
                 self.group.is_forbidden() || self.group.is_replaced(),
             ),
         };
@@ -190,26 +195,25 @@ impl Tree {
             if is_gone && was_gone {
                 return;
             }
+
             was_gone = is_gone;
             sleep(pause).await;
             pause = (pause * 2).min(MAX_POLL);
         }
     }
 
-    /// False if a process outside the group can escape the scans.
+    /// Returns false if a process outside the group can escape the scans.
     pub(crate) fn is_complete(&self) -> bool {
         matches!(self.search, Search::Children { .. }) && sys::shows_any_process()
     }
 
-    /// All running processes, without zombies.
+    /// Returns all running processes, without zombies.
     pub(crate) fn living(&self) -> Vec<Pid> {
-        self.or_leader(
-            self.processes().map(|process| process.pid).collect(),
-            !self.group.is_empty(),
-        )
+        let pids = self.processes().map(|process| process.pid).collect();
+        self.or_leader(pids, !self.group.is_empty())
     }
 
-    /// The running processes that redsync may not signal.
+    /// Returns the running processes that redsync may not signal.
     pub(crate) fn forbidden(&self) -> Vec<Pid> {
         let pids = self
             .processes()
@@ -218,7 +222,8 @@ impl Tree {
         self.or_leader(pids.collect(), self.group.is_forbidden())
     }
 
-    /// The processes that are not stopped, and that neither redsync nor its watchdog may stop.
+    /// Returns the processes that are not stopped, and that neither redsync nor its watchdog may
+    /// stop.
     pub(crate) fn unstoppable(&self) -> Vec<Pid> {
         let running = self.processes().filter(|process| !process.is_stopped());
         running
@@ -227,12 +232,12 @@ impl Tree {
             .collect()
     }
 
-    /// The running processes outside the group.
+    /// Returns the running processes outside the group.
     fn outside(&self) -> Vec<Identity> {
-        self.outside_among(&self.processes().collect::<Vec<_>>())
+        self.filter_outside(&self.processes().collect::<Vec<_>>())
     }
 
-    fn outside_among(&self, processes: &[Process]) -> Vec<Identity> {
+    fn filter_outside(&self, processes: &[Process]) -> Vec<Identity> {
         processes
             .iter()
             .filter(|process| process.group != Some(self.group.leader))
@@ -243,15 +248,16 @@ impl Tree {
     fn processes(&self) -> impl Iterator<Item = Process> {
         match &self.search {
             Search::Children { others } => Process::families(|| self.roots(others)).into_iter(),
-            Search::Everywhere(strays) => strays.scan_all().into_iter(),
+            Search::Everywhere(scanner) => scanner.scan_all().into_iter(),
         }
     }
 
-    /// The command, and the orphans that redsync has inherited from it.
+    /// Returns the command, and the orphans that redsync has inherited from it.
     fn roots(&self, others: &[Identity]) -> Vec<Process> {
-        let (mut children, left_out) = (Process::own_children(), self.left_out.borrow());
+        let mut children = Process::own_children();
+        let excluded = self.excluded.borrow();
         children.retain(|child| {
-            !others.contains(&child.identity()) && !left_out.contains(&child.identity())
+            !others.contains(&child.identity()) && !excluded.contains(&child.identity())
         });
         children
     }
@@ -270,12 +276,12 @@ impl Tree {
 /// The first interval to poll the processes, because the kernel reports no event for their end.
 const POLL: Duration = Duration::from_millis(5);
 
-/// The limit of the back-off between polls. The release can be late by this much.
+/// The limit of the backoff between polls. The release can be late by this much.
 pub(crate) const MAX_POLL: Duration = Duration::from_millis(40);
 
-/// An inner redsync is near the command. A search of all processes would cost too much at each
-/// look.
-const SEARCHED_FOR_INNER: usize = 8;
+/// How many processes are searched for an inner redsync, which is near the command. Searching all
+/// of them at each scan would cost too much.
+const INNER_SEARCH_LIMIT: usize = 8;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 

@@ -10,8 +10,8 @@
 //! expiry later, when none can arrive any more.
 //!
 //! If redsync dies, the kernel closes the pipe. On Linux, it also sends SIGTERM to the command
-//! itself (`child`). The watchdog sends SIGTERM to the other processes (`strays`), and SIGKILL at
-//! the deadline.
+//! itself (`child`). The watchdog sends SIGTERM to the other processes (`descendants`), and SIGKILL
+//! at the deadline.
 
 use std::cell::Cell;
 use std::env;
@@ -37,7 +37,7 @@ use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 use crate::exit::Exit;
 use crate::process::descendants::{DescendantScanner, NO_TOKEN, random_digits};
 use crate::process::forwarders::without_forwarded;
-use crate::process::group::{Group, send_to};
+use crate::process::group::{Group, send_to_each};
 use crate::process::process_table::Process;
 use crate::process::reaper::Reaper;
 use crate::process::stop_timer::{Stopped, with_stop_timer};
@@ -55,7 +55,7 @@ pub(crate) struct Watchdog {
     /// True if a deadline passed before the next one was sent, until
     /// [`take_missed_deadline`](Self::take_missed_deadline).
     has_missed_deadline: Cell<bool>,
-    /// The same, but never reset.
+    /// Like `has_missed_deadline`, but never reset.
     has_ever_missed_deadline: Cell<bool>,
 }
 
@@ -73,15 +73,15 @@ impl Watchdog {
             );
             report.note("not_watched", &message);
         }
-        Self::of(process.ok())
+        Self::new(process.ok())
     }
 
-    /// No watchdog.
+    /// Returns a handle without a watchdog process.
     pub(crate) const fn none() -> Self {
-        Self::of(None)
+        Self::new(None)
     }
 
-    const fn of(process: Option<Child>) -> Self {
+    const fn new(process: Option<Child>) -> Self {
         Self {
             process,
             expects_command: Cell::new(false),
@@ -91,7 +91,7 @@ impl Watchdog {
         }
     }
 
-    /// The [`Reaper`] reaps the watchdog if it ends before redsync.
+    /// Spawns the process. The [`Reaper`] reaps it if it ends before redsync.
     fn spawn(program: &Path, expiry: Duration) -> io::Result<Child> {
         let watchdog = Command::new(program)
             .arg0("redsync")
@@ -107,6 +107,7 @@ impl Watchdog {
             // must not reach the watchdog.
             .process_group(0)
             .spawn()?;
+
         let pipe = watchdog.stdin.as_ref().ok_or(io::ErrorKind::BrokenPipe)?;
         // A stopped watchdog must not block redsync.
         rustix::io::ioctl_fionbio(pipe, true)?;
@@ -128,34 +129,36 @@ impl Watchdog {
 
     /// Sends the deadline, after which no process of the command may run.
     pub(crate) fn send_deadline(&self, deadline: Instant) {
-        if self.last_deadline.get() != Some(deadline) {
-            self.write(deadline.as_nanos());
-            // Checked after the write, because the old deadline may pass while redsync stalls just
-            // before it.
-            if self.is_overdue() {
-                self.has_missed_deadline.set(true);
-                self.has_ever_missed_deadline.set(true);
-            }
-            self.last_deadline.set(Some(deadline));
+        if self.last_deadline.get() == Some(deadline) {
+            return;
         }
+        self.write(deadline.as_nanos());
+
+        // Checked after the write, because the old deadline may pass while redsync stalls just
+        // before it.
+        if self.is_overdue() {
+            self.has_missed_deadline.set(true);
+            self.has_ever_missed_deadline.set(true);
+        }
+        self.last_deadline.set(Some(deadline));
     }
 
     /// Reports that the command has received SIGTERM. If redsync dies after this, the watchdog
-    /// sends no second one, which could abort a clean-up.
+    /// sends no second one, which could abort a cleanup.
     pub(crate) fn send_terminated(&self) {
         self.write(TERMINATED);
     }
 
     /// Moves the deadline, but only to an earlier time.
     pub(crate) fn shorten_deadline(&self, deadline: Instant) {
-        self.send_deadline(
-            self.last_deadline
-                .get()
-                .map_or(deadline, |last| last.min(deadline)),
-        );
+        let earliest = self
+            .last_deadline
+            .get()
+            .map_or(deadline, |last| last.min(deadline));
+        self.send_deadline(earliest);
     }
 
-    /// True if the watchdog may have stopped the command.
+    /// Returns true if the watchdog may have stopped the command.
     pub(crate) fn is_overdue(&self) -> bool {
         let has_passed = self
             .last_deadline
@@ -177,7 +180,7 @@ impl Watchdog {
         .await;
     }
 
-    /// True if redsync has missed a deadline since the last call.
+    /// Returns true if redsync has missed a deadline since the last call.
     pub(crate) fn take_missed_deadline(&self) -> bool {
         self.has_missed_deadline.take()
     }
@@ -195,6 +198,7 @@ impl Watchdog {
     fn kill(&mut self) -> Option<Pid> {
         let may_have_stopped = self.has_ever_missed_deadline.get() || self.is_overdue();
         let mut process = self.process.take()?;
+
         // An open pipe proves that the pid is still the watchdog's. The reaper may have reaped it
         // long ago.
         match process.stdin.as_ref()?.write_all(&DISMISSED.to_le_bytes()) {
@@ -258,7 +262,7 @@ impl InternalProcess {
     }
 
     /// Runs the process to its end.
-    pub(crate) fn begin(self) -> Exit {
+    pub(crate) fn run(self) -> Exit {
         match self {
             Self::Watchdog => _ = watch(),
             Self::TerminalSignalListener => terminal_signals::listen(),
@@ -273,64 +277,69 @@ fn watch() -> Option<()> {
     // redsync.
     let _ = ignored_signals().thread_block();
     sys::set_process_name(c"redsync-watch");
+
     let redsync = env::args()
         .nth(2)
         .and_then(|pid| Pid::from_raw(pid.parse().ok()?));
-    let expiry = Duration::from_millis(
-        env::args()
-            .nth(3)
-            .and_then(|millis| millis.parse().ok())
-            .unwrap_or(0),
-    );
+    let millis = env::args().nth(3).and_then(|millis| millis.parse().ok());
+    let expiry = Duration::from_millis(millis.unwrap_or(0));
+
     // Unbuffered, because poll(2) would not see words that are in a buffer.
     let mut pipe = File::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
     let mut token = NO_TOKEN;
     // Fails if redsync got no lock.
     pipe.read_exact(&mut token).ok()?;
-    let strays = DescendantScanner::new(redsync, token);
+
+    let scanner = DescendantScanner::new(redsync, token);
     let first = Instant::from_nanos(read_word(&mut pipe)?);
-    let (had_handler, is_terminated) = (AtomicBool::new(false), Cell::new(false));
-    let program = redsync.and_then(sys::name_of);
+    let had_handler = AtomicBool::new(false);
+    let is_terminated = Cell::new(false);
+    let program = redsync.and_then(sys::process_name);
     let scan = || {
-        strays.scan();
-        had_handler.store(
-            strays.group().is_some_and(handles_sigterm),
-            Ordering::Relaxed,
-        );
+        scanner.scan();
+        let has_handler = scanner.group().is_some_and(handles_sigterm);
+        had_handler.store(has_handler, Ordering::Relaxed);
     };
+
     with_scan_thread(scan, |request_scan| {
         let deadline = enforce_deadlines(
             &mut pipe,
             first,
             expiry,
-            &strays,
+            &scanner,
             &is_terminated,
             request_scan,
         )?;
+
+        // redsync has died. Its command has until the deadline to end.
         let died = SystemClock.now();
-        with_stop_timer(
-            deadline,
-            &strays,
-            (last_scan(deadline, expiry), request_scan),
-            || {
-                match strays.group() {
-                    Some(command) => {
-                        let may_clean_up =
-                            handles_sigterm(command) || had_handler.load(Ordering::Relaxed);
-                        let clean_up = match is_terminated.get() {
-                            true => Some(Instant::from_nanos(0)),
-                            false => may_clean_up.then(|| died - NOTICE_TIME),
-                        };
-                        terminate(command, &strays, program.as_deref(), clean_up, deadline);
-                    }
-                    // redsync died before it sent the command's pid. The kernel has usually sent
-                    // SIGTERM to the command, unless redsync died before the command had requested
-                    // the parent-death signal.
-                    None => sleep(deadline.saturating_since(died).min(GRACE)),
-                }
-            },
-        );
-        kill(&strays);
+        let end_command = || {
+            let Some(command) = scanner.group() else {
+                // redsync died before it sent the command's pid. The kernel has usually sent
+                // SIGTERM to the command, unless redsync died before the command had requested the
+                // parent-death signal.
+                sleep(deadline.saturating_since(died).min(GRACE));
+                return;
+            };
+
+            let may_clean_up = handles_sigterm(command) || had_handler.load(Ordering::Relaxed);
+            let cleanup_start = if is_terminated.get() {
+                Some(Instant::from_nanos(0))
+            } else {
+                may_clean_up.then(|| died - NOTICE_TIME)
+            };
+            terminate(
+                command,
+                &scanner,
+                program.as_deref(),
+                cleanup_start,
+                deadline,
+            );
+        };
+        let scan_at = last_scan(deadline, expiry);
+        with_stop_timer(deadline, &scanner, (scan_at, request_scan), end_command);
+
+        kill(&scanner);
         Some(())
     })
 }
@@ -342,10 +351,10 @@ fn ignored_signals() -> SigSet {
         .collect()
 }
 
-fn group_of(word: u64) -> Option<Group> {
+fn parse_group(word: u64) -> Option<Group> {
     // For kill(2), group 1 means all processes.
     let leader = Pid::from_raw(i32::try_from(word).ok()?).filter(|leader| !leader.is_init())?;
-    Some(Group::of(leader))
+    Some(Group::new(leader))
 }
 
 /// Enforces each deadline until redsync dies, and returns the last one. Returns `None` if redsync
@@ -354,7 +363,7 @@ fn enforce_deadlines(
     pipe: &mut File,
     mut deadline: Instant,
     expiry: Duration,
-    strays: &DescendantScanner,
+    scanner: &DescendantScanner,
     is_terminated: &Cell<bool>,
     request_scan: &dyn Fn(),
 ) -> Option<Instant> {
@@ -363,6 +372,7 @@ fn enforce_deadlines(
     // The delay saves short commands the cost of a scan.
     let first_scan = SystemClock.now() + FIRST_SCAN;
     let mut next_scan = Some(first_scan);
+
     loop {
         let next = match stopped {
             None => next_scan.map_or(deadline, |scan| scan.min(deadline)),
@@ -370,32 +380,33 @@ fn enforce_deadlines(
             Some(_) if !is_killed => deadline + expiry,
             Some(_) => SystemClock.now() + LONGEST_WAIT,
         };
+
         // Reads first, so that a watchdog that was itself delayed does not act on an old deadline.
         if is_readable(pipe, next) {
             let Some(word) = read_word(pipe) else {
                 return Some(deadline);
             };
-            match (word, strays.group()) {
+            match (word, scanner.group()) {
                 (DISMISSED, _) => {
                     if let Some(stopped) = stopped {
-                        stopped.resume(strays);
+                        stopped.resume(scanner);
                     }
                     return None;
                 }
                 (TERMINATED, _) => is_terminated.set(true),
                 (_, None) => {
-                    strays.set_group(group_of(word)?);
+                    scanner.set_group(parse_group(word)?);
                     // The command may have started after the deadline, if redsync stalled just
                     // before.
                     if stopped.is_some() {
-                        strays.send(&[], Signal::STOP);
+                        scanner.send(&[], Signal::STOP);
                         is_killed = false;
                     }
                 }
                 (_, Some(_)) => {
                     deadline = Instant::from_nanos(word);
                     if let Some(stopped) = stopped.take_if(|_| SystemClock.now() < deadline) {
-                        stopped.resume(strays);
+                        stopped.resume(scanner);
                         is_killed = false;
                     }
                     next_scan = Some(first_scan.max(SystemClock.now()));
@@ -406,10 +417,10 @@ fn enforce_deadlines(
         } else if stopped.is_some() {
             // Stopped processes keep their connections and files, and any SIGCONT would let them
             // run without the lock.
-            send_sigkill(strays, &strays.scan());
+            send_sigkill(scanner, &scanner.scan());
             is_killed = true;
         } else if next == deadline {
-            stopped = Some(Stopped::stop_all(strays));
+            stopped = Some(Stopped::stop_all(scanner));
         } else {
             next_scan = Some(last_scan(deadline, expiry)).filter(|scan| SystemClock.now() < *scan);
             request_scan();
@@ -417,8 +428,8 @@ fn enforce_deadlines(
     }
 }
 
-/// The time for a scan shortly before the deadline, so that SIGSTOP reaches nearly all processes
-/// without another scan.
+/// Returns the time for a scan shortly before the deadline, so that SIGSTOP reaches nearly all
+/// processes without another scan.
 fn last_scan(deadline: Instant, expiry: Duration) -> Instant {
     deadline - (expiry / 4).min(Duration::from_secs(2))
 }
@@ -432,9 +443,12 @@ fn with_scan_thread<T>(scan: impl Fn() + Sync, work: impl FnOnce(&(dyn Fn() + Sy
     let scan = &scan;
     thread::scope(|scope| {
         let (sender, requests) = mpsc::sync_channel(1);
-        match thread::Builder::new()
-            .spawn_scoped(scope, move || requests.iter().for_each(|()| scan()))
-        {
+        let serve_requests = move || {
+            for () in &requests {
+                scan();
+            }
+        };
+        match thread::Builder::new().spawn_scoped(scope, serve_requests) {
             Ok(_) => work(&|| _ = sender.try_send(())),
             Err(_) => work(scan),
         }
@@ -460,82 +474,85 @@ fn handles_sigterm(command: Group) -> bool {
 
 /// Sends SIGTERM, and waits until all processes have ended or the deadline has come.
 ///
-/// Some processes have had SIGTERM already: the command from Linux, or all of them from redsync. A
-/// process that started after `clean_up` may belong to a signal handler's clean-up, and gets none.
+/// Some processes have received SIGTERM already: the command from Linux, or all of them from
+/// redsync. A process that started after `cleanup_start` may belong to a signal handler's cleanup,
+/// and gets none.
 fn terminate(
     command: Group,
-    strays: &DescendantScanner,
+    scanner: &DescendantScanner,
     program: Option<&str>,
-    clean_up: Option<Instant>,
+    cleanup_start: Option<Instant>,
     deadline: Instant,
 ) {
     let is_in_time = || SystemClock.now() < deadline;
     if !is_in_time() {
         return;
     }
-    let mut found = strays.scan_all();
+
+    let mut found = scanner.scan_all();
     let recipients = without_forwarded(found.clone(), program);
+
     // Linux cancels the parent-death signal if a process changes its credentials. Other systems
     // have no such signal.
-    if sys::has_other_credentials(command.leader) || (!sys::SIGNALS_AT_DEATH && clean_up.is_none())
+    if sys::has_other_credentials(command.leader)
+        || (!sys::SIGNALS_AT_DEATH && cleanup_start.is_none())
     {
-        strays.send(&recipients, Signal::TERM);
+        scanner.send(&recipients, Signal::TERM);
     } else {
         // Some programs treat a second SIGTERM as an order to hurry.
         let is_work = |process: &&Process| {
             process.pid != command.leader
-                && clean_up.is_none_or(|since| sys::started_before(process, since))
+                && cleanup_start.is_none_or(|since| sys::started_before(process, since))
         };
-        send_to(
-            &recipients
-                .iter()
-                .filter(is_work)
-                .map(Process::identity)
-                .collect::<Vec<_>>(),
-            Signal::TERM,
-        );
+        let work: Vec<_> = recipients
+            .iter()
+            .filter(is_work)
+            .map(Process::identity)
+            .collect();
+        send_to_each(&work, Signal::TERM);
     }
+
     // After the deadline, another client may hold the lock, so stopped processes must not run on.
     if is_in_time() {
-        strays.send(&recipients, Signal::CONT);
+        scanner.send(&recipients, Signal::CONT);
     }
+
     while is_in_time() && !(found.is_empty() && (command.is_empty() || sys::shows_all_processes()))
     {
         sleep(POLL);
-        // They may have started clean-up processes before they ended.
-        if strays.are_gone() {
-            found = strays.scan_all();
+        // They may have started cleanup processes before they ended.
+        if scanner.are_gone() {
+            found = scanner.scan_all();
         }
     }
 }
 
 /// Kills the remaining processes after redsync's death.
-fn kill(strays: &DescendantScanner) {
-    Stopped::stop_all(strays);
-    for _ in 0..KILLS {
+fn kill(scanner: &DescendantScanner) {
+    Stopped::stop_all(scanner);
+    for _ in 0..MAX_KILLS {
         // Scans first: once a parent has ended, its children can no longer be traced to the
         // command.
-        let found = strays.scan_all();
-        send_sigkill(strays, &found);
+        let found = scanner.scan_all();
+        send_sigkill(scanner, &found);
+
         // Without the command's pid, an empty scan proves nothing: its token shows only after
         // exec(2).
-        if found.is_empty() && strays.group().is_some() {
+        if found.is_empty() && scanner.group().is_some() {
             return;
         }
         sleep(POLL);
     }
 }
 
-/// SIGCONT follows, because su and sudo stop when their child does, and the watchdog may lack the
-/// permission to kill them.
-fn send_sigkill(strays: &DescendantScanner, processes: &[Process]) {
-    strays.send(&[], Signal::KILL);
+/// Sends SIGKILL. SIGCONT follows, because su and sudo stop when their child does, and the watchdog
+/// may lack the permission to kill them.
+fn send_sigkill(scanner: &DescendantScanner, processes: &[Process]) {
+    scanner.send(&[], Signal::KILL);
     // Also by pid, because a process may have left the group since the scan.
-    send_to(
-        &processes.iter().map(Process::identity).collect::<Vec<_>>(),
-        Signal::KILL,
-    );
-    strays.send(processes, Signal::CONT);
+    let identities: Vec<_> = processes.iter().map(Process::identity).collect();
+    send_to_each(&identities, Signal::KILL);
+    scanner.send(processes, Signal::CONT);
 }
 
 /// How long the watchdog may take to notice redsync's death on a busy machine.
@@ -544,13 +561,13 @@ const NOTICE_TIME: Duration = Duration::from_millis(80);
 /// The time from the command's start to the first scan.
 const FIRST_SCAN: Duration = Duration::from_millis(50);
 
-/// The longest time-out for poll(2), whose clock stands still while the machine is suspended.
+/// The longest timeout for poll(2), whose clock stands still while the machine is suspended.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
 /// How many times the watchdog sends SIGKILL. A repetition finds processes that started during the
 /// last scan. Processes that wait for a disk, or that the watchdog may not signal, survive all of
 /// them.
-const KILLS: usize = 20;
+const MAX_KILLS: usize = 20;
 
 /// The time until SIGKILL, at most, for a command whose pid redsync did not send before it died.
 const GRACE: Duration = Duration::from_secs(1);
@@ -564,7 +581,8 @@ mod tests {
 
     #[test]
     fn requests_during_a_scan_coalesce_into_one_more_scan() {
-        let ((begin, begun), (end, ended)) = (mpsc::channel(), mpsc::channel::<()>());
+        let (begin, begun) = mpsc::channel();
+        let (end, ended) = mpsc::channel::<()>();
         let ended = std::sync::Mutex::new(ended);
         let scan = move || {
             begin.send(()).unwrap();
@@ -573,7 +591,9 @@ mod tests {
         with_scan_thread(scan, |request_scan| {
             request_scan();
             begun.recv_timeout(Duration::from_secs(20)).unwrap();
-            (0..3).for_each(|_| request_scan());
+            for _ in 0..3 {
+                request_scan();
+            }
             drop(end);
         });
         assert_eq!(begun.iter().count(), 1);
@@ -589,19 +609,17 @@ mod tests {
             let (reader, mut writer) = io::pipe().unwrap();
             writer.write_all(&bytes).unwrap();
             drop(writer);
-            let (mut pipe, strays) = (
-                File::from(std::os::fd::OwnedFd::from(reader)),
-                DescendantScanner::new(None, NO_TOKEN),
-            );
+            let mut pipe = File::from(std::os::fd::OwnedFd::from(reader));
+            let scanner = DescendantScanner::new(None, NO_TOKEN);
             let deadline = enforce_deadlines(
                 &mut pipe,
                 Instant::from_nanos(NEVER),
                 Duration::ZERO,
-                &strays,
+                &scanner,
                 &Cell::new(false),
                 &|| {},
             )?;
-            Some((strays.group()?.leader.as_raw_nonzero().get(), deadline))
+            Some((scanner.group()?.leader.as_raw_nonzero().get(), deadline))
         };
         let at = Instant::from_nanos;
         assert_eq!(

@@ -1,4 +1,5 @@
-//! The facts about a process that every system provides.
+//! The facts about a process that every system provides. `linux` reads them from /proc, and
+//! `portable` gets them from `sysinfo`.
 
 use rustix::process::Pid;
 
@@ -18,7 +19,7 @@ pub(crate) struct Process {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     Running,
-    /// By a signal or a debugger.
+    /// Stopped by a signal or a debugger.
     Stopped,
     /// It has ended, and waits for its parent.
     Zombie,

@@ -1,4 +1,5 @@
-//! Parses durations such as `1m30s`.
+//! Parses durations such as `1m30s`. A duration is a series of decimal numbers with units in
+//! descending order, which are added up in nanoseconds.
 
 use std::time::Duration;
 
@@ -15,41 +16,50 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
 
 /// Like [`parse_or_zero`], but a number alone means seconds, as in flock(1).
 pub(crate) fn parse_wait(text: &str) -> Result<Duration, String> {
-    let number: String = bare(text).chars().map(narrow).collect();
-    match number.contains(|c: char| c.is_ascii_digit())
-        && number.chars().all(|c| c.is_ascii_digit() || c == '.')
-    {
-        true => parse_or_zero(&format!("{number}s")),
-        false => parse_or_zero(text),
+    let number: String = bare(text).chars().map(to_halfwidth).collect();
+    let is_number = number.contains(|c: char| c.is_ascii_digit())
+        && number.chars().all(|c| c.is_ascii_digit() || c == '.');
+
+    if is_number {
+        parse_or_zero(&format!("{number}s"))
+    } else {
+        parse_or_zero(text)
     }
 }
 
 /// Like [`parse`], but accepts `0s`.
 pub(crate) fn parse_or_zero(text: &str) -> Result<Duration, String> {
-    let mut total = Duration::ZERO;
-    let mut last_unit = u64::MAX;
-    let text: String = text.chars().map(narrow).collect();
+    let text: String = text.chars().map(to_halfwidth).collect();
     let mut rest = text.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\"'“”„‘’".contains(c));
     if rest.is_empty() {
-        return Err(format!("the duration is empty; {SPELLING}"));
+        return Err(format!("the duration is empty; {SYNTAX_HINT}"));
     }
+
+    let mut total = Duration::ZERO;
+    let mut last_unit = u64::MAX;
     while !rest.is_empty() {
-        let is_of_number = |c: char| c.is_ascii_digit() || c == '.' || c == ',';
-        let number_end = rest.find(|c: char| !is_of_number(c)).unwrap_or(rest.len());
+        let is_number_char = |c: char| c.is_ascii_digit() || c == '.' || c == ',';
+        let number_end = rest
+            .find(|c: char| !is_number_char(c))
+            .unwrap_or(rest.len());
         let (number, after) = rest.split_at(number_end);
         let after = after.trim_start();
         let unit_end = after
-            .find(|c: char| is_of_number(c) || c.is_whitespace())
+            .find(|c: char| is_number_char(c) || c.is_whitespace())
             .unwrap_or(after.len());
         let (unit, after) = after.split_at(unit_end);
+
         if number.is_empty() {
-            return Err(format!("{rest:?} does not begin with a number; {SPELLING}"));
+            return Err(format!(
+                "{rest:?} does not begin with a number; {SYNTAX_HINT}"
+            ));
         }
         if number.contains(',') {
             return Err(format!(
-                "{number:?} has a comma, which may mean a fraction or thousands; {SPELLING}"
+                "{number:?} has a comma, which may mean a fraction or thousands; {SYNTAX_HINT}"
             ));
         }
+
         // `M` may mean months, as in systemd.
         let unit = if unit == "M" {
             unit.to_owned()
@@ -67,52 +77,58 @@ pub(crate) fn parse_or_zero(text: &str) -> Result<Duration, String> {
                     "{number} has no unit; write {number}s for seconds, or {number}ms, {number}m, {number}h"
                 ));
             }
-            _ => return Err(format!("{unit:?} is not a unit; {SPELLING}")),
+            _ => return Err(format!("{unit:?} is not a unit; {SYNTAX_HINT}")),
         };
         if nanos >= last_unit {
-            return Err(format!("the units are not in descending order; {SPELLING}"));
+            return Err(format!(
+                "the units are not in descending order; {SYNTAX_HINT}"
+            ));
         }
         last_unit = nanos;
-        let part = times(number, nanos)
-            .ok_or_else(|| format!("{number:?} is not a valid number; {SPELLING}"))?;
+
+        let part = multiply(number, nanos)
+            .ok_or_else(|| format!("{number:?} is not a valid number; {SYNTAX_HINT}"))?;
         // The sum has the same limit as a single number: it must fit into 64 bits of nanoseconds.
         let sum = total
             .checked_add(part)
             .filter(|sum| u64::try_from(sum.as_nanos()).is_ok());
-        total = sum.ok_or_else(|| format!("the duration is too long; {SPELLING}"))?;
+        total = sum.ok_or_else(|| format!("the duration is too long; {SYNTAX_HINT}"))?;
+
         rest = after.trim_start();
     }
     Ok(total)
 }
 
-/// The ASCII character that a wide one stands for. Unicode, "Halfwidth and Fullwidth Forms".
-fn narrow(c: char) -> char {
+/// Returns the ASCII character that a wide one stands for; see Unicode, "Halfwidth and Fullwidth
+/// Forms".
+fn to_halfwidth(c: char) -> char {
     match c {
         '\u{ff01}'..='\u{ff5e}' => char::from_u32(u32::from(c) - 0xfee0).unwrap_or(c),
         _ => c,
     }
 }
 
-const SPELLING: &str = "write 500ms, 8s, 1.5s, 10m, 1h or 1m30s";
+const SYNTAX_HINT: &str = "write 500ms, 8s, 1.5s, 10m, 1h or 1m30s";
 
 /// Multiplies a decimal number by a unit in nanoseconds. Ignores digits beyond the nanosecond.
-fn times(number: &str, nanos: u64) -> Option<Duration> {
+fn multiply(number: &str, nanos: u64) -> Option<Duration> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
     let whole: u64 = if whole.is_empty() && !fraction.is_empty() {
         0
     } else {
         whole.parse().ok()?
     };
+
     let digits: String = fraction
         .chars()
         .chain(std::iter::repeat('0'))
         .take(9)
         .collect();
-    let billionths: u64 = if fraction.bytes().all(|b| b.is_ascii_digit()) {
-        digits.parse().ok()?
-    } else {
+    if !fraction.bytes().all(|b| b.is_ascii_digit()) {
         return None;
-    };
+    }
+    let billionths: u64 = digits.parse().ok()?;
+
     let fraction = u128::from(billionths) * u128::from(nanos) / 1_000_000_000;
     let all = u128::from(whole) * u128::from(nanos) + fraction;
     u64::try_from(all).ok().map(Duration::from_nanos)

@@ -18,34 +18,41 @@ pub(crate) fn read(given: &str) -> Result<Lease, Failure> {
             "the lease is empty; did `redsync lock` fail? `redsync lock --help` shows how a script checks it",
         ));
     }
+
     if given != "-" {
-        return lease_in(given).map_err(|failure| match Path::new(given).is_file() {
-            true => failure.with("; it is a file: to read the lease in it, write `-` and `< FILE`"),
-            false => failure,
+        return parse_lease(given).map_err(|failure| {
+            if Path::new(given).is_file() {
+                failure.with("; it is a file: to read the lease in it, write `-` and `< FILE`")
+            } else {
+                failure
+            }
         });
     }
-    let text = from_stdin()?;
-    match bare(&text).is_empty() {
-        true => Err(Failure::usage(
+
+    let text = read_stdin()?;
+    if bare(&text).is_empty() {
+        return Err(Failure::usage(
             "there is no lease on stdin; did `redsync lock` fail?",
-        )),
-        false => lease_in(&text),
+        ));
     }
+    parse_lease(&text)
 }
 
 /// Parses text with one lease: the line of `lock`, as text or as JSON, or something like
 /// `LEASE="…"`.
-pub(crate) fn lease_in(text: &str) -> Result<Lease, Failure> {
+pub(crate) fn parse_lease(text: &str) -> Result<Lease, Failure> {
     let text = bare(text);
     if text.starts_with('{') {
-        return in_json(text);
+        return parse_json(text);
     }
+
     let refused = match text.parse::<Lease>() {
         Ok(lease) => return Ok(lease),
         Err(invalid) => Failure::from(invalid),
     };
+
     let mut leases = text
-        .split(is_border)
+        .split(is_delimiter)
         .filter_map(|word| word.get(word.find(Lease::PREFIX)?..)?.parse::<Lease>().ok());
     match (leases.next(), leases.next()) {
         (Some(lease), None) => Ok(lease),
@@ -56,7 +63,7 @@ pub(crate) fn lease_in(text: &str) -> Result<Lease, Failure> {
     }
 }
 
-fn in_json(text: &str) -> Result<Lease, Failure> {
+fn parse_json(text: &str) -> Result<Lease, Failure> {
     let object: Value = serde_json::from_str(text).map_err(|error| {
         Failure::usage(format!(
             "the text with the lease is not a JSON object: {error}"
@@ -70,7 +77,7 @@ fn in_json(text: &str) -> Result<Lease, Failure> {
 
 /// Reads up to the first line with a lease, or a JSON object of several lines. Does not wait for
 /// the end of stdin.
-fn from_stdin() -> Result<String, Failure> {
+fn read_stdin() -> Result<String, Failure> {
     let mut stdin = io::stdin().lock().take(MAX_BYTES + 1);
     let mut bytes = Vec::new();
     loop {
@@ -83,32 +90,35 @@ fn from_stdin() -> Result<String, Failure> {
                 MAX_BYTES / 1024
             )));
         }
+
         let text = decoded(&bytes).ok_or_else(|| {
             Failure::usage("cannot read a lease from stdin: it is neither UTF-8 nor UTF-16")
         })?;
-        let begun = bare(&text);
-        let goes_on = match begun.starts_with('{') {
-            true => serde_json::from_str::<Value>(begun).is_err_and(|error| error.is_eof()),
-            false => !begun.contains(Lease::PREFIX),
+
+        let trimmed = bare(&text);
+        let is_incomplete = if trimmed.starts_with('{') {
+            serde_json::from_str::<Value>(trimmed).is_err_and(|error| error.is_eof())
+        } else {
+            !trimmed.contains(Lease::PREFIX)
         };
-        if length == 0 || !goes_on {
+        if length == 0 || !is_incomplete {
             return Ok(text);
         }
     }
 }
 
-/// `text` without blanks, quotes and byte order marks around it.
+/// Returns `text` without blanks, quotes and byte order marks around it.
 pub(crate) fn bare(text: &str) -> &str {
-    text.trim_matches(is_around)
+    text.trim_matches(is_padding)
 }
 
-fn is_around(c: char) -> bool {
+fn is_padding(c: char) -> bool {
     c.is_whitespace() || c.is_control() || "\"'`\u{feff}\u{200b}“”‘’«»".contains(c)
 }
 
-/// True if `c` ends a lease in other text.
-fn is_border(c: char) -> bool {
-    is_around(c) || ",;<>(){}[]|".contains(c)
+/// Returns true if `c` ends a lease in other text.
+fn is_delimiter(c: char) -> bool {
+    is_padding(c) || ",;<>(){}[]|".contains(c)
 }
 
 /// The longest lease, percent-encoded in JSON, needs less than a fifth of this.

@@ -1,7 +1,7 @@
 //! Formats a message for stderr: shortens long input in it, and splits off the remedy, which gets a
 //! line of its own.
 
-/// `message` with only the start of each long word and each long quotation.
+/// Returns `message` with only the start of each long word and each long quotation.
 pub(crate) fn shortened(message: &str) -> String {
     let mut text = String::new();
     for piece in pieces(message) {
@@ -10,33 +10,28 @@ pub(crate) fn shortened(message: &str) -> String {
             text.push('"');
         }
     }
+
     // The message is still too long if it has unquoted input with blanks. Cuts out the middle,
     // because the remedy is at the end.
-    match (
-        text.char_indices().nth(MESSAGE),
-        text.char_indices().nth_back(MESSAGE / 4),
-    ) {
-        (Some(_), Some((end, _))) => {
-            format!(
-                "{}… {}",
-                text.chars().take(MESSAGE / 2).collect::<String>(),
-                &text[end..]
-            )
-        }
-        _ => text,
+    let is_too_long = text.chars().nth(MAX_MESSAGE_CHARS).is_some();
+    if is_too_long && let Some((end, _)) = text.char_indices().nth_back(MAX_MESSAGE_CHARS / 4) {
+        let start: String = text.chars().take(MAX_MESSAGE_CHARS / 2).collect();
+        return format!("{}… {}", start, &text[end..]);
     }
+    text
 }
 
-/// `input`, or its start if it is long.
+/// Returns `input`, or its start if it is long.
 pub(crate) fn start_of(input: &str) -> String {
-    match is_long(input) {
-        true => input.chars().take(START).chain(['…']).collect(),
-        false => input.to_owned(),
+    if is_long(input) {
+        input.chars().take(KEPT_CHARS).chain(['…']).collect()
+    } else {
+        input.to_owned()
     }
 }
 
 pub(crate) fn is_long(input: &str) -> bool {
-    input.chars().nth(LONG).is_some()
+    input.chars().nth(MAX_PIECE_CHARS).is_some()
 }
 
 /// Splits `message` into its cause and its remedy.
@@ -50,10 +45,8 @@ pub(crate) fn cause_and_remedy(message: &str) -> (&str, Option<&str>) {
         let rest = message[at..]
             .strip_prefix(' ')
             .filter(|_| piece.ends_with(';'));
-        if rest
-            .and_then(|rest| rest.split([' ', ':']).next())
-            .is_some_and(|word| VERBS.contains(&word))
-        {
+        let next_word = rest.and_then(|rest| rest.split([' ', ':']).next());
+        if next_word.is_some_and(|word| VERBS.contains(&word)) {
             return (&message[..at - 1], rest);
         }
     }
@@ -91,11 +84,14 @@ const VERBS: &[&str] = &[
     "repeat", "run", "set", "start", "to", "unset", "use", "wait", "write",
 ];
 
-/// In characters: the longest word or quotation, what remains of a longer one, and the longest
-/// message.
-const LONG: usize = 256;
-const START: usize = 60;
-const MESSAGE: usize = 2_000;
+/// The longest word or quotation, in characters.
+const MAX_PIECE_CHARS: usize = 256;
+
+/// How many characters remain of a longer word or quotation.
+const KEPT_CHARS: usize = 60;
+
+/// The longest message, in characters.
+const MAX_MESSAGE_CHARS: usize = 2_000;
 
 #[cfg(test)]
 mod tests {
@@ -131,7 +127,7 @@ mod tests {
             );
             let bare = shortened(&format!("cannot read {input} here; write 8s"));
             assert!(
-                bare.chars().count() < MESSAGE && bare.ends_with("here; write 8s"),
+                bare.chars().count() < MAX_MESSAGE_CHARS && bare.ends_with("here; write 8s"),
                 "{bare}"
             );
         }

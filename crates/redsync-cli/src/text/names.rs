@@ -1,4 +1,5 @@
-//! Quotes lock names for output, and warns about names that look like mistakes.
+//! Quotes lock names for output, so that they can be pasted into a shell. Also warns about names
+//! that look like mistakes.
 
 use std::io::{self, IsTerminal};
 
@@ -7,9 +8,9 @@ use redsync::Lease;
 use crate::report::Report;
 use crate::text::lease_text::bare;
 
-/// `name` in a form that can be pasted into a command: quoted for a shell if stdout is a terminal,
-/// and otherwise unchanged. A name with invisible characters is always quoted, because it could
-/// break the line or change the terminal.
+/// Returns `name` in a form that can be pasted into a command: quoted for a shell if stdout is a
+/// terminal, and otherwise unchanged. A name with invisible characters is always quoted, because it
+/// could break the line or change the terminal.
 pub(crate) fn shown(name: &str) -> String {
     if name.chars().any(is_hidden) || io::stdout().is_terminal() {
         for_shell(name)
@@ -18,27 +19,29 @@ pub(crate) fn shown(name: &str) -> String {
     }
 }
 
-/// `text` as one word of a shell. Every name and path in a suggested command goes through this.
+/// Quotes `text` as one shell word. Every name and path in a suggested command goes through this.
 pub(crate) fn for_shell(text: &str) -> String {
-    match text.chars().any(is_hidden) {
-        true => format!("$'{}'", text.chars().map(escaped).collect::<String>()),
-        false => quoted(text),
+    if text.chars().any(is_hidden) {
+        format!("$'{}'", text.chars().map(escaped).collect::<String>())
+    } else {
+        quoted(text)
     }
 }
 
-/// `name` in quotes, if a shell would split or change it.
+/// Puts `name` in quotes, if a shell would split or change it.
 fn quoted(name: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "-_./:@%+,".contains(c);
-    match () {
-        () if !name.is_empty() && name.chars().all(is_plain) => name.to_owned(),
-        () if name.contains('\'') && !name.contains(['"', '$', '`', '\\', '!']) => {
-            format!("\"{name}\"")
-        }
-        () => format!("'{}'", name.replace('\'', r"'\''")),
+
+    if !name.is_empty() && name.chars().all(is_plain) {
+        name.to_owned()
+    } else if name.contains('\'') && !name.contains(['"', '$', '`', '\\', '!']) {
+        format!("\"{name}\"")
+    } else {
+        format!("'{}'", name.replace('\'', r"'\''"))
     }
 }
 
-/// True if a terminal does not show `c` as a character of its own.
+/// Returns true if a terminal does not show `c` as a character of its own.
 fn is_hidden(c: char) -> bool {
     // `escape_debug` leaves accents as they are, except at the beginning.
     if c.is_ascii() {
@@ -48,7 +51,7 @@ fn is_hidden(c: char) -> bool {
     }
 }
 
-/// `c` within `$'…'`.
+/// Escapes `c` for use within `$'…'`.
 fn escaped(c: char) -> String {
     match c {
         '\\' => r"\\".to_owned(),

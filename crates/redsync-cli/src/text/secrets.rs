@@ -1,4 +1,5 @@
-//! Hides passwords in messages that quote a misplaced argument.
+//! Hides passwords in messages that quote a misplaced argument. Each argument that looks like a URL
+//! or a connection string is replaced by its redacted form.
 
 use std::env;
 
@@ -10,6 +11,7 @@ pub(crate) fn masked(mut text: String) -> String {
     for argument in env::args_os().skip(1) {
         let argument = argument.to_string_lossy();
         let value = argument.split_once('=').map_or("", |(_, value)| value);
+
         for suspect in [argument.as_ref(), value] {
             // A connection string, or a password that is an option of another program.
             let is_option = suspect.contains('=')

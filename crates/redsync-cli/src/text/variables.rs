@@ -4,8 +4,8 @@ use std::env;
 
 use crate::text::lease_text::bare;
 
-/// The value of a variable, without blanks, quotes and byte order marks around it. `None` if
-/// nothing else is there.
+/// Returns the value of a variable, without blanks, quotes and byte order marks around it. Returns
+/// `None` if nothing else is there.
 pub(crate) fn read(name: &str) -> Option<String> {
     let value = env::var_os(name)?;
     Some(bare(&value.to_string_lossy()).to_owned()).filter(|value| !value.is_empty())

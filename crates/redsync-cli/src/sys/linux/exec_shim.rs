@@ -35,15 +35,19 @@ use super::program::this_program;
 pub(crate) fn spawn(command: Command, name: &OsStr, dies_with_redsync: bool) -> io::Result<Child> {
     let own = getpid().as_raw_nonzero().to_string();
     let is_needed = dies_with_redsync && !cfg!(target_env = "gnu")
-        || variables_naming(own.as_ref()).next().is_some();
-    let Some(program) = is_needed
-        .then(|| this_program().or_else(started_file))
-        .flatten()
-    else {
+        || systemd_pid_variables(own.as_ref()).next().is_some();
+    let program = if is_needed {
+        this_program().or_else(started_file)
+    } else {
+        None
+    };
+    let Some(program) = program else {
         return spawn_directly(command, dies_with_redsync);
     };
+
     let (mut socket, other_end) = UnixStream::pair()?;
     send_stdin(&socket)?;
+
     let mut exec_shim = process::Command::new(program);
     exec_shim
         .arg0("redsync")
@@ -60,6 +64,7 @@ pub(crate) fn spawn(command: Command, name: &OsStr, dies_with_redsync: bool) -> 
             None => exec_shim.env_remove(variable),
         };
     }
+
     let Ok(child) = exec_shim
         .stdin(OwnedFd::from(other_end))
         .process_group(0)
@@ -68,8 +73,11 @@ pub(crate) fn spawn(command: Command, name: &OsStr, dies_with_redsync: bool) -> 
         // This program cannot start itself, as under an emulator. That is no fault of the command.
         return spawn_directly(command, dies_with_redsync);
     };
+
     // Closes this process's copy of the other end.
     drop(exec_shim);
+
+    // The shim writes an error code only if its exec(2) fails.
     let mut code = [0; size_of::<i32>()];
     match socket.read_exact(&mut code) {
         Ok(()) => Err(io::Error::from_raw_os_error(i32::from_ne_bytes(code))),
@@ -92,35 +100,39 @@ fn spawn_directly(command: Command, _dies_with_redsync: bool) -> io::Result<Chil
     process::Command::from(command).spawn()
 }
 
-/// The variables by which systemd gives its sockets and its watchdog to the process `pid`, and to
-/// no other.
-fn variables_naming(pid: &OsStr) -> impl Iterator<Item = &'static str> {
+/// Returns the variables by which systemd gives its sockets and its watchdog to the process `pid`,
+/// and to no other.
+fn systemd_pid_variables(pid: &OsStr) -> impl Iterator<Item = &'static str> {
     ["LISTEN_PID", "WATCHDOG_PID"]
         .into_iter()
-        .filter(move |name| env::var_os(name).is_some_and(|it| it == pid))
+        .filter(move |name| env::var_os(name).is_some_and(|value| value == pid))
 }
 
-/// Does not return if [`spawn`] has started this process.
+/// Executes the command if [`spawn`] has started this process as the shim. Does not return in that
+/// case.
 pub(crate) fn become_command_if_asked() {
     if env::args_os().nth(1).is_none_or(|word| word != ARGUMENT) {
         return;
     }
+
     if let Ok(socket) = io::stdin().as_fd().try_clone_to_owned() {
         let mut socket = UnixStream::from(socket);
         let code = become_command(&socket)
             .err()
             .and_then(|error| error.raw_os_error());
-        let _ = socket.write_all(&code.unwrap_or(Errno::INVAL.raw_os_error()).to_ne_bytes());
+        let code = code.unwrap_or(Errno::INVAL.raw_os_error());
+        let _ = socket.write_all(&code.to_ne_bytes());
     }
     exit(126);
 }
 
-/// Returns only if that fails.
+/// Replaces this process with the command. Returns only if that fails.
 fn become_command(socket: &UnixStream) -> io::Result<()> {
     let words: Vec<_> = env::args_os().skip(2).collect();
     let [redsync, dies_with_redsync, program, name, arguments @ ..] = &words[..] else {
         return Err(Errno::INVAL.into());
     };
+
     if dies_with_redsync == "true" {
         set_parent_process_death_signal(Some(Signal::TERM))?;
     }
@@ -128,9 +140,10 @@ fn become_command(socket: &UnixStream) -> io::Result<()> {
     if getppid().is_some_and(|parent| *redsync != *parent.as_raw_nonzero().to_string()) {
         return Err(Errno::CANCELED.into());
     }
+
     let command = |program: &OsStr| {
         let mut command = Command::new(program);
-        for variable in variables_naming(redsync) {
+        for variable in systemd_pid_variables(redsync) {
             // Since version 258, systemd names the process a second time, in a way that cannot be
             // passed on.
             command
@@ -139,11 +152,13 @@ fn become_command(socket: &UnixStream) -> io::Result<()> {
         }
         command
     };
+
     let error = command(program)
         .arg0(name)
         .args(arguments)
         .stdin(receive_stdin(socket)?)
         .exec();
+
     // A script without `#!`. The execvp(3) of glibc does this by itself.
     if Errno::from_io_error(&error) == Some(Errno::NOEXEC) {
         let _ = command("/bin/sh".as_ref())
@@ -160,6 +175,7 @@ fn send_stdin(socket: &UnixStream) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&files));
+
     sendmsg(
         socket,
         &[IoSlice::new(&[0])],
@@ -178,6 +194,7 @@ fn receive_stdin(socket: &UnixStream) -> io::Result<OwnedFd> {
         &mut control,
         RecvFlags::CMSG_CLOEXEC,
     )?;
+
     let stdin = control.drain().find_map(|message| match message {
         RecvAncillaryMessage::ScmRights(mut files) => files.next(),
         _ => None,
@@ -185,10 +202,11 @@ fn receive_stdin(socket: &UnixStream) -> io::Result<OwnedFd> {
     stdin.ok_or_else(|| Errno::BADF.into())
 }
 
-/// The path by which this program was started, from the auxiliary vector. That works without /proc.
+/// Returns the path by which this program was started, from the auxiliary vector. That works
+/// without /proc.
 fn started_file() -> Option<PathBuf> {
-    let path =
-        std::path::absolute(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes())).ok()?;
+    let path = OsStr::from_bytes(rustix::param::linux_execfn().to_bytes());
+    let path = std::path::absolute(path).ok()?;
     path.is_file().then_some(path)
 }
 

@@ -1,4 +1,5 @@
-//! The processes of this machine, from proc(5).
+//! Reads the processes of this machine from proc(5). /proc may be missing, show another PID
+//! namespace, or hide other users' processes, so callers can ask how much it shows.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -11,7 +12,7 @@ use rustix::process::{Pid, getpid};
 
 use crate::sys::snapshot::{Process, State};
 
-/// All visible processes. Empty if /proc is missing or shows another PID namespace.
+/// Returns all visible processes: none if /proc is missing or shows another PID namespace.
 pub(crate) fn all_processes() -> impl Iterator<Item = Process> {
     let entries = shows_any_process()
         .then(|| fs::read_dir("/proc"))
@@ -20,25 +21,23 @@ pub(crate) fn all_processes() -> impl Iterator<Item = Process> {
         .into_iter()
         .flatten()
         .flatten()
-        .filter_map(|entry| numbered(entry.file_name().to_str()?))
+        .filter_map(|entry| process_from_pid_text(entry.file_name().to_str()?))
 }
 
-/// `None` if the process does not exist or is not visible.
+/// Reads a process. Returns `None` if it does not exist or is not visible.
 pub(crate) fn process(pid: Pid) -> Option<Process> {
     let mut stat = [0; LONGEST_STAT];
-    let length = File::open(format!("/proc/{}/stat", pid.as_raw_nonzero()))
-        .ok()?
-        .read(&mut stat)
-        .ok()?;
+    let path = format!("/proc/{}/stat", pid.as_raw_nonzero());
+    let length = File::open(path).ok()?.read(&mut stat).ok()?;
     parse(pid, &String::from_utf8_lossy(&stat[..length]))
 }
 
-/// True if the kernel lists the children of each thread (`CONFIG_PROC_CHILDREN`).
+/// Returns true if the kernel lists the children of each thread (`CONFIG_PROC_CHILDREN`).
 pub(crate) fn are_children_listed() -> bool {
     shows_any_process() && fs::exists("/proc/thread-self/children").unwrap_or(false)
 }
 
-/// The children of all threads of a process, with zombies.
+/// Returns the children of all threads of a process, including zombies.
 pub(crate) fn listed_children(parent: Pid) -> Vec<Process> {
     let threads = fs::read_dir(format!("/proc/{}/task", parent.as_raw_nonzero()))
         .into_iter()
@@ -47,14 +46,16 @@ pub(crate) fn listed_children(parent: Pid) -> Vec<Process> {
     let lists: Vec<String> = threads
         .filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok())
         .collect();
+
     lists
         .iter()
         .flat_map(|list| list.split_ascii_whitespace())
-        .filter_map(numbered)
+        .filter_map(process_from_pid_text)
         .collect()
 }
 
-/// The children of a process's main thread, with zombies. `None` if the kernel has no such list.
+/// Returns the children of a process's main thread, including zombies, or `None` if the kernel
+/// keeps no such list.
 pub(crate) fn children_of_main_thread(parent: Pid) -> Option<Vec<Pid>> {
     let parent = parent.as_raw_nonzero();
     let pids = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).ok()?;
@@ -64,7 +65,7 @@ pub(crate) fn children_of_main_thread(parent: Pid) -> Option<Vec<Pid>> {
     shows_any_process().then(|| pids.collect())
 }
 
-/// True if /proc shows this PID namespace.
+/// Returns true if /proc shows this PID namespace.
 pub(crate) fn shows_any_process() -> bool {
     static SHOWS: LazyLock<bool> = LazyLock::new(|| {
         let own = getpid().as_raw_nonzero().to_string();
@@ -73,32 +74,34 @@ pub(crate) fn shows_any_process() -> bool {
     *SHOWS
 }
 
-/// True if /proc shows the processes of all users. The mount option `hidepid` hides them.
+/// Returns true if /proc shows the processes of all users. The mount option `hidepid` hides them.
 pub(crate) fn shows_all_processes() -> bool {
     shows_any_process() && fs::exists("/proc/1/stat").unwrap_or(false)
 }
 
-/// True if the process is known to have started before `moment`.
+/// Returns true if the process is known to have started before `moment`.
 pub(crate) fn started_before(process: &Process, moment: Instant) -> bool {
     process.started < moment.as_nanos() / (1_000_000_000 / clock_ticks_per_second())
 }
 
-/// The name of a process's program.
-pub(crate) fn name_of(pid: Pid) -> Option<String> {
+/// Returns the name of a process's program.
+pub(crate) fn process_name(pid: Pid) -> Option<String> {
     let name = fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero())).ok()?;
     Some(name.trim_end().to_owned())
 }
 
-/// All processes, and a test of whether one of them has `text` in its environment.
+/// Returns all processes, and a function that tests whether a process's environment contains
+/// `text`.
 pub(crate) fn processes_with_environments(text: &[u8]) -> (Vec<Process>, impl Fn(Pid) -> bool) {
-    (all_processes().collect(), move |pid: Pid| {
-        let environment =
-            fs::read(format!("/proc/{}/environ", pid.as_raw_nonzero())).unwrap_or_default();
+    let has_text = move |pid: Pid| {
+        let path = format!("/proc/{}/environ", pid.as_raw_nonzero());
+        let environment = fs::read(path).unwrap_or_default();
         environment.windows(text.len()).any(|part| part == text)
-    })
+    };
+    (all_processes().collect(), has_text)
 }
 
-fn numbered(pid: &str) -> Option<Process> {
+fn process_from_pid_text(pid: &str) -> Option<Process> {
     process(Pid::from_raw(pid.parse().ok()?)?)
 }
 
@@ -108,6 +111,7 @@ fn parse(pid: Pid, stat: &str) -> Option<Process> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = after_name.split_ascii_whitespace().collect();
     let field = |number: usize| fields.get(number - 3).copied();
+
     let threads: u32 = field(20)?.parse().ok()?;
     let state = match field(3)? {
         "T" | "t" => State::Stopped,
@@ -116,13 +120,14 @@ fn parse(pid: Pid, stat: &str) -> Option<Process> {
         "Z" if threads <= 1 => State::Zombie,
         _ => State::Running,
     };
+
     // The kernel shows the group of a process that is just ending as -1.
-    let pid_in = |number: usize| Some(Pid::from_raw(field(number)?.parse::<i32>().ok()?.max(0)));
+    let pid_field = |number: usize| Some(Pid::from_raw(field(number)?.parse::<i32>().ok()?.max(0)));
     Some(Process {
         pid,
         state,
-        parent: pid_in(4)?,
-        group: pid_in(5)?,
+        parent: pid_field(4)?,
+        group: pid_field(5)?,
         started: field(22)?.parse().ok()?,
     })
 }
@@ -144,7 +149,8 @@ mod tests {
             );
             parse(pid(42), &stat).unwrap()
         };
-        let (parent, group) = (Some(pid(7)), Some(pid(40)));
+        let parent = Some(pid(7));
+        let group = Some(pid(40));
         assert_eq!(
             read('S', 1),
             Process {

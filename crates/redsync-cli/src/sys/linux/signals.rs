@@ -13,42 +13,44 @@ use nix::sys::signalfd::SignalFd;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, Signal, getppid, kill_process};
 
-/// True if this process ignored the signal at the first call.
+/// Returns true if this process ignored the signal at the first call.
 pub(crate) fn was_ignored_at_start(signal: Signal) -> bool {
-    static IGNORED: LazyLock<SignalSet> = LazyLock::new(|| SignalSet::of("self", "SigIgn"));
+    static IGNORED: LazyLock<SignalSet> = LazyLock::new(|| SignalSet::read("self", "SigIgn"));
     IGNORED.contains(signal)
 }
 
-/// Whether a SIGINT with this `si_code` comes from a key, and not from kill(2). `None` if that is
-/// unknown.
+/// Returns whether a SIGINT with this `si_code` comes from a key, and not from kill(2), or `None`
+/// if that is unknown.
 #[expect(clippy::unnecessary_wraps, reason = "other systems cannot tell")]
 pub(crate) const fn is_from_terminal(code: i32) -> Option<bool> {
     Some(code == nix::libc::SI_KERNEL)
 }
 
-/// True if the process is known to have a handler for SIGTERM.
+/// Returns true if the process is known to have a handler for SIGTERM.
 pub(crate) fn handles_sigterm(pid: Pid) -> bool {
-    SignalSet::of(pid.as_raw_nonzero(), "SigCgt").contains(Signal::TERM)
+    SignalSet::read(pid.as_raw_nonzero(), "SigCgt").contains(Signal::TERM)
 }
 
-/// True if the process is known to ignore the signal.
+/// Returns true if the process is known to ignore the signal.
 pub(crate) fn ignores(pid: Pid, signal: Signal) -> bool {
-    SignalSet::of(pid.as_raw_nonzero(), "SigIgn").contains(signal)
+    SignalSet::read(pid.as_raw_nonzero(), "SigIgn").contains(signal)
 }
 
-/// True if the process is a shell with job control. Such a shell ignores TTOU.
+/// Returns true if the process is a shell with job control. Such a shell ignores TTOU.
 pub(crate) fn controls_jobs(pid: Pid) -> bool {
     ignores(pid, Signal::TTOU)
 }
 
-/// Runs in the key listener: waits for one of the blocked `keys`, and wakes redsync. Also returns
+/// Runs in the listener: waits for one of the blocked `keys`, and wakes redsync. Also returns
 /// when stdin ends.
 pub(crate) fn report_key(keys: SigSet) -> Option<()> {
-    let (keys, pipe) = (SignalFd::new(&keys).ok()?, io::stdin());
+    let keys = SignalFd::new(&keys).ok()?;
+    let pipe = io::stdin();
     let mut events = [
         PollFd::new(&keys, PollFlags::IN),
         PollFd::new(&pipe, PollFlags::IN),
     ];
+
     rustix::io::retry_on_intr(|| poll(&mut events, None)).ok()?;
     kill_process(getppid()?, Signal::CHILD).ok()
 }
@@ -59,7 +61,7 @@ pub(crate) fn received_key(
     _output: &ChildStdout,
     keys: &[Signal],
 ) -> Option<Signal> {
-    let pending = SignalSet::of(listener.as_raw_nonzero(), "ShdPnd");
+    let pending = SignalSet::read(listener.as_raw_nonzero(), "ShdPnd");
     keys.iter().copied().find(|key| pending.contains(*key))
 }
 
@@ -70,16 +72,14 @@ pub(crate) const fn wait_for_listener(_listener: Pid, _output: &ChildStdout) {}
 struct SignalSet(u64);
 
 impl SignalSet {
-    /// Empty if there is no such file.
-    fn of(process: impl Display, field: &str) -> Self {
+    /// Reads a field of the process's status file. The set is empty if there is no such file.
+    fn read(process: impl Display, field: &str) -> Self {
         let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
         let mask = status
             .lines()
             .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-        Self(
-            mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-                .unwrap_or(0),
-        )
+        let bits = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+        Self(bits.unwrap_or(0))
     }
 
     fn contains(&self, signal: Signal) -> bool {

@@ -1,10 +1,11 @@
-//! Detects network file systems, on which a local store cannot keep locks.
+//! Detects network file systems, on which a local store cannot keep locks. It asks statfs(2) on
+//! macOS and FreeBSD, and detects none elsewhere.
 
 use std::path::Path;
 
 pub(crate) fn network_file_system(path: &Path) -> Option<String> {
     // The last two are directories that a virtual machine shares with its host.
-    const OF_SEVERAL_MACHINES: [&str; 7] = [
+    const SHARED_FILE_SYSTEMS: [&str; 7] = [
         "nfs",
         "smbfs",
         "afpfs",
@@ -13,7 +14,8 @@ pub(crate) fn network_file_system(path: &Path) -> Option<String> {
         "AppleVirtIOFS",
         "p9fs",
     ];
-    file_system(path).filter(|system| OF_SEVERAL_MACHINES.contains(&&**system))
+
+    file_system(path).filter(|system| SHARED_FILE_SYSTEMS.contains(&&**system))
 }
 
 #[cfg(any(target_os = "macos", target_os = "freebsd"))]

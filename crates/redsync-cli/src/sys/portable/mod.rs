@@ -1,7 +1,7 @@
 //! macOS, and every other Unix but Linux. Each item is documented in `linux`.
 //!
-//! Here, init adopts orphans, so redsync has to scan for them (`strays`). There is no parent-death
-//! signal, so the watchdog sends the command's SIGTERM.
+//! Here, init adopts orphans, so redsync has to scan for them (`descendants`). There is no
+//! parent-death signal, so the watchdog sends the command's SIGTERM.
 
 mod file_systems;
 mod processes;

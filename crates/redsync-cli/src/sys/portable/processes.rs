@@ -52,7 +52,7 @@ pub(crate) const fn started_before(_process: &Process, _moment: Instant) -> bool
     false
 }
 
-pub(crate) fn name_of(pid: Pid) -> Option<String> {
+pub(crate) fn process_name(pid: Pid) -> Option<String> {
     read(pid, basics(), |process| {
         process.name().to_string_lossy().into_owned()
     })
@@ -65,38 +65,38 @@ pub(crate) fn processes_with_environments(text: &[u8]) -> (Vec<Process>, impl Fn
             .windows(text.len())
             .any(|part| part == text)
     };
-    let what = basics().with_environ(UpdateKind::Always);
-    let system = list(
-        None,
-        if cfg!(as_mac) {
-            what.with_exe(UpdateKind::Always)
-        } else {
-            what
-        },
-    );
+
+    let mut what = basics().with_environ(UpdateKind::Always);
+    if cfg!(as_mac) {
+        what = what.with_exe(UpdateKind::Always);
+    }
+    let system = list(None, what);
+
     let shown = system
         .processes()
         .values()
-        .filter(|process| !(cfg!(as_mac) && is_systems_own(process)));
+        .filter(|process| !(cfg!(as_mac) && is_system_program(process)));
     let found = shown.filter(|process| process.environ().iter().any(has_text));
     let pids: HashSet<Pid> = found
-        .filter_map(|process| from_listed(process.pid()))
+        .filter_map(|process| convert_pid(process.pid()))
         .collect();
+
     (
         system.processes().values().filter_map(snapshot).collect(),
         move |pid| pids.contains(&pid),
     )
 }
 
-/// True for the programs whose environment macOS hides. `scripts/as-mac` hides it on Linux too.
-fn is_systems_own(process: &sysinfo::Process) -> bool {
+/// Returns true for the programs whose environment macOS hides. `scripts/as-mac` hides it on Linux
+/// too.
+fn is_system_program(process: &sysinfo::Process) -> bool {
     process
         .exe()
         .is_some_and(|file| file.starts_with("/bin") || file.starts_with("/usr/bin"))
 }
 
-/// The arguments of a process, with its name.
-pub(super) fn arguments_of(pid: Pid) -> Vec<OsString> {
+/// Returns the arguments of a process, including its name.
+pub(super) fn process_arguments(pid: Pid) -> Vec<OsString> {
     read(pid, basics().with_cmd(UpdateKind::Always), |process| {
         process.cmd().to_vec()
     })
@@ -126,6 +126,7 @@ fn list(only: Option<sysinfo::Pid>, what: ProcessRefreshKind) -> System {
     } else {
         ProcessesToUpdate::All
     };
+
     // A new `System` each time, because on macOS, `sysinfo` does not update the state of a process
     // that it has seen before.
     let mut system = System::new();
@@ -143,29 +144,31 @@ fn basics() -> ProcessRefreshKind {
 }
 
 fn snapshot(process: &sysinfo::Process) -> Option<Process> {
-    let pid = from_listed(process.pid())?;
+    let pid = convert_pid(process.pid())?;
     let state = match process.status() {
         ProcessStatus::Stop | ProcessStatus::Tracing => State::Stopped,
         ProcessStatus::Zombie | ProcessStatus::Dead => State::Zombie,
         _ => State::Running,
     };
-    let parent = process.parent().and_then(from_listed);
+    let parent = process.parent().and_then(convert_pid);
+
     Some(Process {
         pid,
         state,
         parent,
-        group: group_of(pid),
+        group: process_group(pid),
         started: process.start_time(),
     })
 }
 
-/// Through `nix`, because `rustix` does not expect the group 0 of the kernel's own processes.
-fn group_of(pid: Pid) -> Option<Pid> {
+/// Returns the process's group. Uses `nix`, because `rustix` does not expect the group 0 of the
+/// kernel's own processes.
+fn process_group(pid: Pid) -> Option<Pid> {
     let group = getpgid(Some(nix::unistd::Pid::from_raw(pid.as_raw_nonzero().get()))).ok()?;
     Pid::from_raw(group.as_raw().max(0))
 }
 
-fn from_listed(pid: sysinfo::Pid) -> Option<Pid> {
+fn convert_pid(pid: sysinfo::Pid) -> Option<Pid> {
     Pid::from_raw(pid.as_u32().try_into().ok()?)
 }
 

@@ -15,7 +15,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, getppid, kill_process};
 use signal_hook::iterator::Signals;
 
-use super::processes::{arguments_of, name_of};
+use super::processes::{process_arguments, process_name};
 
 pub(crate) fn was_ignored_at_start(signal: Signal) -> bool {
     static IGNORED: LazyLock<Vec<Signal>> =
@@ -39,6 +39,7 @@ fn query_shell_for_ignored() -> Option<Vec<Signal>> {
         (Signal::TSTP, "TSTP"),
         (Signal::WINCH, "WINCH"),
     ];
+
     let mut shell = Command::new("/bin/sh");
     shell
         .args(["-c", SCRIPT, "sh"])
@@ -51,9 +52,11 @@ fn query_shell_for_ignored() -> Option<Vec<Signal>> {
         .stderr(Stdio::null())
         .spawn()
         .ok()?;
+
     let trapped = shell.stdout.take().map(io::read_to_string);
     // Fails if this process ignores SIGCHLD.
     let _ = shell.wait();
+
     let trapped = trapped?.ok().filter(|trapped| trapped.ends_with("end\n"))?;
     let ignored = SIGNALS
         .into_iter()
@@ -61,7 +64,7 @@ fn query_shell_for_ignored() -> Option<Vec<Signal>> {
     Some(ignored.map(|(signal, _)| signal).collect())
 }
 
-/// macOS describes a key's signal as it does one from kill(2).
+/// Returns `None`, because macOS reports a signal from a key in the same way as one from kill(2).
 pub(crate) const fn is_from_terminal(_code: i32) -> Option<bool> {
     None
 }
@@ -78,15 +81,17 @@ pub(crate) fn ignores(_command: Pid, signal: Signal) -> bool {
 /// Assumes that a shell without a script is interactive, and so has job control.
 pub(crate) fn controls_jobs(pid: Pid) -> bool {
     const SHELLS: [&str; 8] = ["sh", "bash", "dash", "zsh", "ksh", "fish", "csh", "tcsh"];
+
     // A process that is just ending has no arguments at all.
-    let words = arguments_of(pid);
+    let words = process_arguments(pid);
     let Some((_, arguments)) = words.split_first() else {
         return false;
     };
+
     arguments
         .iter()
         .all(|word| word.as_encoded_bytes().starts_with(b"-"))
-        && name_of(pid).is_some_and(|name| SHELLS.contains(&&*name))
+        && process_name(pid).is_some_and(|name| SHELLS.contains(&&*name))
 }
 
 /// Ends this process when stdin ends.
@@ -96,14 +101,16 @@ pub(crate) fn report_key(mut keys: SigSet) -> Option<()> {
         exit(0)
     };
     thread::Builder::new().spawn::<_, ()>(end_with_stdin).ok()?;
+
     keys.add(PROBE);
     let mut received = Signals::new(keys.iter().map(|key| key as i32)).ok()?;
     keys.thread_unblock().ok()?;
+
     let mut output = io::stdout();
-    output
-        .write_all(&[u8::try_from(received.forever().next()?).ok()?])
-        .and_then(|()| output.flush())
-        .ok()?;
+    let number = u8::try_from(received.forever().next()?).ok()?;
+    output.write_all(&[number]).ok()?;
+    output.flush().ok()?;
+
     kill_process(getppid()?, Signal::CHILD).ok()
 }
 
