@@ -1,9 +1,10 @@
-//! A clock for tests that moves only when they advance it.
+//! A clock for tests that moves only when they advance it. Each advance wakes the sleepers whose
+//! deadline has passed.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use super::{Clock, Sleep, Sleeper, Sleepers};
@@ -14,22 +15,22 @@ use crate::sync::Mutex;
 /// microseconds. Clones share one time.
 #[derive(Clone, Debug, Default)]
 pub struct DrivenClock {
-    state: Arc<Mutex<Driven>>,
+    state: Arc<Mutex<State>>,
 }
 
 #[derive(Debug, Default)]
-struct Driven {
+struct State {
     now: Instant,
     sleepers: Sleepers,
 }
 
 impl DrivenClock {
-    /// A clock at zero.
+    /// Creates a clock that starts at zero.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Moves time on by `duration`, and wakes the sleepers whose deadline has come.
+    /// Advances the time by `duration`, and wakes the sleepers whose deadline has been reached.
     pub fn advance(&self, duration: Duration) {
         let woken = {
             let mut state = self.state.lock();
@@ -37,11 +38,14 @@ impl DrivenClock {
             let now = state.now;
             state.sleepers.remove_due(now)
         };
+
         // Outside the lock, because a waker may run code that reads the time.
-        woken.into_iter().for_each(Waker::wake);
+        for waker in woken {
+            waker.wake();
+        }
     }
 
-    /// The next deadline of all sleepers, if there are any.
+    /// Returns the earliest deadline of all sleepers, if there are any.
     pub fn next_wake(&self) -> Option<Instant> {
         self.state.lock().sleepers.next_deadline()
     }
@@ -80,13 +84,15 @@ impl Future for DrivenSleep {
             deadline,
             sleeper,
         } = self.get_mut();
+
         let mut state = clock.state.lock();
         if state.now >= *deadline {
             return Poll::Ready(());
         }
-        let former = state.sleepers.set(sleeper, *deadline, context.waker());
+
+        let previous = state.sleepers.set(sleeper, *deadline, context.waker());
         drop(state);
-        drop(former);
+        drop(previous);
         Poll::Pending
     }
 }
@@ -103,7 +109,7 @@ impl Drop for DrivenSleep {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::task::Wake;
+    use std::task::{Wake, Waker};
 
     use super::*;
 

@@ -45,11 +45,11 @@ pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// suspended, and is not the wall clock. Use [`SystemClock`]. Other clocks are for tests and
 /// simulations.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
-    /// The time now.
+    /// Returns the current time.
     fn now(&self) -> Instant;
 
-    /// The wall clock, in microseconds since 1970. It orders waiters by their arrival. It never
-    /// decides whether a lock is valid.
+    /// Returns the wall-clock time, in microseconds since 1970. It orders waiters by their arrival.
+    /// It never decides whether a lock is valid.
     fn wall_micros(&self) -> u64;
 
     /// Completes when [`now`](Clock::now) is at or past `deadline`, and never before. If the
@@ -57,30 +57,32 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// resumes.
     fn sleep_until(&self, deadline: Instant) -> Sleep;
 
-    /// False if the wall clock never jumps, so that a long sleep need not read it again and again.
+    /// Returns false if the wall clock never jumps, so that a long sleep need not read it
+    /// repeatedly.
     #[doc(hidden)]
     fn may_be_set(&self) -> bool {
         true
     }
 }
 
-/// Runs `work` until `end`, if there is one. `None` if the time is over first.
+/// Runs `work` until `end`, if there is one. Returns `None` if `end` is reached first.
 pub(crate) async fn timeout_at<W: Future>(
     clock: &dyn Clock,
     end: Option<Instant>,
     work: W,
 ) -> Option<W::Output> {
-    let over = async {
+    let timeout = async {
         match end {
             Some(end) => clock.sleep_until(end).await,
             None => pending().await,
         }
     };
+
     tokio::select! {
-        biased;
-        output = work => Some(output),
-        () = over => None,
-    }
+            biased;
+            output = work => Some(output),
+    () = timeout => None,
+        }
 }
 
 /// The tasks that sleep on a clock, in the order of their deadlines.
@@ -116,9 +118,10 @@ impl Sleepers {
                 number: self.next,
             }
         });
+
         match self.wakers.get_mut(&sleeper) {
-            Some(present) if present.will_wake(waker) => None,
-            Some(present) => Some(std::mem::replace(present, waker.clone())),
+            Some(stored) if stored.will_wake(waker) => None,
+            Some(stored) => Some(std::mem::replace(stored, waker.clone())),
             None => self.wakers.insert(sleeper, waker.clone()),
         }
     }

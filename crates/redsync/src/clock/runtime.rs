@@ -1,4 +1,5 @@
-//! A clock that follows tokio's, which tests can pause.
+//! A clock that follows tokio's, which tests can pause. It reads the system clocks once, and then
+//! adds the time that has elapsed on tokio's clock.
 
 use std::time::Duration;
 
@@ -17,9 +18,9 @@ use crate::protocol::Instant;
 /// [`Builder::clock`](crate::Builder::clock) and
 /// [`MemoryNode::with_clock`](crate::node::MemoryNode::with_clock).
 ///
-/// A node keeps the time of its first client, and later clients follow it. Three kinds of client
-/// cannot: a blocking one, one with an explicit clock, and one that also has nodes on real time. Do
-/// not add them to a node on paused time, or two may hold one lock.
+/// A node uses the clock of its first client, and later clients follow that clock. Three kinds of
+/// client cannot follow it: a blocking one, one with an explicit clock, and one that also has nodes
+/// on real time. Do not add them to a node on paused time, or two clients may hold the same lock.
 ///
 /// Do not use it with servers. Their leases expire in real time, and tokio's clock does not count
 /// the time that the machine is suspended. Its sleeps need a runtime with timers.
@@ -49,8 +50,8 @@ pub struct TokioClock {
 }
 
 impl TokioClock {
-    /// The clock of the caller's runtime. Made outside of a runtime, it follows the runtime that
-    /// reads it.
+    /// Creates a clock that follows the caller's runtime. If it is created outside of a runtime, it
+    /// follows the runtime that reads it.
     pub fn new() -> Self {
         Self {
             runtime: Handle::try_current().ok(),
@@ -60,9 +61,10 @@ impl TokioClock {
         }
     }
 
-    /// True if the time of the caller's runtime stands still while the real time goes on.
+    /// Returns true if the time of the caller's runtime stands still while the real time goes on.
     pub(crate) fn is_paused() -> bool {
-        let (before, real) = (time::Instant::now(), std::time::Instant::now());
+        let before = time::Instant::now();
+        let real = std::time::Instant::now();
         while real.elapsed().is_zero() {
             std::hint::spin_loop();
         }

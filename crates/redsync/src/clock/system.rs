@@ -1,4 +1,6 @@
-//! The machine's clock, and the timer that wakes its sleepers.
+//! The machine's clock, and the timer that wakes its sleepers. One thread waits on a system timer
+//! that counts suspended time. If the system refuses the timer or the thread, sleeps use tokio's
+//! timers.
 
 use std::time::Duration;
 
@@ -13,8 +15,8 @@ use crate::sys;
 /// lock judged by it looks valid after its expiry. Other systems use `CLOCK_MONOTONIC`. On FreeBSD
 /// that stops too, so do not suspend a machine that holds locks there.
 ///
-/// One thread of the process wakes sleepers, so they need no timers of a runtime. After a resume it
-/// does so at once on Linux and Android, and within 200 ms elsewhere.
+/// One thread per process wakes the sleepers, so they do not need a runtime's timers. After a
+/// resume it wakes them at once on Linux and Android, and within 200 ms elsewhere.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
@@ -35,16 +37,16 @@ impl Clock for SystemClock {
     }
 
     fn sleep_until(&self, deadline: Instant) -> Sleep {
-        match alarm::Alarm::of_this_process() {
+        match alarm::Alarm::get() {
             Some(alarm) => alarm.sleep_until(deadline),
-            None => Box::pin(in_slices(deadline)),
+            None => Box::pin(sleep_in_slices(deadline)),
         }
     }
 }
 
-/// Sleeps by the runtime's timers, which stop while the machine is suspended. So it sleeps in short
+/// Sleeps on the runtime's timers. These stop while the machine is suspended, so it sleeps in short
 /// slices, and ends at most one slice late after a resume.
-async fn in_slices(deadline: Instant) {
+async fn sleep_in_slices(deadline: Instant) {
     const SLICE: Duration = Duration::from_secs(1);
     loop {
         let left = deadline.saturating_since(SystemClock.now());
@@ -87,9 +89,9 @@ mod alarm {
     }
 
     impl Alarm {
-        /// The process's alarm, which starts at the first call. `None` if the system gives no timer
-        /// or no thread.
-        pub(super) fn of_this_process() -> Option<&'static Self> {
+        /// Returns the process's alarm, which starts at the first call, or `None` if the system
+        /// refuses a timer or a thread.
+        pub(super) fn get() -> Option<&'static Self> {
             static ALARM: PerProcess<Option<&'static Alarm>> = PerProcess::new();
             *ALARM.get_or_init(|| Self::start().ok())
         }
@@ -104,9 +106,10 @@ mod alarm {
                 timer,
                 state: Mutex::new(state),
             }));
+
             thread::Builder::new()
                 .name("redsync-clock".into())
-                .stack_size(STACK)
+                .stack_size(STACK_SIZE)
                 .spawn(|| alarm.run())?;
             Ok(alarm)
         }
@@ -124,6 +127,7 @@ mod alarm {
                 // A signal can interrupt this. No sleeper is due then, and the check below does no
                 // harm.
                 self.timer.wait();
+
                 let woken = {
                     let mut state = self.state.lock();
                     let woken = state.sleepers.remove_due(SystemClock.now());
@@ -134,6 +138,7 @@ mod alarm {
                     }
                     woken
                 };
+
                 for waker in woken {
                     // A waker that panics must not end the thread.
                     let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
@@ -149,7 +154,7 @@ mod alarm {
     }
 
     /// The thread only waits for the timer and calls wakers, which put tasks into queues.
-    const STACK: usize = 256 * 1024;
+    const STACK_SIZE: usize = 256 * 1024;
 
     struct Sleeping {
         alarm: &'static Alarm,
@@ -161,19 +166,22 @@ mod alarm {
         type Output = ();
 
         fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-            let (alarm, deadline) = (self.alarm, self.deadline);
+            let alarm = self.alarm;
+            let deadline = self.deadline;
             if SystemClock.now() >= deadline {
                 return Poll::Ready(());
             }
+
             let mut state = alarm.state.lock();
-            let former = state
+            let previous = state
                 .sleepers
                 .set(&mut self.sleeper, deadline, context.waker());
             if deadline < state.set_for {
                 alarm.set(&mut state, deadline);
             }
+
             drop(state);
-            drop(former);
+            drop(previous);
             Poll::Pending
         }
     }
@@ -198,8 +206,8 @@ mod tests {
 
     #[test]
     fn sleepers_wake_after_their_deadlines_and_never_before() {
-        struct Told(mpsc::Sender<()>);
-        impl std::task::Wake for Told {
+        struct ChannelWaker(mpsc::Sender<()>);
+        impl std::task::Wake for ChannelWaker {
             fn wake(self: std::sync::Arc<Self>) {
                 let _ = self.0.send(());
             }
@@ -209,8 +217,8 @@ mod tests {
         let sleepers = [60, 20, 40].map(|millis| {
             thread::spawn(move || {
                 let deadline = begun + Duration::from_millis(millis);
-                let (told, woken) = mpsc::channel();
-                let waker = Waker::from(std::sync::Arc::new(Told(told)));
+                let (sender, woken) = mpsc::channel();
+                let waker = Waker::from(std::sync::Arc::new(ChannelWaker(sender)));
                 let mut sleep = SystemClock.sleep_until(deadline);
                 while sleep
                     .as_mut()
@@ -224,8 +232,8 @@ mod tests {
                 assert!(SystemClock.now() >= deadline);
             })
         });
-        sleepers
-            .into_iter()
-            .for_each(|sleeper| sleeper.join().unwrap());
+        for sleeper in sleepers {
+            sleeper.join().unwrap();
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Sends one request to several nodes at once, and decides as soon as the replies allow it.
 //!
-//! [`Answers`] yields each node's reply or time-out as it arrives, and a [`QuorumCall`] counts the
+//! [`Answers`] yields each node's reply or timeout as it arrives, and a [`QuorumCall`] counts the
 //! replies as votes. Neither borrows anything, so a background task can wait for the slow nodes
 //! after the caller has its result.
 
@@ -32,12 +32,11 @@ impl Engine {
     ) -> Answers<T> {
         let started = self.clock.now();
         let prepare = |index| {
-            (
-                index,
-                Request::Open(Box::pin(send(Arc::clone(&self.nodes[index])))),
-            )
+            let reply = send(Arc::clone(&self.nodes[index]));
+            (index, Request::Open(Box::pin(reply)))
         };
         let requests = voters.into_iter().map(prepare).collect();
+
         Answers {
             engine: Arc::clone(self),
             requests,
@@ -62,7 +61,7 @@ impl Engine {
     }
 }
 
-/// Reads for how long `node` has kept its leases, if that `matters`.
+/// Reads how long `node` has kept its leases. Sends nothing unless `matters` is set.
 ///
 /// SAFETY RULE (protocol §10): call this after the reply that depends on it. A restart in between
 /// then only lowers the uptime.
@@ -71,9 +70,10 @@ pub(crate) async fn uptime_if(
     node: &dyn Node,
     name: &LockName,
 ) -> Result<Uptime, NodeFault> {
-    match matters {
-        true => node.uptime(name).await.map_err(NodeFault::perhaps_applied),
-        false => Ok(Uptime::Unbroken),
+    if matters {
+        node.uptime(name).await.map_err(NodeFault::perhaps_applied)
+    } else {
+        Ok(Uptime::Unbroken)
     }
 }
 
@@ -103,7 +103,7 @@ impl<T> Answers<T> {
     }
 
     /// Waits for the remaining replies and discards them. A dropped request would count as
-    /// unanswered, which may cost its connection.
+    /// unanswered, which may get its connection closed.
     pub(crate) async fn finish(mut self) {
         while self.next().await.is_some() {}
     }
@@ -124,6 +124,7 @@ impl<T> Answers<T> {
                 }
             }
         }
+
         QuorumCall {
             answers: self,
             on_reply,
@@ -135,6 +136,7 @@ impl<T> Answers<T> {
         if let Some(returned) = self.take_returned() {
             return Poll::Ready(Some(returned));
         }
+
         let Self {
             engine,
             kind,
@@ -142,7 +144,7 @@ impl<T> Answers<T> {
             timeout,
             ..
         } = self;
-        let returned = |index: usize, reply: NodeResult<T>| {
+        let record = |index: usize, reply: NodeResult<T>| {
             let took = engine.clock.now().saturating_since(*started);
             if reply.is_ok() {
                 engine.latencies[index].record_reply(took);
@@ -150,36 +152,39 @@ impl<T> Answers<T> {
             events::answered(&*engine.nodes[index], *kind, took, reply.as_ref().err());
             Request::Returned(reply)
         };
+
         // Polls every request, so the first poll sends all of them before any reply is counted.
         let mut is_waiting = !self.requests.is_empty();
         for (index, request) in &mut self.requests {
             if let Request::Open(reply) = request
                 && let Poll::Ready(reply) = reply.as_mut().poll(context)
             {
-                let named = |source| NodeError::Failed {
+                let to_error = |source| NodeError::Failed {
                     node: engine.nodes[*index].to_string(),
                     source,
                 };
-                (*request, is_waiting) = (returned(*index, reply.map_err(named)), false);
+                *request = record(*index, reply.map_err(to_error));
+                is_waiting = false;
             }
         }
+
         if is_waiting {
             // The timer is created lazily, so that it does not delay the requests.
             let timer = self
                 .timer
                 .get_or_insert_with(|| engine.clock.sleep_until(*started + *timeout));
             ready!(timer.as_mut().poll(context));
+
+            // The deadline has passed, so all remaining requests time out.
             for (index, request) in &mut self.requests {
-                let node = engine.nodes[*index].to_string();
-                *request = returned(
-                    *index,
-                    Err(NodeError::Timeout {
-                        node,
-                        after: *timeout,
-                    }),
-                );
+                let error = NodeError::Timeout {
+                    node: engine.nodes[*index].to_string(),
+                    after: *timeout,
+                };
+                *request = record(*index, Err(error));
             }
         }
+
         Poll::Ready(self.take_returned())
     }
 
@@ -189,6 +194,7 @@ impl<T> Answers<T> {
             .requests
             .iter()
             .position(|(_, request)| matches!(request, Request::Returned(_)))?;
+
         match self.requests.remove(at) {
             (index, Request::Returned(returned)) => Some((index, returned)),
             (_, Request::Open(_)) => None,
@@ -196,7 +202,7 @@ impl<T> Answers<T> {
     }
 }
 
-/// Gets a node's index and reply, records the reply, and returns the node's vote.
+/// A callback that takes a node's index and reply, records the reply, and returns the node's vote.
 pub(crate) trait OnReply<T>:
     FnMut(usize, NodeResult<T>) -> NodeResult<()> + Send + 'static
 {
@@ -212,8 +218,8 @@ pub(crate) struct QuorumCall<T, H> {
 }
 
 impl<T, H: OnReply<T>> QuorumCall<T, H> {
-    /// Counts the next reply, and returns the index of its node. `None` after the last one. Cancel
-    /// safe.
+    /// Counts the next reply, and returns the index of its node, or `None` after the last reply.
+    /// Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<usize> {
         let (index, returned) = self.answers.next().await?;
         self.count.add((self.on_reply)(index, returned));
@@ -225,6 +231,7 @@ impl<T, H: OnReply<T>> QuorumCall<T, H> {
         while !self.is_decided(fail_fast) {
             self.next().await;
         }
+
         // Records the replies that have arrived already, so that they need no background task.
         while let Some((index, returned)) = self.answers.take_returned() {
             _ = (self.on_reply)(index, returned);
@@ -237,15 +244,15 @@ impl<T, H: OnReply<T>> QuorumCall<T, H> {
     }
 
     pub(crate) fn is_decided(&self, fail_fast: bool) -> bool {
-        !self.is_open() || fail_fast && self.count.is_decided(self.answers.requests.len())
+        !self.is_open() || (fail_fast && self.count.is_decided(self.answers.requests.len()))
     }
 
-    /// True if some reply is outstanding.
+    /// Returns true if some reply is outstanding.
     pub(crate) fn is_open(&self) -> bool {
         !self.answers.requests.is_empty()
     }
 
-    /// True if a majority has agreed.
+    /// Returns true if a majority has agreed.
     pub(crate) fn is_reached(&self) -> bool {
         self.count.verdict() == Verdict::Reached
     }
@@ -288,8 +295,8 @@ impl Count {
         self.tally.verdict()
     }
 
-    /// True if the `outstanding` replies can change neither the result nor, after a failure, the
-    /// kind of error.
+    /// Returns true if the `outstanding` replies can change neither the result nor, after a
+    /// failure, the kind of error.
     fn is_decided(&self, outstanding: usize) -> bool {
         let tolerated = self.tally.quorum().tolerated();
         match self.tally.verdict() {
@@ -302,7 +309,7 @@ impl Count {
         }
     }
 
-    /// Takes the errors if the majority was missed.
+    /// Returns `Ok` if a majority agreed. Otherwise moves the nodes' errors into one error.
     ///
     /// Acquiring returns "no quorum" if so many nodes failed that no majority could answer, else
     /// "taken". Extending and releasing return "taken" or "expired" if so many nodes deny the lease
@@ -312,17 +319,17 @@ impl Count {
         if self.verdict() == Verdict::Reached {
             return Ok(());
         }
+
         let is_taken = self
             .errors
             .iter()
             .any(|error| matches!(error, NodeError::Taken { .. }));
         let is_decisive = self.deciding_errors() > self.tally.quorum().tolerated();
-        let (operation, total, nodes) = (
-            self.operation,
-            self.tally.quorum().nodes(),
-            take(&mut self.errors),
-        );
+        let operation = self.operation;
+        let total = self.tally.quorum().nodes();
+        let nodes = take(&mut self.errors);
         let name = name.clone();
+
         Err(match (operation, is_decisive) {
             (Operation::Lock, false) => Error::taken(name, operation, nodes),
             (Operation::Lock, true) | (_, false) => {

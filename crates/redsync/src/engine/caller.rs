@@ -14,12 +14,12 @@ impl Caller {
     /// No caller.
     pub(crate) const NONE: Self = Self(0);
 
-    /// The task that runs now, or this thread outside of tasks.
+    /// Returns the current task, or this thread outside of a task.
     pub(crate) fn current() -> Self {
-        task::try_id().map_or_else(Self::this_thread, |task| Self(number_of(&task) << 1))
+        task::try_id().map_or_else(Self::this_thread, |task| Self(id_number(&task) << 1))
     }
 
-    /// The thread that is blocked on this task in the blocking interface, or else the
+    /// Returns the thread that is blocked on this task in the blocking interface, or else the
     /// [current](Self::current) caller.
     pub(crate) fn waiting() -> Self {
         BLOCKED
@@ -33,9 +33,9 @@ impl Caller {
         BLOCKED.scope(self, future)
     }
 
-    /// This thread, which waits for a future or for a blocking call.
+    /// Returns this thread, which waits for a future or for a blocking call.
     pub(crate) fn this_thread() -> Self {
-        Self(number_of(&thread::current().id()) << 1 | 1)
+        Self(id_number(&thread::current().id()) << 1 | 1)
     }
 }
 
@@ -45,19 +45,20 @@ tokio::task_local! {
 }
 
 /// Extracts the number from the id of a task or thread. The ids expose it only through `Hash`.
-fn number_of(id: &impl Hash) -> u64 {
-    let mut number = Number(0);
-    id.hash(&mut number);
-    number.finish()
+fn id_number(id: &impl Hash) -> u64 {
+    let mut hasher = IdHasher(0);
+    id.hash(&mut hasher);
+    hasher.finish()
 }
 
-struct Number(u64);
+/// A hasher whose result is the number that was written to it.
+struct IdHasher(u64);
 
-impl Hasher for Number {
+impl Hasher for IdHasher {
     fn write(&mut self, bytes: &[u8]) {
-        bytes
-            .iter()
-            .for_each(|byte| self.write_u64(self.0 << 8 | u64::from(*byte)));
+        for byte in bytes {
+            self.write_u64(self.0 << 8 | u64::from(*byte));
+        }
     }
 
     fn write_u64(&mut self, number: u64) {

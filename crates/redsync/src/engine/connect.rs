@@ -1,9 +1,9 @@
-//! Connects to the nodes before a request, and keeps a try within the limit of its wait
+//! Connects to the nodes before a request, and keeps each attempt within the caller's wait limit
 //! (protocol §6).
 //!
-//! A wait's limit is a deadline. But it must not cost the caller a free lock on a server that is
-//! merely far away. So in the first try, each step gets a few of that server's measured round
-//! trips, even after the deadline. A server that has never answered gets none.
+//! The wait limit is a deadline, but the caller must not miss a free lock just because the server
+//! is far away. So in the first attempt, each step may take a few of that server's measured round
+//! trips, even after the deadline. A server that has never answered gets no extra time.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -21,19 +21,20 @@ use crate::settings::Settings;
 use crate::wait::TryLimit;
 
 impl Engine {
-    /// True if a majority of the nodes has a connection for requests about the lock `name`.
+    /// Returns true if a majority of the nodes has a connection for requests about the lock `name`.
     pub(crate) fn is_connected(&self, name: Option<&LockName>) -> bool {
-        self.nodes
+        let connecting = self
+            .nodes
             .iter()
             .filter(|node| node.connecting(name).is_some())
-            .count()
-            <= self.quorum.tolerated()
+            .count();
+        connecting <= self.quorum.tolerated()
     }
 
     /// Waits until a majority of the nodes is connected, or cannot be. The others go on connecting
     /// in the background.
     ///
-    /// Call this before a request, so that connecting counts neither against its time-out nor
+    /// Call this before a request, so that connecting counts neither against its timeout nor
     /// against the validity. Cancel safe.
     pub(crate) async fn connect(&self, name: Option<&LockName>) {
         if !self.is_connected(name) {
@@ -41,17 +42,17 @@ impl Engine {
         }
     }
 
-    /// As [`connect`](Self::connect). Returns the faults of the nodes that have failed meanwhile.
+    /// Connects like [`connect`](Self::connect), and returns the faults of the nodes that failed
+    /// meanwhile.
     pub(crate) async fn try_connect(&self, name: Option<&LockName>) -> Vec<NodeFault> {
         let connecting = self
             .nodes
             .iter()
             .zip(&self.latencies)
             .filter_map(|(node, latency)| {
-                Some(Box::pin(LatencyEstimate::scope(
-                    Some(Arc::clone(latency)),
-                    node.connecting(name)?,
-                )))
+                let latency = Arc::clone(latency);
+                let connecting = node.connecting(name)?;
+                Some(Box::pin(LatencyEstimate::scope(Some(latency), connecting)))
             });
         let mut connecting: Vec<_> = connecting.collect();
         let mut missing = connecting.len().saturating_sub(self.quorum.tolerated());
@@ -66,6 +67,7 @@ impl Engine {
                 }
                 Poll::Pending => true,
             });
+
             if missing == 0 || connecting.len() < missing {
                 Poll::Ready(())
             } else {
@@ -77,15 +79,18 @@ impl Engine {
         faults
     }
 
-    /// As [`connect`](Self::connect), for a try. Fails if its `limit` comes first.
+    /// Connects like [`connect`](Self::connect), for one attempt. Fails if `limit` is reached
+    /// first.
     pub(crate) async fn connect_within(
         &self,
         settings: &Settings,
         limit: TryLimit,
     ) -> Result<(), Error> {
-        let (name, began) = (Some(&settings.name), self.clock.now());
+        let name = Some(&settings.name);
+        let began = self.clock.now();
         let mut connecting = pin!(self.connect(name));
         let mut end = limit.end();
+
         while timeout_at(&*self.clock, end, &mut connecting)
             .await
             .is_none()
@@ -96,7 +101,10 @@ impl Engine {
             let missing = self
                 .all_nodes()
                 .filter(|index| self.nodes[*index].connecting(name).is_some());
-            let patience_left = |latency: &LatencyEstimate| {
+
+            // The deadline has passed. In a first attempt, wait on while some node's next step is
+            // not overdue.
+            let time_left = |latency: &LatencyEstimate| {
                 latency
                     .reply_timeout()
                     .min(settings.timeout())
@@ -104,25 +112,25 @@ impl Engine {
             };
             let left = missing
                 .clone()
-                .map(|index| patience_left(&self.latencies[index]))
+                .map(|index| time_left(&self.latencies[index]))
                 .max();
+
             let Some(left) = left.filter(|left| limit.is_first() && !left.is_zero()) else {
-                let late = |index: usize| NodeError::Timeout {
+                let timed_out = |index: usize| NodeError::Timeout {
                     node: self.nodes[index].to_string(),
                     after,
                 };
-                return Err(self.no_quorum(
-                    name.cloned(),
-                    Operation::Lock,
-                    missing.map(late).collect(),
-                ));
+                let errors = missing.map(timed_out).collect();
+                return Err(self.no_quorum(name.cloned(), Operation::Lock, errors));
             };
+
             end = Some(now + left);
         }
+
         Ok(())
     }
 
-    /// How long the next request of a try may take, as far as its `limit` goes.
+    /// Returns how long `limit` allows the attempt's next request to take.
     pub(crate) fn time_for(&self, settings: &Settings, limit: TryLimit) -> Duration {
         let left = self.time_until(limit.end());
         if left < settings.timeout() {
@@ -132,23 +140,25 @@ impl Engine {
         }
     }
 
-    /// How long a majority may take to answer a request of the first try, even after the deadline.
+    /// Returns how long a majority may take to answer a request of the first attempt, even after
+    /// the deadline.
     pub(crate) fn reply_timeout(&self, settings: &Settings, limit: TryLimit) -> Duration {
-        let mut patience: Vec<_> = self
+        let mut timeouts: Vec<_> = self
             .latencies
             .iter()
             .map(|latency| latency.reply_timeout())
             .collect();
         // A node that has never answered says nothing about the others.
-        patience.retain(|patience| limit.is_first() && !patience.is_zero());
-        patience.sort_unstable();
-        patience
+        timeouts.retain(|timeout| limit.is_first() && !timeout.is_zero());
+        timeouts.sort_unstable();
+
+        timeouts
             .get(self.quorum.majority() - 1)
-            .map_or(Duration::ZERO, |own| settings.timeout().min(*own))
+            .map_or(Duration::ZERO, |timeout| settings.timeout().min(*timeout))
     }
 
-    /// Connects for a try, if that is necessary. Returns true if the try uses connections from
-    /// before, which the network may have dropped in silence.
+    /// Connects for an attempt, if necessary. Returns true if the attempt reuses older connections,
+    /// which the network may have dropped silently.
     pub(crate) async fn connect_for_try(
         &self,
         settings: &Settings,
@@ -157,13 +167,14 @@ impl Engine {
         if self.is_connected(Some(&settings.name)) {
             return Ok(true);
         }
+
         Box::pin(self.connect_within(settings, limit)).await?;
         // The client may only have waited for the sentinels, and kept an old connection.
         Ok(self.may_fail_over() && self.is_connected(Some(&settings.name)))
     }
 
-    /// True if a request that was `sent` has failed with `error` because its connections were dead,
-    /// and new ones are open now. The caller may then repeat it.
+    /// Returns true if the request sent at `sent` failed with `error` because its connections were
+    /// dead, and new ones are open now. The caller may then repeat it.
     pub(crate) async fn has_reconnected(
         &self,
         settings: &Settings,
@@ -174,10 +185,12 @@ impl Engine {
         let Error::NoQuorum { nodes, .. } = error else {
             return false;
         };
+
         let is_connected = || self.is_connected(Some(&settings.name));
         if self.time_until(limit.end()).is_zero() {
             return false;
         }
+
         if is_connected() {
             // Another caller may have reconnected already.
             let has_new_connection = |label: &str| {
@@ -193,17 +206,19 @@ impl Engine {
                 _ => false,
             });
         }
-        // A node expects a new connection to take as long as the last one. After a silence, the
-        // path may be a new one, so it gets more time.
+
+        // A node expects a new connection to take as long as the last one. After a timeout, the
+        // network path may have changed, so it gets more time.
         let was_silent = nodes
             .iter()
             .any(|node| matches!(node, NodeError::Timeout { .. }));
-        let end = self.clock.now()
-            + if was_silent {
-                settings.timeout() / 2
-            } else {
-                Duration::ZERO
-            };
+        let grace = if was_silent {
+            settings.timeout() / 2
+        } else {
+            Duration::ZERO
+        };
+        let end = self.clock.now() + grace;
+
         while self.connect_within(settings, limit).await.is_ok() && !is_connected() {
             let next = self.clock.now() + RECONNECT_PAUSE;
             if next > limit.end().map_or(end, |limit| limit.min(end)) {
@@ -211,6 +226,7 @@ impl Engine {
             }
             self.clock.sleep_until(next).await;
         }
+
         is_connected()
     }
 }

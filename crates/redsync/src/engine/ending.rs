@@ -1,20 +1,20 @@
-//! When the lock of a dropped guard ends, and in which runtime its release runs (protocol §8).
+//! Decides when the lock of a dropped guard ends, and in which runtime its release runs
+//! (protocol §8).
 //!
-//! Work that is cut off may leave threads behind, such as those of `spawn_blocking` and
-//! `tokio::fs`. Tokio does not tell when they are done, but `main` returns only after them. So
+//! Cancelled work may leave threads running, such as those of `spawn_blocking` and
+//! `tokio::fs`. Tokio does not report when they are done, but `main` returns only after them. So
 //! there are three rules:
 //!
-//! 1. After work that has ended, and for a guard that the program drops, the release is sent at
-//!    once.
-//! 2. After work that was cut off, it is sent after [`CUT_OFF_GRACE`]. If the runtime closes first,
-//!    or has dropped the guard itself, the release waits for the exit of the process, or until the
+//! 1. If the work has ended, or the program drops the guard, the release is sent at once.
+//! 2. If the work was cancelled, it is sent after [`CANCEL_GRACE`]. If the runtime closes first,
+//!    or has dropped the guard itself, the release waits until the process exits, or until the
 //!    runtime's threads are [known to be done](crate::runtime::closed).
-//! 3. A `lock_delay` keeps the lock of cut-off work closed. If the runtime closes, the delay counts
-//!    from when the release would have been sent.
+//! 3. A `lock_delay` keeps the lock taken after cancelled work. If the runtime closes, the delay
+//!    counts from when the release would have been sent.
 //!
-//! Two functions without I/O decide all this: [`EndOfGuard::decide`] when a guard is dropped or
+//! Two pure functions make these decisions: [`EndOfGuard::decide`] when a guard is dropped or
 //! unlocked, and [`EndOfRuntime::decide`] when a runtime drops the resulting request. The rest of
-//! the file carries that out.
+//! the file carries them out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub(crate) enum WorkState {
     Ended,
     /// A `run` future was dropped at this time, before its work had ended.
     Cancelled(Instant),
-    /// The work was cut off if a closing runtime has dropped the guard.
+    /// The work counts as cancelled if a closing runtime dropped the guard.
     Unknown,
 }
 
@@ -52,7 +52,7 @@ struct EndOfGuard {
     /// drops it.
     has_work_ended: bool,
     /// When a `run` future was dropped before its work had ended.
-    cut_off: Option<Instant>,
+    cancelled_at: Option<Instant>,
     lock_delay: Duration,
     /// The end of `hold_at_least`.
     hold_until: Option<Instant>,
@@ -71,17 +71,17 @@ pub(crate) enum LeaseEnd {
 }
 
 impl EndOfGuard {
-    /// Decides how the lock ends. Also returns what is known about the work, which says when the
+    /// Decides how the lock ends. Also returns the state of the work, which determines when the
     /// request is sent.
     fn decide(self) -> (LeaseEnd, WorkState) {
-        let cut_off = self.cut_off.filter(|_| !self.has_work_ended);
-        let work = match cut_off {
+        let cancelled_at = self.cancelled_at.filter(|_| !self.has_work_ended);
+        let work = match cancelled_at {
             _ if self.has_work_ended => WorkState::Ended,
-            Some(at) if self.now < at + CUT_OFF_GRACE => WorkState::Cancelled(at),
+            Some(at) if self.now < at + CANCEL_GRACE => WorkState::Cancelled(at),
             _ => WorkState::Unknown,
         };
 
-        let delay_until = cut_off.map(|at| at + self.lock_delay);
+        let delay_until = cancelled_at.map(|at| at + self.lock_delay);
         let closed_until = self
             .hold_until
             .max(delay_until)
@@ -95,6 +95,7 @@ impl EndOfGuard {
             Some(until) => LeaseEnd::HoldUntil(until),
             None => LeaseEnd::Release,
         };
+
         (end, work)
     }
 }
@@ -105,17 +106,17 @@ struct EndOfRuntime {
     work: WorkState,
     /// True if the runtime was closing already when the guard was dropped.
     was_closing: bool,
-    /// True if the leases must last longer than they do, for `hold_at_least`.
+    /// True if `hold_at_least` requires the leases to be extended.
     must_extend: bool,
 }
 
-/// When the spare runtime sends a request that the program's runtime has dropped.
+/// When the fallback runtime sends a request that the program's runtime has dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rescue {
-    /// At once, and the end of the runtime waits for it.
+    /// At once, and the runtime's shutdown waits for it.
     NowAndWait,
     Now,
-    /// When the runtime's threads are certainly done: at the exit at the latest.
+    /// When the runtime's threads are certainly done, or at the latest when the process exits.
     AfterThreads,
 }
 
@@ -136,9 +137,9 @@ impl EndOfRuntime {
 
 impl TokenState {
     /// Records whether the last `run` future was dropped before its work had ended.
-    pub(crate) fn set_cut_off(&self, is_cut_off: bool) {
-        let at = is_cut_off.then(|| self.engine.clock.now());
-        self.lock().cut_off = at;
+    pub(crate) fn set_cut_off(&self, is_cancelled: bool) {
+        let at = is_cancelled.then(|| self.engine.clock.now());
+        self.lock().cancelled_at = at;
         if let Some(at) = at {
             self.record_cancelled_work(at);
         }
@@ -162,19 +163,19 @@ impl TokenState {
 
         let mut inner = self.lock();
         let is_lost = inner.leases.standing(now) == Standing::Lost;
-        let cut_off = inner.cut_off;
+        let cancelled_at = inner.cancelled_at;
         drop(inner);
 
         let lock_delay = self.lock_delay();
-        let (end, work) = EndOfGuard {
+        let facts = EndOfGuard {
             now,
             is_lost,
             has_work_ended,
-            cut_off,
+            cancelled_at,
             lock_delay,
             hold_until,
-        }
-        .decide();
+        };
+        let (end, work) = facts.decide();
         (end, work, is_lost)
     }
 
@@ -194,10 +195,8 @@ impl TokenState {
             }
             LeaseEnd::Expire => {
                 self.detach();
-                return events::released(
-                    &self.config.claim.name,
-                    lost.as_ref().map_or(Ok(&()), Err),
-                );
+                events::released(&self.config.claim.name, lost.as_ref().map_or(Ok(&()), Err));
+                return;
             }
         };
 
@@ -206,14 +205,15 @@ impl TokenState {
         let Some(hold) = hold else {
             return self.release_in_background(work, on_outcome);
         };
+
         if let LeaseEnd::DelayUntil(until) = end {
             self.hand_over_at(until);
         }
         hold.run(work, on_outcome);
     }
 
-    /// Releases the closed lock when it opens, because nodes do not tell their waiters of an
-    /// expiry. Nothing waits for this, and it ends with the runtime.
+    /// Releases the lock when its delay ends at `opens`, because nodes do not tell their waiters
+    /// about an expiry. Nothing waits for this task, and it ends with the runtime.
     fn hand_over_at(self: &Arc<Self>, opens: Instant) {
         let state = Arc::clone(self);
         self.engine.tasks.run_uncounted(async move {
@@ -228,12 +228,12 @@ impl TokenState {
 }
 
 /// A background release in one of the program's runtimes. If that runtime drops it unfinished, it
-/// moves to the spare runtime: at once, or at the exit.
+/// moves to the fallback runtime, either at once or when the process exits.
 pub(super) struct ReleaseTask<D: OnOutcome> {
     release: Option<BackgroundRelease<D>>,
     work: WorkState,
-    /// The end of the runtime waits for the rescued releases when it drops the last reference to
-    /// this.
+    /// A runtime that shuts down waits for the rescued releases when it drops the last reference to
+    /// this scope.
     scope: Arc<RescueScope>,
 }
 
@@ -245,21 +245,21 @@ impl<D: OnOutcome> ReleaseTask<D> {
         let scope = engine
             .orphaned_releases
             .scope(engine.tasks.runtime().map(|runtime| runtime.id()));
-        let sending = Self {
+
+        let task = Self {
             release: Some(release),
             work,
             scope,
-        }
-        .send();
-        let sending = engine.pending_releases.track(state.name(), sending);
+        };
+        let sending = engine.pending_releases.track(state.name(), task.send());
+
         let WorkState::Cancelled(at) = work else {
             return engine.tasks.run(sending);
         };
-        // The system's clock ends the pause too, because that of a test may stand still.
-        let (pause, end) = (
-            engine.clock.sleep_until(at + CUT_OFF_GRACE),
-            SystemClock.now() + CUT_OFF_GRACE,
-        );
+
+        // The system clock also ends the pause, because a test's clock may stand still.
+        let pause = engine.clock.sleep_until(at + CANCEL_GRACE);
+        let end = SystemClock.now() + CANCEL_GRACE;
         engine.tasks.run(async move {
             timeout_at(&SystemClock, Some(end), pause).await;
             sending.await;
@@ -314,7 +314,7 @@ impl<D: OnOutcome> Drop for ReleaseTask<D> {
 }
 
 /// Long enough for `main` to return after a `select!`, or after it has dropped a `JoinSet`.
-const CUT_OFF_GRACE: Duration = Duration::from_millis(20);
+const CANCEL_GRACE: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
 mod tests {
@@ -332,20 +332,20 @@ mod tests {
             now: at(1_000),
             is_lost: false,
             has_work_ended: false,
-            cut_off: None,
+            cancelled_at: None,
             lock_delay: Duration::ZERO,
             hold_until: None,
         };
-        let cut_off = EndOfGuard {
-            cut_off: Some(at(990)),
+        let cancelled = EndOfGuard {
+            cancelled_at: Some(at(990)),
             ..dropped
         };
         let lock_delay = Duration::from_secs(2);
         let delayed = EndOfGuard {
             lock_delay,
-            ..cut_off
+            ..cancelled
         };
-        let just_cut_off = WorkState::Cancelled(at(990));
+        let just_cancelled = WorkState::Cancelled(at(990));
 
         for (facts, expected) in [
             (dropped, (Release, WorkState::Unknown)),
@@ -363,15 +363,15 @@ mod tests {
                 },
                 (Release, WorkState::Ended),
             ),
-            (cut_off, (Release, just_cut_off)),
+            (cancelled, (Release, just_cancelled)),
             (
                 EndOfGuard {
                     now: at(1_010),
-                    ..cut_off
+                    ..cancelled
                 },
                 (Release, WorkState::Unknown),
             ),
-            (delayed, (DelayUntil(at(2_990)), just_cut_off)),
+            (delayed, (DelayUntil(at(2_990)), just_cancelled)),
             (
                 EndOfGuard {
                     now: at(2_990),
@@ -398,14 +398,14 @@ mod tests {
                     hold_until: Some(at(5_000)),
                     ..delayed
                 },
-                (HoldUntil(at(5_000)), just_cut_off),
+                (HoldUntil(at(5_000)), just_cancelled),
             ),
             (
                 EndOfGuard {
                     hold_until: Some(at(2_000)),
                     ..delayed
                 },
-                (DelayUntil(at(2_990)), just_cut_off),
+                (DelayUntil(at(2_990)), just_cancelled),
             ),
             (
                 EndOfGuard {

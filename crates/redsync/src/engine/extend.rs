@@ -38,6 +38,7 @@ impl TokenState {
             }
 
             let extended = self.extend(expiry).await;
+
             let retry_at = clock.now() + RESTART_RETRY_DELAY;
             if retry_at > deadline || !extended.as_ref().is_err_and(may_retry) {
                 return extended;
@@ -60,6 +61,7 @@ impl TokenState {
             if faults.len() <= tolerated || other_faults > tolerated {
                 return;
             }
+
             clock.sleep_until(clock.now() + RESTART_RETRY_DELAY).await;
         }
     }
@@ -68,12 +70,15 @@ impl TokenState {
     /// nothing.
     pub(crate) async fn extend(self: &Arc<Self>, expiry: Expiry) -> Result<(), Error> {
         self.engine.begin_call()?;
+
         // SAFETY RULE (protocol §8): extending cannot revive a lost lock, so no request is sent.
         if !self.is_valid() {
             return Err(Error::Lost(self.lost()));
         }
+
         let config = self.config.retimed(expiry)?;
         let extending = self.extend_with(config);
+
         // The request may shorten the leases, and the caller may drop this future before the
         // replies arrive. So the renewal is planned for the new expiry now, and again afterwards.
         self.set_expiry(expiry);
@@ -90,40 +95,47 @@ impl TokenState {
     ) -> Result<(), Error> {
         self.engine.begin_call()?;
         self.engine.connect(Some(&self.config.claim.name)).await;
+
         let sent = self.engine.clock.now();
         self.mark_adopted(pending_expiry);
+
         let Some(fence) = fence else {
             self.extend_with(self.config.clone()).await?;
             return self.refuse_after_failover(sent).await;
         };
+
         let mut config = self.config.clone();
         if let Some(proposal) = &mut config.claim.fence {
             // The lowest proposal raises no counter. The fence must be checked against the counters
             // first.
             proposal.fence = Fence::MIN;
         }
+
         let is_plausible = || self.is_plausible_fence(fence);
         self.extend_until(config, is_plausible, None).await?;
         if !is_plausible() {
             let reason = "its fence is not what the nodes have counted; was it cut off?";
             return Err(InvalidOption::new("lease", reason).into());
         }
+
         self.keep_fence(Some(fence));
         self.refuse_after_failover(sent).await
     }
 
     /// Fails if the adopted leases have no majority without the nodes that failed over recently.
-    /// Such a node may have granted the lock to another client in between. The extension was sent
-    /// at `sent`.
+    /// Such a node may have granted the lock to another client in between. The extension
+    /// was sent at `sent`.
     ///
-    /// SAFETY RULE (protocol §10): the client does not know whether the lock was held all the time.
-    /// So adopting needs the same votes as acquiring.
+    /// SAFETY RULE (protocol §10): the client does not know whether the lock was held without
+    /// interruption. So adopting needs the same votes as acquiring.
     async fn refuse_after_failover(&self, sent: Instant) -> Result<(), Error> {
         let settings = &self.config.settings;
         let Some(quarantine) = settings.quarantine.filter(|_| settings.restart_guard) else {
             return Ok(());
         };
-        let (mut votes, mut withheld) = (0, Vec::new());
+
+        let mut votes = 0;
+        let mut withheld = Vec::new();
         let voters = self
             .engine
             .all_nodes()
@@ -137,12 +149,13 @@ impl TokenState {
                 async move { uptime_if(node.may_fail_over(), &*node, &name).await }
             },
         );
+
         while votes < self.engine.quorum.majority()
             && let Some((index, uptime)) = uptimes.next().await
         {
-            match uptime.map(|uptime| {
-                quarantine.vote(uptime, self.engine.clock.now().saturating_since(sent))
-            }) {
+            let vote =
+                |uptime| quarantine.vote(uptime, self.engine.clock.now().saturating_since(sent));
+            match uptime.map(vote) {
                 Ok(Ok(())) => votes += 1,
                 Ok(Err(Withheld { wait })) => {
                     withheld.push(NodeError::Withheld {
@@ -153,12 +166,13 @@ impl TokenState {
                 Err(error) => withheld.push(error),
             }
         }
-        match withheld.is_empty() || votes >= self.engine.quorum.majority() {
-            true => Ok(()),
-            false => Err(self
-                .engine
-                .no_quorum(Some(self.name()), Operation::Extend, withheld)),
+
+        if withheld.is_empty() || votes >= self.engine.quorum.majority() {
+            return Ok(());
         }
+        Err(self
+            .engine
+            .no_quorum(Some(self.name()), Operation::Extend, withheld))
     }
 
     /// Extends the leases with `config`, on all nodes that may have the token. Await it at once:
@@ -180,13 +194,17 @@ impl TokenState {
     ) -> impl Future<Output = Result<(), Error>> {
         let now = self.engine.clock.now();
         let (number, voters) = self.lock().leases.extend(IfFree::Leave, config.term(), now);
+
         async move {
-            let (clock, fail_fast) = (&self.engine.clock, config.options().fail_fast);
-            let mut votes = self.extension(number, voters, &config, IfFree::Leave);
+            let clock = &self.engine.clock;
+            let fail_fast = config.options().fail_fast;
+            let mut votes = self.prepare_extension(number, voters, &config, IfFree::Leave);
+
             // A caller whose lock is already lost waits only until the reason is certain.
             while !votes.is_decided(fail_fast || self.standing() == Standing::Lost) {
                 votes.next().await;
             }
+
             if votes.is_reached() {
                 let more = async { while !is_enough() && votes.next().await.is_some() {} };
                 timeout_at(
@@ -196,14 +214,17 @@ impl TokenState {
                 )
                 .await;
             }
+
             let result = votes.result(&config.claim.name);
             self.handle_late_grants(votes, false);
+
             let extended = match result {
                 Ok(()) if self.is_valid() => {
                     if self.needs_repair() {
-                        match fail_fast {
-                            false => Arc::clone(self).repair(config).await,
-                            true => self.engine.tasks.run(Arc::clone(self).repair(config)),
+                        if fail_fast {
+                            self.engine.tasks.run(Arc::clone(self).repair(config));
+                        } else {
+                            Arc::clone(self).repair(config).await;
                         }
                     }
                     Ok(())
@@ -211,6 +232,7 @@ impl TokenState {
                 Ok(()) => Err(Error::Lost(self.lost())),
                 Err(error) => Err(error),
             };
+
             self.record_extension(&extended);
             extended
         }
@@ -219,20 +241,23 @@ impl TokenState {
     /// Retakes the lease on nodes that lost it, or were out of reach.
     ///
     /// SAFETY RULE (protocol §3): a guard does this only after a majority has confirmed its leases.
-    /// So a retaken lease adds a vote, and never stands in for a lost one.
+    /// So a retaken lease adds a vote, and never replaces a lost one.
     async fn repair(self: Arc<Self>, config: AttemptConfig) {
         if !self.is_valid() {
             return;
         }
+
         let now = self.engine.clock.now();
         let (number, voters) = self
             .lock()
             .leases
             .extend(IfFree::Retake, config.term(), now);
+
         // A node that does not grant the lease again changes nothing.
-        self.extension(number, voters, &config, IfFree::Retake)
+        self.prepare_extension(number, voters, &config, IfFree::Retake)
             .finish()
             .await;
+
         if self.is_released() {
             self.retry_release().await;
         }
@@ -245,8 +270,9 @@ impl TokenState {
         is_wanted && !self.needs_fence() && !self.lock().leases.is_granted_everywhere()
     }
 
-    /// Prepares the extension with the request `number`. Its replies are recorded as they arrive.
-    fn extension(
+    /// Prepares the extension with the request `number`. Its replies are recorded as they
+    /// arrive.
+    fn prepare_extension(
         self: &Arc<Self>,
         number: RequestNumber,
         voters: Vec<usize>,
@@ -267,11 +293,13 @@ impl TokenState {
         config: &AttemptConfig,
         if_free: IfFree,
     ) -> Answers<Extended> {
-        let (timeout, mut claim) = (config.timing.timeout, config.claim.clone());
+        let timeout = config.timing.timeout;
+        let mut claim = config.claim.clone();
         if let (Some(proposal), Some(fence)) = (&mut claim.fence, self.fence()) {
             // Proposes the agreed fence, which restores a counter that a node has lost.
             proposal.fence = fence;
         }
+
         let companion = self
             .config
             .settings
@@ -281,9 +309,11 @@ impl TokenState {
                 expiry: claim.expiry,
                 ..companion
             });
+
         self.engine
             .broadcast(RequestKind::Extend, voters, timeout, move |node| {
-                let (claim, companion) = (claim.clone(), companion.clone());
+                let claim = claim.clone();
+                let companion = companion.clone();
                 async move {
                     match companion {
                         None => node.extend(&claim, if_free).await,
@@ -307,24 +337,34 @@ impl TokenState {
             Err(error) if self.outlasts_rivals(index, &error) => Ok(Extended::Extended(None)),
             returned => returned,
         };
-        let extended = returned.inspect_err(|error| self.failed(index, number, error))?;
-        let (end, now) = (self.valid_until(), self.engine.clock.now());
+        let extended = match returned {
+            Ok(extended) => extended,
+            Err(error) => {
+                self.failed(index, number, &error);
+                return Err(error);
+            }
+        };
+
+        let previous_end = self.valid_until();
+        let now = self.engine.clock.now();
         self.lock().leases.extended(index, number, &extended, now);
         if matches!(extended, Extended::Retaken) {
             events::retaken(&self.config.claim.name, &*self.engine.nodes[index]);
         }
-        let Err(denial) = self.vote_of(index, extended) else {
+
+        let Err(denial) = self.extension_vote(index, extended) else {
             return Ok(());
         };
+
         // The guard may be lost already, whatever the other nodes answer.
-        if self.valid_until() < end {
+        if self.valid_until() < previous_end {
             self.lease_denied(&denial);
         }
         Err(denial)
     }
 
-    /// True if node `index` counts as extended although it returned `error` because it is failing
-    /// over. An adopted lease has no end yet, so it never counts.
+    /// Returns true if node `index` counts as extended although it returned `error` because it is
+    /// failing over. An adopted lease has no end yet, so it never counts.
     fn outlasts_rivals(&self, index: usize, error: &NodeError) -> bool {
         let NodeError::Failed { source, .. } = error else {
             return false;
@@ -335,6 +375,7 @@ impl TokenState {
         else {
             return false;
         };
+
         let now = self.engine.clock.now();
         self.lock()
             .leases
@@ -342,7 +383,8 @@ impl TokenState {
             .is_some_and(|end| failover::outlasts_rivals(end.saturating_since(now), rivals))
     }
 
-    pub(super) fn vote_of(&self, index: usize, extended: Extended) -> Result<(), NodeError> {
+    /// Converts the reply of node `index` into its vote.
+    pub(super) fn extension_vote(&self, index: usize, extended: Extended) -> Result<(), NodeError> {
         match extended {
             Extended::Extended(_) | Extended::Retaken => Ok(()),
             Extended::NotHeld => Err(NodeError::NotHeld {
@@ -356,18 +398,23 @@ impl TokenState {
     }
 }
 
-/// True if an extension failed because all nodes may be restarting, so that none has applied it.
+/// Returns true if an extension failed because all nodes may be restarting, so that none has
+/// applied it.
 fn may_retry(error: &Error) -> bool {
     let Error::NoQuorum { total, nodes, .. } = error else {
         return false;
     };
-    let is_restarting = |node: &NodeError| matches!(node, NodeError::Failed { source, .. } if may_be_restarting(source));
+    let is_restarting = |node: &NodeError| match node {
+        NodeError::Failed { source, .. } => may_be_restarting(source),
+        _ => false,
+    };
 
     // A node without an error has applied the request, or has not answered yet.
     nodes.len() == *total && nodes.iter().all(is_restarting)
 }
 
-/// True if the node is unreachable or loading its data, and has certainly not applied the request.
+/// Returns true if the node is unreachable or loading its data, and has certainly not applied the
+/// request.
 fn may_be_restarting(fault: &NodeFault) -> bool {
     let is_unavailable = fault.kind() == FaultKind::Unreachable || fault.code() == Some("LOADING");
     is_unavailable && fault.applied() == Applied::No && fault.remedy().is_none()

@@ -1,8 +1,9 @@
 //! Makes the nodes agree on the fence of a lock that was just acquired (protocol §9).
 //!
-//! Each grant reports the node's counter, and the fence is a number that a majority has exactly. If
-//! the counters differ, the holder raises them to the lowest number that a majority can reach. It
-//! waits for slow nodes rather than raise the others to a counter that is far ahead of the time.
+//! Each grant reports the node's counter, and the fence is a number on which a majority of the
+//! counters agree. If the counters differ, the holder raises them to the lowest number that a
+//! majority can reach. It waits for slow nodes rather than raise the others to a counter that is
+//! far ahead of the current time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,12 +27,14 @@ impl TokenState {
         at_most: Duration,
     ) -> Result<(), Error> {
         events::fences_differ(&self.config.claim.name, number);
+
         let mut config = self.config.clone();
         config.claim.fence = config.claim.fence.map(|proposal| Proposal {
             fence: number,
             ..proposal
         });
         config.timing.timeout = config.timing.timeout.min(at_most);
+
         // If a node stays silent, the next round uses the next higher counter. That is usually
         // harmless, so the wait is short. If that counter is far ahead, the silent node's reply is
         // worth a long wait.
@@ -40,16 +43,20 @@ impl TokenState {
             Fenced::Agreed(_) | Fenced::Uncounted => false,
         };
         let waits_long = is_next_far_ahead();
-        let extra_wait = match waits_long {
-            true => config.timing.timeout.min(at_most.min(self.remaining()) / 2),
-            false => self.engine.node_clocks.yield_delay(),
+        let extra_wait = if waits_long {
+            config.timing.timeout.min(at_most.min(self.remaining()) / 2)
+        } else {
+            self.engine.node_clocks.yield_delay()
         };
+
         let is_agreed = || matches!(self.agreement(0), Fenced::Agreed(_));
         let raised = self.extend_until(config, is_agreed, Some(extra_wait)).await;
+
         // A reply may just have shown that the next counter is far ahead. Then the round is
         // repeated with the long wait.
         course.raised(waits_long || !is_next_far_ahead());
-        // The caller's operation is a lock, so the error must not speak of an extension.
+
+        // The caller asked for a lock, so the error must not mention an extension.
         raised.map_err(|error| match error {
             Error::NoQuorum { nodes, .. } | Error::AlreadyExpired { nodes, .. } => {
                 self.no_quorum(nodes)
@@ -59,8 +66,8 @@ impl TokenState {
         })
     }
 
-    /// True if some node's counter has reached `fence` and is less than ten times as high. This
-    /// detects a truncated lease text: losing a digit divides the fence by ten, whereas later
+    /// Returns true if some node's counter has reached `fence` and is less than ten times as high.
+    /// This detects a truncated lease text: losing a digit divides the fence by ten, whereas later
     /// grants add little to a counter.
     pub(super) fn is_plausible_fence(&self, fence: Fence) -> bool {
         let is_near = |counter: Fence| fence <= counter && fence.as_u64() > counter.as_u64() / 10;
@@ -75,10 +82,11 @@ impl TokenState {
         Fenced::by(self.engine.quorum, &self.lock().leases.fences(now), silent)
     }
 
-    /// True if `number` is far ahead of both the lowest counter and the time. Other counters should
-    /// be raised to it only as a last resort.
+    /// Returns true if `number` is far ahead of both the lowest counter and the time. Other
+    /// counters should be raised to it only as a last resort.
     fn is_far_ahead(&self, number: Fence) -> bool {
-        let (clock, now) = (&self.engine.clock, self.engine.clock.now());
+        let clock = &self.engine.clock;
+        let now = clock.now();
         let lowest = self.lock().leases.fences(now).min();
         let time = || Fence::from(self.engine.node_clocks.time(clock, now));
         lowest.is_some_and(|lowest| number.is_far_ahead_of(lowest))
@@ -89,12 +97,13 @@ impl TokenState {
     /// to half of `at_most`.
     pub(crate) async fn wait_for_lower_counters(&self, at_most: Duration) {
         let clock = &self.engine.clock;
-        let end = clock.now()
-            + self
-                .config
-                .timing
-                .timeout
-                .min(at_most.min(self.remaining()) / 2);
+        let longest_wait = self
+            .config
+            .timing
+            .timeout
+            .min(at_most.min(self.remaining()) / 2);
+        let end = clock.now() + longest_wait;
+
         let mut pause = Duration::from_millis(1);
         while matches!(self.agreement(0), Fenced::Diverged(number) if self.is_far_ahead(number))
             && self.lock().leases.is_to_be_counted()
@@ -109,23 +118,23 @@ impl TokenState {
     /// Returns the error for a grant where no majority reported a counter. The setback is `None` if
     /// too many counters are damaged for a new token to help.
     pub(crate) fn uncounted(&self) -> (Error, Option<Setback>) {
-        let (uncounted, quorum) = (self.lock().leases.uncounted(), self.engine.quorum);
+        let uncounted = self.lock().leases.uncounted();
+        let quorum = self.engine.quorum;
         let setback = (uncounted.len() <= quorum.tolerated()).then_some(Setback::Uncounted);
         if uncounted.is_empty() {
-            // Restarted nodes granted the leases, so their counters are no votes. A new token gets
+            // Restarted nodes granted the leases, so their counters do not count. A new token gets
             // new grants.
             return (self.exhausted(), setback);
         }
+
         let reason =
             "it granted the lock without a fence: its fence counter is no number, or at its end";
         let failed = |index| NodeError::Failed {
             node: self.node_name(index),
             source: NodeFault::refused("FENCE", reason),
         };
-        (
-            self.no_quorum(uncounted.into_iter().map(failed).collect()),
-            setback,
-        )
+        let errors = uncounted.into_iter().map(failed).collect();
+        (self.no_quorum(errors), setback)
     }
 
     fn no_quorum(&self, nodes: Vec<NodeError>) -> Error {

@@ -1,6 +1,6 @@
-//! The async machine between the lock types and the nodes. The protocol crate decides what a reply
+//! The async layer between the lock types and the nodes. The protocol crate decides what a reply
 //! means and what comes next; the engine sends the requests, runs the timers and wakes the callers.
-//! All that is known about one token is in one [`TokenState`](state::TokenState), which only the
+//! Everything known about a token is kept in one [`TokenState`](state::TokenState), which only the
 //! engine changes.
 //!
 //! # Lock
@@ -85,7 +85,7 @@ use crate::runtime::closed::finish_closed_runtime;
 use crate::runtime::tasks::TaskTracker;
 use crate::settings::Defaults;
 
-/// What all locks of one [`Redsync`](crate::Redsync) share.
+/// The state that all locks of one [`Redsync`](crate::Redsync) share.
 #[derive(Debug)]
 pub(crate) struct Engine {
     /// In the order of the configuration.
@@ -119,26 +119,29 @@ impl Engine {
                 reason: reason.into(),
             });
         };
+
         if !self.is_described.load(Ordering::Relaxed)
             && !self.is_described.swap(true, Ordering::Relaxed)
         {
             events::describe(&self.nodes);
         }
+
         finish_closed_runtime();
         self.renewer.serve_in(self.tasks.runtime_for(&current));
         Ok(self.clock.now())
     }
 
-    /// Runs the `rest` of a call in the background. Unless it `is_urgent`, it starts a few
-    /// milliseconds later in a batch.
+    /// Runs the `rest` of a call in the background. Unless `is_urgent` is set, it starts a few
+    /// milliseconds later, in a batch.
     pub(crate) fn finish_in_background(
         &self,
         is_urgent: bool,
         rest: impl Future<Output = ()> + Send + 'static,
     ) {
-        match is_urgent {
-            true => self.tasks.run(rest),
-            false => self.tasks.run_soon(&self.clock, rest),
+        if is_urgent {
+            self.tasks.run(rest);
+        } else {
+            self.tasks.run_soon(&self.clock, rest);
         }
     }
 
@@ -155,27 +158,27 @@ impl Engine {
         Error::no_quorum(name, operation, self.quorum.nodes(), nodes)
     }
 
-    /// The index of the node that `error` is about.
+    /// Returns the index of the node that `error` is about.
     pub(crate) fn index_of(&self, error: &NodeError) -> Option<usize> {
         self.nodes
             .iter()
             .position(|node| node.to_string() == error.node())
     }
 
-    /// True if a failover may replace the server of some node.
+    /// Returns true if a failover may replace the server of some node.
     pub(crate) fn may_fail_over(&self) -> bool {
         self.nodes.iter().any(|node| node.may_fail_over())
     }
 
-    /// The indexes of all nodes.
+    /// Returns the indexes of all nodes.
     pub(crate) fn all_nodes(&self) -> Range<usize> {
         0..self.nodes.len()
     }
 
     /// Makes the caller's runtime take part in renewing all guards, if there is one.
     pub(crate) fn ensure_renewing(&self) {
-        self.tasks
-            .runtime()
-            .inspect(|runtime| self.renewer.serve_in(runtime));
+        if let Some(runtime) = self.tasks.runtime() {
+            self.renewer.serve_in(&runtime);
+        }
     }
 }

@@ -19,7 +19,7 @@ pub(crate) struct NodeClocks {
     last: AtomicU64,
 }
 
-/// What a node's replies have shown.
+/// The estimates for one node, from its replies.
 #[derive(Clone, Copy, Debug, Default)]
 struct NodeClock {
     /// The smoothed round-trip time.
@@ -57,7 +57,7 @@ impl NodeClocks {
         Ticket::from_micros(drawn(last))
     }
 
-    /// The corrected wall clock. Unlike [`draw`](Self::draw), it ignores earlier tickets.
+    /// Returns the corrected wall clock. Unlike [`draw`](Self::draw), it ignores earlier tickets.
     pub(crate) fn time(&self, clock: &Arc<dyn Clock>, now: Instant) -> Ticket {
         Ticket::from_micros(self.corrected(clock.wall_micros(), now, Duration::ZERO))
     }
@@ -70,6 +70,7 @@ impl NodeClocks {
         if corrected == micros {
             return None;
         }
+
         // Otherwise later tickets would stay as far ahead as the wrong one.
         self.last.fetch_min(corrected, Ordering::Relaxed);
         Some(Ticket::from_micros(corrected))
@@ -80,23 +81,30 @@ impl NodeClocks {
     /// clock can have shown.
     fn corrected(&self, micros: u64, at: Instant, tolerance: Duration) -> u64 {
         let tolerance = u64::try_from(tolerance.as_micros()).unwrap_or(u64::MAX);
+
         // Fast path without sorting, because most clocks are right: counts the nodes that `micros`
         // is not behind, and those that it is not ahead of.
-        let (mut known, mut not_behind, mut not_ahead) = (0, 0, 0);
+        let mut known = 0;
+        let mut not_behind = 0;
+        let mut not_ahead = 0;
         for (earliest, latest) in self.bounds_at(at) {
             known += 1;
             not_behind += usize::from(earliest.saturating_sub(tolerance) <= micros);
             not_ahead += usize::from(micros <= latest.saturating_add(tolerance));
         }
+
         // A minority of the clocks decides nothing, because all of them may be wrong.
         let is_unknown = known < Quorum::majority_of(self.nodes.len());
         if is_unknown || (not_behind > known / 2 && not_ahead >= known - known / 2) {
             return micros;
         }
+
+        // Clamp to the medians of the bounds.
         let (mut earliest, mut latest): (Vec<u64>, Vec<u64>) = self.bounds_at(at).unzip();
         earliest.sort_unstable();
         latest.sort_unstable();
-        let (earliest, latest) = (earliest[earliest.len() / 2], latest[latest.len() / 2]);
+        let earliest = earliest[earliest.len() / 2];
+        let latest = latest[latest.len() / 2];
         micros.clamp(earliest.min(latest), latest.max(earliest))
     }
 
@@ -106,7 +114,8 @@ impl NodeClocks {
         samples.map(move |sample| (sample.at(at, sample.received), sample.at(at, sample.sent)))
     }
 
-    /// Records a reply of node `index` to a request from `sent`. The node's clock showed `micros`.
+    /// Records the reply of node `index` to a request sent at `sent`. The node's clock showed
+    /// `micros`.
     pub(crate) fn record_reply(&self, index: usize, sent: Instant, now: Instant, micros: u64) {
         let took = now.saturating_since(sent);
         let mut node = self.node(index);
@@ -114,20 +123,24 @@ impl NodeClocks {
             Duration::ZERO => took,
             previous => (previous * 7 + took) / 8,
         };
+
         let sample = ClockSample {
             micros,
             sent,
             received: now,
         };
-        if node.clock.is_none_or(|previous| {
+        // Keep the more precise sample. The old one loses a millisecond of precision for each
+        // second of its age.
+        let is_better = node.clock.is_none_or(|previous| {
             sample.uncertainty() <= previous.uncertainty() + previous.age(now) / 1_000
-        }) {
+        });
+        if is_better {
             node.clock = Some(sample);
         }
     }
 
-    /// How long a waiter with a minority of the leases waits for more before it yields: three round
-    /// trips of the slowest node.
+    /// Returns how long a waiter with a minority of the leases waits for more before it yields:
+    /// three round trips of the slowest node.
     pub(crate) fn yield_delay(&self) -> Duration {
         (self.slowest_round_trip() * 3).clamp(MIN_YIELD_DELAY, MAX_YIELD_DELAY)
     }
@@ -148,17 +161,16 @@ impl ClockSample {
     /// Extrapolates the reading to `at`, assuming that it was taken at `sampled`.
     fn at(&self, at: Instant, sampled: Instant) -> u64 {
         let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        match at >= sampled {
-            true => self
-                .micros
-                .saturating_add(micros(at.saturating_since(sampled))),
-            false => self
-                .micros
-                .saturating_sub(micros(sampled.saturating_since(at))),
+        if at >= sampled {
+            self.micros
+                .saturating_add(micros(at.saturating_since(sampled)))
+        } else {
+            self.micros
+                .saturating_sub(micros(sampled.saturating_since(at)))
         }
     }
 
-    /// The length of the interval in which the reading was taken.
+    /// Returns the length of the interval in which the reading was taken.
     fn uncertainty(&self) -> Duration {
         self.received.saturating_since(self.sent)
     }
@@ -186,10 +198,8 @@ mod tests {
 
     #[test]
     fn tickets_only_grow() {
-        let (node_clocks, clock) = (
-            NodeClocks::new(1),
-            Arc::new(DrivenClock::new()) as Arc<dyn Clock>,
-        );
+        let node_clocks = NodeClocks::new(1);
+        let clock: Arc<dyn Clock> = Arc::new(DrivenClock::new());
         let tickets: Vec<Ticket> = (0..100)
             .map(|_| node_clocks.draw(&clock, clock.now()))
             .collect();
@@ -221,10 +231,8 @@ mod tests {
     #[test]
     fn a_ticket_that_was_drawn_by_a_wrong_clock_is_corrected_once_that_is_known() {
         let node_clocks = NodeClocks::new(3);
-        let (right, wrong) = (
-            Ticket::from_micros(1_000_000),
-            Ticket::from_micros(9_000_000_000),
-        );
+        let right = Ticket::from_micros(1_000_000);
+        let wrong = Ticket::from_micros(9_000_000_000);
         assert_eq!(
             node_clocks.correction(wrong, at(1_000_000)),
             None,

@@ -2,8 +2,8 @@
 //! an overloaded queue (protocol §7).
 //!
 //! Each lock's [`Queue`] has one [`Load`]. A waiter's token remembers its [`QueueVisit`], because a
-//! wasted hand-over shows only later: when the release of a waiter that has left finds the lease,
-//! or when a cancellation cuts the work off.
+//! wasted hand-over becomes visible only later: when the release of a waiter that has left finds
+//! the lease, or when the work is cancelled.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -68,7 +68,7 @@ impl Load {
     }
 }
 
-/// A token's stay in a queue, once it is over.
+/// A token's completed wait in a queue.
 #[derive(Clone)]
 pub(super) struct QueueVisit {
     queue: Weak<Queue>,
@@ -81,8 +81,8 @@ pub(super) struct QueueVisit {
 }
 
 impl TokenState {
-    /// Records that the caller, which `arrived` at that time, has left `queue`: with the lock if it
-    /// `is_served`.
+    /// Records that the caller, whose call began at `arrived`, has left `queue`. `is_served` is
+    /// true if it got the lock.
     pub(super) fn record_queue_visit(&self, queue: &Arc<Queue>, arrived: Instant, is_served: bool) {
         let visit = QueueVisit {
             queue: Arc::downgrade(queue),
@@ -94,8 +94,8 @@ impl TokenState {
         self.lock().queue_visit = Some(Box::new(visit));
     }
 
-    /// Lets the work under this token count for the queue in which `other` has waited. The callers
-    /// of a semaphore wait at its door, and work under a slot.
+    /// Attributes the work under this token to the queue in which `other` waited. A semaphore's
+    /// callers wait in the queue of one lock, but work under another, their slot.
     pub(crate) fn inherit_queue_visit(&self, other: &Self) {
         let visit = other.lock().queue_visit.clone();
         self.lock().queue_visit = visit;
@@ -108,10 +108,12 @@ impl TokenState {
         let Some(visit) = inner.queue_visit.as_mut().filter(|visit| !visit.is_served) else {
             return;
         };
+
         visit.released_leases += 1;
         if visit.released_leases != self.engine.quorum.majority() {
             return;
         }
+
         let queue = visit.queue.upgrade();
         drop(inner);
 
@@ -122,7 +124,7 @@ impl TokenState {
         }
     }
 
-    /// Records that a cancellation has cut off the work under this token.
+    /// Records that the work under this token was cancelled.
     pub(super) fn record_cancelled_work(&self, now: Instant) {
         let Some(visit) = self.lock().queue_visit.take() else {
             return;

@@ -1,4 +1,4 @@
-//! Waiting in the nodes' queues (protocol §7).
+//! Waits in the nodes' queues (protocol §7).
 //!
 //! Each waiting caller has a [`Waiter`], and the waiters of this process for one lock share a
 //! [`Queue`]. Its [`Heartbeat`] task renews their queue entries and sends their yields when the
@@ -53,17 +53,20 @@ impl Waiter {
         ticket: Ticket,
         drawn: Instant,
     ) -> Self {
-        let (token, now) = (&state.config.claim.token, state.engine.clock.now());
+        let token = &state.config.claim.token;
+        let now = state.engine.clock.now();
         let handle = Arc::new(WaiterHandle {
             state: Arc::clone(state),
             changed: Notify::new(),
         });
+
         let entry =
             queue
                 .timetable
                 .lock()
                 .join(handle, token, (ticket, drawn), state.refresh(), now);
         queue.scheduler.wake_at(now + state.refresh());
+
         Self {
             queue: Arc::clone(queue),
             entry,
@@ -72,15 +75,15 @@ impl Waiter {
         }
     }
 
-    /// Records why nodes refused the try that the caller began at `began`, before it joined the
+    /// Records why nodes refused the attempt that the caller began at `began`, before it joined the
     /// queue.
     pub(crate) fn record_refusal(&self, error: &Error, began: Instant) {
         let engine = &self.entry.waiter.state.engine;
-        for (error, index) in error
-            .nodes()
-            .iter()
-            .filter_map(|error| Some((error, engine.index_of(error)?)))
-        {
+        for error in error.nodes() {
+            let Some(index) = engine.index_of(error) else {
+                continue;
+            };
+
             match error {
                 NodeError::Taken { holder, .. } => {
                     self.queue.views.lock()[index]
@@ -106,22 +109,19 @@ impl Waiter {
     /// Prepares the requests that enter the nodes' queues. The caller polls them itself, because
     /// the heartbeat task may be busy.
     pub(crate) fn first_requests(&self) -> FirstRequests {
-        let (state, engine) = (&self.entry.waiter.state, &self.entry.waiter.state.engine);
+        let state = &self.entry.waiter.state;
+        let engine = &state.engine;
         let nodes = state.missing();
         let number = state.register_enter(&nodes);
+
         let prepare = |index| -> (usize, PendingReply) {
-            let request = Request::new(
-                engine,
-                index,
-                RequestKind::Enter,
-                vec![(self.entry.clone(), number)],
-            );
-            (
-                index,
-                Box::pin(Arc::clone(&self.queue).await_reply(Arc::clone(engine), request)),
-            )
+            let parts = vec![(self.entry.clone(), number)];
+            let request = Request::new(engine, index, RequestKind::Enter, parts);
+            let reply = Arc::clone(&self.queue).await_reply(Arc::clone(engine), request);
+            (index, Box::pin(reply))
         };
         let pending = nodes.into_iter().map(prepare).collect();
+
         FirstRequests {
             state: Arc::clone(state),
             number,
@@ -130,7 +130,7 @@ impl Waiter {
         }
     }
 
-    /// Makes sure that the heartbeat task runs. False if there is no runtime for it.
+    /// Makes sure that the heartbeat task runs. Returns false if there is no runtime for it.
     pub(crate) fn ensure_running(&self) -> bool {
         self.queue.ensure_running(&self.entry.waiter.state.engine)
     }
@@ -150,12 +150,16 @@ impl Waiter {
             // caller.
             return Ok(now + state.refresh());
         }
-        let (outage, quorum) = (state.config.settings.outage, state.engine.quorum);
+
+        let outage = state.config.settings.outage;
+        let quorum = state.engine.quorum;
         let (remedy, outage_began) = {
             let views = self.queue.views.lock();
             let failing = views.iter().filter_map(|view| view.failing.as_ref());
             let remedies = failing.clone().filter_map(|(error, _)| error.remedy());
             let remedy = Remedy::of_too_many(remedies, quorum);
+
+            // The outage began when one more node failed than the quorum tolerates.
             let mut failing: Vec<Instant> = failing.map(|(_, since)| *since).collect();
             failing.sort_unstable();
             (remedy, failing.get(quorum.tolerated()).copied())
@@ -163,6 +167,7 @@ impl Waiter {
         if remedy.is_some() {
             return Err(self.error(began, now));
         }
+
         let outage_began =
             outage_began.filter(|_| state.config.settings.limit == WaitLimit::Unbounded);
         match outage_began.map(|outage_began| outage_began.max(began) + outage) {
@@ -188,9 +193,9 @@ impl Waiter {
             needs_another_lock: state.config.settings.queue_role == QueueRole::BeforeAnotherLock,
             has_returned,
         };
-        self.queue
-            .load
-            .departure(&caller, state.engine.node_clocks.slowest_round_trip(), now)
+
+        let round_trip = state.engine.node_clocks.slowest_round_trip();
+        self.queue.load.departure(&caller, round_trip, now)
     }
 
     /// Records that the caller has the lock.
@@ -201,7 +206,7 @@ impl Waiter {
         self.keeps_token = true;
     }
 
-    /// The caller's ticket. It changes if the client finds that its clock is wrong.
+    /// Returns the caller's ticket. It changes if the client finds that its clock is wrong.
     pub(crate) fn ticket(&self) -> Ticket {
         self.queue
             .timetable
@@ -213,10 +218,12 @@ impl Waiter {
     /// Returns why a caller that has waited since `began` does not have the lock at `now`.
     pub(crate) fn error(&self, began: Instant, now: Instant) -> Error {
         let state = &self.entry.waiter.state;
-        let (engine, claim) = (&state.engine, &state.config.claim);
+        let engine = &state.engine;
+        let claim = &state.config.claim;
         let mut count = Count::new(Operation::Lock, engine.quorum);
         let mut nodes = Vec::new();
         let after = now.saturating_since(began);
+
         let views = self.queue.views.lock();
         for (index, view) in views.iter().enumerate() {
             let node = || engine.nodes[index].to_string();
@@ -241,6 +248,7 @@ impl Waiter {
             count.add(vote);
         }
         drop(views);
+
         // The fallback is for a majority of grants that do not count yet.
         let taken = Error::taken(claim.name.clone(), Operation::Lock, nodes);
         count.result(&claim.name).err().unwrap_or(taken)
@@ -292,11 +300,12 @@ impl Drop for FirstRequests {
     fn drop(&mut self) {
         let mut pending = std::mem::take(&mut self.pending);
         if !self.were_sent {
-            pending
-                .iter()
-                .for_each(|(index, _)| self.state.not_applied(*index, self.number));
+            for (index, _) in &pending {
+                self.state.not_applied(*index, self.number);
+            }
             return;
         }
+
         if !pending.is_empty() {
             let engine = &self.state.engine;
             let rest = async move {
@@ -304,7 +313,7 @@ impl Drop for FirstRequests {
                     next_reply(&mut pending).await;
                 }
             };
-            // Urgent if the nodes have yet to agree on a fence, because the replies have their
+            // Urgent if the nodes have yet to agree on a fence, because the replies carry their
             // counters.
             engine.finish_in_background(self.state.needs_fence(), rest);
         }
@@ -353,7 +362,7 @@ impl Queue {
         }
     }
 
-    /// Handles a grant that node `index` pushed. False if no caller here wants it.
+    /// Handles a grant that node `index` pushed. Returns false if no caller here wants it.
     pub(super) fn granted(&self, engine: &Engine, index: usize, grant: &Grant) -> bool {
         let handle = self
             .timetable
@@ -361,19 +370,20 @@ impl Queue {
             .get(&grant.token)
             .map(|(handle, _)| Arc::clone(handle));
         let Some(handle) = handle else { return false };
+
         // A listener cannot wait. If the uptime is not known at once, the grant stays unconfirmed
         // until the heartbeat task has asked the node.
-        let uptime = match handle.state.config.settings.restart_guard {
-            true => match engine.nodes[index]
-                .uptime(&grant.name)
-                .as_mut()
-                .poll(&mut Context::from_waker(Waker::noop()))
-            {
+        let uptime = if handle.state.config.settings.restart_guard {
+            let mut context = Context::from_waker(Waker::noop());
+            let mut uptime = engine.nodes[index].uptime(&grant.name);
+            match uptime.as_mut().poll(&mut context) {
                 Poll::Ready(Ok(uptime)) => uptime,
                 Poll::Ready(Err(_)) | Poll::Pending => Uptime::Unknown,
-            },
-            false => Uptime::Unbroken,
+            }
+        } else {
+            Uptime::Unbroken
         };
+
         match handle.state.pushed(index, grant, uptime) {
             Push::Counts => self.advance_waiter(engine, &handle),
             Push::EndsWithRelease => {}
@@ -388,8 +398,8 @@ impl Queue {
         true
     }
 
-    /// Records a sign of load. If an overload begins with it, the waiters plan their departures,
-    /// and the heartbeat task plans to report its end.
+    /// Records a sign of load. If this starts an overload, wakes the waiters to decide when they
+    /// leave, and the heartbeat task to schedule the report of its end.
     pub(super) fn record_load(&self, now: Instant, record: impl FnOnce(&mut LoadMonitor)) {
         if self.load.update(now, record) {
             self.wake_all();
@@ -406,9 +416,10 @@ impl Queue {
     /// Handles a broken connection to node `index`. The waiters renew their entries at once. They
     /// propose a fence of at least `later`, because the node may have lost its counter.
     pub(super) fn interrupted(&self, index: usize, now: Instant, later: Ticket) {
-        self.handles()
-            .iter()
-            .for_each(|handle| handle.state.propose(later));
+        for handle in &self.handles() {
+            handle.state.propose(later);
+        }
+
         self.timetable.lock().interrupted(index, now);
         self.scheduler.wake_at(now);
     }
@@ -420,7 +431,8 @@ impl Queue {
     }
 
     fn handle_reply(&self, engine: &Engine, request: &Request, reply: Reply) {
-        let (index, now) = (request.index, engine.clock.now());
+        let index = request.index;
+        let now = engine.clock.now();
         let sent = request.parts.first().map_or(now, |(entry, _)| entry.sent);
         if cfg!(feature = "metrics") {
             events::answered(
@@ -430,6 +442,7 @@ impl Queue {
                 reply.as_ref().err(),
             );
         }
+
         match reply {
             Ok((entered, uptime)) => {
                 engine
@@ -440,6 +453,7 @@ impl Queue {
             }
             Err(error) => self.handle_failure(request, error, sent, now),
         }
+
         for (entry, _) in &request.parts {
             self.advance_waiter(engine, &entry.waiter);
             let state = &entry.waiter.state;
@@ -459,22 +473,22 @@ impl Queue {
         uptime: Uptime,
         now: Instant,
     ) {
-        let (index, answers) = (request.index, request.parts.iter().zip(&entered.places));
+        let index = request.index;
+        let answers = request.parts.iter().zip(&entered.places);
+
         let mut withheld_votes = Vec::new();
         for ((entry, number), placed) in answers.clone() {
             let state = &entry.waiter.state;
             match *placed {
                 Placed::Queued(_) => state.queued(index, *number, &entered.holder, now),
                 Placed::Granted(fence) => {
-                    withheld_votes.extend(
-                        state
-                            .granted(index, *number, fence, uptime, now)
-                            .err()
-                            .map(|withheld| (entry, withheld)),
-                    );
+                    if let Err(withheld) = state.granted(index, *number, fence, uptime, now) {
+                        withheld_votes.push((entry, withheld));
+                    }
                 }
             }
         }
+
         self.update_timetable(now, |timetable| {
             for ((entry, _), placed) in answers {
                 timetable.correct(&entry.token, now, |ticket, drawn| {
@@ -495,15 +509,18 @@ impl Queue {
             }
             timetable.answered(index, &entered.holder, now);
         });
+
         let view = &mut self.views.lock()[index];
         view.holder = Some(entered.holder);
         view.poll_interval = entered.ask_within;
-        if !withheld_votes
+        let is_uptime_unknown = withheld_votes
             .iter()
-            .any(|(_, withheld)| matches!(withheld, NodeError::Withheld { wait: None, .. }))
-        {
-            (view.failing, view.withheld) = (None, None);
+            .any(|(_, withheld)| matches!(withheld, NodeError::Withheld { wait: None, .. }));
+        if !is_uptime_unknown {
+            view.failing = None;
+            view.withheld = None;
         }
+
         for (entry, withheld) in withheld_votes {
             if withheld.remedy().is_some() {
                 // The other nodes may be too few for a majority.
@@ -514,32 +531,37 @@ impl Queue {
     }
 
     fn handle_failure(&self, request: &Request, error: NodeError, sent: Instant, now: Instant) {
-        let (index, parts) = (request.index, &request.parts);
-        parts
-            .iter()
-            .for_each(|(entry, number)| entry.waiter.state.failed(index, *number, &error));
+        let index = request.index;
+        let parts = &request.parts;
+        for (entry, number) in parts {
+            entry.waiter.state.failed(index, *number, &error);
+        }
+
         let needs_remedy = error.remedy().is_some();
         self.views.lock()[index].record_failure(error, sent);
+
         self.update_timetable(now, |timetable| {
             timetable.failed(index, parts.iter().map(|(entry, _)| entry), now);
             if request.is_yield() {
-                parts
-                    .iter()
-                    .for_each(|(entry, _)| timetable.yielded(&entry.token, true));
+                for (entry, _) in parts {
+                    timetable.yielded(&entry.token, true);
+                }
             }
         });
+
         if needs_remedy {
             // The other nodes may be too few for a majority.
-            parts
-                .iter()
-                .for_each(|(entry, _)| entry.waiter.changed.notify_one());
+            for (entry, _) in parts {
+                entry.waiter.changed.notify_one();
+            }
         }
     }
 
     /// Call this after a reply or push for a waiter. Wakes the caller if its wait is over, and
     /// plans a yield if it has a minority of the leases.
     fn advance_waiter(&self, engine: &Engine, WaiterHandle { state, changed }: &WaiterHandle) {
-        let (token, is_held) = (&state.config.claim.token, state.is_valid());
+        let token = &state.config.claim.token;
+        let is_held = state.is_valid();
         if is_held {
             // The guard renews the leases once the caller takes the lock.
             self.timetable.lock().leave(token, engine.clock.now());
@@ -547,6 +569,7 @@ impl Queue {
         if is_held || state.next_move() != NextMove::Wait {
             return changed.notify_one();
         }
+
         let yield_delay = state
             .has_minority()
             .then(|| engine.node_clocks.yield_delay());
@@ -554,7 +577,9 @@ impl Queue {
             self.timetable
                 .lock()
                 .schedule_yield(token, yield_delay, engine.clock.now());
-        yields_at.inspect(|at| self.scheduler.wake_at(*at));
+        if let Some(at) = yields_at {
+            self.scheduler.wake_at(at);
+        }
     }
 
     /// Changes the timetable, and wakes the heartbeat task if its next deadline is now earlier.
@@ -567,17 +592,21 @@ impl Queue {
         change(&mut timetable);
         let next = timetable.next_look(now);
         drop(timetable);
+
         self.scheduler.wake_at(next.unwrap_or(now));
     }
 
-    /// Makes sure that the heartbeat task runs. False if there is no runtime, or if the caller's
-    /// has ended.
+    /// Makes sure that the heartbeat task runs. Returns false if there is no runtime, or if the
+    /// caller's runtime has ended.
     fn ensure_running(self: &Arc<Self>, engine: &Arc<Engine>) -> bool {
-        self.scheduler.is_running(engine.clock.now())
-            || engine
-                .tasks
-                .runtime()
-                .is_some_and(|runtime| self.scheduler.start(Heartbeat::new(self, engine), &runtime))
+        if self.scheduler.is_running(engine.clock.now()) {
+            return true;
+        }
+
+        let Some(runtime) = engine.tasks.runtime() else {
+            return false;
+        };
+        self.scheduler.start(Heartbeat::new(self, engine), &runtime)
     }
 
     pub(super) fn forget(&self, token: &Token, now: Instant) {
@@ -588,12 +617,12 @@ impl Queue {
     }
 
     pub(super) fn wake_all(&self) {
-        self.handles()
-            .iter()
-            .for_each(|handle| handle.changed.notify_one());
+        for handle in &self.handles() {
+            handle.changed.notify_one();
+        }
     }
 
-    /// True if the queue has no token left, of a waiter or of a holder.
+    /// Returns true if the queue tracks no token, neither a waiter's nor a holder's.
     pub(super) fn is_empty(&self) -> bool {
         self.timetable.lock().known().len() == 0
     }
@@ -632,12 +661,15 @@ struct NodeView {
 }
 
 impl NodeView {
-    /// Records why the node gave no vote to a request from `sent`. A node whose uptime is never
+    /// Records why the node gave no vote to a request sent at `sent`. A node whose uptime is never
     /// known counts as failing.
     fn record_failure(&mut self, error: NodeError, sent: Instant) {
         match error {
             NodeError::Withheld { wait: Some(_), .. } => self.withheld = Some(error),
-            _ => self.failing = Some((error, self.failing.take().map_or(sent, |(_, since)| since))),
+            _ => {
+                let since = self.failing.take().map_or(sent, |(_, since)| since);
+                self.failing = Some((error, since));
+            }
         }
     }
 }
@@ -648,7 +680,7 @@ impl TokenState {
         self.lock().waiters = Some(waiters);
     }
 
-    /// The nodes that have not granted the lease.
+    /// Returns the nodes that have not granted the lease.
     pub(crate) fn missing(&self) -> Vec<usize> {
         self.lock().leases.missing()
     }
@@ -677,22 +709,22 @@ impl TokenState {
 
     /// Records that node `index` queued the token behind `holder`, in reply to request `number`.
     fn queued(&self, index: usize, number: RequestNumber, holder: &Holder, now: Instant) {
-        self.saw(index, holder);
+        self.observe_holder(index, holder);
         self.lock().leases.queued(index, number, now);
     }
 
-    /// Records that node `index`, which is up for `uptime`, pushed a grant.
+    /// Records that node `index`, which has been up for `uptime`, pushed a grant.
     pub(crate) fn pushed(&self, index: usize, grant: &Grant, uptime: Uptime) -> Push {
         let now = self.engine.clock.now();
-        let uptime =
-            (!self.needs_confirmation(index, grant, now)).then(|| self.judged(index, uptime));
+        let uptime = (!self.needs_confirmation(index, grant, now))
+            .then(|| self.effective_uptime(index, uptime));
         self.lock()
             .leases
             .pushed(index, grant.round.into(), grant.fence, uptime, now)
     }
 
-    /// True if node `index` must confirm `grant` in a reply before it counts. Other programs can
-    /// publish on the client's channel.
+    /// Returns true if node `index` must confirm `grant` in a reply before it counts. Other
+    /// programs can publish on the client's channel.
     ///
     /// SAFETY RULE (protocol §7): a fence that is far ahead of the time counts only if it comes in
     /// the node's own reply.
@@ -704,13 +736,13 @@ impl TokenState {
         let engine = &self.engine;
         let time = || Fence::from(engine.node_clocks.time(&engine.clock, now));
         grant.needs_confirming
-            || self.confirms_grants_of(index)
+            || self.must_confirm_grants(index)
             || grant
                 .fence
                 .is_some_and(|fence| fence.is_far_ahead_of(time()))
     }
 
-    pub(super) fn confirms_grants_of(&self, index: usize) -> bool {
+    pub(super) fn must_confirm_grants(&self, index: usize) -> bool {
         self.config.settings.confirm_grants || self.engine.nodes[index].may_fail_over()
     }
 
@@ -720,7 +752,7 @@ impl TokenState {
         self.lock().leases.next_move(now)
     }
 
-    /// True if the client has leases to yield: too few to hold the lock.
+    /// Returns true if the client has leases to yield: too few to hold the lock.
     pub(crate) fn has_minority(&self) -> bool {
         let now = self.engine.clock.now();
         !self.lock().leases.minority(now).is_empty()
@@ -733,15 +765,15 @@ impl TokenState {
         self.lock().leases.yield_minority(self.config.term(), now)
     }
 
-    /// Records that the replies to all yields in flight are lost. True if the waiter needs a new
-    /// token.
+    /// Records that the replies to all yields in flight are lost. Returns true if the waiter needs
+    /// a new token.
     pub(crate) fn yields_lost(&self) -> bool {
         let leases = &mut self.lock().leases;
         leases.yields_lost();
         leases.needs_new_token()
     }
 
-    /// The interval at which a waiter renews its queue entries.
+    /// Returns the interval at which a waiter renews its queue entries.
     pub(crate) fn refresh(&self) -> Duration {
         self.config.timing.expiry.as_duration() / 3
     }

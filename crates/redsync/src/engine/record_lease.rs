@@ -1,4 +1,4 @@
-//! Writing leases that record a fact instead of protecting work: a job's runs and calls, and a
+//! Writes leases that record a fact instead of protecting work: a job's runs and calls, and a
 //! semaphore's capacity.
 //!
 //! The fact is encoded in the lease's name, token or time left. Such a lease has no guard. The
@@ -40,12 +40,13 @@ impl Engine {
         let mut call = answers.quorum_call(Operation::Lock, on_reply);
         call.decide(true).await;
         let result = call.result(name);
+
         self.finish_in_background(false, call.finish());
         result
     }
 
-    /// Connects and sends `request`. Repeats it at once if its connections were dead, and after a
-    /// pause until `end` if too few nodes answer.
+    /// Connects and sends `request`. Retries at once if its connections were dead. If too few nodes
+    /// answer, retries after a pause, until `end`.
     pub(crate) async fn with_retries<T, R: Future<Output = Result<T, Error>>>(
         &self,
         settings: &Settings,
@@ -57,32 +58,32 @@ impl Engine {
         loop {
             let may_be_stale =
                 self.connect_for_try(settings, limit).await? && std::mem::take(&mut is_first);
+
             let sent = self.clock.now();
             let error = match request().await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
+
             if !(may_be_stale && self.has_reconnected(settings, limit, sent, &error).await) {
                 self.pause_before_retry(error, end).await?;
             }
         }
     }
 
-    /// Pauses before the next try. Fails with `error` if another try cannot help, or would begin
-    /// after `end`.
+    /// Pauses before the next attempt. Fails with `error` if another attempt cannot help, or would
+    /// begin after `end`.
     pub(crate) async fn pause_before_retry(&self, error: Error, end: Instant) -> Result<(), Error> {
         let next = self.clock.now()
             + error
                 .wait_for_restarted()
                 .unwrap_or_default()
                 .max(RETRY_DELAY);
-        if error.name().is_none()
-            || error.remedy().is_some()
-            || next > end
-            || self.renewer.is_shut_down()
-        {
+        let is_permanent = error.name().is_none() || error.remedy().is_some();
+        if is_permanent || next > end || self.renewer.is_shut_down() {
             return Err(error);
         }
+
         self.clock.sleep_until(next).await;
         Ok(())
     }

@@ -2,7 +2,7 @@
 //! background for a dropped guard.
 //!
 //! The release goes to each node that may have a lease or a queue entry for the token. It is
-//! retried with back-off until each of them has confirmed it or the leases have expired. With
+//! retried with backoff until each of them has confirmed it or the leases have expired. With
 //! `hold_at_least`, an early release extends the leases instead; see [`MinimumHold`].
 //! [`ending`](super::ending) decides when the release of a dropped guard is sent.
 
@@ -35,9 +35,11 @@ impl TokenState {
         // Counts as a task, because the guard is unscheduled before the release is sent, and a
         // shutdown must wait for that too.
         let _counted = self.engine.tasks.count_task();
+
         let mut votes = self.prepare_release(false, now);
         votes.decide(self.config.options().fail_fast).await;
         let result = votes.result(&self.config.claim.name);
+
         if self.lock().leases.is_open() {
             let state = Arc::clone(self);
             self.engine
@@ -70,8 +72,8 @@ impl TokenState {
         self.abandon();
     }
 
-    /// Records the outcome of a guard's release as an event. If the guard was valid and the nodes
-    /// did not have its leases, only this shows the loss.
+    /// Records the outcome of a guard's release as an event. If the guard was still valid but the
+    /// nodes no longer had its leases, this is the only place where the loss is reported.
     pub(crate) fn report_release(&self, released: &Result<(), Error>) {
         if let Err(error @ (Error::Taken { .. } | Error::AlreadyExpired { .. })) = released {
             let expected_until = self.lock().expected_until;
@@ -84,6 +86,7 @@ impl TokenState {
                 );
             }
         }
+
         events::released(&self.config.claim.name, released.as_ref());
     }
 
@@ -101,6 +104,7 @@ impl TokenState {
             leases.is_open()
         };
         self.stop_renewing();
+
         if !is_open {
             self.expect_no_grants();
             let nodes = self.engine.all_nodes().map(|index| NodeError::NotHeld {
@@ -113,6 +117,7 @@ impl TokenState {
             }));
             return;
         }
+
         let release = BackgroundRelease {
             state: Arc::clone(self),
             hold: None,
@@ -130,6 +135,7 @@ impl TokenState {
     ) -> QuorumCall<Released, impl OnReply<Released> + use<>> {
         let pending = self.lock().leases.release(only_known, now);
         self.stop_renewing();
+
         let answers = self.send_release(pending.iter().copied());
         let mut release = Release {
             state: Arc::clone(self),
@@ -170,6 +176,7 @@ impl TokenState {
         let Some(_counted) = self.engine.tasks.begin_release_retry() else {
             return;
         };
+
         let mut pause = Duration::ZERO;
         let mut is_urgent = self.lock().leases.is_release_urgent();
         while self
@@ -185,12 +192,13 @@ impl TokenState {
                     .sleep_until((self.engine.clock.now() + pause).min(horizon))
                     .await;
             }
+
             let release = self.prepare_release(false, self.engine.clock.now());
             if !release.is_open() {
                 // No node has the token, or another task is releasing it.
                 return;
             }
-            // Boxed, to keep the future small for the many releases that need no second try.
+            // Boxed, to keep the future small for the many releases that need no retry.
             Box::pin(release.finish()).await;
         }
     }
@@ -205,6 +213,7 @@ impl TokenState {
         if !votes.is_open() {
             return;
         }
+
         let state = Arc::clone(self);
         self.engine.finish_in_background(is_urgent, async move {
             let mut is_late = false;
@@ -217,7 +226,7 @@ impl TokenState {
         });
     }
 
-    /// Ends the guard of a lock that must stay closed `until` a later time. Returns `None` if the
+    /// Ends the guard of a lock that must stay taken until `until`. Returns `None` if the
     /// client does not hold the lock. The caller must then release it in the usual way.
     pub(crate) fn begin_minimum_hold(self: &Arc<Self>, until: Instant) -> Option<MinimumHold> {
         let now = self.engine.clock.now();
@@ -231,8 +240,10 @@ impl TokenState {
             leases.hand_on(now);
             (voters, may_be_overtaken)
         };
+
         self.expect_no_grants();
         self.stop_renewing();
+
         Some(MinimumHold {
             state: Arc::clone(self),
             voters,
@@ -256,7 +267,14 @@ impl Release {
         returned: NodeResult<Released>,
     ) -> Result<(), NodeError> {
         self.pending.retain(|other| *other != index);
-        let released = returned.inspect_err(|_| self.state.lock().leases.release_lost(index))?;
+        let released = match returned {
+            Ok(released) => released,
+            Err(error) => {
+                self.state.lock().leases.release_lost(index);
+                return Err(error);
+            }
+        };
+
         let mut inner = self.state.lock();
         inner.leases.released(index, &released);
         let has_queued = inner.queue_visit.is_some();
@@ -286,9 +304,9 @@ impl Drop for Release {
     fn drop(&mut self) {
         if !self.pending.is_empty() {
             let mut inner = self.state.lock();
-            self.pending
-                .iter()
-                .for_each(|index| inner.leases.release_lost(*index));
+            for index in &self.pending {
+                inner.leases.release_lost(*index);
+            }
             inner.expected_until = None;
         }
         self.state.expect_no_grants();
@@ -327,12 +345,12 @@ pub(super) struct BackgroundRelease<D> {
 }
 
 impl<D: OnOutcome> BackgroundRelease<D> {
-    /// Until when the lock must stay closed, if this is an extension for that purpose.
+    /// Returns until when the lock must stay taken, if the leases are extended instead of released.
     pub(super) fn closed_until(&self) -> Option<Instant> {
         self.hold.as_ref().map(|hold| hold.until)
     }
 
-    /// Makes the lock open no earlier than `delay` from now.
+    /// Keeps the lock taken for at least `delay` from now.
     pub(super) fn keep_closed_for(&mut self, delay: Duration) {
         if delay.is_zero() {
             return;
@@ -371,7 +389,7 @@ impl<D: OnOutcome> BackgroundRelease<D> {
             Some(hold) => {
                 let fail_fast = state.config.options().fail_fast;
                 let on_reply =
-                    move |index, returned: NodeResult<_>| state.vote_of(index, returned?);
+                    move |index, returned: NodeResult<_>| state.extension_vote(index, returned?);
                 let votes = hold.send().quorum_call(Operation::Unlock, on_reply);
                 self.await_replies(votes, fail_fast, progress).await;
             }
@@ -386,6 +404,7 @@ impl<D: OnOutcome> BackgroundRelease<D> {
     ) {
         votes.decide(fail_fast).await;
         let result = votes.result(&self.state.config.claim.name);
+
         // If the outcome was reported before, this is a rescue that goes only to the slow nodes.
         let mut has_answered = true;
         if let Some(on_outcome) = self.on_outcome.take() {
@@ -395,6 +414,7 @@ impl<D: OnOutcome> BackgroundRelease<D> {
         if let Some(progress) = &mut progress {
             progress.decided(has_answered);
         }
+
         votes.finish().await;
     }
 
@@ -422,8 +442,8 @@ pub(crate) trait OnOutcome: FnOnce(Result<(), Error>) + Send + 'static {}
 
 impl<D: FnOnce(Result<(), Error>) + Send + 'static> OnOutcome for D {}
 
-/// An early release under `hold_at_least` or `lock_delay`, which keeps the lock taken `until` an
-/// instant.
+/// An early release under `hold_at_least` or `lock_delay`, which keeps the lock taken until a
+/// given instant.
 ///
 /// The client sets its leases to expire then, and forgets them. So the nodes need no special
 /// command, and no client holds the lock meanwhile.
@@ -441,20 +461,20 @@ impl MinimumHold {
     /// unless the process exits first.
     pub(crate) fn run(self, work: WorkState, on_outcome: impl OnOutcome) {
         let state = Arc::clone(&self.state);
-        ReleaseTask::spawn(
-            BackgroundRelease {
-                state,
-                hold: Some(self),
-                on_outcome: Some(on_outcome),
-            },
-            work,
-        );
+        let release = BackgroundRelease {
+            state,
+            hold: Some(self),
+            on_outcome: Some(on_outcome),
+        };
+        ReleaseTask::spawn(release, work);
     }
 
     /// Sets the leases to expire at `until`.
     fn send(&self) -> Answers<Extended> {
-        let (state, engine) = (&self.state, &self.state.engine);
+        let state = &self.state;
+        let engine = &state.engine;
         let rest = self.until.saturating_since(engine.clock.now()) + ROUND_UP;
+
         let mut config = state.config.clone();
         let claim = &mut config.claim;
         // SAFETY RULE (protocol §10): no holder trusts these leases. So they may last longer than
@@ -463,12 +483,13 @@ impl MinimumHold {
         if let Some(proposal) = &mut claim.fence {
             proposal.retention = proposal.retention.max(rest);
         }
+
         state.send_extend(self.voters.clone(), &config, IfFree::Leave)
     }
 }
 
-/// The background releases that are not sent yet. A try for the same lock waits for them; otherwise
-/// it would find the lock taken by a guard that the program has just dropped.
+/// The background releases that have not been sent yet. An attempt on the same lock waits for them;
+/// otherwise it would find the lock taken by a guard that the program has just dropped.
 ///
 /// Each lock has a channel, which closes when its last release is sent.
 #[derive(Debug, Default)]
@@ -488,17 +509,19 @@ impl PendingReleases {
             name,
             receiver,
         });
+
         async move {
             let mut release = pin!(release);
             poll_fn(|context| {
-                let _until_after_the_poll = unsent.take();
+                // Dropped after the first poll, which sends the requests.
+                let _pending = unsent.take();
                 release.as_mut().poll(context)
             })
             .await;
         }
     }
 
-    /// Returns a future that completes when the releases of `name` are sent. `None` if none is
+    /// Returns a future that completes when the releases of `name` are sent, or `None` if none is
     /// pending.
     pub(crate) fn sent(&self, name: &LockName) -> Option<impl Future<Output = ()> + use<>> {
         let channel = self.0.lock().get(name)?.clone();
@@ -527,7 +550,7 @@ impl Drop for PendingRelease {
     }
 }
 
-/// The back-off between two tries of a release doubles within these bounds.
+/// The backoff between retries of a release doubles within these bounds.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 

@@ -38,6 +38,7 @@ impl TokenState {
             inner.renewal.caller = Caller::current();
             self.plan_renewal(&mut inner, now);
         }
+
         self.engine.renewer.add(self);
     }
 
@@ -50,6 +51,7 @@ impl TokenState {
             state.start_renewing();
             state.belongs_to(caller);
         }
+
         let first = guards
             .iter()
             .filter_map(|state| state.lock().renewal.renew_at)
@@ -60,7 +62,7 @@ impl TokenState {
         }
     }
 
-    /// Stops renewing the guard, and reports its end. Call this after it is released or handed on.
+    /// Stops renewing the guard, and reports its end. Call this after it is released or detached.
     pub(crate) fn stop_renewing(self: &Arc<Self>) {
         let was_scheduled = self.engine.renewer.remove(self);
         let (is_lost, wakers) = {
@@ -72,12 +74,14 @@ impl TokenState {
             (is_lost, std::mem::take(&mut inner.loss_wakers.wakers))
         };
         wake(wakers);
+
         if !was_scheduled {
             return;
         }
         if !is_lost {
             return events::held(|| self.held_for());
         }
+
         // The guard is lost, and the renewer has not reported it. The program's `on_lost` runs in a
         // task of its own, because it may need a mutex that the caller holds. Without a runtime, it
         // runs here.
@@ -88,36 +92,37 @@ impl TokenState {
         }
     }
 
-    /// Plans a renewal after a third of the remaining time, less a jitter of up to 10 %. The jitter
-    /// spreads the renewals of guards that were acquired at the same time.
+    /// Plans a renewal after a third of the remaining time, minus a jitter of up to 10 %. The
+    /// jitter spreads the renewals of guards that were acquired at the same time.
     fn plan_renewal(&self, inner: &mut Inner, now: Instant) {
         let left = inner
             .leases
             .valid_until()
             .map_or(Duration::ZERO, |end| end.saturating_since(now));
-        let (third, jitter) = (left / 3, inner.renewal.jitter.unwrap_or_else(rand::random));
+        let third = left / 3;
+        let jitter = inner.renewal.jitter.unwrap_or_else(rand::random);
         let pause = (third - third / 2_550 * u32::from(jitter)).max(Duration::from_millis(1));
         let at = now + pause;
+
         let is_renewed = self.config.options().renew && self.capped_expiry(inner, at).is_some();
         inner.renewal.renew_at = is_renewed.then_some(at);
     }
 
-    /// The expiry that a renewal at `now` may ask for under `max_hold`. `None` if the renewal would
-    /// not prolong the guard.
-    fn capped_expiry(
-        &self,
-        Inner {
+    /// Returns the expiry that a renewal at `now` may ask for under `max_hold`, or `None` if the
+    /// renewal would not prolong the guard.
+    fn capped_expiry(&self, inner: &Inner, now: Instant) -> Option<Expiry> {
+        let Inner {
             leases, renewal, ..
-        }: &Inner,
-        now: Instant,
-    ) -> Option<Expiry> {
+        } = inner;
         let Some(max_hold) = self.config.options().max_hold else {
             return Some(renewal.expiry);
         };
+
         let left = (renewal.since + max_hold).saturating_since(now);
         if left >= renewal.expiry.as_duration() {
             return Some(renewal.expiry);
         }
+
         let expiry = Expiry::new(left).ok()?;
         let end = now + self.config.retimed(expiry).ok()?.trusted();
         // A shorter expiry has a smaller drift allowance, so each renewal near the cap would gain a
@@ -138,6 +143,7 @@ impl TokenState {
         let Some(end) = leases.valid_until().filter(|end| now < *end) else {
             return Due::Loss;
         };
+
         // Without this cap, a guard with an expiry of a few milliseconds would be renewed in a busy
         // loop.
         let early = early.min(end.saturating_since(now) / 16);
@@ -149,15 +155,18 @@ impl TokenState {
         if !is_due {
             return Due::Nothing;
         }
-        (renewal.renew_at, renewal.in_flight) = (None, None);
+
+        renewal.renew_at = None;
+        renewal.in_flight = None;
         if self.engine.renewer.is_shut_down() {
             // SAFETY RULE (protocol §8): a thread cannot be stopped, so its lock is renewed until
-            // it returns. Its signal ends as if renewal had stopped.
+            // it returns. Its `LostSignal` fires as if renewal had stopped.
             if renewal.threads == 0 {
                 return Due::Nothing;
             }
             renewal.stop_at.get_or_insert(end);
         }
+
         renewal.last_number = renewal.last_number.wrapping_add(1);
         let at_most = self.config.timing.timeout * 2 + STALL_TIMEOUT;
         renewal.in_flight = Some((renewal.last_number, now + at_most));
@@ -168,12 +177,12 @@ impl TokenState {
     /// the next one.
     pub(crate) fn renew(self: Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
         let number = self.lock().renewal.last_number;
-        Renewal {
+        let renewal = Renewal {
             state: self,
             number,
             result: None,
-        }
-        .run()
+        };
+        renewal.run()
     }
 
     /// Extends the leases of a guard that comes from the queue, in two cases. If some grants are
@@ -183,10 +192,11 @@ impl TokenState {
     pub(crate) async fn extend_after_wait(self: &Arc<Self>) {
         let expiry = self.config.timing.expiry;
         let has_unconfirmed = self.lock().leases.has_unconfirmed();
+
         // If nodes must confirm pushed grants, they are doing so already.
-        if has_unconfirmed
-            && !(0..self.engine.quorum.nodes()).any(|index| self.confirms_grants_of(index))
-        {
+        let is_confirming =
+            || (0..self.engine.quorum.nodes()).any(|index| self.must_confirm_grants(index));
+        if has_unconfirmed && !is_confirming() {
             let _ = self.extend(expiry).await;
         } else if !self.config.options().renew
             && self.remaining() < self.config.trusted().mul_f64(0.9)
@@ -210,13 +220,16 @@ impl TokenState {
                 self.plan_renewal(&mut inner, now);
             }
         }
+
         self.validity_changed();
     }
 
     /// Call this when a node's `denial` of the lease has shortened the guard's validity.
     pub(super) fn lease_denied(self: &Arc<Self>, denial: &NodeError) {
         if self.standing() == Standing::Lost {
-            let (name, operation, nodes) = (self.name(), Operation::Extend, vec![denial.clone()]);
+            let name = self.name();
+            let operation = Operation::Extend;
+            let nodes = vec![denial.clone()];
             self.record_extension(&Err(match denial {
                 NodeError::Taken { .. } => Error::taken(name, operation, nodes),
                 _ => Error::AlreadyExpired {
@@ -226,6 +239,7 @@ impl TokenState {
                 },
             }));
         }
+
         self.validity_changed();
     }
 
@@ -242,6 +256,7 @@ impl TokenState {
         if let Err(Error::Lost(_)) = result {
             return;
         }
+
         let last_error = result.as_ref().err().cloned().map(Arc::new);
         let previous = std::mem::replace(&mut self.lock().renewal.last_error, last_error);
         drop(previous);
@@ -271,9 +286,12 @@ impl TokenState {
         drop(reported);
     }
 
+    /// Returns why the guard was lost, for logs and metrics.
     pub(crate) fn reason_for(&self, lost: &Lost) -> LossReason {
-        let (options, inner) = (self.config.options(), self.lock());
+        let options = self.config.options();
+        let inner = self.lock();
         let end = inner.leases.valid_until().unwrap_or_default();
+
         match lost.cause() {
             Some(Error::Taken { .. } | Error::AlreadyExpired { .. }) => LossReason::Gone,
             Some(Error::NoQuorum { .. }) => LossReason::NoQuorum,
@@ -284,30 +302,33 @@ impl TokenState {
         }
     }
 
-    /// The loss, with the error of the last extension.
+    /// Returns the loss, with the error of the last extension as its cause.
     pub(crate) fn lost(&self) -> Lost {
         let cause = match self.standing() {
-            // Only a shutdown ends the signal of a guard that is still valid.
+            // Only a shutdown fires the `LostSignal` of a guard that is still valid.
             Standing::Held => Some(Arc::new(Error::ShutDown)),
             Standing::Lost | Standing::Released => self.lock().renewal.last_error.clone(),
         };
         Lost::new(self.name(), self.standing() == Standing::Released, cause)
     }
 
-    /// When the guard becomes at risk: less than half of its expiry is left. `None` while renewals
-    /// succeed.
+    /// Returns when the guard becomes at risk, which is when less than half of its expiry is left.
+    /// Returns `None` while renewals succeed.
     pub(crate) fn at_risk_from(&self) -> Option<Instant> {
         let Inner {
             leases, renewal, ..
         } = &*self.lock();
         let is_as_planned =
             !renewal.is_failing && (renewal.renew_at.is_some() || renewal.in_flight.is_some());
-        (!is_as_planned)
-            .then(|| leases.valid_until().unwrap_or_default() - renewal.expiry.as_duration() / 2)
+        if is_as_planned {
+            return None;
+        }
+
+        Some(leases.valid_until().unwrap_or_default() - renewal.expiry.as_duration() / 2)
     }
 
-    /// Until when work under the guard may go on, unless a renewal succeeds. `None` if it must stop
-    /// at `now`.
+    /// Returns until when work under the guard may continue, unless a renewal succeeds, or `None`
+    /// if it must stop at `now`.
     pub(crate) fn may_work_until(&self, now: Instant) -> Option<Instant> {
         let Inner {
             leases, renewal, ..
@@ -330,6 +351,7 @@ impl TokenState {
             loss_wakers.last_key += 1;
             loss_wakers.last_key
         });
+
         let previous = match loss_wakers
             .wakers
             .iter_mut()
@@ -342,6 +364,7 @@ impl TokenState {
                 None
             }
         };
+
         drop(inner);
         // Dropped after unlocking, because dropping a waker may drop a task that also waits for
         // this guard.
@@ -349,6 +372,7 @@ impl TokenState {
         key
     }
 
+    /// Removes the waker that [`listen`](Self::listen) registered under `key`.
     pub(crate) fn stop_listening(&self, key: u64) {
         let mut inner = self.lock();
         let loss_wakers = &mut inner.loss_wakers;
@@ -357,6 +381,7 @@ impl TokenState {
             .iter()
             .position(|(other, _)| *other == key);
         let waker = at.map(|at| loss_wakers.wakers.swap_remove(at));
+
         drop(inner);
         drop(waker);
     }
@@ -373,17 +398,18 @@ impl TokenState {
         self.lock().renewal.caller = caller;
     }
 
-    pub(super) fn is_on_thread(&self) -> bool {
+    /// Returns true if blocking work runs under the guard.
+    pub(super) fn has_blocking_work(&self) -> bool {
         self.lock().renewal.threads > 0
     }
 
-    /// True if `caller` acquired this guard of the lock `name` and it is still valid.
+    /// Returns true if `caller` acquired this guard of the lock `name` and it is still valid.
     pub(crate) fn is_held_by(&self, caller: Caller, name: &LockName) -> bool {
         let is_callers = self.config.claim.name == *name && self.lock().renewal.caller == caller;
         is_callers && self.is_valid()
     }
 
-    /// The expiry that renewals ask for.
+    /// Returns the expiry that renewals ask for.
     pub(crate) fn expiry(&self) -> Expiry {
         self.lock().renewal.expiry
     }
@@ -392,7 +418,7 @@ impl TokenState {
         self.engine.clock.now().saturating_since(self.held_since())
     }
 
-    /// When the caller got the guard.
+    /// Returns when the caller got the guard.
     pub(super) fn held_since(&self) -> Instant {
         self.lock().renewal.since
     }
@@ -446,7 +472,7 @@ pub(super) struct RenewalState {
     jitter: Option<u8>,
     /// How many threads work under the guard.
     threads: u32,
-    /// After a shutdown: when the signals tell these threads to stop.
+    /// After a shutdown: when the `LostSignal` tells these threads to stop.
     stop_at: Option<Instant>,
     /// The error of the last extension, if it failed.
     last_error: Option<Arc<Error>>,
@@ -471,7 +497,7 @@ impl RenewalState {
 }
 
 impl Inner {
-    /// The next renewal or the loss, whichever comes first.
+    /// Returns the time of the next renewal or of the loss, whichever comes first.
     pub(crate) fn next_deadline(&self) -> Instant {
         let end = self.leases.valid_until().unwrap_or_default();
         let next = self
@@ -496,14 +522,16 @@ impl Renewal {
     async fn run(mut self) {
         let state = Arc::clone(&self.state);
         if state.engine.may_fail_over() {
-            // Waiting for unreachable sentinels must not use up the request's time-out.
+            // Waiting for unreachable sentinels must not use up the request's timeout.
             Box::pin(state.reconnect()).await;
         }
+
         // SAFETY RULE (protocol §8): extending cannot revive a lost guard, and would only block
         // other clients.
         if !state.is_valid() {
             return;
         }
+
         let now = state.engine.clock.now();
         let expiry = state.capped_expiry(&state.lock(), now);
         // The expiry itself is valid, but `max_hold` may have cut it too short for a request.
@@ -519,18 +547,21 @@ impl Drop for Renewal {
     fn drop(&mut self) {
         let state = &self.state;
         let now = state.engine.clock.now();
-        let (standing, left) = (state.standing(), state.remaining());
+        let standing = state.standing();
+        let left = state.remaining();
         let result = self.result.take();
+
         let (was_failing, is_failing) = {
             let inner = &mut *state.lock();
             let renewal = &mut inner.renewal;
-            if renewal
+            let is_replaced = renewal
                 .in_flight
-                .is_none_or(|(number, _)| number != self.number)
-            {
+                .is_none_or(|(number, _)| number != self.number);
+            if is_replaced {
                 // It stalled, and another renewal has begun since.
                 return;
             }
+
             renewal.in_flight = None;
             let was_failing = renewal.is_failing;
             match &result {
@@ -551,11 +582,13 @@ impl Drop for Renewal {
             }
             (was_failing, inner.renewal.is_failing)
         };
+
         state.engine.renewer.reschedule(state);
-        // It has failed, or was the last one under `max_hold`.
+        // The renewal has failed, or was the last one under `max_hold`.
         if state.at_risk_from().is_some() {
             state.wake_loss_waiters();
         }
+
         // The end of a guard that was released or lost meanwhile is reported elsewhere.
         if standing == Standing::Held {
             let name = &state.config.claim.name;
@@ -584,10 +617,10 @@ fn wake(wakers: Vec<(u64, Waker)>) {
     }
 }
 
-/// How long after its time-outs a renewal counts as stalled with its runtime.
+/// How long after its timeouts a renewal counts as stalled with its runtime.
 const STALL_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The delay after a failed renewal is an eighth of the remaining time, within these bounds, less a
-/// jitter of up to 50 %.
+/// The delay after a failed renewal is an eighth of the remaining time, within these bounds, minus
+/// a jitter of up to 50 %.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);

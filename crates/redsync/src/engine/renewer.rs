@@ -26,8 +26,7 @@ use crate::protocol::Instant;
 use crate::runtime::closed::mark_dropping_thread;
 use crate::runtime::fallback::{fallback_runtime, is_fallback};
 use crate::runtime::off_worker::run_off_worker;
-use crate::runtime::tasks::{Running, TaskCount};
-use crate::runtime::tasks::{is_refused_by_closing_runtime, spawn_on};
+use crate::runtime::tasks::{Running, TaskCount, is_refused_by_closing_runtime, spawn_on};
 use crate::sync::Mutex;
 
 /// The deadlines of all guards of one [`Redsync`](crate::Redsync), and the tasks that serve them.
@@ -70,11 +69,10 @@ struct Alarm {
 
 impl Renewer {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
-        let (deadlines, renewals) = (Mutex::default(), Arc::default());
         Arc::new(Self {
             clock,
-            deadlines,
-            renewals,
+            deadlines: Mutex::default(),
+            renewals: Arc::default(),
             is_shut_down: AtomicBool::new(false),
         })
     }
@@ -89,10 +87,12 @@ impl Renewer {
 
     #[cold]
     fn spawn_task(self: &Arc<Self>, runtime: &Handle) {
-        let (id, mut deadlines) = (runtime.id(), self.deadlines.lock());
+        let id = runtime.id();
+        let mut deadlines = self.deadlines.lock();
         if deadlines.has_task_in(id) {
             return;
         }
+
         let wake_up = Arc::<Notify>::default();
         deadlines.alarms.push(Alarm {
             runtime: runtime.clone(),
@@ -100,6 +100,7 @@ impl Renewer {
             wake_up: Arc::clone(&wake_up),
         });
         drop(deadlines);
+
         let task = Task {
             renewer: Arc::downgrade(self),
             wake_up,
@@ -127,6 +128,7 @@ impl Renewer {
         if !is_wanted(inner.deadline) {
             return;
         }
+
         if let Some(previous) = inner.deadline.take() {
             deadlines.guards.remove(&previous);
         }
@@ -138,17 +140,18 @@ impl Renewer {
         deadlines.guards.insert(deadline, Arc::clone(guard));
         inner.deadline = Some(deadline);
         drop(inner);
-        // A task that wakes earlier finds this deadline then.
+
+        // Only the tasks that would wake too late need a signal. The others find this deadline when
+        // they wake.
         let mut late = Vec::new();
-        for alarm in deadlines
-            .alarms
-            .iter_mut()
-            .filter(|alarm| alarm.at.is_none_or(|at| deadline.at < at))
-        {
-            alarm.at = Some(deadline.at);
-            late.push((alarm.runtime.clone(), Arc::clone(&alarm.wake_up)));
+        for alarm in &mut deadlines.alarms {
+            if alarm.at.is_none_or(|at| deadline.at < at) {
+                alarm.at = Some(deadline.at);
+                late.push((alarm.runtime.clone(), Arc::clone(&alarm.wake_up)));
+            }
         }
         drop(deadlines);
+
         for (runtime, wake_up) in late {
             run_off_worker(&runtime, move || wake_up.notify_one());
         }
@@ -178,7 +181,7 @@ impl Renewer {
         self.renewals.none_running().await;
     }
 
-    /// True if `predicate` holds for some guard. Scans all guards.
+    /// Returns true if `predicate` holds for some guard. Scans all guards.
     pub(crate) fn any(&self, predicate: impl Fn(&TokenState) -> bool) -> bool {
         self.deadlines
             .lock()
@@ -194,7 +197,7 @@ impl Renewer {
     /// Warns if guards outlive the last runtime. A runtime drops its tasks in any order, so the
     /// guards that exist now may be about to end too. Therefore this checks a little later.
     fn warn_of_surviving_guards(self: &Arc<Self>) {
-        let Some(spare) = fallback_runtime() else {
+        let Some(fallback) = fallback_runtime() else {
             return;
         };
         let renewer = Arc::downgrade(self);
@@ -212,16 +215,19 @@ impl Renewer {
                 0
             };
             drop(deadlines);
+
             if unserved > 0 {
                 events::last_runtime_ended(unserved);
             }
         };
-        spare.spawn(check.with_current_subscriber());
+        fallback.spawn(check.with_current_subscriber());
     }
 
     /// Starts the renewals and reports the losses that are due at `now`.
     fn run_due(&self, now: Instant) {
-        let (mut renewals, mut lost) = (Vec::new(), Vec::new());
+        let mut renewals = Vec::new();
+        let mut lost = Vec::new();
+
         let mut deadlines = self.deadlines.lock();
         let soon = Deadline {
             at: now + COALESCE_WINDOW,
@@ -233,10 +239,12 @@ impl Renewer {
             .range(..=soon)
             .map(|(deadline, _)| *deadline)
             .collect();
+
         for deadline in due {
             let Some(guard) = deadlines.guards.remove(&deadline) else {
                 continue;
             };
+
             let due = guard.due(now, COALESCE_WINDOW);
             if due == Due::Loss {
                 guard.lock().deadline = None;
@@ -246,6 +254,7 @@ impl Renewer {
             if due == Due::Renewal {
                 renewals.push(Running::begin(&self.renewals).during(Arc::clone(&guard).renew()));
             }
+
             // The guard stays scheduled, because its validity may end before the renewal succeeds.
             let mut inner = guard.lock();
             let next = Deadline {
@@ -257,10 +266,13 @@ impl Renewer {
             deadlines.guards.insert(next, guard);
         }
         drop(deadlines);
+
         // SAFETY RULE (protocol §8): a loss is signalled on time. Waking the tasks that must stop
         // working comes first.
-        lost.iter()
-            .for_each(|PendingLoss(guard)| guard.wake_loss_waiters());
+        for PendingLoss(guard) in &lost {
+            guard.wake_loss_waiters();
+        }
+
         for renewal in renewals {
             tokio::spawn(renewal);
         }
@@ -275,11 +287,9 @@ impl Renewer {
 /// Ends the tasks.
 impl Drop for Renewer {
     fn drop(&mut self) {
-        self.deadlines
-            .get_mut()
-            .alarms
-            .iter()
-            .for_each(|alarm| alarm.wake_up.notify_one());
+        for alarm in &self.deadlines.get_mut().alarms {
+            alarm.wake_up.notify_one();
+        }
     }
 }
 
@@ -293,7 +303,8 @@ impl fmt::Debug for Renewer {
 struct Task {
     renewer: Weak<Renewer>,
     wake_up: Arc<Notify>,
-    /// The spare runtime serves only while a thread works under some guard.
+    /// True in the fallback runtime, which serves the deadlines only while blocking work runs under
+    /// some guard.
     is_fallback: bool,
     has_started: bool,
 }
@@ -301,23 +312,30 @@ struct Task {
 impl Task {
     async fn run(mut self) {
         self.has_started = true;
-        while let Some((clock, next)) = self.pass() {
+        while let Some((clock, next)) = self.run_pass() {
             timeout_at(&*clock, next, self.wake_up.notified()).await;
         }
     }
 
     /// Does what is due. Returns the clock and the time of the next pass, or `None` if the task
     /// ends.
-    fn pass(&self) -> Option<(Arc<dyn Clock>, Option<Instant>)> {
+    fn run_pass(&self) -> Option<(Arc<dyn Clock>, Option<Instant>)> {
         let renewer = self.renewer.upgrade()?;
         let now = renewer.clock.now();
         renewer.run_due(now);
+
         let mut deadlines = renewer.deadlines.lock();
-        let index = self.index_in(&deadlines)?;
-        if self.is_fallback && !deadlines.guards.values().any(|guard| guard.is_on_thread()) {
+        let index = self.alarm_index(&deadlines)?;
+        if self.is_fallback
+            && !deadlines
+                .guards
+                .values()
+                .any(|guard| guard.has_blocking_work())
+        {
             deadlines.alarms.swap_remove(index);
             return None;
         }
+
         let first = deadlines.guards.keys().next().map(|deadline| deadline.at);
         // The alarm stays set although its guard may be gone. Otherwise a program that locks in a
         // loop would wake the task for each lock.
@@ -329,7 +347,7 @@ impl Task {
         Some((Arc::clone(&renewer.clock), alarm.at))
     }
 
-    fn index_in(&self, deadlines: &Deadlines) -> Option<usize> {
+    fn alarm_index(&self, deadlines: &Deadlines) -> Option<usize> {
         deadlines
             .alarms
             .iter()
@@ -337,8 +355,8 @@ impl Task {
     }
 }
 
-/// The blocking threads of a runtime outlive its tasks. So the spare runtime takes over for their
-/// guards.
+/// The blocking threads of a runtime outlive its tasks. So the fallback runtime takes over for
+/// their guards.
 impl Drop for Task {
     fn drop(&mut self) {
         let Some(renewer) = self.renewer.upgrade() else {
@@ -346,25 +364,22 @@ impl Drop for Task {
         };
         let (_alarm, is_last) = {
             let mut deadlines = renewer.deadlines.lock();
-            let Some(index) = self.index_in(&deadlines) else {
+            let Some(index) = self.alarm_index(&deadlines) else {
                 return;
             };
-            (
-                deadlines.alarms.swap_remove(index),
-                deadlines.alarms.is_empty(),
-            )
+            let alarm = deadlines.alarms.swap_remove(index);
+            (alarm, deadlines.alarms.is_empty())
         };
+
         // The task has not ended by itself, because its alarm was still there.
         if !is_refused_by_closing_runtime() {
             mark_dropping_thread();
         }
 
-        if let Some(spare) = renewer
-            .any(TokenState::is_on_thread)
-            .then(fallback_runtime)
-            .flatten()
+        if renewer.any(TokenState::has_blocking_work)
+            && let Some(fallback) = fallback_runtime()
         {
-            renewer.serve_in(spare);
+            renewer.serve_in(fallback);
         } else if self.has_started && is_last && renewer.guards() > 0 {
             renewer.warn_of_surviving_guards();
         }

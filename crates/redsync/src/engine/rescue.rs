@@ -1,8 +1,9 @@
 //! Finishes the releases whose runtime ends before they do, as at the end of `main`.
 //!
-//! A runtime that ends drops its tasks, and a dropped release moves to the spare runtime. The last
-//! such task blocks for a moment, so that the locks are free when the runtime has ended. The exit
-//! of the process waits for the releases that are left. Any number of releases share these waits.
+//! A runtime that ends drops its tasks, and a dropped release moves to the fallback runtime. The
+//! last such task blocks for a moment, so that the locks are free when the runtime has ended. The
+//! exit of the process waits for the releases that are left. Any number of releases share these
+//! waits.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,7 +43,7 @@ struct State {
     burst: Option<Burst>,
 }
 
-/// OrphanedReleases that follow each other closely. The waits for them share their time limits.
+/// Rescues that follow each other closely. The waits for them share their time limits.
 #[derive(Clone, Copy, Debug)]
 struct Burst {
     runtime: Option<runtime::Id>,
@@ -57,14 +58,13 @@ impl OrphanedReleases {
     /// Returns the scope for a release whose task is spawned in `runtime`.
     pub(super) fn scope(self: &Arc<Self>, runtime: Option<runtime::Id>) -> Arc<RescueScope> {
         self.set_given_up(false);
+
         let mut scopes = self.scopes.lock();
         // Collected, so that the last reference to a scope is not dropped under the mutex.
         let alive: Vec<_> = scopes.iter().filter_map(Weak::upgrade).collect();
-        let scope = alive
-            .iter()
-            .find(|scope| scope.runtime == runtime)
-            .cloned()
-            .unwrap_or_else(|| {
+        let scope = match alive.iter().find(|scope| scope.runtime == runtime) {
+            Some(scope) => Arc::clone(scope),
+            None => {
                 let scope = Arc::new(RescueScope {
                     orphaned_releases: Arc::clone(self),
                     runtime,
@@ -72,7 +72,9 @@ impl OrphanedReleases {
                 });
                 *scopes = alive.iter().chain([&scope]).map(Arc::downgrade).collect();
                 scope
-            });
+            }
+        };
+
         drop(scopes);
         scope
     }
@@ -82,7 +84,7 @@ impl OrphanedReleases {
         self.is_given_up.store(is_given_up, Ordering::Relaxed);
     }
 
-    /// Runs `release` in the spare runtime, because the runtime `ended` has dropped it.
+    /// Runs `release` in the fallback runtime, because the runtime `ended` has dropped it.
     pub(super) fn start(
         self: Arc<Self>,
         ended: Option<runtime::Id>,
@@ -92,10 +94,13 @@ impl OrphanedReleases {
         let unreported = release
             .is_unreported()
             .then(|| (token.name(), token.config.claim.expiry.as_duration()));
-        let Some(spare) = fallback_runtime() else {
-            unreported.inspect(|(name, expiry)| events::unsent(name, *expiry));
+        let Some(fallback) = fallback_runtime() else {
+            if let Some((name, expiry)) = &unreported {
+                events::unsent(name, *expiry);
+            }
             return;
         };
+
         let number = self.state.lock().add(ended, unreported);
         exit::wait_for(Arc::<Self>::downgrade(&self));
         let progress = RescueReport {
@@ -103,14 +108,17 @@ impl OrphanedReleases {
             number,
             is_decided: false,
         };
+
         let running = token.engine.tasks.count_task();
         let rescue = async move {
-            ended.inspect(|ended| connection_owners::evict(*ended));
+            if let Some(ended) = ended {
+                connection_owners::evict(ended);
+            }
             token.engine.connect(Some(&token.config.claim.name)).await;
             release.send(Some(progress)).await;
             release.follow_up().await;
         };
-        spare.spawn(
+        fallback.spawn(
             running.during(async { _ = tokio::time::timeout(RESCUE_TIMEOUT, rescue).await }),
         );
     }
@@ -132,16 +140,16 @@ impl OrphanedReleases {
                 .unwrap_or_else(PoisonError::into_inner)
                 .0;
         }
-        state
-            .burst
-            .iter_mut()
-            .for_each(|burst| burst.active = Instant::now());
+
+        if let Some(burst) = &mut state.burst {
+            burst.active = Instant::now();
+        }
         if time_left(&state, MAX_WAIT).is_none() {
             let unconfirmed = std::mem::take(&mut state.unconfirmed);
             drop(state);
-            unconfirmed
-                .into_values()
-                .for_each(|(name, expiry)| events::unsent(&name, expiry));
+            for (name, expiry) in unconfirmed.into_values() {
+                events::unsent(&name, expiry);
+            }
         }
     }
 }
@@ -174,11 +182,13 @@ impl State {
                 active: now,
             },
         });
+
         self.last_number += 1;
         self.undecided += 1;
         self.unfinished += 1;
-        self.unconfirmed
-            .extend(unreported.map(|lock| (self.last_number, lock)));
+        if let Some(lock) = unreported {
+            self.unconfirmed.insert(self.last_number, lock);
+        }
         self.last_number
     }
 
@@ -186,7 +196,7 @@ impl State {
         let burst = self.burst?;
         let end = match (self.undecided, self.unfinished) {
             (_, 0) => return None,
-            // A minority that hangs costs this time once, and not for each release.
+            // A hanging minority delays the whole burst once, not each release.
             (0, _) => burst.began + SILENCE_TIMEOUT,
             _ => (burst.confirmed + SILENCE_TIMEOUT).min(burst.began + at_most),
         };
@@ -225,17 +235,21 @@ pub(super) struct RescueReport {
 }
 
 impl RescueReport {
-    /// Records that the outcome is certain, and whether a majority `has_answered`.
+    /// Records that the outcome is certain. `has_answered` is true if a majority answered.
     pub(super) fn decided(&mut self, has_answered: bool) {
         let mut state = self.orphaned_releases.state.lock();
-        state.undecided -= usize::from(!std::mem::replace(&mut self.is_decided, true));
+        if !self.is_decided {
+            self.is_decided = true;
+            state.undecided -= 1;
+        }
+
         if has_answered {
             state.unconfirmed.remove(&self.number);
-            state
-                .burst
-                .iter_mut()
-                .for_each(|burst| burst.confirmed = Instant::now());
+            if let Some(burst) = &mut state.burst {
+                burst.confirmed = Instant::now();
+            }
         }
+
         if state.undecided == 0 {
             self.orphaned_releases.changed.notify_all();
         }
@@ -245,6 +259,7 @@ impl RescueReport {
 impl Drop for RescueReport {
     fn drop(&mut self) {
         self.decided(false);
+
         let mut state = self.orphaned_releases.state.lock();
         state.unfinished -= 1;
         if state.unfinished == 0 {
@@ -257,8 +272,8 @@ impl Drop for RescueReport {
 /// continent. The end of a runtime never waits longer.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// The limit for the wait at the exit, even if the nodes keep replying.
+/// The longest wait when the process exits, even if the nodes keep replying.
 const MAX_WAIT: Duration = Duration::from_secs(3);
 
-/// Ends a rescue whose own deadlines never come, because the clock of a test has stopped.
+/// Ends a rescue whose own deadlines never come, because a test's clock has stopped.
 const RESCUE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -2,8 +2,8 @@
 //! it becomes and their background tasks share one [`TokenState`].
 //!
 //! Each request is registered with the protocol's [`Leases`] before it is sent, and each reply is
-//! recorded there. `Leases` then says whether the client holds the lock. The other files of the
-//! engine add the methods of their flows.
+//! recorded there. `Leases` then says whether the client holds the lock. The engine's other files
+//! add the methods for renewing, waiting and releasing.
 
 use std::fmt;
 use std::sync::Arc;
@@ -46,16 +46,16 @@ pub(super) struct Inner {
     pub(super) renewal: RenewalState,
     /// When a `run` future was dropped before its work had ended, unless later work has ended
     /// since.
-    pub(super) cut_off: Option<Instant>,
-    /// After the guard's end: until when a release must find the leases. `None` if the guard was
-    /// lost, or if an earlier release may have removed them.
+    pub(super) cancelled_at: Option<Instant>,
+    /// Set when the guard ends: the time until which a release should still find the leases. `None`
+    /// if the guard was lost, or if an earlier release may have removed them.
     pub(super) expected_until: Option<Instant>,
     /// The guard's key in the renewer's map, while it is scheduled there.
     pub(super) deadline: Option<Deadline>,
     /// The tasks that wait for the loss of the lock.
     pub(super) loss_wakers: LossWakers,
-    /// Set while nodes may push grants for this token. It keeps their listeners alive, also without
-    /// a `Redsync`.
+    /// Set while nodes may push grants for this token. It keeps their listeners alive, even after
+    /// the `Redsync` is dropped.
     pub(super) waiters: Option<Arc<Waiters>>,
     /// Set once the token has left a queue. Boxed, because most tokens never enter one.
     pub(super) queue_visit: Option<Box<QueueVisit>>,
@@ -69,13 +69,14 @@ impl TokenState {
             fence: None,
             proposed_fence: Ticket::from_micros(0),
             renewal: RenewalState::new(config.timing.expiry),
-            cut_off: None,
+            cancelled_at: None,
             expected_until: None,
             deadline: None,
             loss_wakers: LossWakers::default(),
             waiters: None,
             queue_visit: None,
         });
+
         Arc::new(Self {
             drawn: engine.clock.now(),
             engine,
@@ -100,10 +101,8 @@ impl TokenState {
     /// Records that another process acquired the token, so any node may have the lease.
     /// `pending_expiry` is what [`pending_expiry`](Self::pending_expiry) returned in that process.
     pub(crate) fn mark_adopted(&self, pending_expiry: Option<Expiry>) {
-        let (pending, now) = (
-            pending_expiry.map(Expiry::as_duration),
-            self.engine.clock.now(),
-        );
+        let pending = pending_expiry.map(Expiry::as_duration);
+        let now = self.engine.clock.now();
         self.lock().leases.presume(pending, self.config.term(), now);
     }
 
@@ -112,7 +111,7 @@ impl TokenState {
         course.step(&mut self.lock().leases, verdict, now)
     }
 
-    /// The error for leases that ended before the caller got them.
+    /// Returns the error for leases that ended before the caller got them.
     pub(crate) fn exhausted(&self) -> Error {
         Error::ValidityExhausted {
             name: self.name(),
@@ -135,7 +134,7 @@ impl TokenState {
         }
     }
 
-    /// True if the client holds the lock.
+    /// Returns true if the client holds the lock.
     pub(crate) fn is_valid(&self) -> bool {
         self.standing() == Standing::Held
     }
@@ -159,12 +158,12 @@ impl TokenState {
         }
     }
 
-    /// The instant until which a majority of the leases is valid.
+    /// Returns the instant until which a majority of the leases is valid.
     pub(crate) fn valid_until(&self) -> Option<Instant> {
         self.lock().leases.valid_until()
     }
 
-    /// True if the client has released the token. No node should have it any more.
+    /// Returns true if the client has released the token. No node should have it any more.
     pub(crate) fn is_released(&self) -> bool {
         self.lock().leases.is_released()
     }
@@ -178,25 +177,28 @@ impl TokenState {
         self.stop_renewing();
     }
 
-    /// The shortest expiry that an unanswered request may still set on a node. A process that takes
-    /// the token over must not trust its leases for longer.
+    /// Returns the shortest expiry that an unanswered request may still set on a node. A process
+    /// that takes the token over must not trust its leases for longer.
     pub(crate) fn pending_expiry(&self) -> Option<Expiry> {
         let shortest = self.lock().leases.shortest_pending()?;
         Expiry::new(shortest.max(Duration::from_millis(1))).ok()
     }
 
-    /// True if the caller asked for a fence and the nodes have not agreed on one.
+    /// Returns true if the caller asked for a fence and the nodes have not agreed on one.
     pub(crate) fn needs_fence(&self) -> bool {
         self.config.claim.fence.is_some() && self.fence().is_none()
     }
 
-    /// The fence, if the nodes have agreed on one.
+    /// Returns the fence, if the nodes have agreed on one.
     pub(crate) fn fence(&self) -> Option<Fence> {
         self.config.claim.fence.and_then(|_| self.lock().fence)
     }
 
+    /// Stores `fence`, unless the token already has one.
     pub(crate) fn keep_fence(&self, fence: Option<Fence>) {
-        fence.inspect(|fence| _ = self.lock().fence.get_or_insert(*fence));
+        if let Some(fence) = fence {
+            self.lock().fence.get_or_insert(fence);
+        }
     }
 
     /// Records that node `index` granted request `number`. `fence` is the node's counter, and
@@ -210,11 +212,12 @@ impl TokenState {
         uptime: Uptime,
         now: Instant,
     ) -> Result<(), NodeError> {
-        let uptime = self.judged(index, uptime);
+        let uptime = self.effective_uptime(index, uptime);
         let granted = self
             .lock()
             .leases
             .granted(index, number, fence, uptime, now);
+
         granted.map_err(|Withheld { wait }| {
             let node = &self.engine.nodes[index];
             events::withheld(&self.config.claim.name, node, wait);
@@ -225,9 +228,9 @@ impl TokenState {
         })
     }
 
-    /// The uptime that decides whether a grant of node `index` counts: `uptime` under the restart
-    /// guard, and otherwise what the call has witnessed.
-    pub(super) fn judged(&self, index: usize, uptime: Uptime) -> Uptime {
+    /// Returns the uptime that decides whether a grant from node `index` counts: `uptime` under the
+    /// restart guard, and otherwise what the call's restart detector has observed.
+    pub(super) fn effective_uptime(&self, index: usize, uptime: Uptime) -> Uptime {
         let witness = self.config.settings.witness.as_ref();
         witness.map_or(uptime, |witness| witness.uptime(&*self.engine.nodes[index]))
     }
@@ -240,23 +243,23 @@ impl TokenState {
         holder: &Holder,
         now: Instant,
     ) {
-        self.saw(index, holder);
+        self.observe_holder(index, holder);
         self.lock().leases.refused(index, number, now);
     }
 
-    pub(super) fn saw(&self, index: usize, holder: &Holder) {
-        self.config
-            .settings
-            .witness
-            .iter()
-            .for_each(|witness| witness.saw(holder, &*self.engine.nodes[index]));
+    /// Tells the call's restart detector, if there is one, that node `index` reported `holder`.
+    pub(super) fn observe_holder(&self, index: usize, holder: &Holder) {
+        if let Some(witness) = &self.config.settings.witness {
+            witness.saw(holder, &*self.engine.nodes[index]);
+        }
     }
 
     /// Records that request `number` to node `index` failed.
     pub(crate) fn failed(&self, index: usize, number: RequestNumber, error: &NodeError) {
-        match error.is_certainly_unapplied() {
-            true => self.not_applied(index, number),
-            false => self.reply_lost(index, number),
+        if error.is_certainly_unapplied() {
+            self.not_applied(index, number);
+        } else {
+            self.reply_lost(index, number);
         }
     }
 
@@ -271,18 +274,19 @@ impl TokenState {
         self.lock().leases.lost(index, number);
     }
 
-    /// True if node `index` has granted the lease.
+    /// Returns true if node `index` has granted the lease.
     pub(crate) fn is_granted_on(&self, index: usize) -> bool {
         self.lock().leases.is_granted_on(index)
     }
 
     /// Removes the token from this process's queue. A grant that is pushed later is released,
-    /// unless the token was handed on.
+    /// unless the token was detached.
     pub(super) fn expect_no_grants(&self) {
         let (waiters, is_handed_on) = {
             let mut inner = self.lock();
             (inner.waiters.take(), inner.leases.is_handed_on())
         };
+
         if let Some(waiters) = waiters {
             waiters.forget(self, is_handed_on);
         }

@@ -24,7 +24,7 @@ use crate::sync::Mutex;
 pub(crate) struct Waiters {
     pub(crate) engine: Arc<Engine>,
     queues: Mutex<HashMap<LockName, Arc<Queue>>>,
-    /// False if `queues` is empty. This spares uncontended locks the mutex.
+    /// False if `queues` is empty. This lets uncontended locks skip the mutex.
     has_queues: AtomicBool,
     listeners: OnceLock<Vec<Arc<GrantListener>>>,
     /// Tokens that were handed on to another process. A late grant for them must not be released.
@@ -46,8 +46,8 @@ impl Waiters {
         })
     }
 
-    /// True if a caller of this process waits for `name`, or did a moment ago. The next caller then
-    /// skips the try and enters the queue at once.
+    /// Returns true if a caller in this process waits for `name`, or did a moment ago. The next
+    /// caller then skips the first attempt and enters the queue at once.
     pub(crate) fn is_contended(&self, name: &LockName, now: impl FnOnce() -> Instant) -> bool {
         self.has_queues.load(Ordering::Relaxed)
             && self
@@ -78,14 +78,17 @@ impl Waiters {
                     })
                 })
                 .collect();
+
             for (node, listener) in engine.nodes.iter().zip(&listeners) {
                 let listener: Weak<dyn Listener> = Arc::<GrantListener>::downgrade(listener);
                 node.listen(&engine.client, listener);
             }
             listeners
         });
+
         let name = &state.config.claim.name;
         state.expect_grants(Arc::clone(self));
+
         let mut queues = self.queues.lock();
         self.has_queues.store(true, Ordering::Relaxed);
         let queue = queues
@@ -106,7 +109,9 @@ impl Waiters {
 
     /// Stops expecting grants for the token of `state`.
     pub(crate) fn forget(&self, state: &TokenState, is_handed_on: bool) {
-        let (name, token) = (&state.config.claim.name, &state.config.claim.token);
+        let name = &state.config.claim.name;
+        let token = &state.config.claim.token;
+
         if is_handed_on {
             let mut handed_on = self.handed_on.lock();
             if handed_on.len() == MAX_HANDED_ON {
@@ -114,6 +119,7 @@ impl Waiters {
             }
             handed_on.push_back(token.clone());
         }
+
         if let Some(queue) = self.queue(name) {
             queue.forget(token, self.engine.clock.now());
             if queue.is_empty() && !queue.has_task() {
@@ -138,7 +144,8 @@ impl Waiters {
         }
     }
 
-    /// Sleeps until `end`, for a caller that has left an overloaded queue. Fails at a shutdown.
+    /// Sleeps until `end`, for a caller that has left an overloaded queue. Fails if the client
+    /// shuts down.
     pub(crate) async fn stay_away_until(&self, end: Instant) -> Result<(), Error> {
         match timeout_at(&*self.engine.clock, Some(end), self.shutdown()).await {
             Some(()) => Err(Error::ShutDown),
@@ -159,7 +166,9 @@ impl Waiters {
     pub(crate) fn wake_all(&self) {
         self.shutdown.notify_waiters();
         let queues: Vec<Arc<Queue>> = self.queues.lock().values().cloned().collect();
-        queues.iter().for_each(|queue| queue.wake_all());
+        for queue in &queues {
+            queue.wake_all();
+        }
     }
 
     fn queue(&self, name: &LockName) -> Option<Arc<Queue>> {
@@ -179,28 +188,29 @@ impl Listener for GrantListener {
         let Some(waiters) = self.waiters.upgrade() else {
             return;
         };
+
         let engine = &waiters.engine;
-        if engine
+        let has_no_vote = engine
             .identities
             .as_ref()
-            .is_some_and(|identities| !identities.votes(self.index))
-        {
+            .is_some_and(|identities| !identities.votes(self.index));
+        if has_no_vote {
             // The node's identity is unknown or a duplicate, so the grant could count twice. The
             // waiters send a request instead.
             return self.interrupted();
         }
+
         let is_wanted = waiters
             .queue(&grant.name)
             .is_some_and(|queue| queue.granted(engine, self.index, &grant));
         if is_wanted || waiters.is_handed_on(&grant.token) {
             return;
         }
+
         // No caller wants it any more. The release hands it to the next waiter.
         let node: Arc<dyn Node> = Arc::clone(&engine.nodes[self.index]);
-        let (clock, deadline) = (
-            Arc::clone(&engine.clock),
-            engine.clock.now() + RELEASE_TIMEOUT,
-        );
+        let clock = Arc::clone(&engine.clock);
+        let deadline = engine.clock.now() + RELEASE_TIMEOUT;
         engine.tasks.run(async move {
             let release = node.release(&grant.name, &grant.token, Succession::HandOver);
             timeout_at(&*clock, Some(deadline), release).await;
@@ -226,11 +236,12 @@ impl Listener for GrantListener {
         if queues.is_empty() {
             return;
         }
+
         let now = engine.clock.now();
         let later = engine.node_clocks.draw(&engine.clock, now);
-        queues
-            .iter()
-            .for_each(|queue| queue.interrupted(self.index, now, later));
+        for queue in &queues {
+            queue.interrupted(self.index, now, later);
+        }
     }
 }
 
@@ -243,5 +254,5 @@ impl fmt::Debug for Waiters {
 /// How many handed-on tokens the client remembers.
 const MAX_HANDED_ON: usize = 1_000;
 
-/// The time-out for releasing an unwanted grant.
+/// The timeout for releasing an unwanted grant.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);

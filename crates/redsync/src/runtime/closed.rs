@@ -1,7 +1,7 @@
-//! Notices when the blocking threads of a closed runtime are certainly done, so that its locks need
-//! not wait for the exit of the process (protocol §8).
+//! Detects when the blocking threads of a closed runtime are certainly done, so that its locks need
+//! not stay held until the process exits (protocol §8).
 //!
-//! The drop of a current-thread runtime first drops its tasks, and then waits for its blocking
+//! Dropping a current-thread runtime first drops its tasks, and then waits for its blocking
 //! threads, all on the calling thread. So if that thread later calls redsync or ends, the work is
 //! over. Tokio does not document this order; `tests/tokio_drop_order.rs` checks it.
 
@@ -22,7 +22,7 @@ pub(crate) fn start_after_this_runtime(deferred: DeferredId) {
         return;
     };
 
-    // If the thread is ending, the exit starts the work.
+    // If the thread is ending, the exit hook starts the work.
     let _ = CLOSING.try_with(|closing| {
         let mut closing = closing.0.borrow_mut();
         match &mut *closing {
@@ -67,14 +67,13 @@ fn will_wait_for_threads(runtime: &Handle) -> bool {
         && is_pool_closed(runtime) == Some(false)
 }
 
-/// A closed pool drops new work inside `spawn_blocking`, without running it. `None` if the system
-/// refuses a thread, at which tokio panics.
+/// Probes the runtime's blocking pool: a closed pool drops new work inside `spawn_blocking`,
+/// without running it. Returns `None` if the system refuses a thread, which makes tokio panic.
 fn is_pool_closed(runtime: &Handle) -> Option<bool> {
     let (sender, has_run) = mpsc::channel();
-    catch_unwind(AssertUnwindSafe(|| {
-        drop(runtime.spawn_blocking(move || sender.send(())))
-    }))
-    .ok()?;
+    let probe = || drop(runtime.spawn_blocking(move || sender.send(())));
+    catch_unwind(AssertUnwindSafe(probe)).ok()?;
+
     Some(has_run.try_recv() == Err(TryRecvError::Disconnected))
 }
 
@@ -120,7 +119,7 @@ impl Drop for ThreadState {
 thread_local! {
     static CLOSING: ThreadState = const { ThreadState(RefCell::new(None)) };
 
-    /// Spares every other call the registration of a destructor.
+/// Lets all other calls skip `CLOSING`, whose first use registers a destructor.
     static HAS_CLOSING: Cell<bool> = const { Cell::new(false) };
 
     /// The last runtime whose tasks this thread has dropped.

@@ -17,30 +17,31 @@ pub(crate) trait ConnectionOwner: Send + Sync {
     fn leave(&self, runtime: runtime::Id);
 }
 
-/// Records that `resident` connects in `runtime`. Replaces any earlier entry for it.
-pub(crate) fn register(runtime: runtime::Id, resident: Weak<dyn ConnectionOwner>) {
-    let mut residents = residents().lock();
-    residents.retain(|(_, other)| other.strong_count() > 0 && !other.ptr_eq(&resident));
-    residents.push((runtime, resident));
+/// Records that `owner` connects in `runtime`. Replaces any earlier entry for it.
+pub(crate) fn register(runtime: runtime::Id, owner: Weak<dyn ConnectionOwner>) {
+    let mut owners = owners().lock();
+    owners.retain(|(_, other)| other.strong_count() > 0 && !other.ptr_eq(&owner));
+    owners.push((runtime, owner));
 }
 
 /// Abandons all connections in `runtime`, which is shutting down.
 pub(crate) fn evict(runtime: runtime::Id) {
     let mut leaving = Vec::new();
-    residents().lock().retain(|(home, resident)| {
-        if *home == runtime {
-            leaving.extend(resident.upgrade());
+    owners().lock().retain(|(other, owner)| {
+        if *other == runtime {
+            leaving.extend(owner.upgrade());
         }
-        *home != runtime
+        *other != runtime
     });
-    for resident in leaving {
-        resident.leave(runtime);
+
+    for owner in leaving {
+        owner.leave(runtime);
     }
 }
 
-type Residents = Mutex<Vec<(runtime::Id, Weak<dyn ConnectionOwner>)>>;
+type Owners = Mutex<Vec<(runtime::Id, Weak<dyn ConnectionOwner>)>>;
 
-fn residents() -> &'static Residents {
-    static RESIDENTS: PerProcess<Residents> = PerProcess::new();
-    RESIDENTS.get_or_init(Mutex::default)
+fn owners() -> &'static Owners {
+    static OWNERS: PerProcess<Owners> = PerProcess::new();
+    OWNERS.get_or_init(Mutex::default)
 }

@@ -1,7 +1,7 @@
-//! Work for the exit of the process, which comes after `main` has returned and its runtime has
+//! Runs work when the process exits, which is after `main` has returned and its runtime has
 //! waited for all blocking threads.
 //!
-//! A hook of the C library first starts all work that was put off until then, and then waits for
+//! An exit hook, registered with the C library, first starts all deferred work, and then waits for
 //! all unfinished work. So any number of requests share one wait.
 
 use std::collections::BTreeMap;
@@ -23,7 +23,8 @@ pub(crate) trait Unfinished: Send + Sync {
 /// Identifies work that is deferred until the exit.
 pub(crate) type DeferredId = u64;
 
-/// Calls `start` when the process exits, unless that takes longer than `within`.
+/// Calls `start` when the process exits. If the process still runs after `within`, drops it
+/// instead.
 pub(crate) fn at_exit(within: Duration, start: impl FnOnce() + Send + 'static) -> DeferredId {
     let mut pending = exit().pending.lock();
     pending.last_id += 1;
@@ -31,8 +32,8 @@ pub(crate) fn at_exit(within: Duration, start: impl FnOnce() + Send + 'static) -
     pending.starts.insert(id, Box::new(start));
     drop(pending);
 
-    if let Some(spare) = fallback_runtime() {
-        spare.spawn(async move {
+    if let Some(fallback) = fallback_runtime() {
+        fallback.spawn(async move {
             tokio::time::sleep(within).await;
             let too_late = exit().pending.lock().starts.remove(&id);
             drop(too_late);
@@ -41,7 +42,7 @@ pub(crate) fn at_exit(within: Duration, start: impl FnOnce() + Send + 'static) -
     id
 }
 
-/// Starts deferred work now. If the caller `waits`, blocks as the exit would.
+/// Starts deferred work now. If `waits` is set, blocks as the exit hook would.
 pub(crate) fn start_early(ids: Vec<DeferredId>, waits: bool) {
     finish_on_new_thread(Some(ids), waits);
 }
@@ -79,6 +80,7 @@ impl Exit {
             None => std::mem::take(&mut pending.starts).into_values().collect(),
         };
         drop(pending);
+
         for start in starts {
             start();
         }
@@ -109,8 +111,8 @@ extern "C" fn hook() {
     finish_on_new_thread(None, true);
 }
 
-/// Uses a new thread, because the thread-local values of this one may be gone, and subscribers need
-/// theirs.
+/// Calls [`Exit::finish`] on a new thread, because this thread's thread-local values may be gone,
+/// and tracing subscribers need theirs.
 fn finish_on_new_thread(only: Option<Vec<DeferredId>>, waits: bool) {
     let Some(exit) = EXIT.get().filter(|exit| exit.process == process::id()) else {
         return;

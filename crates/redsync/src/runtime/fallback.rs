@@ -1,5 +1,5 @@
-//! A spare tokio runtime on a thread of its own, for work that must outlive the program's runtime.
-//! It starts on first use, so most programs never have it.
+//! A fallback tokio runtime on a thread of its own, for work that must outlive the program's
+//! runtime. It starts on first use, so most programs never start it.
 
 use std::future::pending;
 use std::sync::mpsc;
@@ -9,9 +9,9 @@ use tokio::runtime::{Builder, Handle, Id};
 
 use crate::fork::PerProcess;
 
-/// Returns the spare runtime, and starts it at the first call. It never ends, because the program
-/// may go on using connections that were opened in it. `None` if the system refuses a thread or
-/// file descriptors.
+/// Returns the fallback runtime, and starts it at the first call. It never ends, because the
+/// program may go on using connections that were opened in it. Returns `None` if the system refuses
+/// a thread or file descriptors.
 pub(crate) fn fallback_runtime() -> Option<&'static Handle> {
     let start = || {
         let (started, handle) = mpsc::channel();
@@ -21,23 +21,25 @@ pub(crate) fn fallback_runtime() -> Option<&'static Handle> {
                 runtime.block_on(pending::<()>());
             }
         };
+
         thread::Builder::new()
             .name("redsync-rescue".into())
             .spawn(run)
             .ok()?;
         handle.recv().ok()
     };
-    SPARE.get_or_init(start).as_ref()
+
+    FALLBACK.get_or_init(start).as_ref()
 }
 
 pub(crate) fn is_fallback(runtime: Id) -> bool {
-    SPARE
+    FALLBACK
         .get()
         .and_then(Option::as_ref)
-        .is_some_and(|spare| spare.id() == runtime)
+        .is_some_and(|fallback| fallback.id() == runtime)
 }
 
-/// Runs a look-up of an address or a read of a file on a thread of the spare runtime's pool. The
+/// Runs an address lookup or a file read in the fallback runtime's blocking pool. The
 /// program's own pool may be full of work that needs this step to keep its locks.
 #[cfg(feature = "redis")]
 pub(crate) fn spawn_blocking<T: Send + 'static>(
@@ -48,4 +50,4 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(
         .spawn_blocking(step)
 }
 
-static SPARE: PerProcess<Option<Handle>> = PerProcess::new();
+static FALLBACK: PerProcess<Option<Handle>> = PerProcess::new();

@@ -1,4 +1,5 @@
-//! Wakes tasks from a thread of its own, so that they do not wait for the worker that woke them.
+//! Wakes tasks from a dedicated thread, so that they do not wait for the worker that woke them.
+//! Callers send it closures over a channel. The thread starts on first use.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc;
@@ -18,17 +19,13 @@ use crate::fork::PerProcess;
 pub(crate) fn run_off_worker(runtime: &Handle, wake: impl FnOnce() + Send + 'static) {
     // A current-thread runtime has no other worker that could run the task.
     let has_workers = !matches!(runtime.runtime_flavor(), RuntimeFlavor::CurrentThread);
-    match has_workers
-        .then(|| WAKES.get_or_init(start_wake_thread).as_ref())
-        .flatten()
-    {
-        // The thread has ended, and the channel gives the closure back.
-        Some(wakes) => {
-            if let Err(mpsc::SendError(wake)) = wakes.send(Box::new(wake)) {
-                wake();
-            }
+    if has_workers && let Some(wakes) = WAKES.get_or_init(start_wake_thread) {
+        // If the thread has ended, the channel gives the closure back.
+        if let Err(mpsc::SendError(wake)) = wakes.send(Box::new(wake)) {
+            wake();
         }
-        None => wake(),
+    } else {
+        wake();
     }
 }
 
@@ -40,6 +37,7 @@ fn start_wake_thread() -> Option<mpsc::Sender<Wake>> {
             let _ = catch_unwind(AssertUnwindSafe(wake));
         }
     };
+
     thread::Builder::new()
         .name("redsync-wake".into())
         .stack_size(STACK_SIZE)

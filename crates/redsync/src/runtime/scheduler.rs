@@ -54,12 +54,12 @@ impl Scheduler {
         }
     }
 
-    /// True if a task does the work and is not stalled.
+    /// Returns true if a task does the work and is not stalled.
     pub(crate) fn is_running(&self, now: Instant) -> bool {
         self.tasks.lock().is_running(now, self.stall_timeout)
     }
 
-    /// True if a task exists, even if it is stalled or has not started yet.
+    /// Returns true if a task exists, even if it is stalled or has not started yet.
     pub(crate) fn has_task(&self) -> bool {
         let tasks = self.tasks.lock();
         tasks.current.is_some() || !tasks.spawned.is_empty()
@@ -68,11 +68,11 @@ impl Scheduler {
     /// Makes the task run a pass no later than `at`. Call this after setting a deadline.
     pub(crate) fn wake_at(&self, at: Instant) {
         let mut tasks = self.tasks.lock();
-        tasks.earliest_request = Some(
-            tasks
-                .earliest_request
-                .map_or(at, |earliest| earliest.min(at)),
-        );
+        let earliest = tasks
+            .earliest_request
+            .map_or(at, |earliest| earliest.min(at));
+        tasks.earliest_request = Some(earliest);
+
         let Some(current) = tasks
             .current
             .as_mut()
@@ -80,6 +80,7 @@ impl Scheduler {
         else {
             return;
         };
+
         current.wakes_at = at;
         let wake_up = Arc::clone(&current.wake_up);
         drop(tasks);
@@ -91,7 +92,8 @@ impl Scheduler {
     ///
     /// Returns false if no task does the work because `runtime` has ended.
     pub(crate) fn start(&self, job: impl Job, runtime: &Handle) -> bool {
-        let (id, now) = (runtime.id(), job.clock().now());
+        let id = runtime.id();
+        let now = job.clock().now();
         let number = {
             let mut tasks = self.tasks.lock();
             if tasks.is_spawned_in(id) {
@@ -102,6 +104,7 @@ impl Scheduler {
             tasks.spawned.push((number, id));
             number
         };
+
         // A runtime that has ended drops the task at once, and the task takes itself off the list.
         runtime.spawn(Task { job, number }.run());
         let tasks = self.tasks.lock();
@@ -115,16 +118,20 @@ impl Scheduler {
         if tasks.is_running(now, self.stall_timeout) {
             return Start::Unnecessary;
         }
-        let (number, wake_up) = (task.number, Arc::<Notify>::default());
+
+        let number = task.number;
+        let wake_up = Arc::<Notify>::default();
         let stalled = tasks.current.replace(CurrentTask {
             number,
             wakes_at: now,
             wake_up: Arc::clone(&wake_up),
         });
+
         let takes_over = std::mem::take(&mut tasks.is_abandoned) || stalled.is_some();
-        match takes_over {
-            true => Start::TakesOver(wake_up),
-            false => Start::First(wake_up),
+        if takes_over {
+            Start::TakesOver(wake_up)
+        } else {
+            Start::First(wake_up)
         }
     }
 
@@ -138,6 +145,7 @@ impl Scheduler {
         else {
             return false;
         };
+
         current.wakes_at = now;
         tasks.earliest_request = None;
         true
@@ -149,6 +157,7 @@ impl Scheduler {
         let mut tasks = self.tasks.lock();
         // The pass may have missed deadlines that were set while it ran.
         let next = next.into_iter().chain(tasks.earliest_request).min();
+
         let current = tasks
             .current
             .as_mut()
@@ -220,15 +229,18 @@ impl<J: Job> Task<J> {
             }
             Start::Unnecessary => return,
         };
+
         loop {
             let now = clock.now();
             if !self.job.scheduler().begin_pass(self.number, now) {
                 return;
             }
+
             let next = self.job.run_due(now);
             let Some(next) = self.job.scheduler().end_pass(self.number, next) else {
                 return;
             };
+
             tokio::select! {
                 biased;
                 () = self.job.wait_for_event() => {}
@@ -300,20 +312,13 @@ mod tests {
     impl Recorder {
         fn new() -> (DrivenClock, Arc<Self>) {
             let clock = DrivenClock::new();
-            let (scheduler, deadlines, done_in) = (
-                Scheduler::new(STALL_TIMEOUT),
-                Mutex::default(),
-                Mutex::default(),
-            );
-            (
-                clock.clone(),
-                Arc::new(Self {
-                    scheduler,
-                    clock: Arc::new(clock),
-                    deadlines,
-                    done_in,
-                }),
-            )
+            let recorder = Self {
+                scheduler: Scheduler::new(STALL_TIMEOUT),
+                clock: Arc::new(clock.clone()),
+                deadlines: Mutex::default(),
+                done_in: Mutex::default(),
+            };
+            (clock, Arc::new(recorder))
         }
 
         /// Sets a deadline, and starts a task in `runtime` if that is necessary.

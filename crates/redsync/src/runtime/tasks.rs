@@ -62,9 +62,11 @@ impl TaskTracker {
         }
     }
 
-    /// As [`run`](Self::run), for a task that a shutdown need not wait for.
+    /// Runs `task` like [`run`](Self::run), but a shutdown does not wait for it.
     pub(crate) fn run_uncounted(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.runtime().inspect(|runtime| drop(runtime.spawn(task)));
+        if let Some(runtime) = self.runtime() {
+            runtime.spawn(task);
+        }
     }
 
     /// Runs `task` after [`BATCH_DELAY`], in a batch with others of its runtime. Under load, this
@@ -77,6 +79,7 @@ impl TaskTracker {
         let Some(runtime) = self.runtime() else {
             return;
         };
+
         // Counted before the task is added, because other callers may join the batch from then on.
         let running = Running::begin(&self.tasks);
         if self.batches.add(runtime.id(), Box::pin(task)) {
@@ -90,7 +93,7 @@ impl TaskTracker {
         }
     }
 
-    /// The runtime in which the current caller's tasks are spawned.
+    /// Returns the runtime in which the current caller's tasks are spawned.
     pub(crate) fn runtime(&self) -> Option<Handle> {
         self.pinned
             .get()
@@ -99,13 +102,14 @@ impl TaskTracker {
             .or_else(|| self.first.get().cloned())
     }
 
-    /// Counts as a running task until the result is dropped. For a caller that is about to spawn
+    /// Counts a running task until the result is dropped. Use it in a caller that is about to spawn
     /// one.
     pub(crate) fn count_task(&self) -> Running {
         Running::begin(&self.tasks)
     }
 
-    /// Counts a task that retries a release. `None` if [`MAX_RELEASE_RETRIES`] tasks do so already.
+    /// Counts a task that retries a release. Returns `None` if [`MAX_RELEASE_RETRIES`] tasks do so
+    /// already.
     pub(crate) fn begin_release_retry(&self) -> Option<Running> {
         let running = Running::begin(&self.retries);
         (self.retries.running.load(Ordering::Relaxed) <= MAX_RELEASE_RETRIES).then_some(running)
@@ -136,8 +140,9 @@ pub(crate) fn spawn_on(runtime: &Handle, task: impl Future<Output = ()> + Send +
     IS_SPAWNING.set(was_spawning);
 }
 
-/// For the destructor of a task from [`TaskTracker::run`]: true if the caller's own runtime is
-/// closing, and has refused the task. Such a runtime drops the task inside `spawn`.
+/// Returns true if the caller's own runtime is closing, and has refused the task. Such a runtime
+/// drops the task inside `spawn`. Call this from the destructor of a task from
+/// [`TaskTracker::run`].
 pub(crate) fn is_refused_by_closing_runtime() -> bool {
     IS_SPAWNING.get() && Handle::try_current().is_ok()
 }
@@ -209,13 +214,15 @@ impl Batches {
     fn add(&self, runtime: runtime::Id, task: BatchedTask) -> bool {
         let mut batches = self.tasks.lock();
         match batches.iter_mut().find(|(other, _)| *other == runtime) {
-            Some((_, batch)) => batch.push(task),
+            Some((_, batch)) => {
+                batch.push(task);
+                false
+            }
             None => {
                 batches.push((runtime, vec![task]));
-                return true;
+                true
             }
         }
-        false
     }
 
     fn take(&self, runtime: runtime::Id) -> Vec<BatchedTask> {
@@ -242,19 +249,19 @@ impl Batch {
                 () = batches.flush.notified() => {}
             }
         }
+
         let tasks = self
             .batches
             .take()
             .map(|batches| batches.take(self.runtime))
             .unwrap_or_default();
+
         // Most tasks end at their first poll. Tokio's budget would make them look pending after the
         // first hundred.
         tokio::task::coop::unconstrained(async {
             for mut task in tasks {
-                if poll_fn(|context| Poll::Ready(task.as_mut().poll(context)))
-                    .await
-                    .is_pending()
-                {
+                let first_poll = poll_fn(|context| Poll::Ready(task.as_mut().poll(context))).await;
+                if first_poll.is_pending() {
                     tokio::spawn(Running::begin(&self.running.0).during(task));
                 }
             }

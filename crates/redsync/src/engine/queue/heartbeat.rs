@@ -41,8 +41,9 @@ impl Heartbeat {
     /// Lets the first waiter poll the nodes that cannot push. Returns when it does so next, if
     /// there are any.
     ///
-    /// Waiters usually poll less often the further back they have entered. But under overload, most
-    /// of those ahead of them leave, so their turn comes much sooner than that.
+    /// Normally, the further back a waiter entered the queue, the less often it polls. But under
+    /// overload, most of the waiters ahead of it leave, so its turn comes much sooner than
+    /// expected.
     fn poll_under_overload(&mut self, now: Instant) -> Option<Instant> {
         let intervals: Vec<_> = self
             .queue
@@ -102,25 +103,19 @@ impl Job for Heartbeat {
                 (entry, number)
             });
             if parts.len() > 0 {
-                self.sent.push(Request::new(
-                    &self.engine,
-                    index,
-                    RequestKind::Enter,
-                    parts.collect(),
-                ));
+                let request =
+                    Request::new(&self.engine, index, RequestKind::Enter, parts.collect());
+                self.sent.push(request);
             }
         }
+
         while let Some(entry) = timetable.due_yield(now) {
             let Some((number, minority)) = entry.waiter.state.yield_minority() else {
                 continue;
             };
             let request = |index| {
-                Request::new(
-                    &self.engine,
-                    index,
-                    RequestKind::Yield,
-                    vec![(entry.clone(), number)],
-                )
+                let parts = vec![(entry.clone(), number)];
+                Request::new(&self.engine, index, RequestKind::Yield, parts)
             };
             self.sent.extend(minority.into_iter().map(request));
         }
@@ -150,13 +145,11 @@ impl Job for Heartbeat {
             timetable.reopen(index);
             timetable.interrupted(index, now);
         }
-        for handle in self
-            .queue
-            .handles()
-            .iter()
-            .filter(|handle| handle.state.yields_lost())
-        {
-            handle.changed.notify_one();
+
+        for handle in &self.queue.handles() {
+            if handle.state.yields_lost() {
+                handle.changed.notify_one();
+            }
         }
     }
 
@@ -172,10 +165,10 @@ impl Drop for Heartbeat {
         // background, so that they do not hold it up.
         for request in std::mem::take(&mut self.sent) {
             self.reopen_node(&request);
-            self.engine
-                .tasks
-                .run(Arc::clone(&self.queue).await_reply(Arc::clone(&self.engine), request));
+            let reply = Arc::clone(&self.queue).await_reply(Arc::clone(&self.engine), request);
+            self.engine.tasks.run(reply);
         }
+
         self.queue.scheduler.wake_at(self.engine.clock.now());
         if let Some(waiters) = self.queue.waiters.upgrade() {
             waiters.close(&self.queue.name);
@@ -196,6 +189,7 @@ impl Request {
     pub(super) fn new(engine: &Engine, index: usize, kind: RequestKind, parts: Vec<Part>) -> Self {
         let place = |(entry, number): &Part| entry.waiter.state.queue_entry(entry.ticket, *number);
         let places: Vec<Place> = parts.iter().map(place).collect();
+
         let mut configs = parts.iter().map(|(entry, _)| &entry.waiter.state.config);
         let timeout = configs
             .clone()
@@ -203,8 +197,11 @@ impl Request {
             .max()
             .unwrap_or_default();
         let has_restart_guard = configs.any(|config| config.settings.restart_guard);
-        let (node, client) = (Arc::clone(&engine.nodes[index]), engine.client.clone());
-        let (clock, deadline) = (Arc::clone(&engine.clock), engine.clock.now() + timeout);
+
+        let node = Arc::clone(&engine.nodes[index]);
+        let client = engine.client.clone();
+        let clock = Arc::clone(&engine.clock);
+        let deadline = engine.clock.now() + timeout;
         let reply = async move {
             let answer = async {
                 let entered = match kind {
@@ -216,20 +213,16 @@ impl Request {
                         "the node answered for another number of places",
                     ));
                 }
+
                 let has_granted = entered
                     .places
                     .iter()
                     .any(|placed| matches!(placed, Placed::Granted(_)));
-                Ok((
-                    entered,
-                    uptime_if(
-                        has_restart_guard && has_granted,
-                        &*node,
-                        &places[0].claim.name,
-                    )
-                    .await?,
-                ))
+                let name = &places[0].claim.name;
+                let uptime = uptime_if(has_restart_guard && has_granted, &*node, name).await?;
+                Ok((entered, uptime))
             };
+
             timeout_at(&*clock, Some(deadline), answer)
                 .await
                 .ok_or_else(|| NodeError::Timeout {
@@ -241,6 +234,7 @@ impl Request {
                     source,
                 })
         };
+
         Self {
             index,
             kind,
@@ -268,6 +262,7 @@ impl Drop for Request {
         if self.is_answered {
             return;
         }
+
         for (entry, number) in &self.parts {
             entry.waiter.state.reply_lost(self.index, *number);
             if self.is_yield() {
