@@ -29,8 +29,8 @@ impl Mutex {
     ///
     /// # Errors
     ///
-    /// * [`Error::InvalidOption`] for a wrong reason, or if the lock's name is too long to derive
-    ///   the request's name from it.
+    /// * [`Error::InvalidOption`] for an invalid reason, or if the lock's name is too long to
+    ///   derive the request's name from it.
     /// * [`Error::NoQuorum`] if no majority of nodes took the request.
     ///
     /// # Cancel safety
@@ -38,10 +38,12 @@ impl Mutex {
     /// May be dropped at any point. The holder may or may not receive the request.
     pub async fn request_release(&self, holder: &Holder, reason: &str) -> Result<bool, Error> {
         let lock = self.settings_without_lease()?.name;
-        let holders = match is_readers(holder) {
-            true => self.redsync.inspect(&lock).await?.readers(),
-            false => vec![holder.clone()],
+        let holders = if is_readers(holder) {
+            self.redsync.inspect(&lock).await?.readers()
+        } else {
+            vec![holder.clone()]
         };
+
         let mut is_new = false;
         for holder in holders {
             let name = name_of_request(&lock, holder.token())?;
@@ -52,10 +54,12 @@ impl Mutex {
                 .restart_guard(false);
             options.owner.clone_from(&self.options.owner);
             options.payload = Some(reason.to_owned()).filter(|reason| !reason.is_empty());
+
             let stored = request.with(options).try_lock().await?;
             // The request stays on the nodes until it expires.
             is_new |= stored.map(Guard::into_lease).is_some();
         }
+
         Ok(is_new)
     }
 
@@ -94,33 +98,39 @@ impl Mutex {
             // Rejects an unusable token before any request is sent.
             sendable_token(holder)?;
         }
+
         let inspection = self.redsync.inspect(&name).await?;
         let counters = inspection.nodes().iter().filter_map(|report| report.fence);
-        let stale_from = counters
+        let next_fence = counters
             .max()
             .and_then(|highest| Fence::new(highest.as_u64() + 1).ok());
+
         if !is_readers(holder) {
-            self.end_lease(holder, &inspection, stale_from).await?;
-            return Ok(stale_from);
+            self.end_lease(holder, &inspection, next_fence).await?;
+            return Ok(next_fence);
         }
+
         for reader in inspection.readers() {
-            match self.end_lease(&reader, &inspection, stale_from).await {
+            match self.end_lease(&reader, &inspection, next_fence).await {
                 // This reader's lease has already ended.
                 Err(Error::Taken { .. } | Error::AlreadyExpired { .. }) => {}
                 ended => ended?,
             }
         }
-        Ok(stale_from)
+
+        Ok(next_fence)
     }
 
-    /// Ends the lease of `holder`. Before that, raises the lock's counters to `stale_from`.
+    /// Ends the lease of `holder`. Before that, raises the lock's counters to `next_fence`.
     async fn end_lease(
         &self,
         holder: &Holder,
         inspection: &Inspection,
-        stale_from: Option<Fence>,
+        next_fence: Option<Fence>,
     ) -> Result<(), Error> {
-        let (settings, token) = (self.settings_without_lease()?, sendable_token(holder)?);
+        let settings = self.settings_without_lease()?;
+        let token = sendable_token(holder)?;
+
         // The extension only raises the counter. It must not shorten the lease, because the release
         // may fail.
         let nodes = inspection.nodes().iter();
@@ -140,10 +150,12 @@ impl Mutex {
                 TimeLeft::Forever | TimeLeft::Unknown => Duration::ZERO,
             });
         let expiry = Expiry::new(left.max().unwrap_or_default().max(settings.expiry()))?;
-        if let Some(fence) = stale_from {
+
+        if let Some(fence) = next_fence {
             let retention = Proposal::DEFAULT_RETENTION.max(expiry.as_duration());
             let claim = Claim::new(settings.name.clone(), token.clone(), expiry);
             let claim = claim.fenced(Proposal::new(fence, retention));
+
             // Errors do not matter here: the next grant on that node raises its counter.
             let _ = self
                 .redsync
@@ -153,12 +165,13 @@ impl Mutex {
                 })
                 .await;
         }
+
         let lease = Lease::from_parts(&settings.name, token.as_str(), expiry.as_duration())?;
         self.release(&lease).await
     }
 }
 
-/// True if `holder` is the placeholder that stands for all readers of a lock.
+/// Returns true if `holder` is the placeholder that stands for all readers of a lock.
 fn is_readers(holder: &Holder) -> bool {
     holder.token() == Token::READERS
 }

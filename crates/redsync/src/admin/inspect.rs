@@ -21,7 +21,7 @@ impl Redsync {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidOption`] for a wrong name. [`Error::Runtime`] outside a tokio runtime.
+    /// [`Error::InvalidOption`] for an invalid name. [`Error::Runtime`] outside a tokio runtime.
     ///
     /// # Cancel safety
     ///
@@ -31,18 +31,18 @@ impl Redsync {
         self.engine.defaults.check_name(&name)?;
         self.engine.begin_call()?;
         self.engine.connect(Some(&name)).await;
+
         let answers = self
             .query_all(move |node| {
                 let name = name.clone();
                 async move {
                     let snapshot = node.inspect(&name).await?;
-                    Ok((
-                        snapshot,
-                        node.uptime(&name).await.unwrap_or(Uptime::Unknown),
-                    ))
+                    let uptime = node.uptime(&name).await.unwrap_or(Uptime::Unknown);
+                    Ok((snapshot, uptime))
                 }
             })
             .await;
+
         let reports = self.engine.nodes.iter().zip(answers).map(|(node, answer)| {
             let (snapshot, uptime, error) = match answer {
                 Ok((snapshot, uptime)) => (snapshot, uptime, None),
@@ -56,21 +56,19 @@ impl Redsync {
                 fence,
                 micros: _,
             } = snapshot;
-            let (answer, max_expiry) = (
-                error.map_or(Ok(holder), Err),
-                self.engine.defaults.max_expiry,
-            );
+
             NodeReport {
                 node: node.to_string(),
-                answer,
+                answer: error.map_or(Ok(holder), Err),
                 readers,
                 queue,
                 waiting,
                 fence,
                 uptime,
-                max_expiry,
+                max_expiry: self.engine.defaults.max_expiry,
             }
         });
+
         Ok(Inspection {
             quorum: self.engine.quorum,
             nodes: reports.collect(),
@@ -100,9 +98,11 @@ impl Redsync {
     pub async fn health(&self) -> Result<(Vec<HealthWarning>, bool), Error> {
         self.engine.begin_call()?;
         self.engine.connect(None).await;
+
         let answers = self
             .query_all(|node| async move { node.health_warnings().await })
             .await;
+
         let is_complete = answers.iter().all(Result::is_ok);
         let warnings = self
             .engine
@@ -116,11 +116,12 @@ impl Redsync {
                 };
                 answer.unwrap_or_default().into_iter().map(named)
             });
+
         Ok((warnings.collect(), is_complete))
     }
 
-    /// True if the [restart guard](crate::Mutex::restart_guard) is on for locks that do not set
-    /// that option themselves.
+    /// Returns true if the [restart guard](crate::Mutex::restart_guard) is on for locks that do not
+    /// set that option themselves.
     pub fn has_restart_guard(&self) -> bool {
         self.engine.defaults.restart_guard == Some(true)
     }
@@ -157,9 +158,9 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    /// How long until the node votes on locks with this expiry. `None` if it votes now. For a lock
-    /// that may stay closed for longer, as with [`hold_at_least`](crate::Mutex::hold_at_least),
-    /// pass that time.
+    /// Returns how long until the node votes on locks with this expiry, or `None` if it votes now.
+    /// For a lock that may stay closed for longer, as with
+    /// [`hold_at_least`](crate::Mutex::hold_at_least), pass that time.
     ///
     /// It applies if the [restart guard](crate::Mutex::restart_guard) is on, and assumes the
     /// default drift factor.
@@ -202,9 +203,9 @@ pub enum LockState {
 }
 
 impl LockState {
-    /// The state of a lock, from the holder that each node reported. `answers` has no entry for a
+    /// Derives a lock's state from the holder that each node reported. `answers` has no entry for a
     /// node that failed.
-    pub(crate) fn of(quorum: Quorum, answers: &[Option<&Holder>]) -> Self {
+    pub(crate) fn from_answers(quorum: Quorum, answers: &[Option<&Holder>]) -> Self {
         let mut leases: HashMap<&str, Vec<&Holder>> = HashMap::new();
         let mut free = 0;
         for answer in answers {
@@ -213,82 +214,92 @@ impl LockState {
                 Some(holder) => leases.entry(holder.token()).or_default().push(holder),
             }
         }
+
         let majority = quorum.majority();
         if let Some(holder) = leases
             .into_values()
-            .find_map(|leases| held_by(quorum, &leases))
+            .find_map(|leases| majority_holder(quorum, &leases))
         {
             return Self::Held(holder);
         }
-        match () {
-            () if free >= majority => Self::Free,
-            () if answers.len() >= majority => Self::Contended,
-            () => Self::Unknown,
+
+        if free >= majority {
+            Self::Free
+        } else if answers.len() >= majority {
+            Self::Contended
+        } else {
+            Self::Unknown
         }
     }
 }
 
 impl Inspection {
-    /// What each node says, in the order of the nodes.
+    /// Returns each node's report, in the order of the nodes.
     pub fn nodes(&self) -> &[NodeReport] {
         &self.nodes
     }
 
-    /// Whether the lock is held, by majority.
+    /// Returns whether the lock is held, by majority.
     pub fn state(&self) -> LockState {
         let answers = self
             .nodes
             .iter()
             .filter_map(|node| node.answer.as_ref().ok());
-        LockState::of(
+        LockState::from_answers(
             self.quorum,
             &answers.map(Option::as_ref).collect::<Vec<_>>(),
         )
     }
 
-    /// The readers that hold the lock by majority, if there are any. At most 100 readers of each
-    /// node count.
+    /// Returns the readers that hold the lock by majority, if there are any. At most 100 readers of
+    /// each node count.
     pub fn readers(&self) -> Vec<Holder> {
         let mut leases: Vec<&Holder> = self.nodes.iter().flat_map(|node| &node.readers).collect();
         leases.sort_by_key(|reader| reader.token());
-        let of_one = leases.chunk_by(|one, other| one.token() == other.token());
-        of_one
-            .filter_map(|leases| held_by(self.quorum, leases))
+
+        let by_token = leases.chunk_by(|one, other| one.token() == other.token());
+        by_token
+            .filter_map(|leases| majority_holder(self.quorum, leases))
             .collect()
     }
 
-    /// The lock's latest fence, if one token holds the lock and a majority of nodes has both its
-    /// lease and the same counter. If the holder has a fence, it is this one.
+    /// Returns the lock's latest fence, if one token holds the lock and a majority of nodes has
+    /// both its lease and the same counter. If the holder has a fence, it is this one.
     pub fn fence(&self) -> Option<Fence> {
         let holder = self.holder()?;
+
         // Failed attempts may have raised the counters of other nodes.
-        let has_it = |node: &&NodeReport| matches!(&node.answer, Ok(Some(lease)) if lease.token() == holder.token());
-        agreed_fence(
-            self.quorum,
-            self.nodes
-                .iter()
-                .filter(has_it)
-                .filter_map(|node| node.fence),
-        )
+        let has_lease = |node: &&NodeReport| match &node.answer {
+            Ok(Some(lease)) => lease.token() == holder.token(),
+            _ => false,
+        };
+        let counters = self
+            .nodes
+            .iter()
+            .filter(has_lease)
+            .filter_map(|node| node.fence);
+        agreed_fence(self.quorum, counters)
     }
 
-    /// The first 100 waiters, the next one first. Clients queue on every node, and this is the
-    /// longest of those queues.
+    /// Returns the first 100 waiters, the next one first. Clients queue on every node, and this is
+    /// the longest of those queues.
     pub fn queue(&self) -> &[QueueEntry] {
-        self.longest().map_or(&[], |node| &node.queue)
+        self.node_with_longest_queue()
+            .map_or(&[], |node| &node.queue)
     }
 
-    /// How many clients wait in the queue.
+    /// Returns how many clients wait in the queue.
     pub fn waiting(&self) -> u64 {
-        self.longest().map_or(0, |node| node.waiting)
+        self.node_with_longest_queue()
+            .map_or(0, |node| node.waiting)
     }
 
-    fn longest(&self) -> Option<&NodeReport> {
+    fn node_with_longest_queue(&self) -> Option<&NodeReport> {
         self.nodes.iter().max_by_key(|node| node.waiting)
     }
 
-    /// What an operator must fix, if so many nodes need fixing that no majority can answer; see
-    /// [`Error::remedy`](crate::Error::remedy).
+    /// Returns what an operator must fix, if so many nodes need fixing that no majority can answer;
+    /// see [`Error::remedy`](crate::Error::remedy).
     pub fn remedy(&self) -> Option<Remedy> {
         let failures = self
             .nodes
@@ -297,7 +308,7 @@ impl Inspection {
         Remedy::of_too_many(failures.filter_map(NodeError::remedy), self.quorum)
     }
 
-    /// Who holds the lock, if one token has a majority.
+    /// Returns who holds the lock, if one token has a majority.
     pub fn holder(&self) -> Option<Holder> {
         match self.state() {
             LockState::Held(holder) => Some(holder),
@@ -306,7 +317,7 @@ impl Inspection {
     }
 }
 
-/// The value that a majority of the nodes' `counters` has.
+/// Returns the value on which a majority of the nodes' `counters` agree.
 pub(super) fn agreed_fence(quorum: Quorum, counters: impl Iterator<Item = Fence>) -> Option<Fence> {
     let counters: Vec<Fence> = counters.collect();
     let agree = |fence: &&Fence| {
@@ -315,11 +326,12 @@ pub(super) fn agreed_fence(quorum: Quorum, counters: impl Iterator<Item = Fence>
     counters.iter().find(agree).copied()
 }
 
-/// The holder of `leases`, which all have one token, if they are a majority of M nodes. Its time
-/// left is that of the M-th longest lease, because the majority ends with that one.
-fn held_by(quorum: Quorum, leases: &[&Holder]) -> Option<Holder> {
+/// Returns the holder of `leases`, which all share one token, if they reach the majority M. Its
+/// time left is that of the M-th longest lease, because the majority ends with that one.
+fn majority_holder(quorum: Quorum, leases: &[&Holder]) -> Option<Holder> {
     let mut left: Vec<TimeLeft> = leases.iter().map(|holder| holder.time_left()).collect();
     left.sort_by_key(|left| std::cmp::Reverse(sort_key(*left)));
+
     Some(Holder::new(
         leases.first()?.token(),
         *left.get(quorum.majority() - 1)?,

@@ -22,9 +22,9 @@ pub struct Job {
     pub schedule: Option<String>,
     /// The first scheduled time that has not started.
     pub next: Duration,
-    /// The first scheduled time since the last success. It stands still while the job fails, hangs
-    /// or is not called, so one alert on it covers all three. Zero if the job has failed and never
-    /// succeeded.
+    /// The first scheduled time since the last success. It does not advance while the job fails,
+    /// hangs or is not called, so one alert on it covers all three. Zero if the job has failed and
+    /// never succeeded.
     pub due: Duration,
     /// Who holds the job's lock.
     pub running: Option<Holder>,
@@ -104,12 +104,12 @@ pub enum JobOutcome {
     Unknown,
 }
 
-/// All that the nodes have about one job.
+/// Everything that the nodes store about one job.
 pub(super) struct JobNotes {
     pub(super) name: LockName,
     /// The wall clock when they were read.
     pub(super) now: Duration,
-    /// Who has the job's lock.
+    /// Who holds the job's lock.
     pub(super) holder: Option<Holder>,
     /// The later of the two run records.
     pub(super) record: Option<Note>,
@@ -120,7 +120,7 @@ pub(super) struct JobNotes {
 }
 
 impl JobNotes {
-    /// Returns the job. `None` if it is unknown, or was taken off the list.
+    /// Returns the job, or `None` if it is unknown or was taken off the list.
     pub(super) fn to_job(&self) -> Option<Job> {
         let plan = self.current_plan()?;
         let success = self.last_success();
@@ -151,6 +151,7 @@ impl JobNotes {
                 ..attempt(start, JobOutcome::Crashed)
             });
         }
+
         if let Some(record) = self
             .record
             .as_ref()
@@ -166,10 +167,11 @@ impl JobNotes {
             job.is_failing = true;
             job.due = Duration::ZERO;
         }
+
         Some(job)
     }
 
-    /// The start of an attempt that has neither an outcome nor the lock.
+    /// Returns the start note of an attempt that has left no outcome and no longer holds the lock.
     pub(super) fn crashed_start(&self) -> Option<&Note> {
         let running = self
             .holder
@@ -179,10 +181,11 @@ impl JobNotes {
             .filter(|start| start.attempt() != running)
     }
 
-    /// The time and the words of a `Planned` note that takes the job off the list until it next
-    /// starts.
+    /// Returns the time and the words for a `Planned` note that takes the job off the list until it
+    /// next starts.
     pub(super) fn tombstone(&self) -> Option<(ScheduledTime, String)> {
         let mut time = self.last_attempt().or(self.planned.as_ref())?.time;
+
         // The note must outlast all others.
         let all = [
             &self.record,
@@ -191,6 +194,7 @@ impl JobNotes {
             &self.succeeded,
             &self.failed,
         ];
+
         time.until = all
             .into_iter()
             .flatten()
@@ -200,7 +204,7 @@ impl JobNotes {
         Some((time, format!("forgotten={}", self.last_attempt_id())))
     }
 
-    /// The note with the job's present schedule and its next time.
+    /// Returns the note with the job's current schedule and its next time.
     fn current_plan(&self) -> Option<&Note> {
         let Some(planned) = &self.planned else {
             return self.last_attempt();
@@ -216,6 +220,7 @@ impl JobNotes {
         let Some(last) = self.last_attempt() else {
             return Some(planned);
         };
+
         let is_plan_newer = if planned.time.schedule == last.time.schedule {
             planned.time.until > last.time.until
         } else {
@@ -224,7 +229,8 @@ impl JobNotes {
         Some(if is_plan_newer { planned } else { last })
     }
 
-    /// A note of the latest time that has started. If there are several, it is the start.
+    /// Returns a note for the latest time that has started. If there are several, prefers the start
+    /// note.
     fn last_attempt(&self) -> Option<&Note> {
         let notes = [&self.record, &self.failed, &self.succeeded, &self.started];
         notes
@@ -244,31 +250,31 @@ impl JobNotes {
         let noted = self.succeeded.as_ref();
         let is_later =
             |record: &&Note| noted.is_none_or(|noted| record.time.time > noted.time.time);
-        let Some(record) = self.record_of_success().filter(is_later) else {
+        let Some(record) = self.success_record().filter(is_later) else {
             return Some((noted?, JobOutcome::Succeeded));
         };
 
-        // Only a start shows that the job is not one that writes its record before the work.
+        // Without a start note, the job may be one that writes its record before the work.
         let has_start = self
             .started
             .as_ref()
             .is_some_and(|start| start.time.time == record.time.time);
-        Some((
-            record,
-            if has_start {
-                JobOutcome::Succeeded
-            } else {
-                JobOutcome::Unknown
-            },
-        ))
+        let outcome = if has_start {
+            JobOutcome::Succeeded
+        } else {
+            JobOutcome::Unknown
+        };
+        Some((record, outcome))
     }
 
-    /// The run record, unless a note says that it was written before the work.
-    fn record_of_success(&self) -> Option<&Note> {
+    /// Returns the run record, unless it is for a future time or a note says that it was written
+    /// before the work.
+    fn success_record(&self) -> Option<&Note> {
         let record = self
             .record
             .as_ref()
             .filter(|record| !is_in_future(record, self.now))?;
+
         let mut notes = self.started.iter().chain(&self.failed);
         let is_early = notes.any(|note| {
             note.time.time >= record.time.time && note.value("at_most_once") == Some(true)
@@ -280,6 +286,7 @@ impl JobNotes {
         let Some((success, _)) = self.last_success() else {
             return false;
         };
+
         if success.time.time != failure.time.time {
             return success.time.time > failure.time.time;
         }
@@ -287,11 +294,12 @@ impl JobNotes {
         // Both were for the same time, so the later one decides. No attempt begins while a record
         // exists.
         if self
-            .record_of_success()
+            .success_record()
             .is_some_and(|record| record.time.time == success.time.time)
         {
             return true;
         }
+
         match &self.started {
             Some(start) if is_same_attempt(start, success) => true,
             Some(start) if is_same_attempt(start, failure) => false,
@@ -299,19 +307,20 @@ impl JobNotes {
         }
     }
 
-    /// The last start, if its attempt has left no outcome.
+    /// Returns the last start note, if its attempt has left no outcome.
     fn unfinished_start(&self) -> Option<&Note> {
         let start = self.started.as_ref()?;
         let mut outcomes = self.succeeded.iter().chain(&self.failed);
         let has_outcome = outcomes
             .any(|outcome| outcome.time.time > start.time.time || is_same_attempt(outcome, start));
         let is_recorded = self
-            .record_of_success()
+            .success_record()
             .is_some_and(|record| record.time.time >= start.time.time);
+
         (!has_outcome && !is_recorded).then_some(start)
     }
 
-    /// The first scheduled time since the last success.
+    /// Returns the first scheduled time since the last success.
     fn due(&self, plan: &Note, open_failure: Option<&Note>) -> u64 {
         let success = self.last_success().map(|(note, _)| note.time);
 
@@ -328,6 +337,7 @@ impl JobNotes {
         let Some(start) = self.unfinished_start() else {
             return plan.time.until;
         };
+
         match success {
             Some(success) if success.schedule == start.time.schedule => {
                 success.until.min(start.time.time)
@@ -349,16 +359,16 @@ impl JobNotes {
         if asked_at.is_some_and(|at| plan.is_early_for_next(at))
             && self.unfinished_start().is_none()
         {
-            return late_by
-                .saturating_sub(Duration::from_secs(plan.until.saturating_sub(plan.time)));
+            let gap = Duration::from_secs(plan.until.saturating_sub(plan.time));
+            return late_by.saturating_sub(gap);
         }
         late_by
     }
 
     fn running_for(&self) -> Option<Duration> {
         let holder = self.holder.as_ref()?;
-        // The lock's token has the time at which its holder began to wait. The note has the real
-        // start.
+
+        // The lock's token records when its holder began to wait. The note records the real start.
         let start = self
             .started
             .as_ref()
@@ -368,7 +378,7 @@ impl JobNotes {
     }
 }
 
-/// True if the note was written under a clock that was far ahead of `now`.
+/// Returns true if the note was written under a clock that was far ahead of `now`.
 pub(super) fn is_in_future(note: &Note, now: Duration) -> bool {
     Duration::from_secs(note.time.time) > now + ScheduledTime::TOLERANCE
 }

@@ -1,4 +1,4 @@
-//! Reads what the nodes have about scheduled jobs: for each job its lock, its two run records and
+//! Reads what the nodes store about scheduled jobs: for each job its lock, its two run records and
 //! its four notes. [`job_state`](super::job_state) derives the job's state from them.
 
 use std::collections::BTreeSet;
@@ -16,8 +16,8 @@ use crate::sync::join_all;
 
 /// # Watching scheduled jobs
 impl Redsync {
-    /// Returns the job with a schedule that is called `name`: its next time, and how its last
-    /// attempts ended. `None` if the nodes know no such job.
+    /// Returns the scheduled job called `name`: its next time, and how its last
+    /// attempts ended. Returns `None` if the nodes know no such job.
     ///
     /// The nodes forget a job when they lose their data, and 30 days after its next time. So a
     /// monitor must treat `None` as trouble.
@@ -42,7 +42,7 @@ impl Redsync {
     ///
     /// # Errors
     ///
-    /// [`Error::NoQuorum`] if too few nodes answer. [`Error::InvalidOption`] for a wrong name.
+    /// [`Error::NoQuorum`] if too few nodes answer. [`Error::InvalidOption`] for an invalid name.
     ///
     /// # Cancel safety
     ///
@@ -72,7 +72,7 @@ impl Redsync {
             return Ok(Vec::from_iter(self.job(pattern).await?));
         }
 
-        // The plain start of the pattern narrows the scan.
+        // The pattern's literal prefix narrows the scan.
         let start = pattern
             .split(['*', '?', '[', '\\'])
             .next()
@@ -80,6 +80,7 @@ impl Redsync {
         let listing = self
             .list(&Search::matching(format!("{start}*:done:at:[01]"))?)
             .await?;
+
         if listing.failures.len() > self.engine.quorum.tolerated() {
             return Err(self
                 .engine
@@ -123,6 +124,7 @@ impl Redsync {
         let Some((time, words)) = notes.to_job().and(notes.tombstone()) else {
             return Ok(false);
         };
+
         let writer = NoteWriter::new(&self.engine, &name, time, Self::QUERY_TIMEOUT);
         writer.write(NoteKind::Planned, &words).await?;
         Ok(true)
@@ -131,9 +133,10 @@ impl Redsync {
 
 impl Redsync {
     async fn read_jobs(&self, names: &[LockName]) -> Result<Vec<Job>, Error> {
-        let mut all = self.read_notes_of(names).await?;
+        let mut all = self.read_notes_in_batches(names).await?;
 
-        // An outcome is written beside the release of the lock, so a missing one may be on its way.
+        // An outcome is written concurrently with the lock's release, so a missing one may be on
+        // its way.
         let mut suspects: Vec<_> = all
             .iter_mut()
             .filter(|notes| notes.crashed_start().is_some())
@@ -143,7 +146,10 @@ impl Redsync {
             clock.sleep_until(clock.now() + OUTCOME_DELAY).await;
 
             let names: Vec<LockName> = suspects.iter().map(|notes| notes.name.clone()).collect();
-            for (first, mut second) in suspects.iter_mut().zip(self.read_notes_of(&names).await?) {
+            for (first, mut second) in suspects
+                .iter_mut()
+                .zip(self.read_notes_in_batches(&names).await?)
+            {
                 if second.crashed_start().is_some() {
                     // A frequent job may be at the end of yet another attempt. Only the first one
                     // has had time to leave its outcome.
@@ -156,9 +162,9 @@ impl Redsync {
         Ok(all.iter().filter_map(JobNotes::to_job).collect())
     }
 
-    async fn read_notes_of(&self, names: &[LockName]) -> Result<Vec<JobNotes>, Error> {
+    async fn read_notes_in_batches(&self, names: &[LockName]) -> Result<Vec<JobNotes>, Error> {
         let mut all = Vec::with_capacity(names.len());
-        for batch in names.chunks(JOBS_AT_ONCE) {
+        for batch in names.chunks(BATCH_SIZE) {
             for notes in join_all(batch.iter().map(|name| self.read_notes(name))).await {
                 all.push(notes?);
             }
@@ -174,12 +180,14 @@ impl Redsync {
             let name = ScheduledTime::names(job).map(|names| names[index].clone());
             self.read_note(job, name).await
         };
+
         // Notes for future times would hide all later ones. A record for such a time counts,
         // because it keeps the job from running.
         let note = async |kind: NoteKind| {
             let note = self.read_note(job, kind.name(job)).await?;
             Ok(note.filter(|note| !is_in_future(note, now)))
         };
+
         let (holders, first_record, second_record, planned, started, succeeded, failed) = tokio::try_join!(
             self.read_holders(job, job),
             record(0),
@@ -191,16 +199,18 @@ impl Redsync {
         )?;
 
         let answers: Vec<_> = holders.iter().map(Option::as_ref).collect();
-        let holder = match LockState::of(self.engine.quorum, &answers) {
+        let holder = match LockState::from_answers(self.engine.quorum, &answers) {
             LockState::Held(holder) => Some(holder),
             LockState::Free => None,
             // A node that has the lease may be down or slow.
             LockState::Contended | LockState::Unknown => holders.into_iter().flatten().next(),
         };
+
         let record = first_record
             .into_iter()
             .chain(second_record)
             .max_by_key(|record| record.time.time);
+
         Ok(JobNotes {
             name: job.clone(),
             now,
@@ -232,8 +242,8 @@ impl Redsync {
         Ok(notes.max_by_key(|note| (note.time.time, note.holder.since())))
     }
 
-    /// Returns what the first majority of the nodes has under `name`. A slow minority delays
-    /// nothing.
+    /// Returns what the first majority of nodes to reply stores under `name`. A slow minority
+    /// delays nothing.
     async fn read_holders(
         &self,
         job: &LockName,
@@ -247,7 +257,7 @@ impl Redsync {
         let mut errors = Vec::new();
         while holders.len() < engine.quorum.majority() {
             match replies.next().await {
-                Some((_, Ok(look))) => holders.push(look.holder),
+                Some((_, Ok(snapshot))) => holders.push(snapshot.holder),
                 Some((_, Err(error))) => errors.push(error),
                 None => {
                     return Err(engine.no_quorum(Some(job.clone()), Operation::Inspect, errors));
@@ -260,8 +270,8 @@ impl Redsync {
     }
 }
 
-/// How many jobs are read concurrently. More would make their requests time out behind each other.
-const JOBS_AT_ONCE: usize = 32;
+/// How many jobs are read concurrently. With more, their requests would queue up and time out.
+const BATCH_SIZE: usize = 32;
 
 /// How long the outcome of an attempt may take to arrive after its lock is free.
 const OUTCOME_DELAY: Duration = Duration::from_secs(1);

@@ -49,8 +49,8 @@ impl Listing {
     /// The maximum number of locks in one listing. It bounds the use of memory.
     pub const MOST: usize = 100_000;
 
-    /// What an operator must fix, if so many nodes need fixing that no majority can answer; see
-    /// [`Error::remedy`].
+    /// Returns what an operator must fix, if so many nodes need fixing that no majority can answer;
+    /// see [`Error::remedy`].
     pub fn remedy(&self) -> Option<Remedy> {
         Remedy::of_too_many(
             self.failures.iter().filter_map(NodeError::remedy),
@@ -58,7 +58,7 @@ impl Listing {
         )
     }
 
-    /// The locks that one token holds by majority, with their holders.
+    /// Returns the locks that one token holds by majority, with their holders.
     pub fn held(&self) -> impl Iterator<Item = (&ListedLock, &Holder)> {
         self.locks.iter().filter_map(|lock| match &lock.state {
             LockState::Held(holder) => Some((lock, holder)),
@@ -72,8 +72,8 @@ impl Redsync {
     /// Lists the held locks that match `search`, without taking any. A Redis server is read with
     /// `SCAN`, in small steps.
     ///
-    /// Waits for every node, up to a second for each page of about 1,000 names. The list has every
-    /// lock that is held during the whole call. It leaves out keys that are not locks; see
+    /// Waits for every node, up to a second for each page of about 1,000 names. The list includes
+    /// every lock that is held during the whole call. It leaves out keys that are not locks; see
     /// [`Search::and_others`].
     ///
     /// ```
@@ -103,24 +103,31 @@ impl Redsync {
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn list(&self, search: &Search) -> Result<Listing, Error> {
         self.engine.begin_call()?;
+
         // Dropping the set aborts the scans.
         let mut scans = JoinSet::new();
         self.engine.connect(None).await;
         for (index, node) in self.engine.nodes.iter().enumerate() {
-            let (node, clock, search) = (node.clone(), self.engine.clock.clone(), search.clone());
+            let node = node.clone();
+            let clock = self.engine.clock.clone();
+            let search = search.clone();
             scans.spawn(async move { (index, scan(&*node, &*clock, &search).await) });
         }
+
         let mut votes = Votes {
             quorum: self.engine.quorum,
             answered: Vec::new(),
             by_name: BTreeMap::new(),
         };
-        let (mut failures, mut is_cut, mut finished) = (Vec::new(), false, HashSet::new());
+        let mut failures = Vec::new();
+        let mut is_cut = false;
+        let mut finished = HashSet::new();
         while let Some(done) = scans.join_next().await {
             // A task that panicked does not return its node's index. The next loop reports that
             // node.
             let Ok((index, found)) = done else { continue };
             finished.insert(index);
+
             match found {
                 Ok((locks, is_complete)) => {
                     is_cut |= !is_complete;
@@ -132,28 +139,26 @@ impl Redsync {
                 Err(error) => failures.push((index, error)),
             }
         }
-        for (index, node) in self
-            .engine
-            .nodes
-            .iter()
-            .enumerate()
-            .filter(|(index, _)| !finished.contains(index))
-        {
+
+        for (index, node) in self.engine.nodes.iter().enumerate() {
+            if finished.contains(&index) {
+                continue;
+            }
             let source = NodeFault::nonsense("it gave no list, but panicked");
-            failures.push((
-                index,
-                NodeError::Failed {
-                    node: node.to_string(),
-                    source,
-                },
-            ));
+            let error = NodeError::Failed {
+                node: node.to_string(),
+                source,
+            };
+            failures.push((index, error));
         }
         failures.sort_by_key(|(index, _)| *index);
+
         self.recheck_unclear(&mut votes).await;
         let mut locks: Vec<ListedLock> = votes.listed_locks().collect();
         is_cut |= locks.len() > Listing::MOST;
         locks.truncate(Listing::MOST);
         let failures = failures.into_iter().map(|(_, error)| error).collect();
+
         Ok(Listing {
             locks,
             failures,
@@ -167,6 +172,7 @@ impl Redsync {
         if votes.answered.len() < votes.quorum.majority() || votes.quorum.nodes() == 1 {
             return;
         }
+
         for name in votes.unclear(MAX_RECHECKS) {
             let mut answers =
                 self.engine
@@ -174,14 +180,13 @@ impl Redsync {
             while let Some((index, answer)) = answers.next().await {
                 // If the node fails now, its earlier answer counts.
                 let Ok(snapshot) = answer else { continue };
+
                 if let Some(on_nodes) = votes.by_name.get_mut(&name) {
                     on_nodes.retain(|(other, _)| *other != index);
                 }
                 if let Some(holder) = snapshot.holder {
-                    votes.add(
-                        index,
-                        Listed::new(name.clone(), holder, snapshot.waiting).fenced(snapshot.fence),
-                    );
+                    let lock = Listed::new(name.clone(), holder, snapshot.waiting);
+                    votes.add(index, lock.fenced(snapshot.fence));
                 }
             }
         }
@@ -195,31 +200,31 @@ async fn scan(
     search: &Search,
 ) -> Result<(Vec<Listed>, bool), NodeError> {
     let mut locks = Vec::new();
-    let mut from = String::new();
+    let mut cursor = String::new();
+
     for _ in 0..MAX_PAGES {
-        let page = timeout_at(
-            clock,
-            Some(clock.now() + Redsync::QUERY_TIMEOUT),
-            node.list(search, &from),
-        )
-        .await
-        .ok_or_else(|| NodeError::Timeout {
-            node: node.to_string(),
-            after: Redsync::QUERY_TIMEOUT,
-        })?
-        .map_err(|source| NodeError::Failed {
-            node: node.to_string(),
-            source,
-        })?;
+        let deadline = clock.now() + Redsync::QUERY_TIMEOUT;
+        let page = timeout_at(clock, Some(deadline), node.list(search, &cursor))
+            .await
+            .ok_or_else(|| NodeError::Timeout {
+                node: node.to_string(),
+                after: Redsync::QUERY_TIMEOUT,
+            })?
+            .map_err(|source| NodeError::Failed {
+                node: node.to_string(),
+                source,
+            })?;
+
         locks.extend(page.locks);
         match page.next {
             None => return Ok((locks, true)),
             Some(_) if locks.len() > Listing::MOST => break,
             // The cursor did not advance.
-            Some(next) if next == from => break,
-            Some(next) => from = next,
+            Some(next) if next == cursor => break,
+            Some(next) => cursor = next,
         }
     }
+
     Ok((locks, false))
 }
 
@@ -230,43 +235,46 @@ const MAX_PAGES: u32 = 100_000;
 struct Votes {
     quorum: Quorum,
     answered: Vec<usize>,
-    /// For each name, the leases that nodes have.
+    /// For each name, the leases that were found, each with its node's index.
     by_name: BTreeMap<LockName, Vec<(usize, Listed)>>,
 }
 
 impl Votes {
     /// Adds a node's lease. If a node lists a lock twice, the last one counts.
     fn add(&mut self, index: usize, lock: Listed) {
-        // There may be many names, and most have a vote of each node.
+        // There may be many names, and most get a vote from each node, so allocate exactly that
+        // much.
         let nodes = self.quorum.nodes();
         let on_nodes = self
             .by_name
             .entry(lock.name.clone())
             .or_insert_with(|| Vec::with_capacity(nodes));
+
         on_nodes.retain(|(other, _)| *other != index);
         on_nodes.push((index, lock));
     }
 
     fn state(&self, on_nodes: &[(usize, Listed)]) -> LockState {
-        let on = |index: &usize| {
+        let holder_on_node = |index: &usize| {
             on_nodes
                 .iter()
                 .find(|(other, _)| other == index)
                 .map(|(_, lock)| &lock.holder)
         };
-        let answers = self.answered.iter().map(on);
-        LockState::of(self.quorum, &answers.collect::<Vec<_>>())
+        let answers = self.answered.iter().map(holder_on_node);
+        LockState::from_answers(self.quorum, &answers.collect::<Vec<_>>())
     }
 
-    /// The first `most` names without a clear holder.
-    fn unclear(&self, most: usize) -> Vec<LockName> {
+    /// Returns the first `limit` names without a clear holder.
+    fn unclear(&self, limit: usize) -> Vec<LockName> {
         let is_unclear = |(_, on_nodes): &(&LockName, &Vec<(usize, Listed)>)| {
             !matches!(self.state(on_nodes), LockState::Held(_))
         };
+
         self.by_name
             .iter()
             .filter(is_unclear)
-            .take(most)
+            .take(limit)
             .map(|(name, _)| name.clone())
             .collect()
     }
@@ -276,6 +284,7 @@ impl Votes {
             .by_name
             .iter()
             .filter(|(_, on_nodes)| !on_nodes.is_empty());
+
         held.map(|(name, on_nodes)| {
             let state = self.state(on_nodes);
             let mut leases: Vec<&Listed> = on_nodes.iter().map(|(_, lock)| lock).collect();
@@ -287,8 +296,9 @@ impl Votes {
                     let counters = leases.iter().filter_map(|lock| lock.fence);
                     (vec![holder.clone()], agreed_fence(self.quorum, counters))
                 }
-                _ => (distinct(&leases), None),
+                _ => (distinct_holders(&leases), None),
             };
+
             let waiting = leases
                 .iter()
                 .map(|lock| lock.waiting)
@@ -305,8 +315,8 @@ impl Votes {
     }
 }
 
-/// The holders with different tokens.
-fn distinct(locks: &[&Listed]) -> Vec<Holder> {
+/// Returns one holder for each token.
+fn distinct_holders(locks: &[&Listed]) -> Vec<Holder> {
     let mut seen = HashSet::new();
     let holders = locks.iter().map(|lock| &lock.holder);
     holders

@@ -1,5 +1,5 @@
-//! The state of a semaphore. Its capacity lease has the number of slots, and each slot is a lock of
-//! its own, so this is one inspection of the lease and then one of each slot.
+//! Reads the state of a semaphore. Its capacity lease records the number of slots, and each slot is
+//! a lock of its own. So this inspects the lease first, and then each slot.
 
 use crate::admin::inspect::{Inspection, LockState};
 use crate::error::{Error, Operation};
@@ -38,8 +38,8 @@ impl Redsync {
         self.inspect_slots(&name, slots).await.map(Some)
     }
 
-    /// Counts the taken slots of the semaphore `name`. It has `slots`, unless the nodes have
-    /// another number.
+    /// Counts the taken slots of the semaphore `name`. Assumes `slots`, unless the nodes have
+    /// recorded a different number.
     pub(crate) async fn count_taken_slots(
         &self,
         name: &LockName,
@@ -104,12 +104,12 @@ pub struct SemaphoreInspection {
 }
 
 impl SemaphoreInspection {
-    /// The lock of each slot, in the order of their [numbers](crate::Permit::slot).
+    /// Returns each slot's lock, sorted by [slot number](crate::Permit::slot).
     pub fn slots(&self) -> &[Inspection] {
         &self.slots
     }
 
-    /// How many slots have a [holder](Inspection::holder). A slot does not count if its
+    /// Returns how many slots have a [holder](Inspection::holder). A slot does not count if its
     /// [state](Inspection::state) is contended or unknown.
     pub fn taken(&self) -> u32 {
         self.slots

@@ -19,7 +19,7 @@ use crate::primitives::stop::Stop;
 use crate::protocol::Fence;
 use crate::redsync::Redsync;
 
-/// An election by name: what [`Redsync::election`](crate::Redsync::election) returns. At most one
+/// A named election, returned by [`Redsync::election`](crate::Redsync::election). At most one
 /// candidate leads at a time, within the [limits](#limits) below.
 ///
 /// [`lead`](Election::lead) runs the leader's work whenever this process leads. With
@@ -40,7 +40,7 @@ use crate::redsync::Redsync;
 /// ```
 ///
 /// **The leader's address.** [`owner`](Election::owner) sets the label that others see: up to 128
-/// bytes without blanks.
+/// bytes without whitespace.
 ///
 /// **The same lock.** An election is the lock of its name, with [fences](crate::Mutex::fenced), and
 /// has the same options. Do not use the name for other work: its holder would count as the leader.
@@ -65,7 +65,7 @@ use crate::redsync::Redsync;
 /// * Servers lose the leader's lease unnoticed: they are flushed, evict keys, or fail over without
 ///   redsync's knowledge.
 ///
-/// `docs/safety.md` in the repository has all limits of a lock.
+/// For all limits of a lock, see `docs/safety.md` in the repository.
 #[derive(Clone, Debug)]
 pub struct Election {
     pub(crate) mutex: Mutex<Fence>,
@@ -73,9 +73,9 @@ pub struct Election {
 
 /// # Leader election
 impl Redsync {
-    /// The election called `name`: any text that can name a [mutex](Redsync::mutex).
+    /// Returns the election called `name`: any text that can name a [mutex](Redsync::mutex).
     ///
-    /// This sends no request. A wrong name is an error when the election is first used.
+    /// This sends no request. An invalid name is an error when the election is first used.
     pub fn election(&self, name: impl AsRef<str>) -> Election {
         Election {
             mutex: self.mutex(name).fenced(),
@@ -88,16 +88,16 @@ impl Election {
     /// How long a candidate pauses if no majority of nodes answers.
     const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-    /// Does `work` while this candidate leads, and returns its result.
+    /// Runs `work` while this candidate leads, and returns its result.
     ///
     /// If the leadership is lost, `work` is dropped and the candidate campaigns again. `work` then
-    /// starts anew, in a new term. So the start and the end of `work` serve as the "elected" and
+    /// starts again, in a new term. So the start and the end of `work` serve as the "elected" and
     /// "deposed" callbacks, and always come in pairs. When `work` returns, the next candidate
     /// leads.
     ///
     /// **Another candidate leads only after `work` has ended.** The lock is released after `work`
     /// has returned or was dropped. If the lock is lost, the nodes keep the lease a little longer
-    /// than the leader trusts it. [Limits](Election#limits) has the exceptions.
+    /// than the leader trusts it. For the exceptions, see [Limits](Election#limits).
     ///
     /// A task that keeps a clone of the leadership keeps the lock, too, until it drops the clone or
     /// the lock is lost.
@@ -171,6 +171,7 @@ impl Election {
         mut work: impl FnMut(Arc<Leadership>) -> W,
     ) -> Result<Option<W::Output>, Error> {
         let (stop, relay) = Stop::after(stop);
+
         let leading = async {
             while let Some(leadership) = self.campaign_unless(&stop).await? {
                 if let Ok(output) = leadership.serve(&mut work).await {
@@ -179,6 +180,7 @@ impl Election {
             }
             Ok(None)
         };
+
         tokio::select! {
             biased;
             never = relay => match never {},
@@ -191,6 +193,7 @@ impl Election {
         // All tries share the settings, and with them the memory of a leader from before a server's
         // restart.
         let settings = self.mutex.settings()?;
+
         loop {
             match self.mutex.lock_with(Arc::clone(&settings), None).await {
                 Err(error) if is_outage(&error) => {
@@ -207,13 +210,14 @@ impl Election {
         }
     }
 
-    /// As [`campaign_through_outages`](Self::campaign_through_outages). `None` if `stop` comes
-    /// first.
+    /// As [`campaign_through_outages`](Self::campaign_through_outages), but returns `None` if
+    /// `stop` comes first.
     pub(crate) async fn campaign_unless(&self, stop: &Stop) -> Result<Option<Leadership>, Error> {
         let won = stop
             .unless_requested(self.campaign_through_outages())
             .await
             .transpose()?;
+
         Ok(won.map(|won| Leadership {
             stop: stop.clone(),
             ..won
@@ -242,7 +246,7 @@ impl Election {
 
 /// # Learning who leads
 impl Election {
-    /// An [`Observer`], which reports who leads. It takes no part in the election.
+    /// Returns an [`Observer`], which reports who leads. It takes no part in the election.
     pub fn observe(&self) -> Observer {
         Observer::new(self.mutex.redsync.clone(), self.mutex.name())
     }
@@ -252,7 +256,7 @@ option_methods!([] Election, mutex.options);
 
 /// # All options at once
 impl Election {
-    /// The same election with `options` in place of all its options.
+    /// Replaces all options of the election with `options`.
     #[must_use]
     pub fn with(self, options: LockOptions) -> Self {
         Self {
@@ -261,7 +265,7 @@ impl Election {
     }
 }
 
-/// True if a later campaign may succeed without an operator's help.
+/// Returns true if a later campaign may succeed without an operator's help.
 fn is_outage(error: &Error) -> bool {
     matches!(
         error.kind(),
@@ -269,7 +273,7 @@ fn is_outage(error: &Error) -> bool {
     ) && error.remedy().is_none()
 }
 
-/// The right to lead for one term: what [`Election::campaign`] returns. It renews itself until it
+/// The right to lead for one term, returned by [`Election::campaign`]. It renews itself until it
 /// is dropped.
 ///
 /// A dropped leadership ends in the background. End the work first: the next candidate may lead at
@@ -282,7 +286,7 @@ pub struct Leadership {
 
 /// # While leading
 impl Leadership {
-    /// The number of this term. It is larger than that of every earlier leader; see
+    /// Returns the number of this term. It is larger than that of every earlier leader; see
     /// [`Guard::fence`](crate::Guard::fence).
     ///
     /// Send it to each resource that the leader changes. A resource that compares terms can reject
@@ -302,21 +306,24 @@ impl Leadership {
         self.stop.requested().await;
     }
 
-    /// Does `work` for this term, and then resigns.
+    /// Runs `work` for this term, and then resigns.
     async fn serve<W: Future>(self, work: impl FnOnce(Arc<Self>) -> W) -> Result<W::Output, Lost> {
         let leadership = Arc::new(self);
+
         // SAFETY RULE (protocol §8): `run` has dropped the work before the lock is released.
         let output = leadership.run(work(Arc::clone(&leadership))).await?;
+
         if let Some(leadership) = Arc::into_inner(leadership) {
             // The work is done. If the nodes do not answer now, the next candidate leads after the
             // expiry.
             let _ = leadership.resign().await;
         }
+
         Ok(output)
     }
 
-    /// The lock behind the leadership. It shows when the leadership [is lost](crate::Guard::lost),
-    /// and how long it [lasts](crate::Guard::remaining).
+    /// Returns the lock behind the leadership. It shows when the leadership [is
+    /// lost](crate::Guard::lost), and how long it [lasts](crate::Guard::remaining).
     pub const fn guard(&self) -> &Guard<Fence> {
         &self.guard
     }

@@ -1,5 +1,5 @@
-//! Several held locks that act as one: the result of `lock_all`, and the content of a semaphore's
-//! permit.
+//! Several held locks that act as one. `lock_all` returns them, and a semaphore's permit wraps
+//! them.
 //!
 //! Each method applies the method of `Guard` to all locks and combines the results. Locks are
 //! released in reverse order.
@@ -42,12 +42,12 @@ pub(crate) use crate::sync::join_all;
 /// the fence of its own lock.
 #[must_use = "guards that are dropped release their locks"]
 pub struct Guards<F = ()> {
-    /// In the order of their names.
+    /// Sorted by name.
     guards: Vec<Guard<F>>,
 }
 
 impl Guards {
-    /// Adds the lock that comes next in the order of the names.
+    /// Appends the lock that comes next in name order.
     pub(crate) fn push(&mut self, guard: Guard) {
         self.guards.push(guard);
     }
@@ -59,16 +59,11 @@ impl Guards {
 
     /// Releases all locks of a failed call, as [`Guard::undo_within`] does.
     pub(crate) async fn undo_within(self, at_most: Duration) {
-        join_all(
-            self.into_vec()
-                .into_iter()
-                .rev()
-                .map(|guard| guard.undo_within(at_most)),
-        )
-        .await;
+        let guards = self.into_vec().into_iter().rev();
+        join_all(guards.map(|guard| guard.undo_within(at_most))).await;
     }
 
-    /// The same guards, with fences if `F` has them.
+    /// Converts the guards into fenced ones, if `F` is a fence.
     pub(crate) fn fenced<F: MaybeFence>(self) -> Result<Guards<F>, Error> {
         let guards: Result<_, Error> = self.into_vec().into_iter().map(Guard::fenced).collect();
         guards.map(Guards::of)
@@ -88,6 +83,7 @@ impl Guards {
         else {
             return pending().await;
         };
+
         let clock = &first.engine.clock;
         loop {
             clock.sleep_until(clock.now() + first.refresh()).await;
@@ -96,7 +92,8 @@ impl Guards {
         }
     }
 
-    /// Extends the leases that need it after a wait in the queue. See [`TokenState::extend_after_wait`].
+    /// Extends the leases that need it after a wait in the queue. See
+    /// [`TokenState::extend_after_wait`].
     pub(crate) async fn extend_after_wait(&self) {
         let states = self.iter().map(Guard::state);
         join_all(states.map(|state| async move { state.extend_after_wait().await })).await;
@@ -109,13 +106,13 @@ impl Guards {
 }
 
 impl<F> Guards<F> {
-    /// Wraps `guards`, which must be in the order of their names.
+    /// Wraps `guards`, which must be sorted by name.
     pub(crate) const fn of(guards: Vec<Guard<F>>) -> Self {
         Self { guards }
     }
 
-    /// A future that completes when another client requests the release of one of the locks. See
-    /// [`Guard::release_requested`].
+    /// Returns a future that completes when another client requests the release of one of the
+    /// locks. See [`Guard::release_requested`].
     pub fn release_requested(&self) -> impl Future<Output = ReleaseRequest> + Send + use<F> {
         any(self.iter().map(Guard::release_requested).collect())
     }
@@ -141,7 +138,9 @@ impl<F> Guards<F> {
 
     pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {
         let output = self.run(work).await?;
-        _ = self.unlock().await.inspect_err(events::done_unreleased);
+        if let Err(error) = self.unlock().await {
+            events::done_unreleased(&error);
+        }
         Ok(output)
     }
 
@@ -153,14 +152,18 @@ impl<F> Guards<F> {
     where
         F: MaybeFence,
     {
-        let at_work: Vec<_> = self.guards.iter_mut().map(Guard::move_to_thread).collect();
+        let blocking_work: Vec<_> = self.guards.iter_mut().map(Guard::move_to_thread).collect();
         let (guards, output) =
-            on_thread(self, |guards| (guards.lost().run(work), at_work).0).await?;
-        _ = guards.unlock().await.inspect_err(events::done_unreleased);
+            on_thread(self, |guards| (guards.lost().run(work), blocking_work).0).await?;
+
+        if let Err(error) = guards.unlock().await {
+            events::done_unreleased(&error);
+        }
         Ok(output)
     }
 
-    /// Extends all locks at once: they last for their expiry from now on. See [`Guard::extend`].
+    /// Extends all locks at once, so that each lasts for its expiry from now. See
+    /// [`Guard::extend`].
     ///
     /// # Errors
     ///
@@ -182,10 +185,12 @@ impl<F> Guards<F> {
     #[doc(hidden)]
     pub async fn extend_without_retries(&self) -> Result<(), Error> {
         self.lost().check()?;
+
         let extend = async |guard: &Guard<F>| {
             guard.state.reconnect().await;
             guard.state.extend(guard.state.config.timing.expiry).await
         };
+
         join_all(self.iter().map(extend))
             .await
             .into_iter()
@@ -217,19 +222,19 @@ macro_rules! guards_methods {
                 std::mem::take(&mut self.guards)
             }
 
-            /// The guards of the single locks, in the order of their names.
+            /// Returns the guards of the individual locks, sorted by name.
             pub fn iter(&self) -> std::slice::Iter<'_, Guard<F>> {
                 self.guards.iter()
             }
 
-            /// The guard of the lock called `name`.
+            /// Returns the guard of the lock called `name`.
             pub fn get(&self, name: impl AsRef<str>) -> Option<&Guard<F>> {
                 self.iter()
                     .find(|guard| guard.name().as_str() == name.as_ref())
             }
 
-            /// The instant until which all locks are exclusive: the earliest end of any of them.
-            /// See [`Guard::valid_until`].
+            /// Returns the instant until which all locks are exclusive: the earliest end of any of
+            /// them. See [`Guard::valid_until`].
             pub fn valid_until(&self) -> Instant {
                 self.iter()
                     .map(Guard::valid_until)
@@ -237,52 +242,53 @@ macro_rules! guards_methods {
                     .unwrap_or_default()
             }
 
-            /// True if all locks are exclusive now. It compares the local clock and sends no
+            /// Returns true if all locks are exclusive now. It reads the local clock and sends no
             /// request. Once false, it stays false.
             pub fn is_valid(&self) -> bool {
                 self.iter().all(Guard::is_valid)
             }
 
-            /// How long all locks stay exclusive if no renewal succeeds. Zero if one of them is
-            /// lost.
+            /// Returns how long all locks stay exclusive if no renewal succeeds, or zero if one of
+            /// them is lost.
             pub fn remaining(&self) -> Duration {
                 self.iter().map(Guard::remaining).min().unwrap_or_default()
             }
 
-            /// A future that completes when one of the locks is no longer exclusive. [`Lost::name`]
-            /// says which. See [`Guard::lost`].
+            /// Returns a future that completes when one of the locks is no longer exclusive.
+            /// [`Lost::name`] says which. See [`Guard::lost`].
             pub fn lost(&self) -> LostSignals {
                 self.iter().map(Guard::lost).collect()
             }
 
-            /// A future that completes when one of the guards is at risk. See [`Guard::at_risk`].
+            /// Returns a future that completes when one of the guards is at risk. See
+            /// [`Guard::at_risk`].
             pub fn at_risk(&self) -> impl Future<Output = ()> + Send + use<F> {
                 any(self.iter().map(Guard::at_risk).collect())
             }
 
-            /// Ends the guards without releasing the locks, and returns their leases in the order
-            /// of the names. See [`Guard::into_lease`].
+            /// Consumes the guards without releasing the locks, and returns their leases, sorted by
+            /// name. See [`Guard::into_lease`].
             pub fn into_leases(self) -> Vec<Lease> {
                 self.into_vec().into_iter().map(Guard::into_lease).collect()
             }
         }
 
         impl Guards<Fence> {
-            /// The fence of each lock, by the lock's name.
+            /// Returns the fence of each lock, keyed by the lock's name.
             pub(crate) fn fences(&self) -> BTreeMap<String, Fence> {
                 self.iter()
                     .map(|guard| (guard.name().as_str().to_owned(), guard.fence()))
                     .collect()
             }
 
-            /// The fence of the first lock. For a permit of one slot, that is the only one.
+            /// Returns the fence of the first lock. For a permit of one slot, that is the only one.
             pub(crate) fn first_fence(&self) -> Result<Fence, Error> {
                 Sealed::of(self.iter().next().map(Guard::fence))
             }
         }
 
-        /// The same held locks, for code that takes any guards. The [leases](Guard::lease) still
-        /// have the fences.
+        /// Drops the fences from the type, for code that takes any guards. The
+        /// [leases](Guard::lease) still contain them.
         impl From<Guards<Fence>> for Guards {
             fn from(guards: Guards<Fence>) -> Self {
                 Self {
@@ -291,7 +297,7 @@ macro_rules! guards_methods {
             }
         }
 
-        /// One lock, for code that takes several.
+        /// Wraps one lock, for code that takes several.
         impl<F> From<Guard<F>> for Guards<F> {
             fn from(guard: Guard<F>) -> Self {
                 Self {
@@ -343,7 +349,7 @@ guards_methods!();
 pub struct LostSignals(Vec<LostSignal>);
 
 impl LostSignals {
-    /// True if all guards are exclusive now. No request is sent.
+    /// Returns true if all guards are exclusive now. No request is sent.
     pub fn is_valid(&self) -> bool {
         self.0.iter().all(LostSignal::is_valid)
     }
@@ -355,13 +361,15 @@ impl LostSignals {
     ///
     /// [`Lost`] when one of the guards is no longer exclusive.
     pub fn check(&self) -> Result<(), Lost> {
-        first_cause(self.0.iter().filter_map(|signal| signal.check().err())).map_or(Ok(()), Err)
+        most_informative(self.0.iter().filter_map(|signal| signal.check().err()))
+            .map_or(Ok(()), Err)
     }
 
     /// Calls `work` on this thread if all guards are exclusive, and checks again when it returns.
     pub(crate) fn run<T>(&self, work: impl FnOnce(&Self) -> T) -> Result<T, Lost> {
-        let _at_work: Vec<_> = self.0.iter().map(LostSignal::blocking_work).collect();
+        let _blocking_work: Vec<_> = self.0.iter().map(LostSignal::blocking_work).collect();
         self.check()?;
+
         let output = work(self);
         self.check().map(|()| output)
     }
@@ -384,13 +392,13 @@ impl Future for LostSignals {
                 Poll::Ready(lost) => Some(lost),
                 Poll::Pending => None,
             });
-        first_cause(ended).map_or(Poll::Pending, Poll::Ready)
+        most_informative(ended).map_or(Poll::Pending, Poll::Ready)
     }
 }
 
 /// Picks the most informative of several endings: a loss before a release, and one with a known
 /// cause before one without.
-fn first_cause(ended: impl Iterator<Item = Lost>) -> Option<Lost> {
+fn most_informative(ended: impl Iterator<Item = Lost>) -> Option<Lost> {
     ended.min_by_key(|lost| (lost.was_released(), lost.cause().is_none()))
 }
 

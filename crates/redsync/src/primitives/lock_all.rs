@@ -25,14 +25,14 @@ use crate::redsync::Redsync;
 use crate::settings::{QueueRole, Settings};
 use crate::wait::{TryLimit, Wait, WaitLimit};
 
-/// Several locks by name, to acquire all or none: what [`Redsync::lock_all`] returns.
+/// Several named locks, to acquire all or none. [`Redsync::lock_all`] returns it.
 ///
 /// Like a [`Mutex`], it holds nothing itself. The options have the same names and apply to each
-/// lock. `max_hold` begins when the caller has all locks. `on_lost` is called once, for the first
+/// lock. `max_hold` begins when the caller holds all locks. `on_lost` is called once, for the first
 /// lock that is lost.
 #[derive(Clone, Debug)]
 pub struct LockAll<F = ()> {
-    /// One for each name, in the order of the names' bytes.
+    /// One for each name, sorted by the names' bytes.
     mutexes: Vec<Mutex>,
     pub(crate) options: LockOptions,
     /// The thread that waits in a blocking call, if there is one.
@@ -42,12 +42,12 @@ pub struct LockAll<F = ()> {
 
 /// # Several locks at once
 impl Redsync {
-    /// The locks called `names`, to hold all of them at once. Each name is as in
+    /// Returns the locks called `names`, to hold all of them at once. Each name is as in
     /// [`mutex`](Redsync::mutex); their order does not matter.
     ///
     /// Use it for work that touches several things, such as a transfer between two accounts. If you
     /// acquire the locks one by one instead, two callers with different orders wait for each other
-    /// for ever. Every caller that needs several of these locks must use `lock_all`.
+    /// forever. Every caller that needs several of these locks must use `lock_all`.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -58,12 +58,13 @@ impl Redsync {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// This sends no request. An empty list or a wrong name is an error when the locks are first
+    /// This sends no request. An empty list or an invalid name is an error when the locks are first
     /// used.
     pub fn lock_all(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> LockAll {
         let mut mutexes: Vec<Mutex> = names.into_iter().map(|name| self.mutex(name)).collect();
         mutexes.sort_by(|a, b| a.name().cmp(b.name()));
         mutexes.dedup_by(|a, b| a.name() == b.name());
+
         LockAll {
             mutexes,
             options: self.engine.defaults.options.clone(),
@@ -87,12 +88,12 @@ impl<F: MaybeFence> LockAll<F> {
     ///
     /// * Those of [`Mutex::lock`], for the first lock that could not be acquired. All others are
     ///   released.
-    /// * [`Error::WouldDeadlock`] if the caller itself has one of the locks by another guard, and
-    ///   the wait has no limit.
+    /// * [`Error::WouldDeadlock`] if the caller already holds one of the locks through another
+    ///   guard, and the wait has no limit.
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The background then leaves the queue, and releases what the
+    /// May be dropped at any point. A background task then leaves the queue, and releases what the
     /// nodes have granted.
     pub async fn lock(&self) -> Result<Guards<F>, Error> {
         let mut call = OrderedAcquisition::begin(self)?;
@@ -127,10 +128,11 @@ impl<F: MaybeFence> LockAll<F> {
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The background releases what the nodes have granted.
+    /// May be dropped at any point. A background task releases what the nodes have granted.
     pub async fn try_lock(&self) -> Result<Option<Guards<F>>, Error> {
         let mut call = OrderedAcquisition::begin(self)?;
         call.call.limit = TryLimit::None;
+
         let tried = call.try_once().await;
         match call.end(tried) {
             Ok(guards) => guards.fenced().map(Some),
@@ -142,7 +144,7 @@ impl<F: MaybeFence> LockAll<F> {
 
 /// # Fencing
 impl LockAll {
-    /// The same locks, with a [`Fence`] for each; see [`Mutex::fenced`]. Fences of different locks
+    /// Adds a [`Fence`] to each lock; see [`Mutex::fenced`]. Fences of different locks
     /// cannot be compared.
     ///
     /// ```
@@ -178,7 +180,7 @@ option_methods!([F] LockAll<F>, options);
 
 /// # All options at once
 impl<F: MaybeFence> LockAll<F> {
-    /// The same locks with `options` in place of all their options.
+    /// Replaces all options of the locks with `options`.
     #[must_use]
     pub fn with(mut self, options: LockOptions) -> Self {
         self.options = options;
@@ -187,7 +189,7 @@ impl<F: MaybeFence> LockAll<F> {
 }
 
 impl<F: MaybeFence> LockAll<F> {
-    /// The same locks, for a `caller` that waits outside of the task that acquires them.
+    /// Sets a `caller` that waits outside of the task that acquires the locks.
     #[cfg(feature = "blocking")]
     pub(crate) fn for_caller(self, caller: Caller) -> Self {
         Self {
@@ -200,11 +202,11 @@ impl<F: MaybeFence> LockAll<F> {
 /// Acquires the locks in the order of their names.
 struct OrderedAcquisition {
     call: MultiLockCall,
-    wanted: Vec<Wanted>,
+    wanted: Vec<WantedLock>,
 }
 
-/// One of the locks.
-struct Wanted {
+/// One of the locks to acquire.
+struct WantedLock {
     settings: Arc<Settings>,
     acquiring: Acquiring,
 }
@@ -214,26 +216,32 @@ impl OrderedAcquisition {
         let Some(first) = locks.mutexes.first() else {
             return Err(InvalidOption::new("names", "there are none").into());
         };
+
         let mut options = locks.options.clone();
         let call = MultiLockCall::begin(&first.redsync.waiters, locks.caller, &mut options)?;
+
         let settings: Result<Vec<_>, _> = locks
             .mutexes
             .iter()
             .map(|mutex| mutex.checked(options.clone()))
             .collect();
         let mut settings = settings?;
+
         for earlier in settings.iter_mut().rev().skip(1) {
             earlier.queue_role = QueueRole::BeforeAnotherLock;
         }
+
         let witness = settings[0].witness.clone();
         let wanted = settings.into_iter().map(|mut settings| {
-            (settings.is_fenced, settings.witness) = (F::IS_FENCED, witness.clone());
+            settings.is_fenced = F::IS_FENCED;
+            settings.witness = witness.clone();
             let acquiring = Acquiring::begin(&call.engine, &settings.name, call.began);
-            Wanted {
+            WantedLock {
                 settings: Arc::new(settings),
                 acquiring,
             }
         });
+
         Ok(Self {
             wanted: wanted.collect(),
             call,
@@ -245,6 +253,7 @@ impl OrderedAcquisition {
     async fn try_once(&mut self) -> Result<Guards, Error> {
         let engine = Arc::clone(&self.call.engine);
         let mut split_vote = SplitVote::begin(&engine, &self.wanted[0].settings, None);
+
         loop {
             let (granted, refused) = self.attempt_first(self.wanted.len()).await;
             let outlooks: Vec<_> = refused
@@ -254,12 +263,14 @@ impl OrderedAcquisition {
             let Some((_, error)) = refused.into_iter().next() else {
                 return Ok(granted);
             };
+
             // A later caller may hold one of the names but have failed on another. It then releases
             // its locks, and yields to this caller.
             let may_block_rival = granted.iter().len() > 0
                 || outlooks.contains(&Outlook::Split)
                 || split_vote.race().is_repeated();
             granted.undo_within(Duration::MAX).await;
+
             if outlooks.contains(&Outlook::Closed) || !may_block_rival || !split_vote.pause().await
             {
                 return Err(error);
@@ -271,25 +282,31 @@ impl OrderedAcquisition {
         if self.limit() == WaitLimit::Tries(1) {
             return self.try_once().await;
         }
+
         // Skips the first lock that other callers in this process wait for, and all after it: an
         // attempt would be wasted.
-        let is_contended = |wanted: &Wanted| self.call.is_contended(&wanted.settings);
+        let is_contended = |wanted: &WantedLock| self.call.is_contended(&wanted.settings);
         let uncontended = self
             .wanted
             .iter()
             .position(is_contended)
             .unwrap_or(self.wanted.len());
+
+        // Keep only the locks before the first refused one. Waiting while holding a later one could
+        // deadlock.
         let (mut held, refused) = self.attempt_first(uncontended).await;
         let refused = refused.into_iter().next();
         if let Some((at, _)) = refused {
             drop(held.split_off(at));
         }
+
         if held.iter().len() == self.wanted.len() {
             return Ok(held);
         }
+
         let waited = match self.prepare_to_wait(held.iter().len(), refused.map(|(_, error)| error))
         {
-            Ok(()) => self.wait_for_the_others(&mut held).await,
+            Ok(()) => self.wait_for_remaining(&mut held).await,
             Err(error) => Err(error),
         };
         match waited {
@@ -305,29 +322,32 @@ impl OrderedAcquisition {
     /// and error of each of the others.
     async fn attempt_first(&mut self, number: usize) -> (Guards, Vec<(usize, Error)>) {
         let call = &self.call;
-        let attempts = self.wanted[..number].iter_mut().map(
-            |Wanted {
-                 settings,
-                 acquiring,
-             }| {
-                acquiring.tries = 1;
-                let span =
-                    tracing::debug_span!("lock", lock = %crate::events::EscapedName(&settings.name));
-                call.attempt(settings).instrument(span)
-            },
-        );
-        let (mut granted, mut refused) = (Guards::of(Vec::new()), Vec::new());
+        let attempts = self.wanted[..number].iter_mut().map(|wanted| {
+            let WantedLock {
+                settings,
+                acquiring,
+            } = wanted;
+            acquiring.tries = 1;
+
+            let span =
+                tracing::debug_span!("lock", lock = %crate::events::EscapedName(&settings.name));
+            call.attempt(settings).instrument(span)
+        });
+
+        let mut granted = Guards::of(Vec::new());
+        let mut refused = Vec::new();
         for (at, answer) in join_all(attempts).await.into_iter().enumerate() {
             match answer {
                 Ok(guard) => granted.push(guard),
                 Err(error) => refused.push((at, error)),
             }
         }
+
         (granted, refused)
     }
 
     /// Waits for each lock that is not in `held`, in the order of the names.
-    async fn wait_for_the_others(&mut self, held: &mut Guards) -> Result<(), Error> {
+    async fn wait_for_remaining(&mut self, held: &mut Guards) -> Result<(), Error> {
         let mut may_have_lost = true;
         loop {
             // After a loss, release the later locks and acquire again in order. Otherwise callers
@@ -337,14 +357,16 @@ impl OrderedAcquisition {
             {
                 drop(held.split_off(lost));
             }
+
             let kept = held.iter().len();
-            let Some(Wanted {
+            let Some(WantedLock {
                 settings,
                 acquiring,
             }) = self.wanted.get_mut(kept)
             else {
                 break;
             };
+
             let span =
                 tracing::debug_span!("lock", lock = %crate::events::EscapedName(&settings.name));
             let waiting = wait_and_lock(
@@ -358,14 +380,13 @@ impl OrderedAcquisition {
                 // Watching for a loss costs time for each held lock. With many locks it starts
                 // after a delay, so short waits skip it.
                 if kept > MAX_WATCHED_WITHOUT_DELAY {
-                    let (clock, kept) = (
-                        &self.call.engine.clock,
-                        u32::try_from(kept).unwrap_or(u32::MAX),
-                    );
+                    let clock = &self.call.engine.clock;
+                    let kept = u32::try_from(kept).unwrap_or(u32::MAX);
                     clock.sleep_until(clock.now() + WATCH_DELAY * kept).await;
                 }
                 held.lost().await
             };
+
             let locked = tokio::select! {
                 biased;
                 _ = lost => {
@@ -377,14 +398,15 @@ impl OrderedAcquisition {
             };
             held.push(locked);
         }
+
         self.call.extend_after_wait(held).await;
         Ok(())
     }
 
     /// Counts the first attempt against the limit of tries, and fails if waiting cannot help. The
-    /// caller has the first `held` locks, and `refused` is the error for the next one.
+    /// caller holds the first `held` locks, and `refused` is the error for the next one.
     fn prepare_to_wait(&mut self, held: usize, refused: Option<Error>) -> Result<(), Error> {
-        for Wanted {
+        for WantedLock {
             settings,
             acquiring,
         } in &mut self.wanted
@@ -394,6 +416,7 @@ impl OrderedAcquisition {
                 *tries -= 1;
             }
         }
+
         match refused {
             Some(error) if error.remedy().is_some() || self.call.time_left().is_zero() => {
                 Err(error)
@@ -402,25 +425,29 @@ impl OrderedAcquisition {
         }
     }
 
-    /// Fails if the caller would wait without limit for a lock that it holds by another guard.
+    /// Fails if the caller would wait without limit for a lock that it holds through another guard.
     /// Skips the first `held` locks, which this call has acquired.
     fn check_deadlock(&self, held: usize) -> Result<(), Error> {
         if self.limit() != WaitLimit::Unbounded {
             return Ok(());
         }
-        let (missing, own) = (&self.wanted[held..], Cell::new(usize::MAX));
-        // One pass over all guards, to find the first of the missing names.
+
+        // One pass over all guards finds the first missing lock that the caller already holds. The
+        // closure returns false, so that it visits every guard.
+        let missing = &self.wanted[held..];
+        let first_own = Cell::new(usize::MAX);
         self.call.engine.renewer.any(|state| {
             let name = &state.config.claim.name;
             if let Ok(at) =
                 missing.binary_search_by(|wanted| wanted.settings.name.as_str().cmp(name.as_str()))
                 && state.is_held_by(self.call.caller, name)
             {
-                own.set(own.get().min(at));
+                first_own.set(first_own.get().min(at));
             }
             false
         });
-        match missing.get(own.get()) {
+
+        match missing.get(first_own.get()) {
             Some(wanted) => Err(Error::WouldDeadlock {
                 name: wanted.settings.name.clone(),
             }),
@@ -440,7 +467,9 @@ impl OrderedAcquisition {
                 guards.map(Guards::of)
             }
             Err(error) => {
-                acquiring.for_each(|acquiring| drop(acquiring.end(Err(error.clone()))));
+                for acquiring in acquiring {
+                    drop(acquiring.end(Err(error.clone())));
+                }
                 Err(error)
             }
         }

@@ -1,7 +1,7 @@
 //! The state of one call that acquires several locks, for `lock_all` and semaphores.
 //!
 //! All locks of the call share one deadline, one ticket and one `on_lost` callback. Once the caller
-//! has them all, they are renewed together.
+//! holds them all, they are renewed together.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,30 +30,31 @@ pub(crate) struct MultiLockCall {
     pub(crate) limit: TryLimit,
     /// Orders this call in the queues of all its locks.
     pub(crate) ticket: Ticket,
-    /// True once the caller has all locks.
+    /// True once the caller holds all locks.
     is_complete: Arc<AtomicBool>,
 }
 
 impl MultiLockCall {
     /// Begins a call. Changes `options`, so that the program's `on_lost` is called once, and not
-    /// before the caller has all locks.
+    /// before the caller holds all locks.
     pub(crate) fn begin(
         waiters: &Arc<Waiters>,
         caller: Option<Caller>,
         options: &mut LockOptions,
     ) -> Result<Self, Error> {
-        let (engine, is_complete) = (Arc::clone(&waiters.engine), Arc::<AtomicBool>::default());
+        let engine = Arc::clone(&waiters.engine);
+        let is_complete = Arc::<AtomicBool>::default();
         options.on_lost = options
             .on_lost
             .take()
             .map(|on_lost| on_lost.once_if(Arc::clone(&is_complete)));
+
         let began = engine.begin_call()?;
-        let (end, ticket) = (
-            options.wait.end(began),
-            engine.node_clocks.draw(&engine.clock, began),
-        );
+        let end = options.wait.end(began);
+        let ticket = engine.node_clocks.draw(&engine.clock, began);
         let caller = caller.unwrap_or_else(Caller::current);
         let limit = options.wait.first_try(began);
+
         Ok(Self {
             engine,
             waiters: Arc::clone(waiters),
@@ -71,8 +72,9 @@ impl MultiLockCall {
         attempt(&self.engine, settings, || self.ticket, self.limit).await
     }
 
-    /// True if the call should queue without an attempt first, because other callers in this
-    /// process already wait for the lock. False if the deadline is too near for queueing.
+    /// Returns true if the call should queue without an attempt first, because other callers in
+    /// this process already wait for the lock. Returns false if the deadline is too near for
+    /// queueing.
     pub(crate) fn is_contended(&self, settings: &Settings) -> bool {
         if !self.waiters.is_contended(&settings.name, || self.began) {
             return false;
@@ -82,12 +84,12 @@ impl MultiLockCall {
         }
 
         // Under overload, the attempts of newcomers would keep taking the later locks from the
-        // caller whose turn it is. So a few round trips are time enough.
-        let least = self
+        // caller whose turn it is. So the call queues even if only a few round trips are left.
+        let min_time = self
             .engine
             .reply_timeout(settings, self.limit)
             .max(RequestTimeout::LEAST);
-        self.time_left() > least && self.waiters.is_overloaded(&settings.name, self.began)
+        self.time_left() > min_time && self.waiters.is_overloaded(&settings.name, self.began)
     }
 
     /// Extends the leases that need it after a wait in the queue, as far as the deadline allows.

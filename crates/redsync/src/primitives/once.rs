@@ -1,4 +1,4 @@
-//! A job that runs once at each time of a schedule, or in each period, over all machines.
+//! A job that runs once at each time of a schedule, or in each period, across all machines.
 //!
 //! The job runs under the exclusive lock of its name. A caller reads the job's run records, takes
 //! the lock if the job is due, and reads them again under the lock. `run_records` reads and writes
@@ -34,8 +34,8 @@ use crate::protocol::{Instant, InvalidOption, Period, ScheduledTime};
 use crate::redsync::Redsync;
 use crate::wait::{TryLimit, Wait};
 
-/// A job that runs once at each time of a schedule, or once in each period, over all machines: what
-/// `Redsync::once_at` (feature `schedule`) and [`Redsync::once`](crate::Redsync::once) return.
+/// A job that runs once at each time of a schedule, or once in each period, across all machines.
+/// `Redsync::once_at` (feature `schedule`) and [`Redsync::once`](crate::Redsync::once) return it.
 /// Prefer a schedule.
 ///
 /// All machines call [`run`](Once::run) at about the same time, for example from cron. One of them
@@ -57,13 +57,13 @@ use crate::wait::{TryLimit, Wait};
 /// ```
 ///
 /// **How long the others wait.** With a schedule, until its next time. With a period, for as long
-/// as the work takes. A duration as the [`wait`](Once::wait), of the job or of its client, replaces
-/// that. If you spawn a caller in each period, limit it to the period, so that callers do not pile
-/// up while the job fails.
+/// as the work takes. Setting a duration as the [`wait`](Once::wait), on the job or on its client,
+/// overrides that. If you spawn a caller in each period, limit its wait to the period, so that
+/// callers do not pile up while the job fails.
 ///
 /// **When a job with a period is due.** It is due one period after the caller of its last run
-/// arrived. No clock has to be right. All callers must use the same period: the shortest gap
-/// between two planned runs.
+/// arrived. This does not depend on any clock being correct. All callers must use the same period:
+/// the shortest gap between two planned runs.
 ///
 /// A scheduler may call a little early: after a random delay, or on the day when clocks go forward.
 /// So that such a call is not skipped, a job that is called rarely is due sooner. For a daily job:
@@ -90,7 +90,7 @@ pub struct Once {
     cadence: Cadence,
     at_most_once: bool,
     runs_if_unknown: Option<bool>,
-    /// For the notes. Empty for a job with a period.
+    /// The schedule as it appears in the notes. Empty for a job with a period.
     schedule_text: Arc<str>,
 }
 
@@ -100,16 +100,16 @@ enum Cadence {
     Period(Duration),
     #[cfg(feature = "schedule")]
     Schedule(Result<Arc<schedule::Schedule>, InvalidOption>),
-    /// At one time of a schedule: that of a call that has arrived.
+    /// One fixed time of a schedule: the time that a particular call belongs to.
     Time(ScheduledTime),
 }
 
 /// # Jobs with a period
 impl Redsync {
-    /// The job called `name`, which runs once in each `period`: whole seconds, from 1 s to 1,000
-    /// days.
+    /// Returns the job called `name`, which runs once in each `period`: whole seconds, from 1 s to
+    /// 1,000 days.
     ///
-    /// The job runs under the lock of the same name. A wrong name or period is an error when the
+    /// The job runs under the lock of the same name. An invalid name or period is an error when the
     /// job first begins.
     pub fn once(&self, name: impl AsRef<str>, period: Duration) -> Once {
         Once::new(self.mutex(name), Cadence::Period(period))
@@ -156,6 +156,7 @@ impl Once {
         let Some(turn) = self.begin().await? else {
             return Ok(None);
         };
+
         let output = turn.run(work).await?;
         turn.end(output.is_ok()).await;
         Ok(Some(output))
@@ -179,6 +180,7 @@ impl Once {
         let Some(Turn { guard, record }) = self.begin().await? else {
             return Ok(None);
         };
+
         let (guard, output) = guard.run_on_thread(work).await?;
         Turn { guard, record }.end(output.is_ok()).await;
         Ok(Some(output))
@@ -222,29 +224,33 @@ impl Once {
     /// Calls the job, and waits for its lock if it may be due. Also returns what is left of the
     /// caller's limit.
     async fn call_and_lock(&self) -> Result<Option<(JobCall, Guard, TryLimit)>, Error> {
-        let (clock, wait) = (&*self.mutex.redsync.engine.clock, &self.mutex.options.wait);
+        let clock = &*self.mutex.redsync.engine.clock;
+        let wait = &self.mutex.options.wait;
         let began = clock.now();
         let Some(call) = self.call().await? else {
             return Ok(None);
         };
-        let next = call
+
+        // Without a limit of its own, the caller waits until the next scheduled time.
+        let deadline = call
             .job
             .time_until_next()
             .filter(|_| wait.is_unbounded())
             .map(|left| clock.now() + left);
         let guard = match timeout_at(
             clock,
-            next,
+            deadline,
             self.mutex.lock_with(self.lock().settings()?, Some(began)),
         )
         .await
         {
             Some(guard) => guard?,
             None if call.is_done().await.unwrap_or(false) => return Ok(None),
-            // The error names the holder.
+            // Try once more, so that the error names the holder.
             None => self.lock().wait(Wait::tries(1)).lock().await?,
         };
-        // A caller that waits out the nodes' doubt may end a second after its limit.
+
+        // A caller that waits until the nodes can decide may end a second after its limit.
         let limit = if call.arrival.has_waited_out_doubt {
             TryLimit::None
         } else {
@@ -256,7 +262,7 @@ impl Once {
 
 /// # Checking whether it has run
 impl Once {
-    /// True if the job has run, and is not due again. It takes no lock, and changes nothing.
+    /// Returns true if the job has run and is not due again. It takes no lock, and changes nothing.
     ///
     /// # Errors
     ///
@@ -266,10 +272,8 @@ impl Once {
     ///
     /// May be dropped at any point.
     pub async fn is_done(&self) -> Result<bool, Error> {
-        Ok(matches!(
-            self.records()?.query(None).await?,
-            JobStatus::Done(_)
-        ))
+        let status = self.records()?.query(None).await?;
+        Ok(matches!(status, JobStatus::Done(_)))
     }
 
     /// Returns the last run, if it keeps the job from being due. It takes no lock, and changes
@@ -301,8 +305,8 @@ impl Once {
         }
     }
 
-    /// What to do if no majority of nodes can say whether the job has run, because they lost their
-    /// data: run it, or skip it.
+    /// Sets what to do if no majority of nodes can say whether the job has run, because they lost
+    /// their data: run it, or skip it.
     ///
     /// A job with a schedule is in doubt if the nodes started after its time, or less than five
     /// minutes before it. By default it then runs, or with [`at_most_once`](Once::at_most_once)
@@ -322,7 +326,7 @@ impl Once {
         }
     }
 
-    /// The same job with `options` in place of all options of its lock.
+    /// Replaces all options of the job's lock with `options`.
     ///
     /// [`hold_at_least`](LockOptions::hold_at_least) does nothing here, because each caller that
     /// skips the job would hold the lock.
@@ -336,8 +340,8 @@ option_methods!([] Once, mutex.options);
 
 /// # For a caller that takes the job's lock itself
 impl Once {
-    /// The first half of [`begin`](Once::begin), for a caller that takes the job's lock itself.
-    /// Returns `None` if the job has run.
+    /// Performs the first half of [`begin`](Once::begin), for a caller that takes the job's lock
+    /// itself. Returns `None` if the job has run.
     ///
     /// # Errors
     ///
@@ -355,7 +359,11 @@ impl Once {
             is_called: None,
             has_waited_out_doubt: false,
         };
+
         let mut queried = records.query_once(None).await;
+
+        // This machine's clock may be slightly ahead of the nodes' clocks. Wait for them to catch
+        // up.
         if let Err(Undecided {
             error,
             early_by: Some(early_by),
@@ -365,14 +373,17 @@ impl Once {
             records.wait_for_clocks(early_by).await.ok_or(error)?;
             queried = records.query_once(None).await;
         }
+
+        // Nodes that lost their data cannot decide yet. Continue only if waiting can help.
         if let Err(Undecided {
             wait: Some(wait), ..
         }) = queried
         {
-            if let Some(end) = records.end_of_doubt(wait) {
+            if let Some(end) = records.decidable_at(wait) {
                 // Treats the caller as arriving at the moment when the nodes can decide.
-                (arrival.at, arrival.has_waited_out_doubt) = (end, true);
-            } else if records.in_time(self.is_idle(&records)).await == Some(true) {
+                arrival.at = end;
+                arrival.has_waited_out_doubt = true;
+            } else if records.within_limit(self.is_idle(&records)).await == Some(true) {
                 // A holder may have recorded a run and released the lock since the first query.
                 queried = match records.query_once(None).await {
                     Err(Undecided {
@@ -384,16 +395,19 @@ impl Once {
                 };
             }
         }
-        let mut came_in = None;
+
         // If the nodes cannot decide yet, the caller queries them again under the lock.
+        let mut came_in = None;
         match queried {
             Ok(status) => {
                 // If this fails, the job may be due early.
-                records.in_time(records.record_call(&status)).await;
+                records.within_limit(records.record_call(&status)).await;
+
                 let Some(due) = records.if_due(&status) else {
                     return Ok(None);
                 };
-                (came_in, arrival.is_called) = (Some(due.time), Some(due.is_called));
+                came_in = Some(due.time);
+                arrival.is_called = Some(due.is_called);
             }
             Err(Undecided { error, .. })
                 if records.engine.time_until(records.limit.end()).is_zero() =>
@@ -402,6 +416,7 @@ impl Once {
             }
             Err(_) => {}
         }
+
         Ok(Some(JobCall {
             job,
             arrival,
@@ -409,7 +424,7 @@ impl Once {
         }))
     }
 
-    /// True if the job's lock is free, so that no holder is about to record a run.
+    /// Returns true if the job's lock is free, so that no holder is about to record a run.
     async fn is_idle(&self, records: &RunRecords) -> bool {
         let inspection = self.mutex.redsync.inspect(&records.job).await;
         inspection.is_ok_and(|inspection| matches!(inspection.state(), LockState::Free))
@@ -431,8 +446,10 @@ impl Once {
     pub async fn scheduled(&self) -> Result<Option<Duration>, Error> {
         let records = self.records()?;
         let status = records.query(None).await?;
+
         // If this fails, the job may be due early.
-        records.in_time(records.record_call(&status)).await;
+        records.within_limit(records.record_call(&status)).await;
+
         Ok(if let JobStatus::Due(due) = status {
             Some(due.time)
         } else {
@@ -451,7 +468,7 @@ impl Once {
     ///
     /// # Errors
     ///
-    /// As [`begin`](Once::begin), and [`Error::InvalidOption`] if `guard` is of another lock.
+    /// As [`begin`](Once::begin), and [`Error::InvalidOption`] if `guard` belongs to another lock.
     ///
     /// # Cancel safety
     ///
@@ -466,15 +483,13 @@ impl Once {
             is_called: None,
             has_waited_out_doubt: false,
         };
-        let waited = self
-            .mutex
-            .redsync
-            .engine
-            .clock
-            .now()
-            .saturating_since(arrival.at);
+
+        let clock = &self.mutex.redsync.engine.clock;
+        let waited = clock.now().saturating_since(arrival.at);
+
         let job =
             self.for_call_at(came_in.unwrap_or_else(|| self.wall_clock().saturating_sub(waited)))?;
+
         job.turn(guard, came_in, arrival, TryLimit::None).await
     }
 }
@@ -490,6 +505,7 @@ impl Once {
         }
     }
 
+    /// Checks under `guard` that the job is still due, and starts the caller's turn if so.
     async fn turn(
         &self,
         guard: Guard,
@@ -499,15 +515,18 @@ impl Once {
     ) -> Result<Option<Turn>, Error> {
         let mut records = self.records()?;
         records.limit = limit;
+
         if *guard.name() != records.job {
             let reason = format!("it is of lock {:?}, not {:?}", guard.name(), records.job);
             return Err(InvalidOption::new("guard", reason).into());
         }
+
         let Some(due) = records.if_due(&records.query(Some(arrival)).await?) else {
             // The next waiter reads the records itself. If the release fails, the lock expires.
             let _ = guard.unlock().await;
             return Ok(None);
         };
+
         // A run counts from the caller's arrival, not from its turn. Otherwise a late start could
         // make the next period skip its run.
         let began = arrival.at.min(records.engine.clock.now());
@@ -515,9 +534,11 @@ impl Once {
         if self.at_most_once {
             records.write(began).await?;
         }
+
         // SAFETY RULE (protocol §12): the job starts only while its caller holds the lock.
         // Otherwise another caller may have run it.
         guard.lost().check()?;
+
         let recorded_until = self.at_most_once.then(|| match records.rule {
             Rule::Period(period) => began + period.length(),
             Rule::Time(_) => began + Duration::MAX,
@@ -529,6 +550,7 @@ impl Once {
         if guess.is_some() {
             events::job_in_doubt(&records.job, true);
         }
+
         Ok(Some(Turn {
             guard,
             record: PendingRecord {
@@ -542,8 +564,8 @@ impl Once {
         }))
     }
 
-    /// Notes the start of an attempt under `guard`, and returns its log. `None` for a job with a
-    /// period.
+    /// Notes the start of an attempt under `guard`, and returns its log. Returns `None` for a job
+    /// with a period.
     async fn note_start(&self, records: &RunRecords, guard: &Guard) -> Option<AttemptLog> {
         let Rule::Time(time) = records.rule else {
             return None;
@@ -564,10 +586,11 @@ impl Once {
                 .tasks
                 .run(async move { log.started(&schedule).await });
         }
+
         Some(log)
     }
 
-    /// The job's lock.
+    /// Returns the job's lock, without `hold_at_least`.
     fn lock(&self) -> Mutex {
         let mut mutex = self.mutex.clone();
         mutex.options.hold_at_least = None;
@@ -575,7 +598,7 @@ impl Once {
     }
 
     fn records(&self) -> Result<RunRecords, Error> {
-        RunRecords::of(
+        RunRecords::new(
             &self.lock(),
             self.rule_at(self.wall_clock())?,
             self.at_most_once,
@@ -583,19 +606,19 @@ impl Once {
         )
     }
 
-    /// The same job, whose calls all belong to the scheduled time that a call belongs to now. For
-    /// the command.
+    /// Returns a copy of the job that is pinned to the scheduled time that a call belongs to now.
+    /// For the command.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidOption`] for a wrong schedule or period.
+    /// [`Error::InvalidOption`] for an invalid schedule or period.
     #[doc(hidden)]
     pub fn for_this_call(&self) -> Result<Self, Error> {
         self.for_call_at(self.wall_clock())
     }
 
-    /// For the result of [`for_this_call`](Self::for_this_call): how long until the next scheduled
-    /// time.
+    /// Returns how long until the next scheduled time, if this job came from
+    /// [`for_this_call`](Self::for_this_call).
     #[doc(hidden)]
     pub fn time_until_next(&self) -> Option<Duration> {
         let Cadence::Time(time) = self.cadence else {
@@ -604,7 +627,7 @@ impl Once {
         Some(Duration::from_secs(time.until).saturating_sub(self.wall_clock()))
     }
 
-    /// For the result of [`for_this_call`](Self::for_this_call): its scheduled time.
+    /// Returns the scheduled time, if this job came from [`for_this_call`](Self::for_this_call).
     #[doc(hidden)]
     pub const fn time_of_call(&self) -> Option<Duration> {
         let Cadence::Time(time) = &self.cadence else {
@@ -613,6 +636,8 @@ impl Once {
         Some(Duration::from_secs(time.time))
     }
 
+    /// Returns a copy of the job that is pinned to the scheduled time of a call at `now`. A job
+    /// with a period is unchanged.
     fn for_call_at(&self, now: Duration) -> Result<Self, Error> {
         Ok(match self.rule_at(now)? {
             Rule::Period(_) => self.clone(),
@@ -641,7 +666,7 @@ impl Once {
     }
 }
 
-/// A call of a job that may be due: what [`Once::call`] returns. It remembers when the caller
+/// A call of a job that may be due, returned by [`Once::call`]. It remembers when the caller
 /// arrived.
 ///
 /// Only a caller that takes the job's lock itself needs it. Others use [`Once::run`] or
@@ -655,8 +680,8 @@ pub struct JobCall {
 }
 
 impl JobCall {
-    /// The second half of [`Once::begin`], under the job's lock. Returns `None`, and releases the
-    /// lock, if the job has run meanwhile.
+    /// Performs the second half of [`Once::begin`], under the job's lock. Returns `None`, and
+    /// releases the lock, if the job has run meanwhile.
     ///
     /// # Errors
     ///
@@ -675,7 +700,7 @@ impl JobCall {
             .await
     }
 
-    /// True if a run is recorded that makes this call needless. It takes no lock, and changes
+    /// Returns true if a recorded run makes this call unnecessary. It takes no lock, and changes
     /// nothing.
     ///
     /// # Errors
@@ -687,14 +712,12 @@ impl JobCall {
     /// May be dropped at any point.
     pub async fn is_done(&self) -> Result<bool, Error> {
         let queried = self.job.records()?.query_once(Some(self.arrival)).await;
-        Ok(matches!(
-            queried.map_err(|undecided| undecided.error)?,
-            JobStatus::Done(_)
-        ))
+        let status = queried.map_err(|undecided| undecided.error)?;
+        Ok(matches!(status, JobStatus::Done(_)))
     }
 
-    /// A copy, for a query on another thread. The type is not `Clone`, because a call may begin
-    /// only once.
+    /// Returns a copy, for a query on another thread. The type is not `Clone`, because a call may
+    /// begin only once.
     #[cfg(feature = "blocking")]
     pub(crate) fn copy(&self) -> Self {
         Self {
@@ -705,7 +728,7 @@ impl JobCall {
     }
 }
 
-/// The right to do one run of a job: what [`Once::begin`] returns.
+/// The right to do one run of a job, returned by [`Once::begin`].
 ///
 /// It holds the job's lock. If it is dropped without [`finish`](Turn::finish), the job is not done,
 /// and the next caller gets the turn. For a job with a schedule, operators then see a
@@ -755,8 +778,8 @@ impl Turn {
         released
     }
 
-    /// The reason in the note of work that returned an error. The error's own text may contain
-    /// secrets.
+    /// The failure reason that is noted when the work returns an error. The error's own text may
+    /// contain secrets.
     const ERROR: &str = "it returned an error";
 
     /// Releases the lock after work that has failed.
@@ -764,6 +787,7 @@ impl Turn {
         let Some(log) = &self.record.log else {
             return self.guard.unlock().await;
         };
+
         let (released, ()) = tokio::join!(self.guard.unlock(), log.failed(None, reason));
         released
     }
@@ -783,14 +807,17 @@ impl Turn {
             events::job_failed(self.guard.name());
             self.fail(Self::ERROR).await
         };
-        _ = ended.inspect_err(events::done_unreleased);
+
+        if let Err(error) = ended {
+            events::done_unreleased(&error);
+        }
     }
 }
 
 /// # About this run
 impl Turn {
-    /// The scheduled time of this run, as the time since 1970 in UTC. With a schedule, it is the
-    /// run's id.
+    /// Returns the scheduled time of this run, as the time since 1970 in UTC. With a schedule, it
+    /// is the run's id.
     ///
     /// With a period, it is the caller's arrival, rounded down to a multiple of the period. A
     /// caller that is slightly early, by up to 1/11 of the period, gets the next multiple instead.
@@ -803,13 +830,13 @@ impl Turn {
         self.record.scheduled
     }
 
-    /// Why the caller has the turn although the job may have run. `None` if the nodes know that it
-    /// is due.
+    /// Returns why the caller got the turn although the job may have run, or `None` if the nodes
+    /// know that it is due.
     pub const fn guess(&self) -> Option<Guess> {
         self.record.guess
     }
 
-    /// The lock that the job runs under.
+    /// Returns the lock that the job runs under.
     pub const fn guard(&self) -> &Guard {
         &self.guard
     }
@@ -822,11 +849,11 @@ impl Turn {
         self.guard
     }
 
-    /// Takes the turn apart: its lock, and a future that records the job as done. So the lock can
+    /// Splits the turn into its lock and a future that records the job as done. So the lock can
     /// move into [`Guards`](crate::Guards), for example.
     ///
-    /// Await the future after the work and before you release the lock. It has the errors and the
-    /// cancel safety of [`finish`](Turn::finish). If you drop it, nothing is recorded.
+    /// Await the future after the work and before you release the lock. It has the same errors and
+    /// cancel safety as [`finish`](Turn::finish). If you drop it, nothing is recorded.
     pub fn split(self) -> (Guard, impl Future<Output = Result<(), Error>> + Send) {
         let Self { guard, record } = self;
         (guard, record.write_and_note())
@@ -880,6 +907,7 @@ impl PendingRecord {
     /// Notes in the background that the attempt has failed, because `guard` was lost.
     pub(crate) fn note_loss(&self, guard: &Guard, lost: &Lost) {
         let Some(log) = self.log.clone() else { return };
+
         let reason = format!("its lock was lost: {}", guard.state.reason_for(lost).text());
         self.records
             .engine
@@ -887,7 +915,8 @@ impl PendingRecord {
             .run(async move { log.failed(None, &reason).await });
     }
 
-    /// Records the job after the work.
+    /// Records the job after the work, unless a record from before the work still keeps it from
+    /// being due.
     pub(crate) async fn write(&self) -> Result<(), Error> {
         match self.recorded_until {
             Some(end) if self.records.engine.clock.now() < end => Ok(()),

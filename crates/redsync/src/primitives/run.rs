@@ -1,4 +1,7 @@
-//! Acquiring, working and releasing in one call, for several locks and for semaphores.
+//! The `run` methods of `LockAll` and `Semaphore`, which acquire, work and release in one call.
+//!
+//! Each one acquires `Guards` and lets them run the work. The fenced forms also pass the fences to
+//! the work.
 
 use std::collections::BTreeMap;
 
@@ -75,7 +78,7 @@ impl LockAll {
 
 /// # Running work with fences
 impl LockAll<Fence> {
-    /// As `run` of locks without fences, but passes the work the fence of each lock, by the lock's
+    /// Works like the unfenced `run`, but passes each lock's fence to the work, keyed by the lock's
     /// name.
     ///
     /// ```
@@ -111,7 +114,7 @@ impl LockAll<Fence> {
             .await
     }
 
-    /// As `try_run` of locks without fences, but passes the work the fence of each lock, by the
+    /// Works like the unfenced `try_run`, but passes each lock's fence to the work, keyed by the
     /// lock's name.
     ///
     /// # Errors
@@ -129,6 +132,7 @@ impl LockAll<Fence> {
         let Some(guards) = self.try_lock().await? else {
             return Ok(None);
         };
+
         let fences = guards.fences();
         guards
             .run_and_release(async move { work(fences).await })
@@ -136,7 +140,7 @@ impl LockAll<Fence> {
             .map(Some)
     }
 
-    /// As `run_blocking` of locks without fences, but also passes the work the fence of each lock,
+    /// Works like the unfenced `run_blocking`, but also passes each lock's fence to the work, keyed
     /// by the lock's name.
     ///
     /// # Errors
@@ -234,7 +238,7 @@ impl Semaphore {
 
 /// # Running work with a fence
 impl Semaphore<Fence> {
-    /// As `run` of a semaphore without fences, but passes the work its slot and that slot's fence:
+    /// Works like the unfenced `run`, but passes the slot and its fence to the work:
     /// `run(|slot, fence| async move { … })`.
     ///
     /// # Errors
@@ -255,8 +259,7 @@ impl Semaphore<Fence> {
             .await
     }
 
-    /// As `try_run` of a semaphore without fences, but passes the work its slot and that slot's
-    /// fence.
+    /// Works like the unfenced `try_run`, but passes the slot and its fence to the work.
     ///
     /// # Errors
     ///
@@ -273,6 +276,7 @@ impl Semaphore<Fence> {
         let Some(permit) = self.try_acquire().await? else {
             return Ok(None);
         };
+
         let (slot, fence, guards) = permit.into_parts()?;
         guards
             .run_and_release(async move { work(slot, fence).await })
@@ -280,8 +284,7 @@ impl Semaphore<Fence> {
             .map(Some)
     }
 
-    /// As `run_blocking` of a semaphore without fences, but also passes the work its slot and that
-    /// slot's fence.
+    /// Works like the unfenced `run_blocking`, but also passes the slot and its fence to the work.
     ///
     /// # Errors
     ///
@@ -304,12 +307,10 @@ impl Semaphore<Fence> {
 }
 
 impl Permit<Fence> {
-    /// Takes a permit of one slot apart.
+    /// Splits a permit of one slot into the slot's number, its fence and its guards.
     fn into_parts(self) -> Result<(u32, Fence, Guards<Fence>), Error> {
-        Ok((
-            self.slot(),
-            self.guards().first_fence()?,
-            self.into_guards(),
-        ))
+        let slot = self.slot();
+        let fence = self.guards().first_fence()?;
+        Ok((slot, fence, self.into_guards()))
     }
 }

@@ -3,8 +3,8 @@
 //! Each permit is a *slot*, an exclusive lock of its own. So ordinary guards handle renewal, loss
 //! and release.
 //!
-//! This file has the public types. `acquire` gets free slots for a caller, and `capacity` makes all
-//! callers agree on the number of slots.
+//! This file defines the public types. `acquire` gets free slots for a caller, and `capacity` makes
+//! all callers agree on the number of slots.
 
 mod acquire;
 mod capacity;
@@ -22,8 +22,8 @@ use crate::primitives::guards::Guards;
 use crate::protocol::{Fence, Slots};
 use crate::redsync::Redsync;
 
-/// A semaphore by name: what [`Redsync::semaphore`](crate::Redsync::semaphore) returns. It lets one
-/// caller work for each of its slots.
+/// A named semaphore, returned by [`Redsync::semaphore`](crate::Redsync::semaphore). Each of its
+/// slots lets one caller work.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -38,8 +38,8 @@ use crate::redsync::Redsync;
 /// callers may use at once, such as a slow service or a licence for three seats. To protect data,
 /// use a [`Mutex`].
 ///
-/// **Slots.** There are 1 to 256. Each permit is one of them, and no two callers have the same one
-/// at a time. A permit [has a number](Permit::slot), from 0 on: use it to choose a port, a
+/// **Slots.** There are 1 to 256. Each permit is one of them, and no two callers hold the same one
+/// at a time. A permit [has a number](Permit::slot), starting at 0: use it to choose a port, a
 /// directory or an account. A waiter enters the queue of every slot, so it costs the nodes one
 /// request for each slot.
 ///
@@ -70,10 +70,11 @@ pub struct Semaphore<F = ()> {
 
 /// # Semaphores
 impl Redsync {
-    /// The semaphore called `name`, with 1 to 256 `slots`: the number of callers that can work at a
-    /// time. The name is as in [`mutex`](Redsync::mutex).
+    /// Returns the semaphore called `name`, with 1 to 256 `slots`: the number of callers that can
+    /// work at a time. The name is as in [`mutex`](Redsync::mutex).
     ///
-    /// This sends no request. A wrong name or number is an error when a permit is first acquired.
+    /// This sends no request. An invalid name or number is an error when a permit is first
+    /// acquired.
     pub fn semaphore(&self, name: impl AsRef<str>, slots: u32) -> Semaphore {
         Semaphore {
             mutex: self.mutex(name),
@@ -88,8 +89,8 @@ impl<F: MaybeFence> Semaphore<F> {
     /// Waits for a permit. If all slots are free, this takes one round trip, and up to three if
     /// some are taken.
     ///
-    /// A caller that has all permits itself waits for ever, unless [`wait`](Semaphore::wait) sets a
-    /// limit.
+    /// A caller that already holds all permits waits forever, unless [`wait`](Semaphore::wait) sets
+    /// a limit.
     ///
     /// # Errors
     ///
@@ -99,7 +100,7 @@ impl<F: MaybeFence> Semaphore<F> {
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The background then leaves the queues, and releases what the
+    /// May be dropped at any point. A background task then leaves the queues, and releases what the
     /// nodes have granted.
     pub async fn acquire(&self) -> Result<Permit<F>, Error> {
         self.acquire_many(1).await
@@ -117,7 +118,7 @@ impl<F: MaybeFence> Semaphore<F> {
     ///
     /// As [`try_acquire`](Semaphore::try_acquire).
     pub async fn acquire_now(&self) -> Result<Permit<F>, Error> {
-        Permit::of(self.begin(1)?.try_acquire().await?)
+        Permit::new(self.begin(1)?.try_acquire().await?)
     }
 
     /// Acquires a permit if a slot is free, without waiting. Returns `None` if all are taken.
@@ -131,7 +132,7 @@ impl<F: MaybeFence> Semaphore<F> {
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The background releases what the nodes have granted.
+    /// May be dropped at any point. A background task releases what the nodes have granted.
     pub async fn try_acquire(&self) -> Result<Option<Permit<F>>, Error> {
         self.try_acquire_many(1).await
     }
@@ -148,7 +149,7 @@ impl<F: MaybeFence> Semaphore<F> {
     ///
     /// As [`acquire`](Semaphore::acquire).
     pub async fn acquire_many(&self, permits: u32) -> Result<Permit<F>, Error> {
-        Permit::of(self.begin(permits)?.acquire().await?)
+        Permit::new(self.begin(permits)?.acquire().await?)
     }
 
     /// Acquires `permits` permits if that many slots are free, without waiting. Returns `None` if
@@ -163,7 +164,7 @@ impl<F: MaybeFence> Semaphore<F> {
     /// As [`try_acquire`](Semaphore::try_acquire).
     pub async fn try_acquire_many(&self, permits: u32) -> Result<Option<Permit<F>>, Error> {
         match self.begin(permits)?.try_acquire().await {
-            Ok(held) => Permit::of(held).map(Some),
+            Ok(held) => Permit::new(held).map(Some),
             Err(Error::Taken { .. }) => Ok(None),
             Err(error) => Err(error),
         }
@@ -188,7 +189,7 @@ impl<F: MaybeFence> Semaphore<F> {
     /// The count is a snapshot, for dashboards and logs. To decide whether work may start, call
     /// [`try_acquire`](Semaphore::try_acquire) instead.
     ///
-    /// A slot counts if one caller has it on a majority of the nodes. That includes a crashed
+    /// A slot counts if one caller holds it on a majority of the nodes. That includes a crashed
     /// holder until its expiry, and a caller of [`acquire_many`](Semaphore::acquire_many) that
     /// waits for further slots. If other callers use the semaphore with another number of slots,
     /// their slots are counted.
@@ -198,7 +199,7 @@ impl<F: MaybeFence> Semaphore<F> {
     /// # Errors
     ///
     /// * [`Error::NoQuorum`] if too few nodes answer.
-    /// * [`Error::InvalidOption`] for a wrong name, option or number of slots.
+    /// * [`Error::InvalidOption`] for an invalid name, option or number of slots.
     /// * [`Error::Runtime`] outside a tokio runtime.
     ///
     /// # Cancel safety
@@ -215,7 +216,7 @@ impl<F: MaybeFence> Semaphore<F> {
 
 /// # Fencing
 impl Semaphore {
-    /// The same semaphore, with a [`Fence`] for each slot that a permit has; see [`Mutex::fenced`].
+    /// Adds a [`Fence`] to each slot of a permit; see [`Mutex::fenced`].
     ///
     /// **A fence orders the holders of one slot only.** The fences of two slots say nothing about
     /// each other. So a resource must compare them for each slot, by the pair of
@@ -239,7 +240,7 @@ option_methods!([F] Semaphore<F>, mutex.options);
 
 /// # All options at once
 impl<F: MaybeFence> Semaphore<F> {
-    /// The same semaphore with `options` in place of all its options.
+    /// Replaces all options of the semaphore with `options`.
     #[must_use]
     pub fn with(self, options: LockOptions) -> Self {
         Self {
@@ -250,7 +251,7 @@ impl<F: MaybeFence> Semaphore<F> {
 }
 
 impl<F: MaybeFence> Semaphore<F> {
-    /// The same semaphore, for a `caller` that waits outside of the task that acquires the permit.
+    /// Sets a `caller` that waits outside of the task that acquires the permit.
     #[cfg(feature = "blocking")]
     pub(crate) fn for_caller(self, caller: Caller) -> Self {
         Self {
@@ -271,12 +272,12 @@ impl<F: MaybeFence> Semaphore<F> {
 #[derive(Debug)]
 #[must_use = "a permit that is dropped ends"]
 pub struct Permit<F = ()> {
-    /// One for each slot, in the order of their numbers. Never empty.
+    /// One for each slot, sorted by slot number. Never empty.
     guards: Guards<F>,
 }
 
 impl<F: MaybeFence> Permit<F> {
-    fn of(held: Guards) -> Result<Self, Error> {
+    fn new(held: Guards) -> Result<Self, Error> {
         Ok(Self {
             guards: held.fenced()?,
         })
@@ -315,13 +316,13 @@ impl<F> Permit<F> {
 
 /// # Slots
 impl<F> Permit<F> {
-    /// The number of the slot, from 0 to one less than the number of slots. No other valid permit
-    /// has it. If this permit has several slots, this is the lowest.
+    /// Returns the slot's number, from 0 to one less than the number of slots. No other valid
+    /// permit holds it. If this permit holds several slots, this is the lowest.
     pub fn slot(&self) -> u32 {
         self.slots().next().unwrap_or_default()
     }
 
-    /// The numbers of all slots that this permit has, from the lowest on.
+    /// Returns the numbers of all slots that this permit holds, in ascending order.
     pub fn slots(&self) -> impl Iterator<Item = u32> {
         self.guards
             .iter()
@@ -331,7 +332,7 @@ impl<F> Permit<F> {
 
 /// # Fencing
 impl Permit<Fence> {
-    /// The fence of each slot, with the slot's number: `(slot, fence)`. It orders the holders of
+    /// Returns each slot's number and fence, as `(slot, fence)`. A fence orders the holders of
     /// **that slot only**; see [`Semaphore::fenced`].
     pub fn fences(&self) -> impl Iterator<Item = (u32, Fence)> {
         let fence = |guard: &Guard<Fence>| Some((guard.name().slot_number()?, guard.fence()));
@@ -341,7 +342,7 @@ impl Permit<Fence> {
 
 /// # The locks of the slots
 impl<F> Permit<F> {
-    /// The locks behind the permit, one for each slot. They show when the permit [is
+    /// Returns the locks behind the permit, one for each slot. They show when the permit [is
     /// lost](Guards::lost), and how long it [lasts](Guards::remaining).
     pub const fn guards(&self) -> &Guards<F> {
         &self.guards

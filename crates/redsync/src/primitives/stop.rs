@@ -1,11 +1,14 @@
 //! A program's stop signal, as a flag that a loop and its work can both wait for.
+//!
+//! The signal is a future, which only one task can await. A relay awaits it and sets a watch
+//! channel, which any number of clones can observe.
 
 use std::convert::Infallible;
 use std::future::pending;
 
 use tokio::sync::watch;
 
-/// The default is never requested.
+/// A stop flag. The default one is never set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stop(Option<watch::Receiver<bool>>);
 
@@ -13,19 +16,23 @@ impl Stop {
     /// Returns the flag, and the future that sets it when `signal` completes. That future never
     /// ends.
     pub(crate) fn after(signal: impl Future) -> (Self, impl Future<Output = Infallible>) {
-        let (set, flag) = watch::channel(false);
+        let (sender, flag) = watch::channel(false);
         let relay = async move {
             drop(signal.await);
-            set.send_replace(true);
+            sender.send_replace(true);
             pending().await
         };
+
         (Self(Some(flag)), relay)
     }
 
+    /// Completes once the flag is set.
     pub(crate) async fn requested(&self) {
         let Some(mut flag) = self.0.clone() else {
             return pending().await;
         };
+
+        // If the relay was dropped before the signal came, the flag will never be set.
         if flag.wait_for(|is_set| *is_set).await.is_err() {
             pending::<()>().await;
         }

@@ -6,12 +6,13 @@ pub(crate) use super::unix::posix::*;
 pub(crate) use super::unix::*;
 use crate::protocol::Instant;
 
-/// Stops during a suspend. FreeBSD's `CLOCK_BOOTTIME` is another name for it.
+/// Reads a clock that stops during a suspend. FreeBSD's `CLOCK_BOOTTIME` is another name for it.
 pub(crate) fn now() -> Instant {
     read_clock(ClockId::Monotonic)
 }
 
-/// The kernel draws 16 random bytes once for each boot, and shows the same ones in all jails.
+/// Reads the boot id: 16 random bytes that the kernel generates once for each boot, and that are
+/// the same in all jails.
 #[cfg(feature = "sqlite")]
 pub(crate) fn boot() -> Result<super::Boot, crate::node::NodeFault> {
     use sysctl::{Ctl, CtlValue, Sysctl};
@@ -33,7 +34,8 @@ pub(crate) fn boot() -> Result<super::Boot, crate::node::NodeFault> {
     }
 }
 
-/// Jails and `security.bsd.see_other_uids` hide processes, which then look ended.
+/// Returns `None`, because jails and `security.bsd.see_other_uids` hide processes, which then seem
+/// to have ended.
 pub(crate) fn pid_namespace() -> Option<i64> {
     None
 }

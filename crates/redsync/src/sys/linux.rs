@@ -31,15 +31,14 @@ pub(crate) fn coarse_now() -> Instant {
     read_clock(ClockId::MonotonicCoarse)
 }
 
-/// If its time comes during a suspend, it fires at the resume; see timerfd_create(2).
+/// A timer descriptor. If its deadline passes during a suspend, it fires at the resume; see
+/// timerfd_create(2).
 pub(crate) struct Timer(OwnedFd);
 
 impl Timer {
     pub(crate) fn new() -> io::Result<Self> {
-        Ok(Self(timerfd_create(
-            TimerfdClockId::Boottime,
-            TimerfdFlags::CLOEXEC,
-        )?))
+        let fd = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?;
+        Ok(Self(fd))
     }
 
     pub(crate) fn set(&self, deadline: Instant) {
@@ -57,6 +56,7 @@ impl Timer {
             it_interval: never_again,
             it_value: time,
         };
+
         // Fails only for an invalid time.
         let _ = timerfd_settime(&self.0, TimerfdTimerFlags::ABSTIME, &once);
     }
@@ -70,31 +70,35 @@ impl Timer {
 #[cfg(feature = "sqlite")]
 pub(crate) fn boot() -> Result<super::Boot, NodeFault> {
     const FILE: &str = "/proc/sys/kernel/random/boot_id";
+
     let id = std::fs::read_to_string(FILE).map_err(|error| {
-            let is_hidden = Path::new("/proc/self").exists() && !Path::new("/proc/sys").exists();
-            let why = match is_hidden {
-                true => ": systemd's ProcSubset=pid (the mount option subset=pid) hides it; set ProcSubset=all, or use Redis nodes",
-                false => "",
-            };
-            no_boot_id(FILE, why).with_source(error)
-        })?;
+        let is_hidden = Path::new("/proc/self").exists() && !Path::new("/proc/sys").exists();
+        let why = if is_hidden {
+            ": systemd's ProcSubset=pid (the mount option subset=pid) hides it; set ProcSubset=all, or use Redis nodes"
+        } else {
+            ""
+        };
+        no_boot_id(FILE, why).with_source(error)
+    })?;
+
     Ok(super::Boot {
         id: id.trim().to_owned(),
-        is_kernels: is_the_kernels(FILE),
-        ahead: ahead(),
+        is_kernels: is_from_procfs(FILE),
+        ahead: boottime_offset(),
     })
 }
 
-/// False if another file is mounted over this one.
-fn is_the_kernels(file: &str) -> bool {
-    let is_of_proc = rustix::fs::statfs(file).is_ok_and(|found| found.f_type == PROC_SUPER_MAGIC);
+/// Returns true if `file` really comes from procfs, and false if another file is mounted over it.
+fn is_from_procfs(file: &str) -> bool {
+    let is_procfs = rustix::fs::statfs(file).is_ok_and(|found| found.f_type == PROC_SUPER_MAGIC);
     let found = rustix::fs::statx(CWD, file, AtFlags::empty(), StatxFlags::empty());
-    is_of_proc
+    is_procfs
         && !found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
-/// Reads how far a time namespace sets the boot time clock ahead; see time_namespaces(7).
-fn ahead() -> i64 {
+/// Reads how far a time namespace sets the boot time clock ahead, in microseconds; see
+/// time_namespaces(7).
+fn boottime_offset() -> i64 {
     let offsets = std::fs::read_to_string("/proc/self/timens_offsets").unwrap_or_default();
     let boottime = offsets
         .lines()
@@ -114,45 +118,49 @@ pub(crate) fn start_of_this_process() -> Option<i64> {
     let pid = std::process::id();
     // The first thread shows the same time as the process. qemu imitates `self/stat`, with a later
     // time than other processes read.
-    ProcStat::of(&format!("self/task/{pid}"))
-        .filter(|shown| shown.pid == i64::from(pid))
-        .map(|shown| shown.begun)
+    ProcStat::read(&format!("self/task/{pid}"))
+        .filter(|stat| stat.pid == i64::from(pid))
+        .map(|stat| stat.start_time)
 }
 
 pub(crate) fn has_ended(pid: i64, start: Option<i64>) -> bool {
-    let is_shown_ended = |start| {
-        ProcStat::of(&pid.to_string()).is_some_and(|shown| shown.has_ended || shown.begun != start)
+    let is_zombie_or_reused = |start| {
+        ProcStat::read(&pid.to_string())
+            .is_some_and(|stat| stat.has_ended || stat.start_time != start)
     };
-    is_unused(pid) || start.is_some_and(is_shown_ended)
+    is_unused(pid) || start.is_some_and(is_zombie_or_reused)
 }
 
 /// What `/proc/PID/stat` shows about a process.
 struct ProcStat {
     pid: i64,
-    begun: i64,
+    start_time: i64,
     has_ended: bool,
 }
 
 impl ProcStat {
-    fn of(process: &str) -> Option<Self> {
-        Self::read(&std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?)
+    fn read(process: &str) -> Option<Self> {
+        Self::parse(&std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?)
     }
 
-    /// Reads `PID (NAME) STATE …`. Field 20 is the number of threads, field 22 the start time; see
+    /// Parses `PID (NAME) STATE …`. Field 20 is the number of threads, field 22 the start time; see
     /// proc_pid_stat(5).
-    fn read(stat: &str) -> Option<Self> {
+    fn parse(stat: &str) -> Option<Self> {
         let pid = stat.split(' ').next()?.parse().ok()?;
+
         // A name may contain anything, even closing brackets.
         let (_, rest) = stat.rsplit_once(") ")?;
         let mut fields = rest.split(' ');
+
         let state = fields.next()?;
         let threads: u64 = fields.nth(16)?.parse().ok()?;
-        let begun = fields.nth(1)?.parse().ok()?;
+        let start_time = fields.nth(1)?.parse().ok()?;
+
         // The state is also "ended" if the first thread has ended before the others.
         let has_ended = matches!(state, "Z" | "X" | "x") && threads <= 1;
         Some(Self {
             pid,
-            begun,
+            start_time,
             has_ended,
         })
     }
@@ -172,6 +180,7 @@ pub(crate) fn reserve(file: &Path, length: u64) -> io::Result<()> {
     if found.len() >= length && found.blocks() * BLOCK >= length {
         return Ok(());
     }
+
     let file = rustix::fs::open(
         file,
         OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC,
@@ -183,7 +192,8 @@ pub(crate) fn reserve(file: &Path, length: u64) -> io::Result<()> {
     }
 }
 
-/// Changes the mode of the file that was found, and of no file that replaced it since.
+/// Changes the mode of the file that `found` describes. Fails if another file has replaced it
+/// since.
 pub(super) fn change_mode(file: &Path, found: &Metadata, mode: u32) -> io::Result<()> {
     // Closing a descriptor that was opened with O_PATH drops no locks.
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -192,6 +202,7 @@ pub(super) fn change_mode(file: &Path, found: &Metadata, mode: u32) -> io::Resul
     if (opened.dev(), opened.ino()) != (found.dev(), found.ino()) {
         return Err(io::Error::other("another file took its place"));
     }
+
     let link = format!("/proc/self/fd/{}", handle.as_raw_fd());
     Ok(rustix::fs::chmod(link, Mode::from_raw_mode(mode))?)
 }
@@ -241,10 +252,10 @@ mod tests {
             .spawn()
             .expect("sleep is everywhere");
         let pid = i64::from(child.id());
-        let start = ProcStat::of(&pid.to_string()).map(|shown| shown.begun);
+        let start = ProcStat::read(&pid.to_string()).map(|stat| stat.start_time);
         child.kill().unwrap();
-        let patience = std::time::Duration::from_secs(5);
-        redsync_testkit::wait_until("the killed process has ended", patience, || {
+        let timeout = std::time::Duration::from_secs(5);
+        redsync_testkit::wait_until("the killed process has ended", timeout, || {
             has_ended(pid, start)
         });
         child.wait().unwrap();
@@ -253,15 +264,18 @@ mod tests {
     #[test]
     fn the_stat_of_a_process_is_read_whatever_its_name() {
         let stat = "7 (a) Z (b) S 1 7 7 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 3 0 4711 0 0";
-        let shown = ProcStat::read(stat).unwrap();
-        assert_eq!((shown.pid, shown.begun, shown.has_ended), (7, 4711, false));
+        let parsed = ProcStat::parse(stat).unwrap();
+        assert_eq!(
+            (parsed.pid, parsed.start_time, parsed.has_ended),
+            (7, 4711, false)
+        );
         let first_thread_ended = stat.replace(") S ", ") Z ");
-        assert!(!ProcStat::read(&first_thread_ended).unwrap().has_ended);
+        assert!(!ProcStat::parse(&first_thread_ended).unwrap().has_ended);
         assert!(
-            ProcStat::read(&first_thread_ended.replace(" 20 0 3 ", " 20 0 1 "))
+            ProcStat::parse(&first_thread_ended.replace(" 20 0 3 ", " 20 0 1 "))
                 .unwrap()
                 .has_ended
         );
-        assert!(ProcStat::read("").is_none());
+        assert!(ProcStat::parse("").is_none());
     }
 }

@@ -6,8 +6,8 @@ pub(crate) use super::unix::posix::*;
 pub(crate) use super::unix::*;
 use crate::protocol::Instant;
 
-/// `CLOCK_MONOTONIC_RAW` is `mach_continuous_time`. `CLOCK_MONOTONIC` counts sleep too, but it is
-/// the time of day minus that of the boot, and can step back.
+/// Reads `CLOCK_MONOTONIC_RAW`, which is `mach_continuous_time`. `CLOCK_MONOTONIC` counts sleep
+/// too, but it is the time of day minus the boot time, and can step back.
 pub(crate) fn now() -> Instant {
     let time = ClockId::from_raw(nix::libc::CLOCK_MONOTONIC_RAW).now();
     Instant::default()
@@ -16,7 +16,8 @@ pub(crate) fn now() -> Instant {
             .into()
 }
 
-/// `kern.boottime` would not do, because it moves with the time of day.
+/// Reads the boot session's UUID. `kern.boottime` is unsuitable, because it moves with the time of
+/// day.
 #[cfg(feature = "sqlite")]
 pub(crate) fn boot() -> Result<super::Boot, crate::node::NodeFault> {
     use sysctl::{Ctl, Sysctl};
@@ -26,6 +27,7 @@ pub(crate) fn boot() -> Result<super::Boot, crate::node::NodeFault> {
     const NAME: &str = "kern.bootsessionuuid";
     let id = Ctl::new(NAME).and_then(|id| id.value_string());
     let id = id.map_err(|error| no_boot_id(NAME, "").with_source(error))?;
+
     match id.trim_end_matches('\0') {
         "" => Err(no_boot_id(NAME, ": it is empty")),
         id => Ok(super::Boot {

@@ -1,8 +1,8 @@
 //! Everything that differs between operating systems. No other module of the library checks which
 //! system it runs on.
 //!
-//! Each system has a module that provides the items below. `unix` has what all Unixes share, and
-//! `other` serves those without a module of their own.
+//! Each system has a module that provides the items below. `unix` contains what all Unixes share,
+//! and `other` serves those without a module of their own.
 //!
 //! # Time
 //!
@@ -109,8 +109,8 @@ pub(crate) fn call_at_exit(hook: extern "C" fn()) {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Boot {
     pub(crate) id: String,
-    /// True if the kernel promises this id to all its processes. Only then does another id prove a
-    /// reboot by itself.
+    /// True if the kernel guarantees this id to all its processes. Only then is a different id
+    /// enough to prove a reboot.
     pub(crate) is_kernels: bool,
     /// How far a time namespace sets this process's clock ahead, in microseconds.
     pub(crate) ahead: i64,

@@ -1,5 +1,5 @@
-//! Any other Unix, by what POSIX promises. Whether its clock counts suspended time depends on the
-//! system.
+//! Any other Unix, using only what POSIX guarantees. Whether its clock counts suspended time
+//! depends on the system.
 
 use rustix::time::ClockId;
 
@@ -11,7 +11,8 @@ pub(crate) fn now() -> Instant {
     read_clock(ClockId::Monotonic)
 }
 
-/// POSIX has no id for a boot. A lease of an earlier boot counts at most until its end.
+/// Returns an empty id, because POSIX has no boot id. A lease from an earlier boot counts at most
+/// until its end.
 #[cfg(feature = "sqlite")]
 pub(crate) fn boot() -> Result<super::Boot, crate::node::NodeFault> {
     Ok(super::Boot {

@@ -40,11 +40,13 @@ impl Timer {
                     .unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
+
             let left = end.saturating_since((self.now)());
             if left.is_zero() {
                 *deadline = None;
                 return;
             }
+
             (deadline, _) = self
                 .changed
                 .wait_timeout(deadline, left.min(SLICE))
@@ -65,11 +67,12 @@ mod tests {
     use crate::sys::now;
 
     const HOUR: Duration = Duration::from_secs(3_600);
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     /// Waits twice on another thread, and sends the time of each return.
     fn firings(timer: &Arc<Timer>) -> mpsc::Receiver<Instant> {
-        let (timer, (fired, firings)) = (Arc::clone(timer), mpsc::channel());
+        let timer = Arc::clone(timer);
+        let (fired, firings) = mpsc::channel();
         thread::spawn(move || {
             for _ in 0..2 {
                 timer.wait();
@@ -88,11 +91,11 @@ mod tests {
         let deadline = now() + SLICE + SLICE / 2;
         timer.set(deadline);
 
-        assert!(firings.recv_timeout(PATIENCE).unwrap() >= deadline);
+        assert!(firings.recv_timeout(TIMEOUT).unwrap() >= deadline);
         assert!(firings.recv_timeout(SLICE).is_err());
         timer.set(deadline);
         firings
-            .recv_timeout(PATIENCE)
+            .recv_timeout(TIMEOUT)
             .expect("a deadline in the past wakes an idle timer");
     }
 
@@ -111,6 +114,6 @@ mod tests {
 
         timer.set(Instant::default() + HOUR);
 
-        firings(&timer).recv_timeout(PATIENCE).unwrap();
+        firings(&timer).recv_timeout(TIMEOUT).unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! The contract, on the system that runs the tests.
+//! Tests the contract of `sys` on the system that runs the tests.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Windows. The performance counter is the clock, and a registry key that each boot creates anew
-//! names the boot.
+//! Windows. The performance counter is the clock, and a registry key that is recreated at each boot
+//! identifies the boot.
 //!
 //! Files have no modes here: they inherit the permissions of their directory.
 
@@ -21,9 +21,9 @@ use crate::node::sqlite::Access;
 use crate::node::sqlite::faults::{no_boot_id, unusable};
 use crate::protocol::Instant;
 
-/// The counter starts with Windows, and includes standby and hibernation; see "Acquiring
-/// high-resolution time stamps" in Microsoft's documentation. [`std::time::Instant`] reads it too,
-/// but does not show the value that other processes need.
+/// Reads the performance counter. It starts with Windows, and includes standby and hibernation; see
+/// "Acquiring high-resolution time stamps" in Microsoft's documentation. [`std::time::Instant`]
+/// reads it too, but does not show the value that other processes need.
 pub(crate) fn now() -> Instant {
     const PROOF: &str = "the performance counter cannot fail since Windows XP";
     let ticks = u128::from(
@@ -36,12 +36,13 @@ pub(crate) fn now() -> Instant {
             .expect(PROOF)
             .unsigned_abs(),
     );
+
     Instant::from_nanos(u64::try_from(ticks * 1_000_000_000 / per_second).unwrap_or(u64::MAX))
 }
 
-/// The id is the time at which a key of the hive `HARDWARE` was written. The kernel builds that
-/// hive in memory at each boot, and all users may read it. The time is stored, so neither sleep nor
-/// setting the clock moves it. `LastBootUpTime` would move with the time of day.
+/// Returns a boot id: the time at which a key in the `HARDWARE` hive was written. The kernel builds
+/// that hive in memory at each boot, and all users may read it. The time is stored, so neither
+/// sleep nor setting the clock moves it. `LastBootUpTime` would move with the time of day.
 ///
 /// Windows does not promise that the key is never written again. So `is_kernels` is false, and the
 /// clocks must confirm a reboot.
@@ -50,7 +51,9 @@ pub(crate) fn boot() -> Result<super::Boot, NodeFault> {
     use winsafe::{FILETIME, HKEY, WString};
 
     const KEY: &str = r"HARDWARE\DESCRIPTION";
-    let (mut class, mut written) = (WString::new(), FILETIME::default());
+
+    let mut class = WString::new();
+    let mut written = FILETIME::default();
     HKEY::LOCAL_MACHINE
         .RegOpenKeyEx(Some(KEY), co::REG_OPTION::default(), co::KEY::QUERY_VALUE)
         .and_then(|key| {
@@ -69,6 +72,7 @@ pub(crate) fn boot() -> Result<super::Boot, NodeFault> {
         .map_err(|error| {
             no_boot_id(&format!(r"the registry key HKLM\{KEY}"), "").with_source(error)
         })?;
+
     Ok(super::Boot {
         id: format!("{:016x}", u64::from(written)),
         is_kernels: false,
@@ -82,13 +86,14 @@ pub(crate) fn pid_namespace() -> Option<i64> {
 }
 
 pub(crate) fn start_of_this_process() -> Option<i64> {
-    start_of(&HPROCESS::GetCurrentProcess())
+    start_time(&HPROCESS::GetCurrentProcess())
 }
 
 pub(crate) fn has_ended(pid: i64, start: Option<i64>) -> bool {
     let Ok(pid) = u32::try_from(pid) else {
         return false;
     };
+
     match HPROCESS::OpenProcess(
         co::PROCESS::QUERY_LIMITED_INFORMATION | co::PROCESS::SYNCHRONIZE,
         false,
@@ -98,15 +103,15 @@ pub(crate) fn has_ended(pid: i64, start: Option<i64>) -> bool {
         Ok(process) => {
             process.WaitForSingleObject(Some(0)) == Ok(co::WAIT::OBJECT_0)
                 || start
-                    .zip(start_of(&process))
+                    .zip(start_time(&process))
                     .is_some_and(|(start, shown)| start != shown)
         }
-        // This error means that no process has the id. Those of other users deny access.
+        // This error means that no process has the id. Other users' processes deny access instead.
         Err(error) => error == co::ERROR::INVALID_PARAMETER,
     }
 }
 
-fn start_of(process: &HPROCESS) -> Option<i64> {
+fn start_time(process: &HPROCESS) -> Option<i64> {
     let (created, ..) = process.GetProcessTimes().ok()?;
     Some(u64::from(created).cast_signed())
 }
@@ -144,15 +149,17 @@ pub(crate) fn path_in_url(text: &str) -> Option<&str> {
 /// path.
 pub(crate) fn real_path(path: &Path) -> io::Result<PathBuf> {
     /// Longer paths need the prefix. This is `MAX_PATH` with room for SQLite's suffixes.
-    const LONGEST: usize = 240;
+    const MAX_PLAIN_LENGTH: usize = 240;
+
     let real = path.canonicalize()?;
     let plain = real
         .to_str()
         .and_then(|real| real.strip_prefix(r"\\?\"))
         .filter(|plain| {
-            plain.len() <= LONGEST
+            plain.len() <= MAX_PLAIN_LENGTH
                 && std::path::absolute(plain).is_ok_and(|read| read.as_os_str() == *plain)
         });
+
     Ok(plain.map_or_else(|| real.clone(), PathBuf::from))
 }
 
@@ -174,7 +181,9 @@ pub(crate) fn correct_mode(_: &Path, _: &Metadata, _: Access) -> io::Result<()> 
 pub(crate) fn other_names(file: &Path, _: &Metadata) -> Option<String> {
     let name = file.to_str()?;
     let sharing = Some(co::FILE_SHARE::READ | co::FILE_SHARE::WRITE | co::FILE_SHARE::DELETE);
-    let (existing, normal) = (co::DISPOSITION::OPEN_EXISTING, co::FILE_ATTRIBUTE::NORMAL);
+    let existing = co::DISPOSITION::OPEN_EXISTING;
+    let normal = co::FILE_ATTRIBUTE::NORMAL;
+
     let (handle, _) = HFILE::CreateFile(
         name,
         co::GENERIC::READ,
@@ -187,6 +196,7 @@ pub(crate) fn other_names(file: &Path, _: &Metadata) -> Option<String> {
         None,
     )
     .ok()?;
+
     (handle.GetFileInformationByHandle().ok()?.nNumberOfLinks > 1)
         .then(|| format!("fsutil hardlink list \"{name}\""))
 }

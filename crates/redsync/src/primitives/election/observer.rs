@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::protocol::Fence;
 use crate::redsync::Redsync;
 
-/// Reports who leads: what [`Election::observe`](crate::Election::observe) returns.
+/// Reports who leads. [`Election::observe`](crate::Election::observe) returns it.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -54,9 +54,9 @@ pub struct Observer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeaderState {
-    /// This leader.
+    /// This candidate leads.
     Led(Leader),
-    /// No candidate: the lock is free.
+    /// No candidate leads: the lock is free.
     Vacant,
     /// No majority of nodes agrees: too few answer, or the leader is changing. It is also the
     /// answer if the holder's term is no larger than that of an earlier leader that this observer
@@ -81,11 +81,10 @@ impl Observer {
     const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
     pub(super) fn new(redsync: Redsync, name: &str) -> Self {
-        let interval = Duration::from_secs(1);
         Self {
             redsync,
             name: name.to_owned(),
-            interval,
+            interval: Duration::from_secs(1),
             due: None,
             reported: None,
             newest: None,
@@ -101,7 +100,7 @@ impl Observer {
     }
 
     /// Returns who leads, as soon as that differs from the last answer. The first call returns the
-    /// present state.
+    /// current state.
     ///
     /// It misses a leader whose whole term lies between two polls, and never goes back to a smaller
     /// term.
@@ -119,9 +118,11 @@ impl Observer {
             if let Some(due) = self.due {
                 clock.sleep_until(due).await;
             }
+
             let inspection = self.redsync.inspect(&self.name).await?;
             self.due = Some(clock.now() + self.interval);
-            let state = self.admitted(LeaderState::of(&inspection));
+
+            let state = self.reject_stale(LeaderState::from_inspection(&inspection));
             if self.reported.as_ref() != Some(&state) {
                 self.reported = Some(state.clone());
                 return Ok(state);
@@ -131,7 +132,7 @@ impl Observer {
 
     /// Returns `state`, or `Unknown` if its leader is neither the newest known leader nor one with
     /// a larger term.
-    fn admitted(&mut self, state: LeaderState) -> LeaderState {
+    fn reject_stale(&mut self, state: LeaderState) -> LeaderState {
         if let LeaderState::Led(leader) = &state {
             match &self.newest {
                 Some(newest) if leader.term < newest.term => return LeaderState::Unknown,
@@ -142,12 +143,13 @@ impl Observer {
                 _ => self.newest = Some(leader.clone()),
             }
         }
+
         state
     }
 }
 
 impl LeaderState {
-    fn of(inspection: &Inspection) -> Self {
+    fn from_inspection(inspection: &Inspection) -> Self {
         match (inspection.state(), inspection.fence()) {
             (LockState::Held(holder), Some(term)) => Self::Led(Leader {
                 label: holder.to_string(),
@@ -160,7 +162,7 @@ impl LeaderState {
     }
 }
 
-/// The leader's label.
+/// Shows the leader's label.
 impl fmt::Display for Leader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.label)
@@ -187,13 +189,16 @@ mod tests {
             .unwrap()
             .election("name")
             .observe();
-        assert_eq!(observer.admitted(led("a", 5)), led("a", 5));
-        assert_eq!(observer.admitted(led("b", 7)), led("b", 7));
-        assert_eq!(observer.admitted(led("a", 5)), LeaderState::Unknown);
-        assert_eq!(observer.admitted(LeaderState::Vacant), LeaderState::Vacant);
-        assert_eq!(observer.admitted(led("c", 6)), LeaderState::Unknown);
-        assert_eq!(observer.admitted(led("b", 7)), led("b", 7));
-        assert_eq!(observer.admitted(led("c", 8)), led("c", 8));
+        assert_eq!(observer.reject_stale(led("a", 5)), led("a", 5));
+        assert_eq!(observer.reject_stale(led("b", 7)), led("b", 7));
+        assert_eq!(observer.reject_stale(led("a", 5)), LeaderState::Unknown);
+        assert_eq!(
+            observer.reject_stale(LeaderState::Vacant),
+            LeaderState::Vacant
+        );
+        assert_eq!(observer.reject_stale(led("c", 6)), LeaderState::Unknown);
+        assert_eq!(observer.reject_stale(led("b", 7)), led("b", 7));
+        assert_eq!(observer.reject_stale(led("c", 8)), led("c", 8));
     }
 
     #[test]
@@ -202,7 +207,7 @@ mod tests {
             .unwrap()
             .election("name")
             .observe();
-        assert_eq!(observer.admitted(led("a", 5)), led("a", 5));
-        assert_eq!(observer.admitted(led("b", 5)), LeaderState::Unknown);
+        assert_eq!(observer.reject_stale(led("a", 5)), led("a", 5));
+        assert_eq!(observer.reject_stale(led("b", 5)), LeaderState::Unknown);
     }
 }

@@ -1,8 +1,11 @@
-//! The five or six fields of a crontab's line, and the next date and time that they match.
+//! Parses the five or six time fields of a crontab line, and finds the next date and time that they
+//! match.
+//!
+//! Each field becomes a bit set. The search goes day by day, and knows nothing about time zones.
 
 use jiff::civil::{Date, DateTime};
 
-/// For each field, a bit for each value that matches.
+/// A parsed cron expression. Each field is a bit set of the values that match.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cron {
     seconds: u64,
@@ -11,7 +14,8 @@ pub(super) struct Cron {
     days: u64,
     months: u64,
     weekdays: u64,
-    /// True if a day must match both of its fields. cron says so if one of them begins with `*`.
+    /// True if a date must match both the day of month and the day of week. In cron, that applies
+    /// if one of them begins with `*`.
     needs_both_days: bool,
     /// True if neither the minute nor the hour begins with `*`. That matters when the clocks
     /// change.
@@ -19,7 +23,7 @@ pub(super) struct Cron {
 }
 
 impl Cron {
-    /// The error is the reason why `words` are no schedule.
+    /// Parses the fields. The error says why `words` are not a schedule.
     pub(super) fn parse(words: &[&str]) -> Result<Self, String> {
         let [second, minute, hour, day, month, weekday] = match *words {
             [word, ..] if word.eq_ignore_ascii_case("@every") => {
@@ -48,8 +52,10 @@ impl Cron {
                 ));
             }
         };
+
         let is_star = |field: &str| field.starts_with(['*', '?']);
         let weekdays = WEEKDAY.parse(weekday)?;
+
         Ok(Self {
             seconds: SECOND.parse(second)?,
             minutes: MINUTE.parse(minute)?,
@@ -63,29 +69,34 @@ impl Cron {
         })
     }
 
-    /// The first match at or after `from`. `None` if there is none in [`LONGEST_GAP_DAYS`].
-    pub(super) fn first_from(&self, from: DateTime) -> Option<DateTime> {
-        let (mut date, mut earliest) = (from.date(), (from.hour(), from.minute(), from.second()));
+    /// Returns the first match at or after `from`, or `None` if there is none within
+    /// [`LONGEST_GAP_DAYS`].
+    pub(super) fn next_match(&self, from: DateTime) -> Option<DateTime> {
+        let mut date = from.date();
+        let mut earliest = (from.hour(), from.minute(), from.second());
+
         for _ in 0..LONGEST_GAP_DAYS {
-            if self.has_day(date)
-                && let Some((hour, minute, second)) = self.first_time_from(earliest)
+            if self.matches_date(date)
+                && let Some((hour, minute, second)) = self.next_time_of_day(earliest)
             {
                 return Some(date.at(hour, minute, second, 0));
             }
-            (date, earliest) = (date.tomorrow().ok()?, (0, 0, 0));
+
+            date = date.tomorrow().ok()?;
+            earliest = (0, 0, 0);
         }
+
         None
     }
 
-    fn has_day(&self, date: Date) -> bool {
-        let has = |bits: u64, value: i8| bits >> value & 1 == 1;
-        if !has(self.months, date.month()) {
+    fn matches_date(&self, date: Date) -> bool {
+        let contains = |bits: u64, value: i8| bits >> value & 1 == 1;
+        if !contains(self.months, date.month()) {
             return false;
         }
-        let (day, weekday) = (
-            has(self.days, date.day()),
-            has(self.weekdays, date.weekday().to_sunday_zero_offset()),
-        );
+
+        let day = contains(self.days, date.day());
+        let weekday = contains(self.weekdays, date.weekday().to_sunday_zero_offset());
         if self.needs_both_days {
             day && weekday
         } else {
@@ -93,9 +104,12 @@ impl Cron {
         }
     }
 
-    fn first_time_from(&self, (hour, minute, second): (i8, i8, i8)) -> Option<(i8, i8, i8)> {
+    /// Returns the first matching time of day at or after the given one.
+    fn next_time_of_day(&self, (hour, minute, second): (i8, i8, i8)) -> Option<(i8, i8, i8)> {
         let first = |bits: u64, from: i8| (from..60).find(|value| bits >> value & 1 == 1);
         let same = |bits, value| first(bits, value).filter(|found| *found == value);
+
+        // Try the current minute, then the rest of the hour, then the rest of the day.
         let in_minute = || {
             Some((
                 same(self.hours, hour)?,
@@ -117,6 +131,7 @@ impl Cron {
                 first(self.seconds, 0)?,
             ))
         };
+
         in_minute().or_else(in_hour).or_else(in_day)
     }
 }
@@ -124,8 +139,8 @@ impl Cron {
 /// The 29th of February falls on the same weekday again after 40 years at most.
 pub(super) const LONGEST_GAP_DAYS: i64 = 41 * 366;
 
-/// True if these fields are valid in AWS's form of six: minute, hour, day of month, month, day of
-/// week and year. Read with the second in front, a daily job would run every hour.
+/// Returns true if these fields are valid in AWS's six-field form: minute, hour, day of month,
+/// month, day of week and year. Read with the second in front, a daily job would run every hour.
 fn is_in_aws_form(hour: &str, day: &str, weekday: &str, year: &str) -> bool {
     let first_year = year.split([',', '-', '/']).next().unwrap_or_default();
     let is_year = year == "*" || first_year.parse::<u16>().is_ok_and(|year| year >= 1970);
@@ -145,11 +160,12 @@ fn nickname(word: &str) -> Result<&'static str, String> {
     }
 }
 
+/// The name and the valid values of one cron field.
 struct Field {
     name: &'static str,
     least: u8,
     most: u8,
-    /// The names of the values from the least on.
+    /// The names of the values, starting with `least`.
     names: &'static [&'static str],
 }
 
@@ -215,6 +231,7 @@ impl Field {
         let (range, step) = text
             .split_once('/')
             .map_or((text, None), |(range, step)| (range, Some(step)));
+
         let (first, last) = match range.split_once('-') {
             _ if range == "*" || range == "?" => (self.least, self.most),
             Some((first, last)) => match (self.value(first)?, self.value(last)?) {
@@ -225,25 +242,32 @@ impl Field {
                 }
                 range => range,
             },
-            None => self
-                .value(range)
-                .map(|value| (value, if step.is_some() { self.most } else { value }))?,
+            None => {
+                let value = self.value(range)?;
+                (value, if step.is_some() { self.most } else { value })
+            }
         };
+
         let step = step
             .map_or(Some(1), |step| step.parse().ok())
             .filter(|step| *step > 0);
         let step = step.ok_or("a step must be a number from 1 on")?;
+
         Ok((first..=last)
             .step_by(step)
             .fold(0, |bits, value| bits | 1 << value))
     }
 
+    /// Parses a number, or a name that may be shortened to three letters.
     fn value(&self, text: &str) -> Result<u8, String> {
-        let (least, most, word) = (self.least, self.most, text.to_ascii_lowercase());
+        let Self { least, most, .. } = *self;
+        let word = text.to_ascii_lowercase();
+
         let named = (least..)
             .zip(self.names)
             .find(|(_, name)| word.len() >= 3 && name.starts_with(&word));
         let value = named.map(|(value, _)| value).or_else(|| word.parse().ok());
+
         value
             .filter(|value| (least..=most).contains(value))
             .ok_or_else(|| {

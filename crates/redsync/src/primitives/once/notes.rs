@@ -9,7 +9,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::run_records::{RunRecords, named};
+use super::run_records::{RunRecords, or_name_fault};
 use crate::engine::Engine;
 use crate::error::{Error, NodeError};
 use crate::events::RequestKind;
@@ -46,11 +46,8 @@ impl AttemptLog {
 
     /// Notes that the attempt has succeeded.
     pub async fn succeeded(&self) {
-        self.write(
-            NoteKind::Succeeded,
-            &format!("took={}", self.took().as_millis()),
-        )
-        .await;
+        let words = format!("took={}", self.took().as_millis());
+        self.write(NoteKind::Succeeded, &words).await;
     }
 
     /// Notes that the attempt has failed. All clients can read `reason`, so it must not quote the
@@ -60,6 +57,7 @@ impl AttemptLog {
         if let Some(code) = exit_code {
             words.push_str(&format!(" code={code}"));
         }
+
         self.write(NoteKind::Failed, &format!("{words} | {reason}"))
             .await;
     }
@@ -78,6 +76,7 @@ impl AttemptLog {
             "attempt={} at_most_once={} {words}",
             self.id, self.at_most_once
         );
+
         // A missing note must not change anything for the job.
         let _ = self.writer.write(kind, &words).await;
     }
@@ -90,7 +89,7 @@ pub(crate) struct NoteWriter {
     job: LockName,
     time: ScheduledTime,
     owner: OwnerLabel,
-    /// The wall clock when this writer was made. All its notes have this time.
+    /// The wall clock when this writer was created. All its notes carry this time.
     since_millis: u64,
     request_timeout: Duration,
 }
@@ -112,7 +111,7 @@ impl NoteWriter {
         }
     }
 
-    /// A writer with the owner and the timeout of the job's own options.
+    /// Creates a writer with the owner and the timeout from the job's own options.
     pub(super) fn for_job(records: &RunRecords, time: ScheduledTime) -> Self {
         let mut writer = Self::new(
             &records.engine,
@@ -120,9 +119,11 @@ impl NoteWriter {
             time,
             records.config.timing.timeout,
         );
+
         if let Some(Ok(owner)) = records.config.claim.token.owner().map(OwnerLabel::new) {
             writer.owner = owner;
         }
+
         writer
     }
 
@@ -140,8 +141,8 @@ impl NoteWriter {
                 let claim = claim.clone();
                 async move {
                     match replace_note(&*node, &claim).await {
-                        // A user needs no rights for notes, so the metrics must not count this as a
-                        // node's error.
+                        // Users are not required to have permission to write notes, so the metrics
+                        // must not count this as a node error.
                         Err(fault) if fault.remedy() == Some(Remedy::Access) => Ok(Err(fault)),
                         written => written.map(Ok),
                     }
@@ -150,8 +151,8 @@ impl NoteWriter {
         );
 
         let engine = Arc::clone(&self.engine);
-        let on_reply = move |index: usize, returned: Result<Result<(), NodeFault>, NodeError>| {
-            returned?.map_err(|source| NodeError::Failed {
+        let on_reply = move |index: usize, result: Result<Result<(), NodeFault>, NodeError>| {
+            result?.map_err(|source| NodeError::Failed {
                 node: engine.nodes[index].to_string(),
                 source,
             })
@@ -165,7 +166,7 @@ impl NoteWriter {
         let name = kind.name(&self.job)?;
         self.engine.defaults.check_name(&name)?;
 
-        // Only a very long schedule does not fit.
+        // Truncate the payload to fit. Only a very long schedule needs that.
         let mut payload = format!("{} {words}", self.time.payload());
         while payload.len() > Payload::MAX_BYTES {
             payload.pop();
@@ -182,10 +183,10 @@ impl NoteWriter {
 }
 
 async fn replace_note(node: &dyn Node, claim: &Claim) -> Result<(), NodeFault> {
-    // A key that is no note belongs to someone else, and stays.
+    // A key that is not a note belongs to someone else, so leave it alone.
     let holder = node.inspect(&claim.name).await?.holder;
     if let Some(older) = holder.and_then(Note::parse) {
-        let token = named(Token::from_text(older.holder.token()))?;
+        let token = or_name_fault(Token::from_text(older.holder.token()))?;
         node.release(&claim.name, &token, Succession::HandOver)
             .await?;
     }
@@ -223,13 +224,13 @@ impl Note {
         words.find_map(|word| word.strip_prefix(key)?.strip_prefix('=')?.parse().ok())
     }
 
-    /// The schedule, or the reason of a failure.
+    /// Returns the free text: the schedule, or the reason for a failure.
     pub(crate) fn text(&self) -> Option<&str> {
         let (_, text) = self.holder.payload()?.split_once(" | ")?;
         Some(text)
     }
 
-    /// The [id](attempt_id) of the attempt that wrote this.
+    /// Returns the [id](attempt_id) of the attempt that wrote this.
     pub(crate) fn attempt(&self) -> Option<u32> {
         self.value("attempt")
     }
@@ -251,15 +252,13 @@ impl NoteKind {
         LockName::new(format!("{job}{}:done:at:0", self.suffix()))
     }
 
-    /// The job, if `name` is that of one of its notes or run records.
+    /// Returns the job's name, if `name` belongs to one of its notes or run records.
     pub(crate) fn job_of(name: &LockName) -> Option<&str> {
         let job = ScheduledTime::job_of(name)?;
-        Some(
-            Self::ALL
-                .iter()
-                .find_map(|kind| job.strip_suffix(kind.suffix()))
-                .unwrap_or(job),
-        )
+        let stripped = Self::ALL
+            .iter()
+            .find_map(|kind| job.strip_suffix(kind.suffix()));
+        Some(stripped.unwrap_or(job))
     }
 
     const fn suffix(self) -> &'static str {
@@ -272,7 +271,7 @@ impl NoteKind {
     }
 }
 
-/// True if `name` is that of a note about a job. For the command.
+/// Returns true if `name` belongs to a note about a job. For the command.
 #[doc(hidden)]
 pub fn is_job_note(name: &LockName) -> bool {
     NoteKind::job_of(name) != ScheduledTime::job_of(name)
@@ -284,7 +283,7 @@ pub(crate) fn attempt_id(token: &str) -> u32 {
     fnv_1a(token.bytes().take(64))
 }
 
-/// A hash that is the same in all versions.
+/// Computes the FNV-1a hash, which is the same in all versions.
 pub(super) fn fnv_1a(bytes: impl Iterator<Item = u8>) -> u32 {
     bytes.fold(0x811c_9dc5, |hash, byte| {
         (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)

@@ -1,12 +1,12 @@
 //! The records of a job that runs once in each period (protocol §12).
 //!
-//! A run record is a lease whose time left shows how long ago the run began. `redsync-proto` calls
-//! it a *mark*. Only the next run releases it.
+//! A run record is a lease whose remaining time shows how long ago the run began. `redsync-proto`
+//! calls it a *mark*. Only the next run releases it.
 
 use std::time::Duration;
 
 use super::run_records::{
-    Arrival, Due, Guess, JobStatus, LastRun, Rule, RunRecords, Undecided, clock_of, named,
+    Arrival, Due, Guess, JobStatus, LastRun, Rule, RunRecords, Undecided, node_clock, or_name_fault,
 };
 use crate::engine::broadcast::{NodeResult, uptime_if};
 use crate::error::{Error, NodeError};
@@ -16,26 +16,33 @@ use crate::protocol::{Expiry, Instant, JobVote, KnownRun, LockName, Period, Toke
 use crate::sync::join_all;
 
 impl RunRecords {
+    /// Reads the records on all nodes, and counts their votes until a majority decides.
     pub(super) async fn query_period(
         &self,
         period: Period,
         arrival: Option<Arrival>,
     ) -> Result<JobStatus, Undecided> {
-        let (mut votes, mut errors, mut due) = (Vec::new(), Vec::new(), Due::default());
-        let (quorum, is_guarded) = (self.engine.quorum, self.config.settings.restart_guard);
+        let mut votes = Vec::new();
+        let mut errors = Vec::new();
+        let mut due = Due::default();
+        let quorum = self.engine.quorum;
+        let is_guarded = self.config.settings.restart_guard;
         let waited = || {
             arrival.map_or(Duration::ZERO, |arrival| {
                 self.engine.clock.now().saturating_since(arrival.at)
             })
         };
+
         let mut answers = self.engine.broadcast(
             RequestKind::Look,
             self.engine.all_nodes(),
             self.query_timeout(),
             |node| {
-                let (job, waited) = (self.job.clone(), waited());
+                let job = self.job.clone();
+                let waited = waited();
                 async move {
                     let mut stored = NodeRecords::read(&*node, &job, period).await?;
+
                     // SAFETY RULE (protocol §12): read the uptime after the records. A restart in
                     // between then shows in the uptime.
                     if is_guarded {
@@ -46,19 +53,27 @@ impl RunRecords {
                 }
             },
         );
+
         let mut is_uptime_hidden = false;
-        while let Some((index, returned)) = answers.next().await {
-            let Ok(mut stored) = returned.map_err(|error| errors.push(error)) else {
-                continue;
+        while let Some((index, result)) = answers.next().await {
+            let mut stored = match result {
+                Ok(stored) => stored,
+                Err(error) => {
+                    errors.push(error);
+                    continue;
+                }
             };
+
+            let period_time = period.time_of(period.number_at(stored.micros));
             due.is_called |= stored.run.is_called;
-            due.time = due
-                .time
-                .max(period.time_of(period.number_at(stored.micros)));
-            stored.run.is_called = stored.needs_whole_period
-                || arrival
-                    .and_then(|arrival| arrival.is_called)
-                    .unwrap_or(stored.run.is_called);
+            due.time = due.time.max(period_time);
+
+            // Prefer what the nodes said at the arrival: by now they have also recorded the
+            // caller's own call.
+            let was_called = arrival.and_then(|arrival| arrival.is_called);
+            stored.run.is_called =
+                stored.needs_whole_period || was_called.unwrap_or(stored.run.is_called);
+
             let vote = period.vote(stored.run, waited(), self.at_most_once);
             if let JobVote::Unknown { wait } = vote {
                 // Waiting does not help if the node does not report its uptime.
@@ -69,6 +84,7 @@ impl RunRecords {
                     wait,
                 });
             }
+
             votes.push(vote);
             match JobVote::decide(&votes, quorum) {
                 Some(JobVote::Ran) => return Ok(JobStatus::Done(stored.last_run(period))),
@@ -76,12 +92,16 @@ impl RunRecords {
                 None => {}
             }
         }
+
+        // No majority has decided. Unlike with a schedule, `run_if_unknown` does not override a
+        // presumed run.
         if JobVote::is_presumed_due(&votes, quorum) {
             return Ok(JobStatus::Due(Due {
                 guess: Some(Guess::NewPeriod),
                 ..due
             }));
         }
+
         let wait = JobVote::wait_for_majority(&votes, quorum);
         match self.runs_if_unknown.filter(|_| wait.is_some()) {
             Some(true) => Ok(JobStatus::Due(Due {
@@ -93,21 +113,18 @@ impl RunRecords {
         }
     }
 
-    /// Returns when nodes that lost their data can decide again, which takes `wait`. `None` if the
-    /// caller should not wait for that.
+    /// Returns when nodes that lost their data can decide again, which takes `wait`. Returns `None`
+    /// if the caller should not wait for that.
     ///
     /// A caller waits for two expiries at most: one that the restart guard costs anyway, and one
     /// more. A longer wait would hold the lock without visible progress, and move the run far from
     /// its scheduled time.
-    pub(super) fn end_of_doubt(&self, wait: Duration) -> Option<Instant> {
+    pub(super) fn decidable_at(&self, wait: Duration) -> Option<Instant> {
         let now = self.engine.clock.now();
-        let most = now + self.expiry() * 2;
-        let limit = self
-            .config
-            .options()
-            .wait
-            .end(now)
-            .map_or(most, |end| end.min(most));
+        let latest = now + self.expiry() * 2;
+        let wait_end = self.config.options().wait.end(now);
+        let limit = wait_end.map_or(latest, |end| end.min(latest));
+
         // SAFETY RULE (protocol §12): an at-most-once job never gets a turn by waiting. It may have
         // run just before the caller arrived. The extra second is there because servers report
         // their uptime in whole seconds.
@@ -120,28 +137,32 @@ impl RunRecords {
         let Rule::Period(period) = self.rule else {
             return Ok(());
         };
+
         let age = match status {
             JobStatus::Done(last) => last.as_ref().map(|last| period.length() - last.due_in),
-            JobStatus::Due(_) => self.age_of_work().await,
+            JobStatus::Due(_) => self.holder_age().await,
         };
         if age.is_none_or(|age| age < period.third()) {
             return Ok(());
         }
-        // All callers renew one lease, so they have one token.
-        let (name, token) = (period.call_of(&self.job)?, Token::from_text("@callers")?);
+
+        // All callers renew the same lease, so they share one token.
+        let name = period.call_of(&self.job)?;
+        let token = Token::from_text("@callers")?;
         let claim = Claim::new(name, token, Expiry::new(period.silence())?);
+
         self.engine
             .await_majority(
                 &self.job,
                 self.engine.send_record(&claim, self.timeout()),
-                |_, returned: NodeResult<_>| returned.map(drop),
+                |_, result: NodeResult<_>| result.map(drop),
             )
             .await
     }
 
-    /// How long ago the holder of the job's lock requested it, according to the first node that
-    /// replies.
-    async fn age_of_work(&self) -> Option<Duration> {
+    /// Returns how long ago the holder of the job's lock requested it, according to the first node
+    /// that replies.
+    async fn holder_age(&self) -> Option<Duration> {
         let mut replies = self
             .engine
             .inspect(&self.job, self.engine.all_nodes(), self.timeout());
@@ -151,10 +172,10 @@ impl RunRecords {
             }
         };
         self.engine.finish_in_background(false, replies.finish());
-        Some(
-            Duration::from_micros(snapshot.micros?)
-                .saturating_sub(Duration::from_millis(snapshot.holder?.since()?)),
-        )
+
+        let now = Duration::from_micros(snapshot.micros?);
+        let requested_at = Duration::from_millis(snapshot.holder?.since()?);
+        Some(now.saturating_sub(requested_at))
     }
 }
 
@@ -174,13 +195,15 @@ impl NodeRecords {
     /// Reads all records. Sets the uptime to `Unbroken`; a caller that needs the real one fills it
     /// in.
     async fn read(node: &dyn Node, job: &LockName, period: Period) -> Result<Self, NodeFault> {
-        let calls = node.inspect(&named(period.call_of(job))?).await?;
-        let micros = clock_of(&calls)?;
+        let calls = node.inspect(&or_name_fault(period.call_of(job))?).await?;
+        let micros = node_clock(&calls)?;
+
         let read = |number| async move {
-            let name = named(period.mark_of(job, number))?;
+            let name = or_name_fault(period.mark_of(job, number))?;
             let Some(holder) = node.inspect(&name).await?.holder else {
                 return Ok::<_, NodeFault>(None);
             };
+
             let left = if let TimeLeft::For(left) = holder.time_left() {
                 left
             } else {
@@ -191,6 +214,7 @@ impl NodeRecords {
                 (name, holder),
             )))
         };
+
         // Sends all requests concurrently, so that they cost one round trip.
         let results = join_all(period.numbers_of_marks(micros).map(read)).await;
         let mut records = results
@@ -198,8 +222,11 @@ impl NodeRecords {
             .filter_map(Result::transpose)
             .collect::<Result<Vec<_>, _>>()?;
         records.sort_by_key(|((ago, _), _)| *ago);
+
         let (ago, needs_whole_period) = records.first().map(|(read, _)| *read).unzip();
-        let (is_called, present) = (calls.holder.is_some(), period.since_its_start(micros));
+        let is_called = calls.holder.is_some();
+        let present = period.since_its_start(micros);
+
         Ok(Self {
             run: KnownRun {
                 ago,
@@ -223,7 +250,7 @@ impl NodeRecords {
     }
 }
 
-/// Returns for how long `node` has lost no record that matters to a caller that has `waited`.
+/// Returns for how long `node` has kept every record that matters to a caller that has `waited`.
 /// `micros` is the node's clock.
 ///
 /// SAFETY RULE (protocol §12): in a cluster, each record may be on a different server. So this
@@ -235,30 +262,35 @@ async fn effective_uptime(
     micros: u64,
     waited: Duration,
 ) -> Result<Uptime, NodeFault> {
-    let mut least = None;
+    let mut shortest = None;
     for number in period
         .numbers_of_marks(micros)
         .filter(|number| *number <= period.number_at(micros))
     {
         // A run with this record's number began at least this long ago.
-        let over_for = period.since_start_of(number + 1, micros);
-        if over_for >= period.length() + waited {
+        let min_age = period.since_start_of(number + 1, micros);
+        if min_age >= period.length() + waited {
             break;
         }
-        let uptime = match node.uptime(&named(period.mark_of(job, number))?).await? {
+
+        let uptime = match node
+            .uptime(&or_name_fault(period.mark_of(job, number))?)
+            .await?
+        {
             Uptime::Unbroken => continue,
             Uptime::Unknown => return Ok(Uptime::Unknown),
-            Uptime::Contested(_) => over_for,
-            Uptime::AtLeast(uptime) => uptime.max(over_for),
+            Uptime::Contested(_) => min_age,
+            Uptime::AtLeast(uptime) => uptime.max(min_age),
         };
-        least = Some(uptime.min(least.unwrap_or(uptime)));
+        shortest = Some(uptime.min(shortest.unwrap_or(uptime)));
     }
-    Ok(least.map_or(Uptime::Unbroken, Uptime::AtLeast))
+
+    Ok(shortest.map_or(Uptime::Unbroken, Uptime::AtLeast))
 }
 
-/// Writes the record of a run that began `ago` to one node. A node that has the record of a later
-/// run keeps that one.
-pub(super) async fn write_on(
+/// Writes the record of a run that began `ago` to one node. If the node already has the record of a
+/// later run, it keeps that one.
+pub(super) async fn write_record(
     node: &dyn Node,
     job: &LockName,
     period: Period,
@@ -273,6 +305,7 @@ pub(super) async fn write_on(
     if let Some((name, _)) = later {
         return uptime_if(node.may_fail_over(), node, name).await;
     }
+
     // The job was due, so earlier records are obsolete. In a cluster, one that remained would hide
     // the loss of the new record.
     for (name, holder) in stored
@@ -284,7 +317,8 @@ pub(super) async fn write_on(
             node.release(name, &token, Succession::HandOver).await?;
         }
     }
-    claim.name = named(period.mark_of(job, period.number_of_new_mark(stored.micros, ago)))?;
+
+    claim.name = or_name_fault(period.mark_of(job, period.number_of_new_mark(stored.micros, ago)))?;
     node.acquire(&claim).await?;
     uptime_if(node.may_fail_over(), node, &claim.name).await
 }

@@ -24,18 +24,20 @@ use crate::redsync::Redsync;
 
 /// # Jobs with a schedule
 impl Redsync {
-    /// The job called `name`, which runs once at each time of `schedule`. [`repeat`](Once::repeat)
-    /// calls it at these times. With another scheduler, call [`run`](Once::run).
+    /// Returns the job called `name`, which runs once at each time of `schedule`.
+    /// [`repeat`](Once::repeat) calls it at these times. With another scheduler, call
+    /// [`run`](Once::run).
     ///
-    /// The schedule is a crontab's: `30 2 * * *` or `@daily`, optionally with seconds in front. Its
-    /// time zone is that of a prefix such as `TZ=Europe/Berlin `, else the variable `TZ`, else the
-    /// system's.
+    /// The schedule uses crontab syntax: `30 2 * * *` or `@daily`, optionally with seconds in
+    /// front. Its time zone comes from a prefix such as `TZ=Europe/Berlin `, or else from the
+    /// variable `TZ`, or else from the system.
     ///
     /// A call belongs to the latest scheduled time. It belongs to the next one if it is early by at
     /// most 30 s, or by a tenth of the gap between the two if that is less.
     ///
-    /// The job runs under the lock `name`. A wrong name or schedule is an error when the job first
-    /// begins. Each attempt leaves its outcome on the nodes, where [`job`](Redsync::job) reads it.
+    /// The job runs under the lock `name`. An invalid name or schedule is an error when the job
+    /// first begins. Each attempt leaves its outcome on the nodes, where [`job`](Redsync::job)
+    /// reads it.
     pub fn once_at(&self, name: impl AsRef<str>, schedule: impl AsRef<str>) -> Once {
         let mut mutex = self.mutex(name);
         mutex.options.wait.is_client_default = true;
@@ -45,6 +47,7 @@ impl Redsync {
             .as_ref()
             .map(|schedule| schedule.text.clone())
             .unwrap_or_default();
+
         Once {
             schedule_text,
             ..Once::new(mutex, Cadence::Schedule(schedule))
@@ -52,12 +55,12 @@ impl Redsync {
     }
 }
 
-/// Returns the first `count` times of `schedule` after `now`, each also as the clocks of its zone
-/// show it. For the command.
+/// Returns the first `count` times of `schedule` after `now`, each also formatted in the schedule's
+/// time zone. For the command.
 ///
 /// # Errors
 ///
-/// [`Error::InvalidOption`] for a wrong schedule.
+/// [`Error::InvalidOption`] for an invalid schedule.
 #[doc(hidden)]
 pub fn next_times(
     schedule: &str,
@@ -74,6 +77,7 @@ pub fn next_times(
             schedule.local_time(time.until),
         )
     };
+
     Ok(times.take(count).map(with_local_time).collect())
 }
 
@@ -104,7 +108,7 @@ impl Once {
     ///   that time once. If the nodes fail, the loop retries until the next time.
     /// * While another machine runs the job, this one stands by until the next time. A
     ///   [`wait`](Once::wait) on the job limits that. The default `wait` of the client does not.
-    /// * After `stop`, the work that runs still finishes.
+    /// * After `stop`, work that is already running still finishes.
     /// * If the latest scheduled time has not run, the loop runs it at its start, so a deployment
     ///   loses no run. A job that has never run with this schedule waits for its next time.
     /// * Runs never overlap. Of the times that pass during a run, only the latest runs afterwards.
@@ -166,7 +170,7 @@ impl RunFailure {
     ) -> Option<Self> {
         match result {
             Ok(Ok(Ok(_))) => None,
-            // With anyhow and eyre, the alternate form has the chain of causes.
+            // With anyhow and eyre, the alternate form includes the chain of causes.
             Ok(Ok(Err(error))) => Some(Self::Error(format!("{error:#}"))),
             Ok(Err(_)) => Some(Self::Panic),
             Err(lost) => Some(Self::Lost(lost)),
@@ -192,6 +196,7 @@ impl RepeatLoop {
             );
         };
         let schedule = schedule.clone()?;
+
         let records = job.records()?;
         let prefix = records.engine.defaults.prefix.as_ref();
         let labels = JobLabels::new(&records.job, prefix.map(|prefix| prefix.as_str()));
@@ -207,13 +212,14 @@ impl RepeatLoop {
         })
     }
 
-    /// Waits for the next turn of this machine. `None` after the stop.
+    /// Waits for this machine's next turn. Returns `None` after the stop.
     pub(crate) async fn next_turn(&mut self) -> Result<Option<Turn>, Error> {
         loop {
             let Some((time, is_first)) = self.unless_stopped(self.next_time()).await? else {
                 return Ok(None);
             };
             self.last = Some(time);
+
             if is_first {
                 // Until the nodes have answered, the latest time may be one that was missed.
                 events::job_due(&self.labels, time.time);
@@ -261,8 +267,8 @@ impl RepeatLoop {
         loop {
             let now = self.job.wall_clock();
             if now + ScheduledTime::TOLERANCE < Duration::from_secs(last.time) {
-                // The clock was far ahead, and has been corrected. The loop starts anew, and so
-                // makes up for the latest time.
+                // The clock was far ahead, and has been corrected. The loop starts over, and so
+                // catches up on the latest time.
                 return Ok((self.schedule.latest(now)?, true));
             }
             if now.as_secs() < last.time {
@@ -281,7 +287,7 @@ impl RepeatLoop {
 
             let left = Duration::from_secs(last.until) - now;
             let sleep = if clock.may_be_set() {
-                left.min(LONGEST_SLEEP)
+                left.min(MAX_SLEEP)
             } else {
                 left
             };
@@ -301,7 +307,7 @@ impl RepeatLoop {
         };
         let clock = &job.mutex.redsync.engine.clock;
 
-        let mut pause = SHORTEST_PAUSE;
+        let mut backoff = MIN_BACKOFF;
         loop {
             let error = match self.call(&job, time, is_first).await {
                 Ok(turn) => return Ok(turn),
@@ -310,6 +316,7 @@ impl RepeatLoop {
                 }
                 Err(error) => error,
             };
+
             events::scheduled_run_not_started(
                 job.mutex.name(),
                 Duration::from_secs(time.time),
@@ -324,12 +331,12 @@ impl RepeatLoop {
                         ..
                     }
             );
-            if is_final || job.time_until_next().unwrap_or_default() <= pause {
+            if is_final || job.time_until_next().unwrap_or_default() <= backoff {
                 return Ok(None);
             }
 
             let sleeping = async {
-                clock.sleep_until(clock.now() + pause).await;
+                clock.sleep_until(clock.now() + backoff).await;
                 Ok(())
             };
             let is_stopped = self.unless_stopped(sleeping).await?.is_none();
@@ -337,7 +344,7 @@ impl RepeatLoop {
             if is_stopped || is_clock_set_back {
                 return Ok(None);
             }
-            pause = (pause * 2).min(LONGEST_SLEEP);
+            backoff = (backoff * 2).min(MAX_SLEEP);
         }
     }
 
@@ -366,8 +373,8 @@ impl RepeatLoop {
         Ok(turn)
     }
 
-    /// True if the loop must make up for `time`, its first. It does not if the job or its schedule
-    /// is new.
+    /// Returns true if the loop must catch up on `time`, its first. It does not if the job or its
+    /// schedule is new.
     async fn was_missed(&self, job: &Once, time: ScheduledTime) -> Result<bool, Error> {
         let records = job.clone().run_if_unknown(true).records()?;
         if let JobStatus::Due(Due {
@@ -395,6 +402,7 @@ impl RepeatLoop {
                 events::job_due(&self.labels, time.until);
             }
         }
+
         Ok(false)
     }
 
@@ -412,7 +420,7 @@ impl RepeatLoop {
     }
 }
 
-const SHORTEST_PAUSE: Duration = Duration::from_millis(250);
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
 
-/// The loop reads the wall clock this often, because it may be set.
-const LONGEST_SLEEP: Duration = Duration::from_secs(60);
+/// The loop reads the wall clock at least this often, because someone may set it.
+const MAX_SLEEP: Duration = Duration::from_secs(60);

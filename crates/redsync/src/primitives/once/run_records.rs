@@ -1,7 +1,7 @@
 //! Reading and writing the records of a job's runs on all nodes (protocol §12).
 //!
 //! Each node's records yield a vote, and `JobVote` decides from the votes whether the job is due.
-//! `period_records` and `schedule_records` have the two kinds of record.
+//! `period_records` and `schedule_records` implement the two kinds of record.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +51,7 @@ pub(super) enum JobStatus {
     Done(Option<LastRun>),
 }
 
-/// A job that is to be done.
+/// What the nodes report about a job that is due.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Due {
     /// The scheduled time, or that of the current period.
@@ -71,12 +71,13 @@ pub enum Guess {
     /// The nodes have been up since the current period began, by their clocks. The last run may
     /// have been just before that.
     NewPeriod,
-    /// [`Once::run_if_unknown`](crate::Once::run_if_unknown) says so.
+    /// The job was told to run by [`Once::run_if_unknown`](crate::Once::run_if_unknown).
     RunIfUnknown,
     /// The nodes could not decide when the caller arrived. The caller waited a few seconds, until
     /// the job was due in any case.
     Waited,
-    /// The job has a schedule, and the nodes have started since five minutes before its time.
+    /// The job has a schedule, and the nodes started after its time or less than five minutes
+    /// before it.
     Restarted,
 }
 
@@ -107,7 +108,7 @@ pub(super) struct Undecided {
 pub struct LastRun {
     /// Who ran the job. [`Holder::since`] is when, by the clock of that machine.
     pub holder: Holder,
-    /// The latest that the job is due again, counted from now.
+    /// How long until the job is due again, at the latest.
     pub due_in: Duration,
     /// True if that run was under a schedule with other times. Either the schedule was edited, or
     /// two jobs have the same name by mistake.
@@ -115,8 +116,8 @@ pub struct LastRun {
 }
 
 impl RunRecords {
-    /// The records of the job that runs under `mutex`.
-    pub(super) fn of(
+    /// Creates access to the records of the job that runs under `mutex`.
+    pub(super) fn new(
         mutex: &Mutex,
         rule: Rule,
         at_most_once: bool,
@@ -124,19 +125,20 @@ impl RunRecords {
     ) -> Result<Self, Error> {
         let engine = Arc::clone(&mutex.redsync.engine);
         let settings = mutex.clone().renew(false).settings()?;
+
         // A record has no fence, so the ticket is not used.
         let config = settings.config(engine.clock.wall_micros(), || {
             engine.node_clocks.time(&engine.clock, engine.clock.now())
         })?;
+
         // Fails if the job's name is too long to derive the names of its records.
         match rule {
             Rule::Period(period) => _ = period.mark_of(&settings.name, u64::MAX)?,
             Rule::Time(_) => _ = ScheduledTime::names(&settings.name)?,
         }
-        let (job, limit) = (
-            settings.name.clone(),
-            settings.options.wait.first_try(engine.clock.now()),
-        );
+
+        let job = settings.name.clone();
+        let limit = settings.options.wait.first_try(engine.clock.now());
         Ok(Self {
             engine,
             job,
@@ -159,9 +161,10 @@ impl RunRecords {
             Some(arrival) => began.max(arrival.at) + self.expiry(),
             None => self.config.options().wait.end(began).unwrap_or(began),
         };
+
         let query = || async {
             match self.query_connected(arrival).await {
-                // The doubt about a scheduled time never ends.
+                // The doubt about a scheduled time never ends, so do not retry.
                 Err(Undecided {
                     error,
                     wait: Some(Duration::MAX),
@@ -170,6 +173,7 @@ impl RunRecords {
                 queried => queried.map(Ok).map_err(|undecided| undecided.error),
             }
         };
+
         let end = self.limit.end().map_or(end, |limit| limit.min(end));
         self.engine
             .with_retries(&self.config.settings, self.limit, end, query)
@@ -190,10 +194,12 @@ impl RunRecords {
             wait: None,
             early_by: None,
         })?;
+
         self.query_connected(arrival).await
     }
 
-    /// Returns what `status` says of a job that is due. Reports a skip that rests on a guess.
+    /// Returns the details from `status` if the job is due. Otherwise emits an event if the skip
+    /// rests on a guess, or on a run under another schedule.
     pub(super) fn if_due(&self, status: &JobStatus) -> Option<Due> {
         match status {
             JobStatus::Due(due) => return Some(*due),
@@ -207,7 +213,7 @@ impl RunRecords {
     }
 
     /// Runs `query`, unless the limit comes first.
-    pub(super) async fn in_time<T>(&self, query: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn within_limit<T>(&self, query: impl Future<Output = T>) -> Option<T> {
         let clock = &*self.engine.clock;
         timeout_at(
             clock,
@@ -224,8 +230,8 @@ impl RunRecords {
         }
     }
 
-    /// The result of a query in which these `nodes` gave no vote. `doubt` is how long lost data
-    /// prevents one.
+    /// Builds the result of a query in which these `nodes` gave no vote. `doubt` is how long lost
+    /// data prevents one.
     pub(super) fn undecided(&self, nodes: Vec<NodeError>, doubt: Option<Duration>) -> Undecided {
         let mut error = self
             .engine
@@ -236,6 +242,7 @@ impl RunRecords {
         {
             *is_job_in_doubt = doubt.is_some();
         }
+
         Undecided {
             error,
             wait: doubt,
@@ -259,41 +266,56 @@ impl RunRecords {
 
     async fn write_with_retries(&self, began: Instant) -> Result<(), Error> {
         let end = self.engine.begin_call()? + self.expiry();
-        let (rule, at_most_once, mut claim) =
-            (self.rule, self.at_most_once, self.config.claim.clone());
+        let rule = self.rule;
+        let at_most_once = self.at_most_once;
+        let mut claim = self.config.claim.clone();
+
         if let Rule::Time(time) = rule {
-            claim.token =
-                schedule_records::token_of(time, &claim.token, self.engine.clock.wall_micros())?;
+            claim.token = schedule_records::record_token(
+                time,
+                &claim.token,
+                self.engine.clock.wall_micros(),
+            )?;
         }
+
         loop {
             let ago = self.engine.clock.now().saturating_since(began);
             if let Rule::Period(period) = rule {
                 claim.expiry = Expiry::new(period.mark_expiry(ago))?;
             }
+
             let answers = self.engine.broadcast(
                 RequestKind::Acquire,
                 self.engine.all_nodes(),
                 self.timeout(),
                 |node| {
-                    let (job, claim) = (self.job.clone(), claim.clone());
+                    let job = self.job.clone();
+                    let claim = claim.clone();
                     async move {
                         match rule {
                             Rule::Period(period) => {
-                                period_records::write_on(&*node, &job, period, claim, ago).await
+                                period_records::write_record(&*node, &job, period, claim, ago).await
                             }
                             Rule::Time(time) => {
-                                schedule_records::write_on(&*node, &job, time, claim, at_most_once)
-                                    .await
+                                schedule_records::write_record(
+                                    &*node,
+                                    &job,
+                                    time,
+                                    claim,
+                                    at_most_once,
+                                )
+                                .await
                             }
                         }
                     }
                 },
             );
+
             let engine = Arc::clone(&self.engine);
             // SAFETY RULE (protocol §12): a write does not count during a failover, while another
             // server may answer for the node without the record.
-            let on_reply = move |index: usize, returned| {
-                let wait = match returned? {
+            let on_reply = move |index: usize, result| {
+                let wait = match result? {
                     Uptime::Unbroken | Uptime::AtLeast(_) => return Ok(()),
                     Uptime::Contested(left) => Some(left),
                     Uptime::Unknown => None,
@@ -303,6 +325,7 @@ impl RunRecords {
                     wait,
                 })
             };
+
             let Err(error) = self
                 .engine
                 .await_majority(&self.job, answers, on_reply)
@@ -322,13 +345,14 @@ impl RunRecords {
         self.config.timing.timeout * SEQUENTIAL_REQUESTS
     }
 
-    /// A query takes two round trips. It gets some time even at the limit, because the caller may
-    /// have the lock.
+    /// Returns the timeout for a query, which takes two round trips. It gets some time even at the
+    /// limit, because the caller may already hold the lock.
     pub(super) fn query_timeout(&self) -> Duration {
-        let least = (self.engine.reply_timeout(&self.config.settings, self.limit) * 2)
-            .max(RequestTimeout::LEAST);
-        self.timeout()
-            .min(self.engine.time_until(self.limit.end()).max(least))
+        let round_trip = self.engine.reply_timeout(&self.config.settings, self.limit);
+        let min_timeout = (round_trip * 2).max(RequestTimeout::LEAST);
+        let time_left = self.engine.time_until(self.limit.end());
+
+        self.timeout().min(time_left.max(min_timeout))
     }
 
     pub(super) fn node_name(&self, index: usize) -> String {
@@ -336,15 +360,18 @@ impl RunRecords {
     }
 }
 
-pub(super) fn clock_of(look: &Look) -> Result<u64, NodeFault> {
-    look.micros
+/// Returns the node's clock in microseconds, or a fault if the node does not report it.
+pub(super) fn node_clock(snapshot: &Look) -> Result<u64, NodeFault> {
+    snapshot
+        .micros
         .ok_or_else(|| NodeFault::refused("CLOCK", "it does not tell its clock"))
 }
 
-pub(super) fn named<T>(name: Result<T, InvalidOption>) -> Result<T, NodeFault> {
+/// Turns an invalid name, token or expiry for a record into a node fault.
+pub(super) fn or_name_fault<T>(name: Result<T, InvalidOption>) -> Result<T, NodeFault> {
     name.map_err(|error| NodeFault::refused("NAME", error.to_string()))
 }
 
-/// How many requests a query or write sends to a node in sequence. Its time-out is this multiple of
+/// How many requests a query or write sends to a node in sequence. Its timeout is this multiple of
 /// a request's.
 const SEQUENTIAL_REQUESTS: u32 = 6;

@@ -1,8 +1,8 @@
-//! A schedule in its time zone, and its times.
+//! A cron expression in its time zone, and the search for its scheduled times.
 //!
-//! When the clocks change, this does as Vixie cron. A fixed time that they skip counts at the end
-//! of the gap, and one that they repeat counts the first time. A schedule with `*` for its minute
-//! or hour follows the clocks.
+//! When the clocks change, this behaves like Vixie cron. A fixed time that is skipped runs at the
+//! end of the gap, and one that is repeated runs only the first time. A schedule with `*` for its
+//! minute or hour follows the clocks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use super::cron::{Cron, LONGEST_GAP_DAYS};
 use super::notes::fnv_1a;
 use crate::protocol::{InvalidOption, ScheduledTime};
 
-/// Times are seconds since 1970.
+/// A parsed schedule. Its methods count time in seconds since 1970.
 #[derive(Debug)]
 pub(super) struct Schedule {
     cron: Cron,
     zone: TimeZone,
-    /// Of the text, whatever its blanks and capitals.
+    /// A hash of the text that ignores spacing and case.
     hash: u32,
-    /// For people.
+    /// The normalized text, for display.
     pub(super) text: Arc<str>,
 }
 
@@ -33,6 +33,7 @@ impl Schedule {
             .split(is_blank)
             .filter(|word| !word.is_empty())
             .collect();
+
         let zone = words.first().and_then(|word| {
             word.strip_prefix("CRON_")
                 .unwrap_or(word)
@@ -46,26 +47,22 @@ impl Schedule {
         };
         let cron = Cron::parse(fields).map_err(invalid)?;
 
-        let hash = fnv_1a(
-            [zone.as_slice(), fields]
-                .concat()
-                .join(" ")
-                .to_lowercase()
-                .bytes(),
-        );
+        let normalized = [zone.as_slice(), fields].concat().join(" ").to_lowercase();
+        let hash = fnv_1a(normalized.bytes());
         let text = match zone {
             Some(zone) => format!("TZ={zone} {}", fields.join(" ")),
             None => fields.join(" "),
         };
+
         Ok(Self {
             cron,
-            zone: zone_named(zone).map_err(invalid)?,
+            zone: find_time_zone(zone).map_err(invalid)?,
             hash,
             text: text.into(),
         })
     }
 
-    /// The time that a call at `now` belongs to.
+    /// Returns the time that a call at `now` belongs to.
     pub(super) fn time_of_call(&self, now: Duration) -> Result<ScheduledTime, InvalidOption> {
         let latest = self.latest(now)?;
         if latest.is_early_for_next(now) {
@@ -75,20 +72,24 @@ impl Schedule {
         }
     }
 
-    /// The latest time that is not after `now`.
+    /// Returns the latest time that is not after `now`.
     pub(super) fn latest(&self, now: Duration) -> Result<ScheduledTime, InvalidOption> {
         let now = i64::try_from(now.as_secs()).map_err(|_| never())?;
-        let until = self.first_from(now + 1).ok_or_else(never)?;
-        // Bisects for the last second from which the first time is not after `now`.
-        let (mut early, mut late) = (now - LONGEST_GAP_DAYS * 86_400, now + 1);
+        let until = self.next_match(now + 1).ok_or_else(never)?;
+
+        // The search only goes forward, so bisect for the last second whose next match is not after
+        // `now`.
+        let mut early = now - LONGEST_GAP_DAYS * 86_400;
+        let mut late = now + 1;
         while late - early > 1 {
             let middle = early.midpoint(late);
-            if self.first_from(middle).is_some_and(|time| time <= now) {
+            if self.next_match(middle).is_some_and(|time| time <= now) {
                 early = middle;
             } else {
                 late = middle;
             }
         }
+
         Ok(ScheduledTime {
             time: early.max(0).unsigned_abs(),
             until: until.unsigned_abs(),
@@ -96,11 +97,11 @@ impl Schedule {
         })
     }
 
-    /// The time that follows `time`.
+    /// Returns the time that follows `time`.
     pub(super) fn after(&self, time: ScheduledTime) -> Result<ScheduledTime, InvalidOption> {
         let until = i64::try_from(time.until)
             .ok()
-            .and_then(|until| self.first_from(until + 1))
+            .and_then(|until| self.next_match(until + 1))
             .ok_or_else(never)?;
         Ok(ScheduledTime {
             time: time.until,
@@ -109,7 +110,7 @@ impl Schedule {
         })
     }
 
-    /// Returns `time` as the clocks of the schedule's zone show it.
+    /// Formats `time` in the schedule's time zone.
     pub(super) fn local_time(&self, time: u64) -> String {
         let time = Timestamp::from_second(time.cast_signed()).unwrap_or_default();
         time.to_zoned_datetime(self.zone.clone())
@@ -117,40 +118,45 @@ impl Schedule {
             .to_string()
     }
 
-    /// The first time at or after `from`.
-    fn first_from(&self, from: i64) -> Option<i64> {
+    /// Returns the first time at or after `from`.
+    fn next_match(&self, from: i64) -> Option<i64> {
         let at = |second| Timestamp::from_second(second).ok();
         let offset_at = |second| Some(i64::from(self.zone.to_offset(at(second)?).seconds()));
-        // What the clocks show is counted in seconds too, as if it were UTC.
-        let first_match = |shown| {
+
+        // Local time is counted in seconds too, as if it were UTC.
+        let first_match = |local| {
             let found = self
                 .cron
-                .first_from(TimeZone::UTC.to_datetime(at(shown)?))?;
+                .next_match(TimeZone::UTC.to_datetime(at(local)?))?;
             Some(TimeZone::UTC.to_timestamp(found).ok()?.as_second())
         };
+
         let mut start = from;
-        // Each round searches until the clocks change next.
+        // Each round searches up to the next clock change.
         while start - from < LONGEST_GAP_DAYS * 86_400 {
             let offset = offset_at(start)?;
-            let mut shown = start + offset;
+            let mut local = start + offset;
+
+            // A fixed time must not be lost in a gap, or match again in a repeated hour.
             if self.cron.is_fixed
                 && let Some(change) = self.zone.preceding(at(start + 1)?).next()
             {
                 let change = change.timestamp().as_second();
-                let shown_before = change + offset_at(change - 1)?;
-                shown = if change == start {
-                    shown_before
+                let local_before = change + offset_at(change - 1)?;
+                local = if change == start {
+                    local_before
                 } else {
-                    shown.max(shown_before)
+                    local.max(local_before)
                 };
             }
-            let time = start.max(first_match(shown)? - offset);
-            match self
+
+            let time = start.max(first_match(local)? - offset);
+            let next_change = self
                 .zone
                 .following(at(start)?)
                 .next()
-                .map(|change| change.timestamp().as_second())
-            {
+                .map(|change| change.timestamp().as_second());
+            match next_change {
                 Some(change) if change <= time => start = change,
                 _ => return Some(time),
             }
@@ -159,11 +165,12 @@ impl Schedule {
     }
 }
 
-/// The zone of this name, else that of the variable TZ, else the system's, else UTC.
+/// Returns the time zone called `name`. Without a name, uses the variable TZ, then the system's
+/// zone, then UTC.
 ///
 /// The system's database comes first, because cron follows it and it gets updates. The bundled one
-/// serves containers that have none, or only a part.
-fn zone_named(name: Option<&str>) -> Result<TimeZone, String> {
+/// is for containers whose database is missing or incomplete.
+fn find_time_zone(name: Option<&str>) -> Result<TimeZone, String> {
     const ADVICE: &str = "write a name such as Europe/Berlin";
     let bundled = |name: &str| TimeZoneDatabase::bundled().get(name);
 
@@ -183,7 +190,7 @@ fn zone_named(name: Option<&str>) -> Result<TimeZone, String> {
     }
 }
 
-/// True for a pipe or a device. Reading one may never end.
+/// Returns true for a pipe or a device. Reading one may never end.
 fn is_special_file(path: &str) -> bool {
     fs::metadata(path).is_ok_and(|file| !file.is_file() && !file.is_dir())
 }
@@ -211,14 +218,14 @@ mod tests {
         let times = std::iter::successors(schedule.latest(Duration::from_secs(now)).ok(), |time| {
             schedule.after(*time).ok()
         });
-        let shown = |time: ScheduledTime| {
+        let to_text = |time: ScheduledTime| {
             Timestamp::from_second(time.time.cast_signed())
                 .unwrap()
                 .to_string()
         };
         times
             .take(count + 1)
-            .map(|time| shown(time).trim_end_matches(":00Z").to_owned())
+            .map(|time| to_text(time).trim_end_matches(":00Z").to_owned())
             .collect()
     }
 

@@ -1,12 +1,13 @@
 //! The records of a job that runs once at each time of a schedule (protocol §12).
 //!
-//! A run record is a lease whose token says which time has run.
+//! A run record is a lease whose token says which scheduled time has run. Each job has two record
+//! names, and a query reads both.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::run_records::{
-    Due, Guess, JobStatus, LastRun, Rule, RunRecords, Undecided, clock_of, named,
+    Due, Guess, JobStatus, LastRun, Rule, RunRecords, Undecided, node_clock, or_name_fault,
 };
 use crate::engine::broadcast::uptime_if;
 use crate::error::{Error, NodeError};
@@ -19,17 +20,22 @@ use crate::protocol::{
 };
 
 impl RunRecords {
+    /// Reads the records on all nodes, and counts their votes until a majority decides.
     pub(super) async fn query_time(&self, time: ScheduledTime) -> Result<JobStatus, Undecided> {
-        let (quorum, is_guarded) = (self.engine.quorum, self.config.settings.restart_guard);
+        let quorum = self.engine.quorum;
+        let is_guarded = self.config.settings.restart_guard;
+
         let mut answers = self.engine.broadcast(
             RequestKind::Look,
             self.engine.all_nodes(),
             self.query_timeout(),
             |node| {
-                let (job, clock) = (self.job.clone(), Arc::clone(&self.engine.clock));
+                let job = self.job.clone();
+                let clock = Arc::clone(&self.engine.clock);
                 async move {
                     let began = clock.now();
                     let stored = NodeRecords::read(&*node, &job).await?;
+
                     // SAFETY RULE (protocol §12): read the uptime after the records. A restart in
                     // between then shows in the uptime. In a cluster, each name may be on another
                     // server.
@@ -37,44 +43,58 @@ impl RunRecords {
                         node.uptime(&stored.names[0]),
                         node.uptime(&stored.names[1])
                     )?;
+
                     let took = clock.now().saturating_since(began);
-                    Ok((stored, least_of([one, other], took, is_guarded)))
+                    Ok((stored, shortest_uptime([one, other], took, is_guarded)))
                 }
             },
         );
-        let (mut votes, mut errors, mut early) = (Vec::new(), Vec::new(), Vec::new());
+
+        let mut votes = Vec::new();
+        let mut errors = Vec::new();
+        let mut early = Vec::new();
         let mut due = Due {
             time: Duration::from_secs(time.time),
             ..Due::default()
         };
         let mut is_uptime_hidden = false;
-        while let Some((index, returned)) = answers.next().await {
-            let Ok((stored, uptime)) = returned.map_err(|error| errors.push(error)) else {
-                continue;
+
+        while let Some((index, result)) = answers.next().await {
+            let (stored, uptime) = match result {
+                Ok(reply) => reply,
+                Err(error) => {
+                    errors.push(error);
+                    continue;
+                }
             };
+
             let node = self.node_name(index);
-            if let Some(source) = stored.record_of_the_future(time) {
+            if let Some(source) = stored.future_record_fault(time) {
                 errors.push(NodeError::Failed { node, source });
                 continue;
             }
+
             let Some(vote) = time.vote(stored.runs, stored.clock, uptime, self.at_most_once) else {
                 early.push(time.too_early_by(stored.clock, self.at_most_once));
                 errors.push(NodeError::Failed {
                     node,
-                    source: behind(time, stored.clock),
+                    source: clock_behind_fault(time, stored.clock),
                 });
                 continue;
             };
+
             if let JobVote::Unknown { .. } = vote {
                 is_uptime_hidden |= uptime == Uptime::Unknown;
                 let wait = (uptime != Uptime::Unknown).then(|| self.time_until(time.until));
                 errors.push(NodeError::Withheld { node, wait });
             }
+
             if let Some((_, last)) = ScheduledTime::latest(stored.runs)
                 && last.schedule == time.schedule
             {
                 due.missed_since = due.missed_since.max(Some(last.until));
             }
+
             votes.push(vote);
             match JobVote::decide(&votes, quorum) {
                 Some(JobVote::Ran) => return Ok(JobStatus::Done(self.last_run(stored, time))),
@@ -82,7 +102,9 @@ impl RunRecords {
                 None => {}
             }
         }
+
         if votes.len() < quorum.majority() {
+            // Find how long it takes until enough of the nodes whose clocks are behind can vote.
             early.sort_unstable();
             let early_by = early.get(quorum.majority() - votes.len() - 1).copied();
             return Err(Undecided {
@@ -90,6 +112,9 @@ impl RunRecords {
                 ..self.undecided(errors, None)
             });
         }
+
+        // A majority has voted without deciding. Unlike with a period, `run_if_unknown` overrides a
+        // presumed run.
         let guess = match self.runs_if_unknown {
             Some(true) => Guess::RunIfUnknown,
             Some(false) => return Ok(JobStatus::Done(None)),
@@ -104,26 +129,26 @@ impl RunRecords {
         }))
     }
 
-    /// Waits until the nodes accept a run that is `early_by` their clocks. `None` if the clocks
-    /// differ by more than the tolerance, or if the caller's wait ends first.
+    /// Waits until the nodes accept a run that is `early_by` their clocks. Returns `None` if the
+    /// clocks differ by more than the tolerance, or if the caller's wait ends first.
     pub(super) async fn wait_for_clocks(&self, early_by: Duration) -> Option<()> {
-        let (Rule::Time(time), now) = (self.rule, self.engine.clock.now()) else {
+        let now = self.engine.clock.now();
+        let Rule::Time(time) = self.rule else {
             return None;
         };
-        let is_in_time = self
-            .config
-            .options()
-            .wait
-            .end(now)
-            .is_none_or(|end| now + early_by < end);
+
+        let wait_end = self.config.options().wait.end(now);
+        let is_in_time = wait_end.is_none_or(|end| now + early_by < end);
         let is_tolerated = early_by + time.lead(self.at_most_once) <= ScheduledTime::TOLERANCE;
-        (is_in_time && is_tolerated)
-            .then(|| self.engine.clock.sleep_until(now + early_by))?
-            .await;
+        if !is_in_time || !is_tolerated {
+            return None;
+        }
+
+        self.engine.clock.sleep_until(now + early_by).await;
         Some(())
     }
 
-    /// How long until this machine's wall clock shows `time`.
+    /// Returns how long until this machine's wall clock shows `time`.
     fn time_until(&self, time: u64) -> Duration {
         Duration::from_secs(time)
             .saturating_sub(Duration::from_micros(self.engine.clock.wall_micros()))
@@ -137,6 +162,7 @@ impl RunRecords {
             call.until
         };
         let has_other_times = (last.time, last.until) != (call.time, call.until);
+
         Some(LastRun {
             holder: stored.holders[index].take()?,
             due_in: self.time_until(next),
@@ -156,13 +182,15 @@ struct NodeRecords {
 
 impl NodeRecords {
     async fn read(node: &dyn Node, job: &LockName) -> Result<Self, NodeFault> {
-        let names = named(ScheduledTime::names(job))?;
+        let names = or_name_fault(ScheduledTime::names(job))?;
         let (one, other) = tokio::try_join!(node.inspect(&names[0]), node.inspect(&names[1]))?;
-        let clock = Duration::from_micros(clock_of(&one)?.max(clock_of(&other)?));
+
+        let clock = Duration::from_micros(node_clock(&one)?.max(node_clock(&other)?));
         let holders = [one.holder, other.holder];
         let runs = holders
             .each_ref()
             .map(|holder| ScheduledTime::in_payload(holder.as_ref()?.payload()?));
+
         Ok(Self {
             names,
             holders,
@@ -171,26 +199,29 @@ impl NodeRecords {
         })
     }
 
-    /// The fault for a record that is far ahead of both the node's clock and the `call`. It was
-    /// written under a wrong clock, and would make all calls until its time skip the job in
-    /// silence.
-    fn record_of_the_future(&self, call: ScheduledTime) -> Option<NodeFault> {
+    /// Returns a fault if the latest record is far ahead of both the node's clock and the `call`.
+    /// It was written under a wrong clock, and would make all calls silently skip the job until its
+    /// time.
+    fn future_record_fault(&self, call: ScheduledTime) -> Option<NodeFault> {
         let (index, last) = ScheduledTime::latest(self.runs)?;
         let limit = self.clock.max(Duration::from_secs(call.time)) + ScheduledTime::TOLERANCE;
-        (Duration::from_secs(last.time) > limit).then(|| {
-            let (time, name) = (utc(last.time), &self.names[index]);
-            let message = format!(
-                "it has a run on record for {time}, so a clock is or was wrong; if it was, unlock {name} by force"
-            );
-            NodeFault::refused("CLOCK", message)
-        })
+        if Duration::from_secs(last.time) <= limit {
+            return None;
+        }
+
+        let time = format_utc(last.time);
+        let name = &self.names[index];
+        let message = format!(
+            "it has a run on record for {time}, so a clock is or was wrong; if it was, unlock {name} by force"
+        );
+        Some(NodeFault::refused("CLOCK", message))
     }
 }
 
-/// The shorter of two uptimes, as it was `ago`. Without the restart guard, a node need not have
-/// one.
-fn least_of(uptimes: [Uptime; 2], ago: Duration, is_guarded: bool) -> Uptime {
-    let mut least = None;
+/// Returns the shorter of two uptimes, as it was `ago`. Without the restart guard, an unknown
+/// uptime is ignored.
+fn shortest_uptime(uptimes: [Uptime; 2], ago: Duration, is_guarded: bool) -> Uptime {
+    let mut shortest = None;
     for uptime in uptimes {
         let uptime = match uptime {
             Uptime::Unknown if is_guarded => return Uptime::Unknown,
@@ -198,37 +229,37 @@ fn least_of(uptimes: [Uptime; 2], ago: Duration, is_guarded: bool) -> Uptime {
             Uptime::Contested(_) => return uptime,
             Uptime::AtLeast(uptime) => uptime.saturating_sub(ago),
         };
-        least = Some(uptime.min(least.unwrap_or(uptime)));
+        shortest = Some(uptime.min(shortest.unwrap_or(uptime)));
     }
-    least.map_or(Uptime::Unbroken, Uptime::AtLeast)
+
+    shortest.map_or(Uptime::Unbroken, Uptime::AtLeast)
 }
 
-/// The token of a record of `time`, with the owner of the lock's token `like`.
-pub(super) fn token_of(
+/// Creates the token for a record of `time`, with the same owner as `lock_token`.
+pub(super) fn record_token(
     time: ScheduledTime,
-    like: &Token,
+    lock_token: &Token,
     wall_micros: u64,
 ) -> Result<Token, Error> {
-    let owner = like
+    let owner = lock_token
         .owner()
         .and_then(|owner| OwnerLabel::new(owner).ok())
         .unwrap_or_else(this_process);
-    Ok(
-        drawn_token(&owner, wall_micros / 1_000, false)
-            .with_payload(&Payload::new(time.payload())?),
-    )
+
+    let token = drawn_token(&owner, wall_micros / 1_000, false);
+    Ok(token.with_payload(&Payload::new(time.payload())?))
 }
 
-/// Writes the record of `time` to one node. A node that has this time or a later one keeps its
-/// records.
-pub(super) async fn write_on(
+/// Writes the record of `time` to one node. A node that has recorded this time or a later one keeps
+/// its records.
+pub(super) async fn write_record(
     node: &dyn Node,
     job: &LockName,
     time: ScheduledTime,
     mut claim: Claim,
     at_most_once: bool,
 ) -> Result<Uptime, NodeFault> {
-    // Again if the late write of another caller takes the name first.
+    // Retry if another caller's late write takes the name first.
     for _ in 0..3 {
         let NodeRecords {
             names,
@@ -237,44 +268,47 @@ pub(super) async fn write_on(
             clock,
         } = NodeRecords::read(node, job).await?;
         if !time.too_early_by(clock, at_most_once).is_zero() {
-            return Err(behind(time, clock));
+            return Err(clock_behind_fault(time, clock));
         }
+
         let Some(place) = time.place_among(runs) else {
             let latest = ScheduledTime::latest(runs).map_or(0, |(index, _)| index);
             return uptime_if(node.may_fail_over(), node, &names[latest]).await;
         };
+
         if let (Some(older), Some(_)) = (&holders[place], runs[place]) {
             node.release(
                 &names[place],
-                &named(Token::from_text(older.token()))?,
+                &or_name_fault(Token::from_text(older.token()))?,
                 Succession::HandOver,
             )
             .await?;
         }
-        (claim.name, claim.expiry) = (
-            names[place].clone(),
-            named(Expiry::new(time.record_expiry(clock)))?,
-        );
+
+        claim.name = names[place].clone();
+        claim.expiry = or_name_fault(Expiry::new(time.record_expiry(clock)))?;
         if let Acquired::Granted(_) = node.acquire(&claim).await? {
             return uptime_if(node.may_fail_over(), node, &claim.name).await;
         }
     }
+
     Err(NodeFault::refused(
         "NAME",
         "another key has the name of the job's record",
     ))
 }
 
-/// The fault of a node whose `clock` is too far before `time`.
-fn behind(time: ScheduledTime, clock: Duration) -> NodeFault {
-    let (time, clock) = (utc(time.time), utc(clock.as_secs()));
+/// Returns the fault for a node whose `clock` is too far behind `time`.
+fn clock_behind_fault(time: ScheduledTime, clock: Duration) -> NodeFault {
+    let time = format_utc(time.time);
+    let clock = format_utc(clock.as_secs());
     let message = format!(
         "its clock shows {clock}, but by this machine's it is time for {time}; correct the wrong clock"
     );
     NodeFault::refused("CLOCK", message)
 }
 
-fn utc(seconds: u64) -> String {
+fn format_utc(seconds: u64) -> String {
     #[cfg(feature = "schedule")]
     if let Ok(time) = jiff::Timestamp::from_second(seconds.cast_signed()) {
         return time.to_string();

@@ -35,7 +35,7 @@ pub(super) struct PermitAcquisition {
     permits: usize,
     capacity: CapacityLease,
     door: Arc<Settings>,
-    /// The settings of all slots. The name in them is the semaphore's.
+    /// The settings that all slots share. They carry the semaphore's name.
     slot: Settings,
     acquiring: Acquiring,
     /// True if the caller does not queue. It must then resolve split votes by retrying.
@@ -43,7 +43,7 @@ pub(super) struct PermitAcquisition {
 }
 
 impl PermitAcquisition {
-    /// A call for `permits` of `slots`. `mutex` has the semaphore's name and options.
+    /// Begins a call for `permits` of `slots`. `mutex` provides the semaphore's name and options.
     pub(super) fn begin(
         mutex: &Mutex<impl MaybeFence>,
         caller: Option<Caller>,
@@ -58,9 +58,11 @@ impl PermitAcquisition {
             );
             return Err(InvalidOption::new("permits", reason).into());
         }
+
         let mut options = mutex.options.clone();
         let call = MultiLockCall::begin(&mutex.redsync.waiters, caller, &mut options)?;
         let mut slot = mutex.checked(options.clone())?;
+
         // The door is renewed without limit and released without delay, and a caller that loses it
         // just starts again. So its expiry can be short, which limits how long a crashed caller
         // blocks the others.
@@ -71,10 +73,11 @@ impl PermitAcquisition {
             } else {
                 MAX_DOOR_EXPIRY
             },
-            // Keeps the request time-out the same as for a slot.
-            timeout_factor: match is_short {
-                true => options.timeout_factor,
-                false => Some(slot.timeout().div_duration_f64(MAX_DOOR_EXPIRY)),
+            // Keeps the request timeout the same as for a slot.
+            timeout_factor: if is_short {
+                options.timeout_factor
+            } else {
+                Some(slot.timeout().div_duration_f64(MAX_DOOR_EXPIRY))
             },
             on_lost: None,
             renew: true,
@@ -83,15 +86,20 @@ impl PermitAcquisition {
             lock_delay: None,
             ..options
         };
+
         let mut door = mutex.checked(door)?;
-        (door.is_fenced, door.outage) = (false, slot.expiry());
+        door.is_fenced = false;
+        door.outage = slot.expiry();
         door.witness.clone_from(&slot.witness);
         door.queue_role = QueueRole::BeforeAnotherLock;
         slot.queue_role = QueueRole::Slot;
-        let capacity = CapacityLease::of(&slot, slots)?;
+
+        let capacity = CapacityLease::new(&slot, slots)?;
         slot.companion = Some(capacity.claim());
+
         // Fails if the semaphore's name is too long to derive the names of its slots.
         slot.name.slot(Slots::MOST)?;
+
         let acquiring = Acquiring::begin(&call.engine, &slot.name, call.began);
         Ok(Self {
             call,
@@ -118,6 +126,7 @@ impl PermitAcquisition {
                 return self.end(Err(InvalidOption::new("wait", reason).into()));
             }
         }
+
         let collected = self
             .with_capacity_lease(self.collect(), self.call.end)
             .await;
@@ -127,7 +136,9 @@ impl PermitAcquisition {
     /// Takes free slots, without waiting. This needs no door: while others wait for slots, none is
     /// free.
     pub(super) async fn try_acquire(mut self) -> Result<Guards, Error> {
-        (self.is_try, self.call.limit) = (true, TryLimit::None);
+        self.is_try = true;
+        self.call.limit = TryLimit::None;
+
         let tried = self
             .with_capacity_lease(self.take_free(), Some(self.call.began))
             .await;
@@ -135,7 +146,7 @@ impl PermitAcquisition {
     }
 
     /// Runs `collecting` while it acquires and renews the capacity lease. Fails if the semaphore
-    /// has another number of slots.
+    /// is in use with a different number of slots.
     async fn with_capacity_lease(
         &self,
         collecting: impl Future<Output = Result<Guards, Error>> + Send,
@@ -144,20 +155,22 @@ impl PermitAcquisition {
         let span = tracing::debug_span!("acquire", semaphore = %crate::events::EscapedName(&self.slot.name));
         let both = async {
             tokio::select! {
-                biased;
-                both = Self::both(collecting, self.capacity.renew(&self.call.engine, until, self.call.limit)) => both,
-                error = self.capacity.keep_alive(&self.call.engine) => Err(error),
-            }
+                            biased;
+            both = Self::join_with_lease(collecting, self.capacity.renew(&self.call.engine, until, self.call.limit)) => both,
+                            error = self.capacity.keep_alive(&self.call.engine) => Err(error),
+                        }
         };
         Box::pin(both.instrument(span)).await
     }
 
     /// Waits for both the slots and the capacity lease.
-    async fn both(
+    async fn join_with_lease(
         collecting: impl Future<Output = Result<Guards, Error>> + Send,
         renewing: impl Future<Output = Result<(), Error>> + Send,
     ) -> Result<Guards, Error> {
-        let (mut collecting, mut renewing) = (pin!(collecting), pin!(renewing));
+        let mut collecting = pin!(collecting);
+        let mut renewing = pin!(renewing);
+
         tokio::select! {
             biased;
             renewed = &mut renewing => {
@@ -182,19 +195,21 @@ impl PermitAcquisition {
         let held = match collected {
             Ok(held) => held,
             Err(error) => {
-                let error = self.about_the_semaphore(error);
+                let error = self.to_semaphore_error(error);
                 return self.acquiring.end(Err(error)).map(Guards::from);
             }
         };
+
         let mut guards = self.call.complete(held);
         guards.sort_by_key(|guard| guard.name().slot_number());
+
         let first = self.acquiring.end(Ok(guards.remove(0)))?;
         let others = guards.into_iter().map(Guard::announced);
         Ok(Guards::of(std::iter::once(first).chain(others).collect()))
     }
 
     /// Rewrites an error about one slot to name the semaphore.
-    fn about_the_semaphore(&self, error: Error) -> Error {
+    fn to_semaphore_error(&self, error: Error) -> Error {
         let name = self.slot.name.clone();
         match error {
             Error::Taken { .. } => self.taken(),
@@ -208,11 +223,13 @@ impl PermitAcquisition {
         }
     }
 
-    /// True if waiting cannot help after a first attempt that has failed with `error`.
+    /// Returns true if waiting cannot help after a first attempt that has failed with `error`.
     fn is_final(&self, error: &Error) -> bool {
         error.remedy().is_some() || self.call.time_left().is_zero()
     }
 
+    /// Collects the slots. Without contention, it first attempts the door and the slots together,
+    /// to save a round trip.
     async fn collect(&self) -> Result<Guards, Error> {
         if !self.call.is_contended(&self.door) {
             let (door, (held, failure)) = tokio::join!(
@@ -223,18 +240,19 @@ impl PermitAcquisition {
                 (Ok(_), _) if held.iter().len() == self.permits => return Ok(held),
                 (Err(error), _) | (_, Some(error)) if self.is_final(&error) => return Err(error),
                 (Ok(door), _) => {
-                    if let Some(held) = self.collect_behind(door, held).await? {
+                    if let Some(held) = self.wait_for_slots(door, held).await? {
                         return Ok(held);
                     }
                 }
                 (Err(_), _) => {}
             }
         }
+
         loop {
-            let door = self.wait_for(self.door.clone()).await?;
+            let door = self.wait_for_lock(self.door.clone()).await?;
             // If a slot is free, an attempt at it is cheaper than entering every slot's queue.
             let (held, _) = self.attempt_slots(self.random_slots()).await;
-            if let Some(held) = self.collect_behind(door, held).await? {
+            if let Some(held) = self.wait_for_slots(door, held).await? {
                 return Ok(held);
             }
         }
@@ -245,23 +263,26 @@ impl PermitAcquisition {
     ///
     /// SAFETY RULE (protocol §15): only the door's holder waits for slots. Otherwise two callers
     /// could each keep what the other needs.
-    async fn collect_behind(&self, door: Guard, mut held: Guards) -> Result<Option<Guards>, Error> {
+    async fn wait_for_slots(&self, door: Guard, mut held: Guards) -> Result<Option<Guards>, Error> {
         if self.slots.number() > SCAN_THRESHOLD {
             // With many slots, one is often free. A scan finds it sooner than entering every queue
             // would.
             self.scan_for_free(&mut held, &mut Vec::new()).await;
         }
+
         // If the deadline leaves the nodes too little time to reply, report `Taken`, not
         // `NoQuorum`. They have just granted the door.
         let is_cut_short = self.call.time_left() < self.slot.timeout();
+
         let mut waits = JoinSet::new();
         for slot in 0..self.slots.number() {
             let name = self.slot.name.slot(slot)?;
             if held.iter().len() < self.permits && held.get(&name).is_none() {
                 // One task for each slot, so that a reply wakes only that slot's wait.
-                waits.spawn(self.wait_for(self.slot.named(name)).in_current_span());
+                waits.spawn(self.wait_for_lock(self.slot.named(name)).in_current_span());
             }
         }
+
         while held.iter().len() < self.permits {
             let ended = tokio::select! {
                 biased;
@@ -270,6 +291,7 @@ impl PermitAcquisition {
                 ended = waits.join_next() => ended,
                 never = held.extend_while_waiting() => match never {},
             };
+
             let Some(Ok(granted)) = ended else {
                 return Err(Error::Runtime {
                     reason: "a task that waited for a slot has ended".into(),
@@ -280,11 +302,13 @@ impl PermitAcquisition {
                 error => error,
             })?);
         }
+
         // Leaves the other queues, so that further slots go to the next caller.
         drop(waits);
         if let Some(first) = held.iter().next() {
             first.state.inherit_queue_visit(&door.state);
         }
+
         self.call.extend_after_wait(&held).await;
         Ok(Some(held))
     }
@@ -300,9 +324,11 @@ impl PermitAcquisition {
             if held.iter().len() == self.permits {
                 return Ok(held);
             }
+
             let race = *split_vote.race();
             let may_block_rival = held.iter().len() > 0 || race.is_repeated();
             held.undo_within(Duration::MAX).await;
+
             // Slots of later callers may become free, because those callers yield. So may this
             // caller's own, which `is_later` includes.
             let is_later = |holder: &Holder| race.precedes(holder.token());
@@ -311,6 +337,7 @@ impl PermitAcquisition {
                 .filter(|holder| !holder.as_ref().is_some_and(is_later))
                 .count();
             let is_split = may_block_rival && closed + self.permits <= self.slots.number() as usize;
+
             if failure.is_some() || !is_split || !split_vote.pause().await {
                 return Err(failure.unwrap_or_else(|| self.taken()));
             }
@@ -326,7 +353,7 @@ impl PermitAcquisition {
         }
     }
 
-    /// As many slots as the caller needs, at random.
+    /// Picks as many slots as the caller needs, at random.
     fn random_slots(&self) -> Vec<u32> {
         let chosen = index::sample(&mut rand::rng(), self.slots.number() as usize, self.permits);
         chosen.iter().map(|slot| slot as u32).collect()
@@ -346,15 +373,15 @@ impl PermitAcquisition {
             if missing == 0 {
                 break;
             }
+
             let mut queries = JoinSet::new();
             for slot in 0..self.slots.number() {
-                let (engine, name) = (
-                    Arc::clone(&self.call.engine),
-                    self.slot.name.slot(slot).ok()?,
-                );
+                let engine = Arc::clone(&self.call.engine);
+                let name = self.slot.name.slot(slot).ok()?;
                 let timeout = self.slot.timeout().min(self.call.time_left());
                 queries.spawn(async move { (slot, query_state(&engine, name, timeout).await) });
             }
+
             let mut free = Vec::new();
             holders.clear();
             while let Some(queried) = queries.join_next().await {
@@ -364,20 +391,22 @@ impl PermitAcquisition {
                     _ => holders.push(None),
                 }
             }
+
             if free.len() < missing {
                 break;
             }
+
             let chosen = index::sample(&mut rand::rng(), free.len(), missing);
             // Others may have been faster.
             let (granted, failed) = self
                 .attempt_slots(chosen.iter().map(|at| free[at]).collect())
                 .await;
-            granted
-                .into_vec()
-                .into_iter()
-                .for_each(|guard| held.push(guard));
+            for guard in granted.into_vec() {
+                held.push(guard);
+            }
             failure = failure.or(failed);
         }
+
         failure
     }
 
@@ -386,13 +415,16 @@ impl PermitAcquisition {
     async fn attempt_slots(&self, slots: Vec<u32>) -> (Guards, Option<Error>) {
         let attempt = async |slot: u32| {
             let settings = self.slot.named(self.slot.name.slot(slot)?);
-            match self.is_try {
-                true => try_once(&self.call.engine, &settings, TryLimit::None).await,
-                false => self.call.attempt(&settings).await,
+            if self.is_try {
+                try_once(&self.call.engine, &settings, TryLimit::None).await
+            } else {
+                self.call.attempt(&settings).await
             }
         };
+
         let attempts = slots.into_iter().map(attempt);
-        let (mut granted, mut failure) = (Guards::of(Vec::new()), None);
+        let mut granted = Guards::of(Vec::new());
+        let mut failure = None;
         for answer in join_all(attempts).await {
             match answer {
                 Ok(guard) => granted.push(guard),
@@ -400,20 +432,20 @@ impl PermitAcquisition {
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
+
         (granted, failure)
     }
 
     /// Waits for one lock in its queue.
-    fn wait_for(
+    fn wait_for_lock(
         &self,
         settings: Arc<Settings>,
     ) -> impl Future<Output = Result<Guard, Error>> + Send + 'static {
-        let (waiters, ticket, began, end) = (
-            Arc::clone(&self.call.waiters),
-            self.call.ticket,
-            self.call.began,
-            self.call.end,
-        );
+        let waiters = Arc::clone(&self.call.waiters);
+        let MultiLockCall {
+            ticket, began, end, ..
+        } = self.call;
+
         async move {
             let locked = wait_in_queue(&waiters, &settings, Some(ticket), began, end, &mut 0).await;
             locked.map_err(|error| match end {
@@ -427,17 +459,20 @@ impl PermitAcquisition {
 /// Queries a lock's state until a majority of nodes agrees, or for `timeout`.
 async fn query_state(engine: &Arc<Engine>, name: LockName, timeout: Duration) -> LockState {
     let mut replies = engine.inspect(&name, engine.all_nodes(), timeout);
-    let (mut holders, mut state) = (Vec::new(), LockState::Unknown);
+    let mut holders = Vec::new();
+    let mut state = LockState::Unknown;
+
     while !matches!(state, LockState::Free | LockState::Held(_)) {
         let Some((_, answer)) = replies.next().await else {
             break;
         };
         holders.extend(answer.ok().map(|snapshot| snapshot.holder));
-        state = LockState::of(
+        state = LockState::from_answers(
             engine.quorum,
             &holders.iter().map(Option::as_ref).collect::<Vec<_>>(),
         );
     }
+
     engine.finish_in_background(false, replies.finish());
     state
 }

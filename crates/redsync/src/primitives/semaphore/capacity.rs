@@ -15,7 +15,7 @@ use crate::wait::TryLimit;
 
 /// The capacity lease of one semaphore.
 pub(super) struct CapacityLease {
-    /// Those of a slot, under the name of the semaphore.
+    /// A slot's settings, under the semaphore's name.
     settings: Settings,
     slots: Slots,
     /// The request for the lease. It has the same expiry as a slot's lease.
@@ -23,13 +23,15 @@ pub(super) struct CapacityLease {
 }
 
 impl CapacityLease {
-    /// The capacity lease of a semaphore with these settings.
-    pub(super) fn of(settings: &Settings, slots: Slots) -> Result<Self, InvalidOption> {
+    /// Creates the capacity lease for a semaphore with these settings.
+    pub(super) fn new(settings: &Settings, slots: Slots) -> Result<Self, InvalidOption> {
         let named = settings.named(settings.name.slots_mark()?);
         let mut claim = named.config_for(slots.token()?, None).claim;
+
         // With a fence, a server renews the lease of the same token in one round trip. Without one,
         // it needs two.
         claim.fence = Some(Proposal::new(Fence::MIN, claim.expiry.as_duration()));
+
         Ok(Self {
             settings: settings.clone(),
             slots,
@@ -58,13 +60,14 @@ impl CapacityLease {
     }
 
     /// Renews the lease three times in each expiry while a caller waits. Completes only if the
-    /// nodes have another number of slots.
+    /// nodes have recorded a different number of slots.
     pub(super) async fn keep_alive(&self, engine: &Arc<Engine>) -> Error {
         loop {
             engine
                 .clock
                 .sleep_until(engine.clock.now() + self.settings.expiry() / 3)
                 .await;
+
             // If too few nodes answer, the wait itself reports that.
             engine.connect(Some(&self.settings.name)).await;
             if let Err(error @ Error::InvalidOption(_)) =
@@ -80,6 +83,7 @@ impl CapacityLease {
             .settings
             .timeout()
             .min(engine.time_for(&self.settings, limit));
+
         let shared = Arc::clone(engine);
         let on_reply = move |index: usize, returned| match returned? {
             Acquired::Granted(_) => Ok(()),
@@ -88,6 +92,7 @@ impl CapacityLease {
                 holder,
             }),
         };
+
         engine
             .await_majority(
                 &self.settings.name,
@@ -96,18 +101,21 @@ impl CapacityLease {
             )
             .await
             .map_err(|error| {
-                // One node with another number is enough: two callers that start together may both
-                // fail to get a majority.
+                // One node with a different number is enough: two callers that start together may
+                // both fail to get a majority.
                 let other = error.nodes().iter().find_map(|error| match error {
                     NodeError::Taken { holder, .. } => Slots::in_token(holder.token()),
                     _ => None,
                 });
-                other.map_or(error, |other| self.refused(other).into())
+                other.map_or(error, |other| self.mismatch_error(other).into())
             })
     }
 
-    fn refused(&self, present: Slots) -> InvalidOption {
-        let (name, given, present) = (&self.settings.name, self.slots.number(), present.number());
+    fn mismatch_error(&self, present: Slots) -> InvalidOption {
+        let name = &self.settings.name;
+        let given = self.slots.number();
+        let present = present.number();
+
         let reason = format!(
             "semaphore {name:?} is in use with {present}, not {given}; give all callers the same number. A new number counts {:?} \
              after the last permit has ended",

@@ -1,4 +1,7 @@
 //! The files of a store: their modes, names and identities.
+//!
+//! A new file gets its final mode before other users can find it. Files are identified by device
+//! and inode, without following links.
 
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, ErrorKind};
@@ -25,7 +28,7 @@ pub(crate) fn file_id(path: &Path) -> Option<FileId> {
 
 pub(crate) fn create_file(path: &Path, mode: u32) -> io::Result<()> {
     match mode {
-        0o600 => draft(path, mode).map(drop),
+        0o600 => create_with_mode(path, mode).map(drop),
         _ => publish(path, mode),
     }
 }
@@ -35,8 +38,9 @@ pub(crate) fn create_file(path: &Path, mode: u32) -> io::Result<()> {
 fn publish(path: &Path, mode: u32) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = path.with_file_name(format!(".{name}.{:016x}", rand::random::<u64>()));
-    draft(&temporary, mode)?;
-    let published = rename_to_new(&temporary, path);
+    create_with_mode(&temporary, mode)?;
+
+    let published = rename_no_replace(&temporary, path);
     if published.is_err() {
         let _ = fs::remove_file(&temporary);
     }
@@ -44,7 +48,7 @@ fn publish(path: &Path, mode: u32) -> io::Result<()> {
 }
 
 /// Creates an empty file with exactly this mode, whatever the umask.
-fn draft(path: &Path, mode: u32) -> io::Result<File> {
+fn create_with_mode(path: &Path, mode: u32) -> io::Result<File> {
     let file = OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -55,13 +59,16 @@ fn draft(path: &Path, mode: u32) -> io::Result<File> {
 }
 
 /// Renames `from`. Fails if `to` exists.
-pub(super) fn rename_to_new(from: &Path, to: &Path) -> io::Result<()> {
+pub(super) fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
+    // Some file systems cannot rename exclusively. There, check first and then rename.
+    let is_unsupported = |error: &io::Error| {
+        Errno::from_io_error(error).is_some_and(|errno| UNSUPPORTED.contains(&errno))
+    };
     match rename_exclusively(from, to) {
-        // Some file systems do not support this.
-        Err(error) if matches!(Errno::from_io_error(&error), Some(errno) if UNSUPPORTED.contains(&errno)) =>
-            {}
+        Err(error) if is_unsupported(&error) => {}
         other => return other,
     }
+
     if fs::symlink_metadata(to).is_ok() {
         return Err(ErrorKind::AlreadyExists.into());
     }
@@ -72,14 +79,16 @@ pub(crate) fn other_names(file: &Path, found: &Metadata) -> Option<String> {
     if found.nlink() <= 1 {
         return None;
     }
+
     // All names of a file are below the topmost directory of its file system.
-    let is_on_it = |dir: &&Path| fs::metadata(dir).is_ok_and(|dir| dir.dev() == found.dev());
+    let is_same_device = |dir: &&Path| fs::metadata(dir).is_ok_and(|dir| dir.dev() == found.dev());
     let top = file
         .ancestors()
         .skip(1)
-        .take_while(is_on_it)
+        .take_while(is_same_device)
         .last()
         .unwrap_or(Path::new("/"));
+
     Some(format!(
         "find {} -xdev -samefile {}",
         top.display(),
@@ -88,32 +97,37 @@ pub(crate) fn other_names(file: &Path, found: &Metadata) -> Option<String> {
 }
 
 pub(crate) fn correct_mode(file: &Path, found: &Metadata, access: Access) -> io::Result<()> {
-    let present = found.mode() & 0o777;
+    let current = found.mode() & 0o777;
     let wanted = match access {
         // Older versions of redsync created files that other users could read. If other users may
         // write to a file, its owner shared it on purpose.
-        Access::Private if present & 0o022 == 0 => present & 0o700,
-        Access::Private => present,
+        Access::Private if current & 0o022 == 0 => current & 0o700,
+        Access::Private => current,
         Access::Shared(mode) => mode,
     };
-    let me = rustix::process::geteuid();
-    let may = me.as_raw() == found.uid() || me.is_root() && matches!(access, Access::Shared(_));
-    if present == wanted || !may {
+
+    let euid = rustix::process::geteuid();
+    let may_change =
+        euid.as_raw() == found.uid() || euid.is_root() && matches!(access, Access::Shared(_));
+    if current == wanted || !may_change {
         return Ok(());
     }
+
     change_mode(file, found, wanted)
 }
 
-/// True for a full disk with blocks smaller than 4 KiB.
+/// Returns true for a full disk with blocks smaller than 4 KiB.
 ///
 /// SQLite extends `-shm`, which it maps, by writing one byte in each 4 KiB. The rest may be holes.
 /// If SQLite writes to a hole on a full disk, the kernel kills the process with SIGBUS.
 pub(crate) fn is_too_full_to_map(directory: &Path) -> bool {
     const PAGE: u64 = 4_096;
     const SHARED_MEMORY: u64 = 64 * 1_024;
+
     let Ok(disk) = rustix::fs::statvfs(directory) else {
         return false;
     };
+
     let free = if rustix::process::geteuid().is_root() {
         disk.f_bfree
     } else {
@@ -123,13 +137,14 @@ pub(crate) fn is_too_full_to_map(directory: &Path) -> bool {
 }
 
 pub(crate) fn why_unopenable(directory: &Path, files: &[PathBuf]) -> Option<String> {
-    let me = rustix::process::geteuid();
-    let around = fs::metadata(directory).ok()?;
-    let is_sticky = around.mode() & 0o1000 != 0 && around.mode() & 0o022 != 0;
+    let euid = rustix::process::geteuid();
+    let parent = fs::metadata(directory).ok()?;
+
+    let is_sticky = parent.mode() & 0o1000 != 0 && parent.mode() & 0o022 != 0;
     let foreign = files
         .iter()
         .filter_map(|file| fs::metadata(file).ok())
-        .find(|file| file.uid() != me.as_raw());
+        .find(|file| file.uid() != euid.as_raw());
     if cfg!(any(target_os = "linux", target_os = "android")) && is_sticky && foreign.is_some() {
         let directory = directory.display();
         return Some(format!(
@@ -137,11 +152,12 @@ pub(crate) fn why_unopenable(directory: &Path, files: &[PathBuf]) -> Option<Stri
              (fs.protected_regular); put a store that users share into a directory of its own"
         ));
     }
+
     let missing = files.iter().find(|file| !file.exists())?;
     Some(format!(
         "{} is missing, and may have to be created by user {}, who owns the directory",
         missing.display(),
-        around.uid()
+        parent.uid()
     ))
 }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rustix::fs::{Gid, Mode, OFlags, Uid};
 
-use super::files::rename_to_new;
+use super::files::rename_no_replace;
 use crate::node::NodeFault;
 use crate::node::sqlite::faults::{fault, unusable};
 use crate::protocol::Instant;
@@ -29,22 +29,26 @@ pub(crate) fn ensure_machine_store(
     let directory = Path::new(MACHINE_DIRECTORY);
     let base = directory.parent().unwrap_or(directory);
     check_base(base)?;
-    let (mut full, deadline) = (0, now() + LOCK_TIMEOUT);
-    for _ in 0..TRIES {
+
+    let mut disk_full_retries = 0;
+    let deadline = now() + LOCK_TIMEOUT;
+    for _ in 0..MAX_ATTEMPTS {
         match fs::symlink_metadata(directory) {
-            Ok(found) => return admit(directory, &found),
+            Ok(found) => return check_directory(directory, &found),
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let lock = lock_for_creation(base, directory, deadline);
                 if directory.exists() {
                     continue;
                 }
+
                 match create(base, directory, &fill) {
                     // Processes that did not get the lock create their drafts at the same time,
                     // which may fill the disk. All but one are removed again.
                     Err(fault)
-                        if matches!(fault.code(), Some("FULL" | "IOERR")) && full < FULL_TRIES =>
+                        if matches!(fault.code(), Some("FULL" | "IOERR"))
+                            && disk_full_retries < MAX_DISK_FULL_RETRIES =>
                     {
-                        full += 1;
+                        disk_full_retries += 1;
                         drop(lock);
                         std::thread::sleep(Duration::from_millis(rand::random_range(5..50)));
                     }
@@ -58,6 +62,7 @@ pub(crate) fn ensure_machine_store(
             }
         }
     }
+
     Err(refused(
         directory,
         "is removed each time that it is created",
@@ -65,7 +70,7 @@ pub(crate) fn ensure_machine_store(
 }
 
 /// Lets one process at a time make a draft: `/run/lock` often has 5 MB, which four drafts fill. Any
-/// user can hold this file lock for ever, so the wait ends at `end`.
+/// user can hold this file lock forever, so the wait ends at `end`.
 fn lock_for_creation(base: &Path, directory: &Path, end: Instant) -> Option<File> {
     let lock = File::open(base).ok()?;
     while matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
@@ -77,6 +82,8 @@ fn lock_for_creation(base: &Path, directory: &Path, end: Instant) -> Option<File
     Some(lock)
 }
 
+/// Checks that the parent directory belongs to root, and that users cannot replace each other's
+/// entries in it.
 fn check_base(base: &Path) -> Result<(), NodeFault> {
     let found = match fs::metadata(base) {
         Ok(found) if found.is_dir() => found,
@@ -91,6 +98,7 @@ fn check_base(base: &Path) -> Result<(), NodeFault> {
             ));
         }
     };
+
     let may_others_replace = found.mode() & 0o022 != 0 && found.mode() & 0o1000 == 0;
     if found.uid() != 0 || may_others_replace {
         return Err(refused(
@@ -103,28 +111,32 @@ fn check_base(base: &Path) -> Result<(), NodeFault> {
 
 /// Accepts a directory that only its owner can change. Corrects this user's own directory. Root
 /// takes over a directory of another user.
-fn admit(directory: &Path, found: &Metadata) -> Result<(), NodeFault> {
+fn check_directory(directory: &Path, found: &Metadata) -> Result<(), NodeFault> {
     if !found.is_dir() {
         return Err(refused(directory, "is no directory; remove it as root"));
     }
-    let me = rustix::process::geteuid();
-    let is_closed = found.mode() & 0o7777 == OPEN_TO_ALL;
-    if is_closed && (found.uid() == me.as_raw() || !me.is_root()) {
+
+    let euid = rustix::process::geteuid();
+    let has_safe_mode = found.mode() & 0o7777 == DIRECTORY_MODE;
+    if has_safe_mode && (found.uid() == euid.as_raw() || !euid.is_root()) {
         return Ok(());
     }
-    if me.is_root() || found.uid() == me.as_raw() {
+
+    if euid.is_root() || found.uid() == euid.as_raw() {
         return take_over(directory, found).map_err(|error| {
             let message =
                 |error: &io::Error| format!("{} cannot be made safe: {error}", directory.display());
             fault(error, message)
         });
     }
+
     Err(refused(
         directory,
         "may be changed by other users; correct that as root: redsync status --machine NAME",
     ))
 }
 
+/// Makes the directory writable only by its owner. Root also takes ownership of it.
 fn take_over(directory: &Path, found: &Metadata) -> io::Result<()> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let handle = rustix::fs::open(directory, flags, Mode::empty()).map(File::from)?;
@@ -132,16 +144,18 @@ fn take_over(directory: &Path, found: &Metadata) -> io::Result<()> {
     if (opened.dev(), opened.ino()) != (found.dev(), found.ino()) {
         return Err(io::Error::other("another directory took its place"));
     }
+
     if rustix::process::geteuid().is_root() {
         rustix::fs::fchown(&handle, Some(Uid::ROOT), Some(Gid::ROOT))?;
     }
-    handle.set_permissions(Permissions::from_mode(OPEN_TO_ALL))?;
+    handle.set_permissions(Permissions::from_mode(DIRECTORY_MODE))?;
+
     // Its former owner may have moved it away in the meantime.
-    let present = fs::symlink_metadata(directory)?;
-    match (present.dev(), present.ino()) == (found.dev(), found.ino()) {
-        true => Ok(()),
-        false => Err(io::Error::other("another directory took its place")),
+    let current = fs::symlink_metadata(directory)?;
+    if (current.dev(), current.ino()) != (found.dev(), found.ino()) {
+        return Err(io::Error::other("another directory took its place"));
     }
+    Ok(())
 }
 
 /// Creates the whole store, unless another process was faster.
@@ -161,9 +175,10 @@ fn create(
         };
         fault(error, |error| format!("{} cannot be created: {error}{advice}", directory.display()))
     })?;
+
     let created = fill(&draft).and_then(|()| {
-        fs::set_permissions(&draft, Permissions::from_mode(OPEN_TO_ALL))
-            .and_then(|()| rename_to_new(&draft, directory))
+        fs::set_permissions(&draft, Permissions::from_mode(DIRECTORY_MODE))
+            .and_then(|()| rename_no_replace(&draft, directory))
             .or_else(|error| match error.kind() {
                 ErrorKind::AlreadyExists | ErrorKind::DirectoryNotEmpty => {
                     fs::remove_dir_all(&draft)
@@ -176,6 +191,7 @@ fn create(
                 })
             })
     });
+
     if created.is_err() {
         let _ = fs::remove_dir_all(&draft);
     }
@@ -187,12 +203,12 @@ fn refused(directory: &Path, reason: &str) -> NodeFault {
 }
 
 /// All users may enter. Only the owner may create and remove files.
-const OPEN_TO_ALL: u32 = 0o755;
+const DIRECTORY_MODE: u32 = 0o755;
 
-/// A try fails only if another process creates or removes the directory meanwhile.
-const TRIES: u32 = 100;
+/// An attempt fails only if another process creates or removes the directory meanwhile.
+const MAX_ATTEMPTS: u32 = 100;
 
 /// The number of retries on a full disk. The worker thread waits for half a second in all.
-const FULL_TRIES: u32 = 20;
+const MAX_DISK_FULL_RETRIES: u32 = 20;
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);

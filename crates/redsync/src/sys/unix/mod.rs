@@ -1,5 +1,5 @@
-//! What all Unixes share. The module of each one adds the rest of the contract, and two functions
-//! for `files`:
+//! The code that all Unixes share. Each system's module adds the rest of the contract, and two
+//! functions for `files`:
 //!
 //! * `change_mode` changes the mode of a file that was found. It follows no link, and drops none of
 //!   SQLite's locks on the file.
@@ -29,7 +29,7 @@ pub(super) fn read_clock(clock: ClockId) -> Instant {
     Instant::from_nanos(time.tv_sec.unsigned_abs() * 1_000_000_000 + time.tv_nsec.unsigned_abs())
 }
 
-/// True if no process has this id. A zombie process still has its id.
+/// Returns true if no process has this id. A zombie process still has its id.
 pub(super) fn is_unused(pid: i64) -> bool {
     let pid = i32::try_from(pid)
         .ok()

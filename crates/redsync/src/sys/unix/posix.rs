@@ -1,4 +1,7 @@
-//! Substitutes, on other Unixes, for Linux's timer descriptors, `/proc` and `fallocate`.
+//! Substitutes for Linux's timer descriptors, `/proc` and `fallocate` on other Unixes.
+//!
+//! The timer waits in slices, and a process counts as ended only if its id is unused. No disk space
+//! is reserved.
 
 use std::fs::Metadata;
 use std::io;
@@ -47,12 +50,15 @@ pub(crate) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
     )?)
 }
 
-/// A link never replaces a file, and a directory never replaces one that has files. A process that
-/// finds the file with both names refuses it for that request.
+/// Moves a file by linking and unlinking it, because a link never replaces a file. A directory is
+/// renamed, which never replaces one that contains files. A process that finds the file under both
+/// names refuses it for that request.
 #[cfg(not(target_vendor = "apple"))]
 pub(crate) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
-    match from.is_dir() {
-        true => std::fs::rename(from, to),
-        false => std::fs::hard_link(from, to).and_then(|()| std::fs::remove_file(from)),
+    if from.is_dir() {
+        return std::fs::rename(from, to);
     }
+
+    std::fs::hard_link(from, to)?;
+    std::fs::remove_file(from)
 }
