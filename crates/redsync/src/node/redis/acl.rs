@@ -13,7 +13,7 @@ use crate::protocol::words::clean;
 /// Wildcards are escaped by brackets, because a shell would remove a backslash. A rule cannot
 /// contain a space, and `redis-cli` interprets quotes. So spaces, quotes and invisible bytes become
 /// a negated class, which excludes all other visible ASCII characters.
-pub(super) fn pattern_of(key: &str) -> String {
+pub(super) fn key_pattern(key: &str) -> String {
     let mut pattern = String::with_capacity(key.len());
     for letter in key.chars() {
         match letter {
@@ -25,6 +25,7 @@ pub(super) fn pattern_of(key: &str) -> String {
             _ => pattern.push_str(&"[^!-~]".repeat(letter.len_utf8())),
         }
     }
+
     pattern
 }
 
@@ -33,13 +34,16 @@ pub(super) fn word_of(user: &str) -> Cow<'_, str> {
     if !user.is_empty() && user.chars().all(is_plain) {
         return user.into();
     }
+
     let mut word = String::from('"');
     for byte in user.bytes() {
-        match byte.is_ascii_alphanumeric() {
-            true => word.push(byte.into()),
-            false => _ = write!(word, "\\x{byte:02x}"),
+        if byte.is_ascii_alphanumeric() {
+            word.push(byte.into());
+        } else {
+            _ = write!(word, "\\x{byte:02x}");
         }
     }
+
     (word + "\"").into()
 }
 

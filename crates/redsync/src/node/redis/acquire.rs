@@ -11,7 +11,7 @@ use super::client::{Command, Effect, Reply};
 use super::connect::capabilities::Proof;
 use super::keys::Keys;
 use super::queue::RepeatedCalls;
-use super::replies::{fence_at, holder_of, holder_with_time, millis, numbers, unexpected};
+use super::replies::{holder_with_time, millis, numbers, parse_fence, parse_holder, unexpected};
 use super::{RedisNode, scripts};
 use crate::node::{Acquired, Answer, Applied, Claim, Extended, IfFree, NodeFault, TimeLeft};
 use crate::protocol::Proposal;
@@ -21,6 +21,7 @@ impl RedisNode {
         if claim.token.is_shared() {
             return Box::pin(self.acquire_shared(claim));
         }
+
         if let Some(proposal) = claim.fence {
             return Box::pin(async move {
                 let acquired = self.acquire_fenced(claim, proposal).await;
@@ -28,23 +29,26 @@ impl RedisNode {
                 acquired
             });
         }
+
         Box::pin(async move {
             if self.has_large_values.load(Ordering::Relaxed) {
                 return Box::pin(self.acquire_by_script(claim)).await;
             }
+
             let found = match self.set(claim).await {
                 Err(fault) if self.may_reach_new_primary(&fault) => Box::pin(self.set(claim)).await,
                 found => found,
             };
-            self.record_attempt(&claim.name, matches!(found, Ok(Found::Free)));
+            self.record_attempt(&claim.name, matches!(found, Ok(SetOutcome::Free)));
+
             match found {
-                Ok(Found::Free) => Ok(Acquired::Granted(None)),
-                Ok(Found::Value(holder)) if holder != claim.token.as_str().as_bytes() => {
-                    Box::pin(self.taken_by(claim, &holder)).await
+                Ok(SetOutcome::Free) => Ok(Acquired::Granted(None)),
+                Ok(SetOutcome::Value(holder)) if holder != claim.token.as_str().as_bytes() => {
+                    Box::pin(self.resolve_holder(claim, &holder)).await
                 }
-                // If the token already has the lease, `SET NX` did not restart its expiry. The
+                // If the token already holds the lease, `SET NX` did not restart its expiry. The
                 // script does.
-                Ok(Found::Value(_) | Found::Unclear) => {
+                Ok(SetOutcome::Value(_) | SetOutcome::Unclear) => {
                     Box::pin(self.acquire_by_script(claim)).await
                 }
                 Err(fault) if fault.remedy().is_some() => {
@@ -61,12 +65,13 @@ impl RedisNode {
         })
     }
 
-    /// The answer to a `SET` that has found `value`. `SET` does not tell the key's TTL. If the
-    /// value is too short to be a token, only the TTL shows whether it is data that errors must not
-    /// quote, so the script reads it.
-    async fn taken_by(&self, claim: &Claim, value: &[u8]) -> Result<Acquired, NodeFault> {
-        let holder = holder_of(value, TimeLeft::Unknown);
-        let if_long_lived = holder_of(value, TimeLeft::For(Duration::MAX));
+    /// Returns the result of a `SET` that found `value`. `SET` does not report the key's TTL. If
+    /// the value is too short to be a token, only the TTL shows whether it is data that errors must
+    /// not quote, so the script reads it.
+    async fn resolve_holder(&self, claim: &Claim, value: &[u8]) -> Result<Acquired, NodeFault> {
+        let holder = parse_holder(value, TimeLeft::Unknown);
+        let if_long_lived = parse_holder(value, TimeLeft::For(Duration::MAX));
+
         if if_long_lived.seems_no_lock() && !holder.seems_no_lock() {
             return self.acquire_by_script(claim).await;
         }
@@ -74,47 +79,52 @@ impl RedisNode {
     }
 
     /// Sets the lease if the name is free, and reads the holder in the same round trip.
-    async fn set(&self, claim: &Claim) -> Result<Found, NodeFault> {
+    async fn set(&self, claim: &Claim) -> Result<SetOutcome, NodeFault> {
         match self.capabilities(&claim.name, |capabilities| capabilities.set_get.get()) {
             Proof::Holds => match self.execute(set_command(claim).arg("GET")).await? {
-                Reply::Nil => Ok(Found::Free),
-                Reply::Text(holder) => Ok(Found::Value(holder)),
+                Reply::Nil => Ok(SetOutcome::Free),
+                Reply::Text(holder) => Ok(SetOutcome::Value(holder)),
                 reply => Err(unexpected("SET", &reply)),
             },
             proof => Box::pin(self.set_and_read(claim, proof == Proof::Open)).await,
         }
     }
 
-    /// As [`set`](Self::set), but by two commands. Only the first decides the result. If `proves`
-    /// is true, the second tests whether the server supports `SET NX GET`: the key exists by then,
-    /// so it must return a value.
-    async fn set_and_read(&self, claim: &Claim, proves: bool) -> Result<Found, NodeFault> {
-        let read = if proves {
+    /// Does what [`set`](Self::set) does, with two commands. Only the first decides the result. If
+    /// `is_probe` is true, the second tests whether the server supports `SET NX GET`: the key
+    /// exists by then, so it must return a value.
+    async fn set_and_read(&self, claim: &Claim, is_probe: bool) -> Result<SetOutcome, NodeFault> {
+        let read = if is_probe {
             set_command(claim).arg("GET")
         } else {
             Command::new("GET").arg(claim.name.as_str())
         };
         let (set, read) =
             tokio::join!(biased; self.execute(set_command(claim)), self.execute(read));
+
         let works = match &read {
             Ok(Reply::Text(_)) => Some(true),
             Ok(_) => Some(false),
             Err(fault) => (fault.code() == Some("ERR")).then_some(false),
         };
-        if let Some(works) = works.filter(|_| proves && set.is_ok()) {
+        if is_probe
+            && set.is_ok()
+            && let Some(works) = works
+        {
             self.capabilities(&claim.name, |capabilities| {
                 capabilities.set_get.settle(works)
             });
         }
+
         match (set, read) {
-            (Ok(Reply::Text(done)), _) if done == b"OK" => Ok(Found::Free),
-            (Ok(Reply::Nil), Ok(Reply::Text(holder))) => Ok(Found::Value(holder)),
+            (Ok(Reply::Text(done)), _) if done == b"OK" => Ok(SetOutcome::Free),
+            (Ok(Reply::Nil), Ok(Reply::Text(holder))) => Ok(SetOutcome::Value(holder)),
             (Ok(Reply::Nil), Err(fault)) if fault.code().is_none() => Err(fault),
-            (Ok(Reply::Nil), _) => Ok(Found::Unclear),
+            (Ok(Reply::Nil), _) => Ok(SetOutcome::Unclear),
             (Ok(reply), _) => Err(unexpected("SET", &reply)),
             // The second command may have set the lease.
             (Err(fault), read)
-                if proves
+                if is_probe
                     && !read
                         .as_ref()
                         .is_err_and(|fault| fault.applied() == Applied::No) =>
@@ -132,6 +142,7 @@ impl RedisNode {
                 .arg(claim.token.as_str())
                 .number(claim.expiry.as_millis())
         });
+
         match reply.await? {
             Reply::Nil => Ok(Acquired::Granted(None)),
             Reply::Array(holder) => Ok(Acquired::Taken(holder_with_time(&holder)?)),
@@ -149,24 +160,23 @@ impl RedisNode {
         if !self.is_unsharded(&claim.name) {
             return Ok(None);
         }
+
         let batch = self.batch(&claim.name, Effect::Grants, |keys, arguments| {
-            let of_lock = Keys::of(&claim.name);
+            let lock_keys = Keys::of(&claim.name);
             let arguments = arguments
                 .arg("f")
                 .arg(claim.token.as_str())
-                .number(claim.expiry.as_millis());
-            let arguments = arguments
+                .number(claim.expiry.as_millis())
                 .number(proposal.fence.as_u64())
                 .number(millis(proposal.retention));
-            (
-                keys.joined(&of_lock.lease()).joined(&of_lock.fence()),
-                arguments,
-            )
+            let keys = keys.joined(&lock_keys.lease()).joined(&lock_keys.fence());
+            (keys, arguments)
         });
+
         let Some(batch) = batch else { return Ok(None) };
         match batch.await? {
             Reply::Nil => Ok(None),
-            Reply::Int(counter) => Ok(Some(Acquired::Granted(fence_at(counter)))),
+            Reply::Int(counter) => Ok(Some(Acquired::Granted(parse_fence(counter)))),
             Reply::Array(holder) => Ok(Some(Acquired::Taken(holder_with_time(&holder)?))),
             reply => Err(unexpected("the batch script", &reply)),
         }
@@ -180,18 +190,19 @@ impl RedisNode {
         if let Some(acquired) = self.acquire_in_batch(claim, proposal).await? {
             return Ok(acquired);
         }
+
         let keys = Keys::of(&claim.name);
         let keys = [keys.lease(), keys.fence()];
         let reply = self.run_on_primary(&claim.name, &scripts::ACQUIRE_FENCED, &keys, |command| {
-            let command = command
-                .arg(claim.token.as_str())
-                .number(claim.expiry.as_millis());
             command
+                .arg(claim.token.as_str())
+                .number(claim.expiry.as_millis())
                 .number(proposal.fence.as_u64())
                 .number(millis(proposal.retention))
         });
+
         match reply.await? {
-            Reply::Int(counter) => match fence_at(counter) {
+            Reply::Int(counter) => match parse_fence(counter) {
                 fence @ Some(_) => Ok(Acquired::Granted(fence)),
                 None => Err(unexpected(
                     "the fenced acquire script",
@@ -204,14 +215,19 @@ impl RedisNode {
     }
 
     async fn acquire_shared(&self, claim: &Claim) -> Result<Acquired, NodeFault> {
-        let (keys, (fence, retention)) = (Keys::of(&claim.name).all(), numbers(claim.fence));
+        let keys = Keys::of(&claim.name).all();
+        let (fence, retention) = numbers(claim.fence);
         let arguments = |command: Command| {
-            let command = command
+            command
                 .arg(claim.token.as_str())
-                .number(claim.expiry.as_millis());
-            command.number(fence).number(retention)
+                .number(claim.expiry.as_millis())
+                .number(fence)
+                .number(retention)
         };
-        let (script, mut repeated_calls) = (&scripts::ACQUIRE_SHARED, RepeatedCalls::default());
+
+        // The reply 0 means that the script must be called again.
+        let script = &scripts::ACQUIRE_SHARED;
+        let mut repeated_calls = RepeatedCalls::default();
         let mut reply = self
             .run_on_primary(&claim.name, script, &keys, arguments)
             .await?;
@@ -221,9 +237,10 @@ impl RedisNode {
                 .run_on_primary(&claim.name, script, &keys, arguments)
                 .await?;
         }
+
         match reply {
             Reply::Nil => Ok(Acquired::Granted(None)),
-            Reply::Int(counter) => Ok(Acquired::Granted(fence_at(counter))),
+            Reply::Int(counter) => Ok(Acquired::Granted(parse_fence(counter))),
             Reply::Array(holder) => Ok(Acquired::Taken(holder_with_time(&holder)?)),
             reply => Err(unexpected("the shared acquire script", &reply)),
         }
@@ -237,44 +254,42 @@ impl RedisNode {
         if let Some(extended) = self.extend_in_batch(claim, if_free).await? {
             return Ok(extended);
         }
+
         let (fence, retention) = numbers(claim.fence);
         let arguments = |command: Command| {
-            let command = command
-                .arg(claim.token.as_str())
-                .number(claim.expiry.as_millis());
             command
+                .arg(claim.token.as_str())
+                .number(claim.expiry.as_millis())
                 .number((if_free == IfFree::Retake).into())
                 .number(fence)
                 .number(retention)
         };
+
         let keys = Keys::of(&claim.name);
-        let (sole, shared) = (
-            [keys.lease(), keys.fence()],
-            [keys.lease(), keys.readers(), keys.fence()],
-        );
+        let exclusive = [keys.lease(), keys.fence()];
+        let shared = [keys.lease(), keys.readers(), keys.fence()];
         // Only the keys in use are declared: while a slot migrates, a cluster refuses a request if
         // one of its keys does not exist.
         let (script, keys) = match (claim.token.is_shared(), fence) {
-            (false, 0) => (&scripts::EXTEND, &sole[..1]),
-            (false, _) => (&scripts::EXTEND, &sole[..]),
+            (false, 0) => (&scripts::EXTEND, &exclusive[..1]),
+            (false, _) => (&scripts::EXTEND, &exclusive[..]),
             (true, 0) => (&scripts::EXTEND_SHARED, &shared[..2]),
             (true, _) => (&scripts::EXTEND_SHARED, &shared[..]),
         };
-        Ok(
-            match self
-                .run_on_primary(&claim.name, script, keys, arguments)
-                .await?
-            {
-                Reply::Int(2) => Extended::Retaken,
-                Reply::Int(1) => Extended::Extended(None),
-                Reply::Int(counter @ ..0) if fence > 0 => {
-                    Extended::Extended(fence_at(counter.saturating_neg()))
-                }
-                Reply::Int(0) => Extended::NotHeld,
-                Reply::Array(holder) => Extended::HeldByAnother(holder_with_time(&holder)?),
-                reply => return Err(unexpected("the extend script", &reply)),
-            },
-        )
+
+        let reply = self
+            .run_on_primary(&claim.name, script, keys, arguments)
+            .await?;
+        Ok(match reply {
+            Reply::Int(2) => Extended::Retaken,
+            Reply::Int(1) => Extended::Extended(None),
+            Reply::Int(counter @ ..0) if fence > 0 => {
+                Extended::Extended(parse_fence(counter.saturating_neg()))
+            }
+            Reply::Int(0) => Extended::NotHeld,
+            Reply::Array(holder) => Extended::HeldByAnother(holder_with_time(&holder)?),
+            reply => return Err(unexpected("the extend script", &reply)),
+        })
     }
 
     /// Extends the lease in a batch. Returns `None` if the request must be sent individually.
@@ -286,30 +301,29 @@ impl RedisNode {
         if if_free == IfFree::Retake || claim.token.is_shared() {
             return Ok(None);
         }
+
         let (fence, retention) = numbers(claim.fence);
         let batch = self.batch(&claim.name, Effect::Grants, |keys, arguments| {
-            let of_lock = Keys::of(&claim.name);
-            let (keys, kind) = (
-                keys.joined(&of_lock.lease()),
-                if fence > 0 { "x" } else { "e" },
-            );
+            let lock_keys = Keys::of(&claim.name);
+            let keys = keys.joined(&lock_keys.lease());
+            let kind = if fence > 0 { "x" } else { "e" };
             let arguments = arguments
                 .arg(kind)
                 .arg(claim.token.as_str())
                 .number(claim.expiry.as_millis());
-            match fence {
-                0 => (keys, arguments),
-                _ => (
-                    keys.joined(&of_lock.fence()),
-                    arguments.number(fence).number(retention),
-                ),
+            if fence == 0 {
+                return (keys, arguments);
             }
+
+            let keys = keys.joined(&lock_keys.fence());
+            (keys, arguments.number(fence).number(retention))
         });
+
         let Some(batch) = batch else { return Ok(None) };
         Ok(match batch.await? {
             Reply::Int(1) => Some(Extended::Extended(None)),
             Reply::Int(counter) if fence > 0 => {
-                Some(Extended::Extended(fence_at(counter.saturating_neg())))
+                Some(Extended::Extended(parse_fence(counter.saturating_neg())))
             }
             _ => None,
         })
@@ -317,8 +331,8 @@ impl RedisNode {
 }
 
 /// What `SET NX` has found under the lock's name.
-enum Found {
-    /// Nothing, so the token has the lease now.
+enum SetOutcome {
+    /// Nothing, so the token holds the lease now.
     Free,
     Value(Vec<u8>),
     /// The name was taken, but the holder is unknown.
@@ -326,10 +340,10 @@ enum Found {
 }
 
 fn set_command(claim: &Claim) -> Command {
-    let set = Command::new("SET")
+    Command::new("SET")
         .arg(claim.name.as_str())
-        .arg(claim.token.as_str());
-    set.arg("NX")
+        .arg(claim.token.as_str())
+        .arg("NX")
         .arg("PX")
         .number(claim.expiry.as_millis())
         .with_effect(Effect::Grants)
@@ -338,10 +352,14 @@ fn set_command(claim: &Claim) -> Command {
 /// Returns the command that extends a lease, without a fence and on any connection.
 pub(super) fn plain_extension(claim: &Claim) -> Command {
     let keys = Keys::of(&claim.name);
-    let script = match claim.token.is_shared() {
-        true => scripts::EXTEND_SHARED.by_source(&[keys.lease(), keys.readers()]),
-        false => scripts::EXTEND.by_source(&[keys.lease()]),
+    let script = if claim.token.is_shared() {
+        scripts::EXTEND_SHARED.by_source(&[keys.lease(), keys.readers()])
+    } else {
+        scripts::EXTEND.by_source(&[keys.lease()])
     };
+
+    // The three zeros mean: do not retake a free lock, no fence, no retention.
+
     script
         .arg(claim.token.as_str())
         .number(claim.expiry.as_millis())

@@ -21,8 +21,8 @@ use crate::protocol::LockName;
 
 impl RedisNode {
     /// Adds a request for the lock `name` to a batch, which costs the server less than one script
-    /// per request. `add` appends its keys and arguments in the format of `batch.lua`. After
-    /// `None`, or the reply nil, the caller must send the request individually.
+    /// per request. `add` appends its keys and arguments in the format of `batch.lua`. If this
+    /// returns `None`, or the reply is nil, the caller must send the request individually.
     pub(crate) fn batch(
         &self,
         name: &LockName,
@@ -30,8 +30,9 @@ impl RedisNode {
         add: impl FnOnce(Command, Command) -> (Command, Command),
     ) -> Option<Executing<'_>> {
         let (link, live) = self.plain_connection(effect)?;
-        let begin = |has_lost_it| BATCH.head(has_lost_it || live.capabilities.needs_sources);
+        let begin = |is_uncached| BATCH.head(is_uncached || live.capabilities.needs_sources);
         let reply = live.wire.send_in_batch(name.as_str(), begin, add)?;
+
         Some(Executing::ReconnectingConnection(Exchange::sent(
             &link.shared,
             live,
@@ -39,9 +40,9 @@ impl RedisNode {
         )))
     }
 
-    /// Returns the open connection, if a request with `effect` may be written to it directly. That
-    /// is not so in a cluster or behind a proxy, where each request belongs to a shard. Nor is it
-    /// for a grant that needs a check, such as that of the epoch.
+    /// Returns the open connection, if a request with `effect` may be written to it directly.
+    /// Returns `None` in a cluster or behind a proxy, where each request belongs to a shard, and
+    /// for a grant that needs a check, such as the epoch check.
     pub(crate) fn plain_connection(
         &self,
         effect: Effect,
@@ -49,17 +50,15 @@ impl RedisNode {
         let Server::ReconnectingConnection(link) = &self.server else {
             return None;
         };
-        Some((
-            link,
-            link.live().filter(|live| {
-                live.capabilities.has_all_keys()
-                    && (effect == Effect::None || !live.checks_grants())
-            })?,
-        ))
+
+        let live = link.live()?;
+        let is_direct =
+            live.capabilities.has_all_keys() && (effect == Effect::None || !live.checks_grants());
+        if is_direct { Some((link, live)) } else { None }
     }
 
-    /// True if the server has proved that it has all keys. Begins the proof when the connection is
-    /// first busy enough for batches.
+    /// Returns true if the server has proved that it stores all keys. Starts that proof when the
+    /// connection is first busy enough for batches.
     ///
     /// One script sets keys in many slots, and one `DEL` per key deletes them. Behind a sharding
     /// proxy, some of these `DEL`s go to another shard and find nothing.
@@ -68,12 +67,14 @@ impl RedisNode {
             Proof::Open => {}
             proof => return proof == Proof::Holds,
         }
-        let busy = self
-            .plain_connection(Effect::Grants)
-            .filter(|(_, live)| live.wire.is_busy());
-        let Some((_, live)) = busy.filter(|(_, live)| live.capabilities.unsharded.begin()) else {
+
+        let Some((_, live)) = self.plain_connection(Effect::Grants) else {
             return false;
         };
+        if !live.wire.is_busy() || !live.capabilities.unsharded.begin() {
+            return false;
+        }
+
         let keys = keys::spread(name, KEYS);
         let parts: Vec<_> = keys.iter().map(|key| [key.as_str(), "", ""]).collect();
         drop(live.wire.send(&scripts::SPREAD.by_source(&parts)));
@@ -81,19 +82,20 @@ impl RedisNode {
             .iter()
             .map(|key| live.wire.send(&Command::new("DEL").arg(key)))
             .collect();
+
         let connection = Arc::downgrade(&live);
         live.runtime.spawn(async move {
             let mut has_all = true;
             for reply in deleted {
                 has_all &= matches!(reply.await, Ok(Value::Int(1)));
             }
-            connection
-                .upgrade()
-                .inspect(|live| live.capabilities.unsharded.settle(has_all));
+            if let Some(live) = connection.upgrade() {
+                live.capabilities.unsharded.settle(has_all);
+            }
         });
         false
     }
 }
 
-/// With two shards, the chance that all of these keys are on one is 2⁻³¹.
+/// How many keys the proof uses. With two shards, the chance that all are on one is 2⁻³¹.
 const KEYS: usize = 32;

@@ -1,4 +1,7 @@
-//! The interface to a Redis client, for programs that have one already.
+//! The interface to a Redis client, for programs that already have one.
+//!
+//! The node sends each [`Command`] through the program's [`Client`] and gets a [`Reply`]. The
+//! client passes Pub/Sub messages back through [`Messages`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -51,7 +54,7 @@ pub trait Client: fmt::Debug + fmt::Display + Send + Sync + 'static {
     fn subscribe<'a>(&'a self, channel: &'a str, messages: Messages) -> Answer<'a, bool>;
 }
 
-/// Takes the messages of one channel. Cheap to clone.
+/// Receives the messages of one channel. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Messages {
     channel: Arc<str>,

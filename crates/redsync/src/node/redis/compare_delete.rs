@@ -32,9 +32,10 @@ impl RedisNode {
         if is_free {
             self.recently_queued.remove(name);
         }
-        let count = |run| {
+
+        let count = |streak| {
             if is_free {
-                (run < FREE_IN_A_ROW).then_some(run + 1)
+                (streak < FREE_IN_A_ROW).then_some(streak + 1)
             } else {
                 Some(0)
             }
@@ -50,17 +51,19 @@ impl RedisNode {
     ) -> Result<Remaining, NodeFault> {
         let is_uncontended =
             self.free_in_a_row.load(Relaxed) == FREE_IN_A_ROW && self.may_delete.load(Relaxed);
-        let Some((link, live)) = is_uncontended
-            .then(|| self.plain_connection(Effect::None))
-            .flatten()
-        else {
+        if !is_uncontended {
+            return Ok(Remaining::Everything);
+        }
+        let Some((link, live)) = self.plain_connection(Effect::None) else {
             return Ok(Remaining::Everything);
         };
+
         let delete = match live.capabilities.delete_if {
             Some(DeleteIf::Delifeq) => Command::new("DELIFEQ").arg(name.as_str()),
             Some(DeleteIf::Delex) => Command::new("DELEX").arg(name.as_str()).arg("IFEQ"),
             None => return Ok(Remaining::Everything),
         };
+
         // The order matters: `ZCARD` counts each waiter that entered before the delete, and a later
         // waiter finds the lock free.
         let commands = [
@@ -70,7 +73,8 @@ impl RedisNode {
         let [deleted, waiting] = live.wire.send_all(commands);
         let deleted = Exchange::sent(&link.shared, Arc::clone(&live), deleted).await?;
         let waiting = Exchange::sent(&link.shared, live, waiting).await;
-        let (left, must_stop) = match (deleted, waiting) {
+
+        let (remaining, must_stop) = match (deleted, waiting) {
             (Value::Int(1), Ok(Value::Int(0))) => (Remaining::Nothing, false),
             (Value::Int(1), _) => (Remaining::HandOver, true),
             (Value::Error(error), _) => (
@@ -82,7 +86,8 @@ impl RedisNode {
         if must_stop {
             self.may_delete.store(false, Relaxed);
         }
-        Ok(left)
+
+        Ok(remaining)
     }
 }
 

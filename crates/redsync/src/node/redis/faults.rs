@@ -1,5 +1,5 @@
 //! Turns error replies and broken connections into faults, with messages for an operator. `refused`
-//! has the message and the remedy for each error code. The `is_…` functions classify errors, by
+//! chooses the message and the remedy for each error code. The `is_…` functions classify errors, by
 //! their text where servers and proxies share no code.
 
 use std::io;
@@ -9,8 +9,8 @@ use super::wire::{ErrorReply, KEYLESS, RequestError, Value};
 use crate::node::{NodeFault, Remedy};
 use crate::protocol::words::clean;
 
-/// The connection broke before the login was answered: the server has applied nothing. `first`
-/// holds the first bytes that it sent.
+/// Returns the fault for a connection that broke before the login was answered, so the server has
+/// applied nothing. `first` holds the first bytes that it sent.
 pub(crate) fn connect_fault(
     broken: &RequestError,
     first: &[u8],
@@ -24,20 +24,20 @@ pub(crate) fn connect_fault(
     socket_fault(&broken.cause, first, has_tls, account)
 }
 
-/// A failure to open the socket, or to agree on TLS.
+/// Returns the fault for a failure to open the socket or to negotiate TLS.
 pub(crate) fn socket_fault(
     error: &io::Error,
     first: &[u8],
     has_tls: bool,
     account: &Account,
 ) -> NodeFault {
-    if let Some(what) = not_redis(first, has_tls, account) {
+    if let Some(what) = describe_foreign_peer(first, has_tls, account) {
         return NodeFault::unreachable(format!("cannot connect: {what}")).with_remedy(Remedy::Node);
     }
-    unreachable_by_io("cannot connect", error, account)
+    io_fault("cannot connect", error, account)
 }
 
-/// True if the other side has closed the connection.
+/// Returns true if the peer has closed the connection.
 pub(crate) fn is_closed(broken: &RequestError) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     matches!(
@@ -52,9 +52,10 @@ pub(crate) fn speaks_tls_fault() -> NodeFault {
 
 const SPEAKS_TLS: &str = "the server speaks TLS: write rediss:// in place of redis://";
 
-fn unreachable_by_io(what: &str, error: &io::Error, account: &Account) -> NodeFault {
-    let cause = in_plain_words(&error.to_string());
+fn io_fault(what: &str, error: &io::Error, account: &Account) -> NodeFault {
+    let cause = tidy_io_message(&error.to_string());
     let cause = account.redact(&cause);
+
     #[cfg(feature = "tls")]
     if let Some(failure) = super::connect::tls::Failure::of(error) {
         use super::connect::tls::Failure;
@@ -68,6 +69,7 @@ fn unreachable_by_io(what: &str, error: &io::Error, account: &Account) -> NodeFa
         };
         return NodeFault::unreachable(format!("{what}: {cause}{hint}")).with_remedy(remedy);
     }
+
     let fault = NodeFault::unreachable(format!("{what}: {cause}"));
     match error.raw_os_error() {
         // The operating system's message contains nothing from the server.
@@ -76,19 +78,20 @@ fn unreachable_by_io(what: &str, error: &io::Error, account: &Account) -> NodeFa
     }
 }
 
-/// The connection broke before the reply arrived.
+/// Returns the fault for a connection that broke before the reply arrived.
 pub(crate) fn disconnect_fault(
     broken @ RequestError { is_sent, cause }: &RequestError,
 ) -> NodeFault {
     let message = format!(
         "the connection broke: {}",
-        in_plain_words(&cause.to_string())
+        tidy_io_message(&cause.to_string())
     );
     let fault = if *is_sent {
         NodeFault::disconnected(message)
     } else {
         NodeFault::unreachable(message)
     };
+
     let fault = fault.with_reply_too_large(broken.is_reply_too_large());
     match cause.raw_os_error() {
         Some(number) => fault.with_source(io::Error::from_raw_os_error(number)),
@@ -96,7 +99,8 @@ pub(crate) fn disconnect_fault(
     }
 }
 
-fn in_plain_words(text: &str) -> String {
+/// Drops the `(os error N)` suffix, and lowers the first letter unless it starts an acronym.
+fn tidy_io_message(text: &str) -> String {
     let text = text.split(" (os error").next().unwrap_or_default();
     let mut letters = text.chars();
     match letters.next() {
@@ -109,8 +113,7 @@ fn in_plain_words(text: &str) -> String {
     }
 }
 
-/// Returns the reason if the server runs no scripts. `reply` is the one to the script that does
-/// nothing.
+/// Returns a fault if the server cannot run scripts. `reply` is its reply to the no-op script.
 ///
 /// Any other error may be about the script's key, or about the shard of that key. A lock has other
 /// keys.
@@ -118,23 +121,28 @@ pub(crate) fn no_scripts(reply: &Value, account: &Account) -> Option<NodeFault> 
     let Value::Error(error) = reply else {
         return None;
     };
+
     let said = error
         .details()
         .split(", with args")
         .next()
         .unwrap_or_default();
-    says_unsupported(&format!("{} {said}", error.code())).then(|| {
-        let (code, said) = (error.code(), clean(&account.redact(said), QUOTED));
-        let message = format!(
-            "it runs no scripts, which locks need; load its Lua module, or start Garnet with both --lua \
+
+    if !says_unsupported(&format!("{} {said}", error.code())) {
+        return None;
+    }
+
+    let code = error.code();
+    let said = clean(&account.redact(said), QUOTED);
+    let message = format!(
+        "it runs no scripts, which locks need; load its Lua module, or start Garnet with both --lua \
              and --lua-transaction-mode ({code} {said})"
-        );
-        NodeFault::unreachable(message).with_remedy(Remedy::Node)
-    })
+    );
+    Some(NodeFault::unreachable(message).with_remedy(Remedy::Node))
 }
 
-/// True if an error says that the server lacks a command. Servers and proxies have no common code
-/// for that.
+/// Returns true if an error says that the server lacks a command. Servers and proxies have no
+/// common code for that.
 fn says_unsupported(error: &str) -> bool {
     const WORDS: [&str; 8] = [
         "unknown",
@@ -150,38 +158,39 @@ fn says_unsupported(error: &str) -> bool {
     WORDS.iter().any(|word| error.contains(word))
 }
 
-/// True if the server has refused the user or the password. Servers before Redis 6 and proxies have
-/// no code for that.
+/// Returns true if the server has refused the user or the password. Servers before Redis 6 and
+/// proxies have no code for that.
 pub(crate) fn is_login_refused(error: &ErrorReply) -> bool {
     let details = error.details().to_ascii_lowercase();
     ["WRONGPASS", "NOAUTH"].contains(&error.code()) || details.starts_with("invalid password")
 }
 
-/// True if the server refuses all commands for a while.
+/// Returns true if the server refuses all commands for a while.
 pub(crate) fn is_transient(code: &str, detail: &str) -> bool {
     ["BUSY", "LOADING", "MASTERDOWN"].contains(&code) || detail.contains("max number of clients")
 }
 
-/// True if the server lacks a command, or the user may not run it.
+/// Returns true if the server lacks a command, or the user may not run it.
 pub(crate) fn is_lasting_refusal(fault: &NodeFault) -> bool {
-    is_about_the_command(fault)
+    is_command_refusal(fault)
         && (is_denied(fault)
             || fault.code() == Some(KEYLESS)
             || says_unsupported(&fault.to_string()))
 }
 
-/// True if the server has refused one command, and may serve others.
-pub(crate) fn is_about_the_command(fault: &NodeFault) -> bool {
-    let is_of_login = fault.code() == Some("NOAUTH")
-        || fault.remedy() == Some(Remedy::Access) && !is_denied(fault);
-    fault
-        .code()
-        .is_some_and(|code| !is_transient(code, &fault.to_string()))
-        && !is_of_login
+/// Returns true if the server has refused one command, and may serve others.
+pub(crate) fn is_command_refusal(fault: &NodeFault) -> bool {
+    let is_login_fault = fault.code() == Some("NOAUTH")
+        || (fault.remedy() == Some(Remedy::Access) && !is_denied(fault));
+    let Some(code) = fault.code() else {
+        return false;
+    };
+
+    !is_transient(code, &fault.to_string()) && !is_login_fault
 }
 
-/// True if the server refuses a command because its connection has subscribed to a channel. RESP3
-/// permits all commands there.
+/// Returns true if the server refuses a command because its connection has subscribed to a channel.
+/// RESP3 permits all commands there.
 pub(crate) fn is_for_subscriptions_only(error: &ErrorReply) -> bool {
     // Errors quote keys, so one word is not enough.
     error.code() == "ERR"
@@ -191,11 +200,13 @@ pub(crate) fn is_for_subscriptions_only(error: &ErrorReply) -> bool {
 }
 
 /// Describes the peer by its first bytes, if it is not Redis.
-fn not_redis(first: &[u8], has_tls: bool, account: &Account) -> Option<String> {
+fn describe_foreign_peer(first: &[u8], has_tls: bool, account: &Account) -> Option<String> {
     const NO_REDIS: &str = "name the host and port of a Redis or Valkey server";
     let begins = |with: &str| first.starts_with(with.as_bytes());
+
     Some(match first {
         [] => return None,
+        // A TLS alert or handshake record.
         [0x15 | 0x16, 0x03, ..] if has_tls => return None,
         [0x15 | 0x16, 0x03, ..] => SPEAKS_TLS.to_owned(),
         [b'+' | b'-', ..] if has_tls => {
@@ -238,17 +249,19 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
     } else {
         code
     };
+
     // Some errors quote the whole command, and with it the token or the password.
     let detail = detail
         .split_once(", with args")
         .map_or(detail, |(said, _)| said);
     // Only the beginning is shown, so the rest need not be searched for secrets.
-    let most = detail
+    let end = detail
         .char_indices()
         .nth(1_000)
         .map_or(detail.len(), |(at, _)| at);
-    let said = format!("{code} {}", account.redact(&detail[..most]));
+    let said = format!("{code} {}", account.redact(&detail[..end]));
     let said = clean(said.trim(), QUOTED);
+
     let user = account.acl_user();
     let is_unknown = detail.to_ascii_lowercase().starts_with("unknown command");
     let mut has_acl_command = false;
@@ -320,6 +333,7 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
         }
         _ => ("the server refused".to_owned(), None),
     };
+
     let fault =
         NodeFault::refused(code, format!("{message} ({said})")).with_acl_command(has_acl_command);
     match remedy {
@@ -333,7 +347,8 @@ const QUOTED: usize = 200;
 
 pub(crate) const AS_CLUSTER: &str = "write redis+cluster:// in place of redis:// (rediss+cluster:// with TLS), and list the cluster once";
 
-/// True if the user lacks a permission. Within scripts, some versions send no code for that.
+/// Returns true if the user lacks a permission. Within scripts, some versions send no code for
+/// that.
 pub(crate) fn is_denial(code: &str, detail: &str) -> bool {
     code == "NOPERM"
         || detail.contains("user executing the script")
@@ -348,7 +363,7 @@ fn denied_command(detail: &str) -> Option<&str> {
     (command.len() < 40 && command.chars().all(is_plain)).then_some(command)
 }
 
-/// The connection broke before the first request.
+/// Returns the fault for a connection that broke before the first request.
 pub(crate) fn disconnect_before_use(broken: &RequestError) -> NodeFault {
     disconnect_fault(&RequestError {
         is_sent: false,
@@ -356,8 +371,10 @@ pub(crate) fn disconnect_before_use(broken: &RequestError) -> NodeFault {
     })
 }
 
-/// True if the user may not run the command, whatever its keys are.
+/// Returns true if the user may not run the command, whatever its keys are.
 pub(crate) fn is_denied_command(fault: &NodeFault) -> bool {
+    // The code is NOPERM for a denied key too. Only the server's own words, which the fault quotes,
+    // tell the two apart.
     is_denied(fault) && fault.to_string().contains("run th")
 }
 

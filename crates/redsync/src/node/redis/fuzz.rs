@@ -71,6 +71,7 @@ fn send_every_request(replies: &VecDeque<Result<Reply, NodeFault>>) {
         .clone()
         .fenced(Proposal::new(Fence::MIN, Proposal::DEFAULT_RETENTION));
     let client = ClientId::random();
+
     for claim in [&plain, &fenced] {
         now(node().acquire(claim));
         now(node().extend(claim, IfFree::Retake));
@@ -81,6 +82,7 @@ fn send_every_request(replies: &VecDeque<Result<Reply, NodeFault>>) {
             assert_eq!(entered.places.len(), places.len());
         }
     }
+
     now(node().release(&name, &token, Succession::HandOver));
     if let Some(look) = now(node().inspect(&name)) {
         let shown = look
@@ -92,10 +94,13 @@ fn send_every_request(replies: &VecDeque<Result<Reply, NodeFault>>) {
             assert!(!shown.chars().any(char::is_control), "{shown:?}");
         }
     }
+
     now(node().identity());
     now(node().uptime(&name));
     now(node().health_warnings());
-    let (node, expiry) = (node(), plain.expiry);
+
+    let node = node();
+    let expiry = plain.expiry;
     if let Some(examination) = now(Box::pin(node.examine(expiry, None, true))) {
         let shown = examination
             .findings
@@ -122,7 +127,8 @@ fn replies() {
             send_every_request(&replies);
         }
 
-        let (mut rest, mut replies) = (input, VecDeque::new());
+        let mut rest = input;
+        let mut replies = VecDeque::new();
         while !rest.is_empty() && replies.len() < 4 {
             replies.push_back(Reply::read(value(&mut rest, 4), &Account::default()));
         }
@@ -147,6 +153,7 @@ fn connection() {
                 let send = |verb| wire.send(&Command::new(verb).arg("a"));
                 let replies = ["GET", "SUBSCRIBE", "GET"].map(send);
                 drop(send("GET"));
+
                 let serving = async {
                     let size = usize::from(input.first().copied().unwrap_or(1) % 16) + 1;
                     for piece in input.chunks(size) {
@@ -156,6 +163,7 @@ fn connection() {
                     }
                     drop(server);
                 };
+
                 tokio::join!(driver, serving);
                 for reply in replies {
                     let _ = format!("{:?}", reply.await);
@@ -203,6 +211,7 @@ fn facts() {
         let node = RedisNode::with_client(Scripted(Mutex::new(
             replies.iter().chain(&replies).cloned().collect(),
         )));
+
         now(node.uptime(&LockName::new("name").unwrap()));
         now(node.health_warnings());
         now(RedisNode::with_client(Scripted(Mutex::new(replies))).identity());
@@ -220,7 +229,9 @@ fn faults() {
             is_sent: true,
             cause,
         };
-        let (account, first) = (Account::default(), input.get(..64).unwrap_or(input));
+
+        let account = Account::default();
+        let first = input.get(..64).unwrap_or(input);
         for fault in [
             faults::connect_fault(&broken, &[], false, &account),
             faults::connect_fault(&broken, first, true, &account),
@@ -228,6 +239,7 @@ fn faults() {
         ] {
             let _ = format!("{fault} {fault:?}");
         }
+
         // Some servers quote the command. The token in it must stay secret, because it controls the
         // lock.
         let said = line.trim_start_matches('-').trim_end();
@@ -259,20 +271,19 @@ impl Listener for LastGrant {
 
 #[test]
 fn pushes() {
-    let (pushes, client, last) = (
-        Pushes::default(),
-        ClientId::random(),
-        Arc::new(LastGrant::default()),
-    );
+    let pushes = Pushes::default();
+    let client = ClientId::random();
+    let last = Arc::new(LastGrant::default());
     let listener: Arc<dyn Listener> = last.clone();
     pushes.listen(&client, Arc::downgrade(&listener));
     let channel = keys::channel(&client);
+
     fuzz("pushes", include_str!("../../fuzz/pushes.txt"), |input| {
-        let grant_in = |payload: &[u8]| {
+        let deliver = |payload: &[u8]| {
             pushes.message(&channel, payload, true);
             last.0.lock().take()
         };
-        if let Some(grant) = grant_in(input) {
+        if let Some(grant) = deliver(input) {
             let Grant {
                 name,
                 token,
@@ -280,11 +291,13 @@ fn pushes() {
                 fence,
                 ..
             } = &grant;
-            let (round, fence) = (round.as_u32(), fence.map_or(0, Fence::as_u64));
+            let round = round.as_u32();
+            let fence = fence.map_or(0, Fence::as_u64);
             let length = token.as_str().len();
-            let again = grant_in(format!("{round}:{fence}:{length}:{token}{name}").as_bytes());
+            let again = deliver(format!("{round}:{fence}:{length}:{token}{name}").as_bytes());
             assert_eq!(again, Some(grant));
         }
+
         // As a channel name, the input must reach no listener.
         pushes.message(&String::from_utf8_lossy(input), b"freed:orders", true);
     });

@@ -3,7 +3,7 @@
 //! All keys but the lease contain a part that no lock's name may contain ([`LockName::RESERVED`]).
 //! So no lock's name is the key of another lock's queue or counter.
 
-use super::servers::slots::{hashed, tag_of};
+use super::servers::slots::{hashed, slot_tag};
 use crate::node::ClientId;
 use crate::protocol::LockName;
 
@@ -26,7 +26,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// The keys of the lock whose lease has this key.
+    /// Returns the keys of the lock whose lease key is `name`.
     pub(crate) fn of_lease(name: &'a str) -> Self {
         Self {
             name,
@@ -34,49 +34,54 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// The lease. Its key is the lock's name.
+    /// Returns the lease key, which is the lock's name.
     pub(crate) const fn lease(self) -> Key<'a> {
         [self.name, "", ""]
     }
 
-    /// The queue: a sorted set with two members for each waiter; see `scripts/lib/queue.lua`.
+    /// Returns the queue key: a sorted set with two members for each waiter; see
+    /// `scripts/lib/queue.lua`.
     pub(crate) const fn queue(self) -> Key<'a> {
-        self.beside("}:redsync:line", ":redsync:tagged:line")
+        self.sibling("}:redsync:line", ":redsync:tagged:line")
     }
 
-    /// The fence counter.
+    /// Returns the fence counter's key.
     pub(crate) const fn fence(self) -> Key<'a> {
-        self.beside("}:redsync:fence", ":redsync:tagged:fence")
+        self.sibling("}:redsync:fence", ":redsync:tagged:fence")
     }
 
-    /// The readers' leases: a sorted set; see `scripts/lib/readers.lua`.
+    /// Returns the key of the readers' leases: a sorted set; see `scripts/lib/readers.lua`.
     pub(crate) const fn readers(self) -> Key<'a> {
-        self.beside("}:redsync:readers", ":redsync:tagged:readers")
+        self.sibling("}:redsync:readers", ":redsync:tagged:readers")
     }
 
-    /// The keys that scripts take: the lease, the queue, the fence counter and the readers' leases.
+    /// Returns the keys that scripts take: the lease, the queue, the fence counter and the readers'
+    /// leases.
     pub(crate) const fn all(self) -> [Key<'a>; 4] {
         [self.lease(), self.queue(), self.fence(), self.readers()]
     }
 
-    /// A key in the same slot that never exists.
+    /// Returns a key in the same slot that never exists.
     pub(crate) const fn none(self) -> Key<'a> {
-        self.beside("}:redsync:none", ":redsync:tagged:none")
+        self.sibling("}:redsync:none", ":redsync:tagged:none")
     }
 
+    /// Returns a key in the same slot as the lease.
+    ///
     /// A name with a hash tag keeps it. Any other name becomes a hash tag. The two kinds have
     /// different endings; otherwise the locks `{a}` and `a` would share a queue.
     ///
     /// A name with a `}` but no hash tag, such as `a}b`, cannot become one; see [`is_split`].
-    const fn beside(self, after_name: &'static str, after_tagged: &'static str) -> Key<'a> {
-        match self.is_tagged {
-            true => ["", self.name, after_tagged],
-            false => ["{", self.name, after_name],
+    const fn sibling(self, suffix: &'static str, tagged_suffix: &'static str) -> Key<'a> {
+        if self.is_tagged {
+            ["", self.name, tagged_suffix]
+        } else {
+            ["{", self.name, suffix]
         }
     }
 }
 
-/// The key of the fence counter of the lock `name`, for messages.
+/// Returns the key of the fence counter of the lock `name`, for messages.
 pub fn fence_key(name: &LockName) -> String {
     Keys::of(name).fence().concat()
 }
@@ -84,10 +89,9 @@ pub fn fence_key(name: &LockName) -> String {
 /// Returns `count` keys of different slots that no lock uses. They begin as the lock `name` does,
 /// so that the user's key patterns fit.
 pub(crate) fn spread(name: &LockName, count: usize) -> Vec<String> {
-    let (prefix, own) = (
-        name.as_str().split(['{', '}']).next().unwrap_or_default(),
-        rand::random::<u64>(),
-    );
+    let prefix = name.as_str().split(['{', '}']).next().unwrap_or_default();
+    let own = rand::random::<u64>();
+
     (0..count)
         .map(|number| format!("{{{prefix}{number}}}:redsync:{own:x}"))
         .collect()
@@ -97,36 +101,36 @@ pub(crate) fn spread(name: &LockName, count: usize) -> Vec<String> {
 /// name.
 pub(crate) const MARKER: &str = "{}:redsync:marker";
 
-/// The same for a server of a cluster, in one of its slots.
+/// Returns the marker key for a cluster member that serves `slot`.
 pub(crate) fn marker_in_slot(slot: u16) -> String {
-    format!("{{{}}}:redsync:marker", tag_of(slot))
+    format!("{{{}}}:redsync:marker", slot_tag(slot))
 }
 
-/// The channel for a client's grants.
+/// Returns the channel for a client's grants.
 pub(crate) fn channel(client: &ClientId) -> String {
     format!("{CHANNELS}{client}")
 }
 
-/// The same for one of the client's nodes.
-pub(crate) fn channel_of_node(client: &ClientId, node: u64) -> String {
+/// Returns the channel for a client's grants from one of its nodes.
+pub(crate) fn node_channel(client: &ClientId, node: u64) -> String {
     format!("{CHANNELS}{client}{NODE}{node:x}")
 }
 
-/// The same for a cluster, where a script's messages stay in the lock's slot: one channel for each
-/// slot.
+/// Returns the channel for a client's grants in a cluster. A script's messages stay in the lock's
+/// slot there, so each slot needs its own channel.
 pub(crate) fn channel_in_slot(client: &ClientId, slot: u16) -> String {
-    format!("{{{}}}:redsync:{CHANNELS}{client}", tag_of(slot))
+    format!("{{{}}}:redsync:{CHANNELS}{client}", slot_tag(slot))
 }
 
 /// Returns the client whose channel this is.
-pub(crate) fn client_of(channel: &str) -> Option<&str> {
+pub(crate) fn parse_client(channel: &str) -> Option<&str> {
     channel.rsplit_once(CHANNELS)?.1.split(NODE).next()
 }
 
 const NODE: &str = ":node:";
 const CHANNELS: &str = "redsync:grants:";
 
-/// True if a cluster would keep the lease and the other keys in different slots.
+/// Returns true if a cluster would keep the lease and the other keys in different slots.
 pub(crate) fn is_split(name: &LockName) -> bool {
     name.as_str().as_bytes().contains(&b'}') && !name.has_hash_tag()
 }
@@ -221,7 +225,7 @@ mod tests {
     }
 
     /// The lock's other keys, and its channel.
-    fn beside(name: &LockName) -> [String; 4] {
+    fn sibling(name: &LockName) -> [String; 4] {
         let keys = Keys::of(name);
         let channel = channel_in_slot(&ClientId::random(), slot_of(name.as_str().as_bytes()));
         [
@@ -236,12 +240,12 @@ mod tests {
         #[test]
         fn no_name_that_is_accepted_is_a_key_beside_another_lock((one, other) in (names(), names())) {
             let Ok(one) = LockName::new(one) else { return Ok(()) };
-            for key in beside(&one) {
+            for key in sibling(&one) {
                 prop_assert!(LockName::new(&key).is_err(), "{key} is beside {one}");
                 if let Ok(other) = LockName::new(&other)
                     && other != one
                 {
-                    prop_assert!(!beside(&other).contains(&key), "{key} is beside {one} and {other}");
+                    prop_assert!(!sibling(&other).contains(&key), "{key} is beside {one} and {other}");
                 }
             }
         }
@@ -249,10 +253,8 @@ mod tests {
 
     #[test]
     fn keys_contain_the_name_of_their_lock() {
-        let (plain, tagged) = (
-            LockName::new("orders:42").unwrap(),
-            LockName::new("{orders}:42").unwrap(),
-        );
+        let plain = LockName::new("orders:42").unwrap();
+        let tagged = LockName::new("{orders}:42").unwrap();
         assert_eq!(
             Keys::of(&plain).queue().concat(),
             "{orders:42}:redsync:line"
@@ -274,9 +276,9 @@ mod tests {
     #[test]
     fn a_channel_names_its_client() {
         let client = ClientId::random();
-        assert_eq!(client_of(&channel(&client)), Some(client.as_str()));
+        assert_eq!(parse_client(&channel(&client)), Some(client.as_str()));
         assert_eq!(
-            client_of(&channel_in_slot(&client, 7)),
+            parse_client(&channel_in_slot(&client, 7)),
             Some(client.as_str())
         );
     }

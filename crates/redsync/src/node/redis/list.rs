@@ -4,7 +4,7 @@ use super::client::{Command, Reply};
 use super::connect::capabilities::Capabilities;
 use super::faults::{is_denied, is_lasting_refusal};
 use super::keys::{Key, Keys};
-use super::replies::{fence_at, holder_with_time, unexpected};
+use super::replies::{holder_with_time, parse_fence, unexpected};
 use super::{RedisNode, Server, scripts};
 use crate::node::{Listed, NodeFault, Page, Search};
 use crate::protocol::{LockName, Token};
@@ -15,13 +15,15 @@ impl RedisNode {
     pub(crate) async fn page(&self, search: &Search, from: &str) -> Result<Page, NodeFault> {
         let (next, names) = self.scan(search, from).await?;
         let mut page = Page::new(Vec::new(), next);
+
         // A server may return more keys than requested. In a cluster or behind a proxy, a script
         // reaches only one shard.
         let has_all_keys = names
             .first()
             .is_some_and(|name| self.capabilities(name, Capabilities::has_all_keys));
-        let at_once = if has_all_keys { KEYS_PER_CALL } else { 1 };
-        for names in names.chunks(at_once) {
+        let keys_per_call = if has_all_keys { KEYS_PER_CALL } else { 1 };
+
+        for names in names.chunks(keys_per_call) {
             let keys: Vec<Key<'_>> = names
                 .iter()
                 .map(Keys::of)
@@ -33,15 +35,17 @@ impl RedisNode {
                     .number(search.others.into())
             });
             let reply = reply.await?;
-            let found =
-                listed(&reply, names).ok_or_else(|| unexpected("the list script", &reply))?;
+
+            let found = parse_listing(&reply, names)
+                .ok_or_else(|| unexpected("the list script", &reply))?;
             page.locks.extend(found);
         }
+
         Ok(page)
     }
 
-    /// Takes one step of a `SCAN`. In a cluster, the servers come one after the other: `from` is a
-    /// server's number, a blank and its cursor.
+    /// Takes one step of a `SCAN`. A cluster's servers are scanned one after the other, so there
+    /// `from` is a server's index, a space and its cursor.
     async fn scan(
         &self,
         search: &Search,
@@ -54,36 +58,45 @@ impl RedisNode {
             .arg("MATCH")
             .arg(search.pattern.as_str());
         let scan = scan.arg("COUNT").number(COUNT);
+
         // Not all compatible servers know TYPE. The script ignores keys of other types anyway.
-        let is_genuine = matches!(&self.server, Server::ReconnectingConnection(link) if link.capabilities(|capabilities| capabilities.is_genuine) == Some(true));
+        let is_genuine = match &self.server {
+            Server::ReconnectingConnection(link) => {
+                link.capabilities(|capabilities| capabilities.is_genuine) == Some(true)
+            }
+            _ => false,
+        };
         let scan = if is_genuine {
             scan.arg("TYPE").arg("string")
         } else {
             scan
         };
-        let scanned = |reply: &Reply| scanned(reply).ok_or_else(|| unexpected("SCAN", reply));
+
+        let parse_scan = |reply: &Reply| parse_scan(reply).ok_or_else(|| unexpected("SCAN", reply));
         let Server::Cluster(cluster) = &self.server else {
-            let (next, names) = scanned(&self.execute(scan).await.map_err(name_scan)?)?;
+            let (next, names) = parse_scan(&self.execute(scan).await.map_err(explain_scan_fault)?)?;
             return Ok(((next != BEGINNING).then_some(next), names));
         };
-        let (number, links) = (
-            number.parse::<usize>().unwrap_or_default(),
-            cluster.links().await?,
-        );
-        let Some(link) = links.get(number) else {
+
+        let number = number.parse::<usize>().unwrap_or_default();
+        let links = cluster.links().await?;
+        let Some((_, link)) = links.get(number) else {
             return Ok((None, Vec::new()));
         };
-        let (next, names) = scanned(&link.1.execute(scan).await.map_err(name_scan)?)?;
-        let next = match next == BEGINNING {
-            true => (number + 1 < links.len()).then(|| format!("{} {BEGINNING}", number + 1)),
-            false => Some(format!("{number} {next}")),
+
+        let (next, names) = parse_scan(&link.execute(scan).await.map_err(explain_scan_fault)?)?;
+        let next = if next == BEGINNING {
+            // This server is done, so continue with the next one, if any.
+            (number + 1 < links.len()).then(|| format!("{} {BEGINNING}", number + 1))
+        } else {
+            Some(format!("{number} {next}"))
         };
         Ok((next, names))
     }
 }
 
 /// Rewords the fault so that it names SCAN, because a proxy's own error may not.
-fn name_scan(fault: NodeFault) -> NodeFault {
+fn explain_scan_fault(fault: NodeFault) -> NodeFault {
     match fault.code() {
         Some(code) if is_lasting_refusal(&fault) && !is_denied(&fault) => NodeFault::refused(
             code,
@@ -94,13 +107,14 @@ fn name_scan(fault: NodeFault) -> NodeFault {
 }
 
 /// Reads `{cursor, {key, …}}`. Leaves out keys that cannot be a lock's name.
-fn scanned(reply: &Reply) -> Option<(String, Vec<LockName>)> {
+fn parse_scan(reply: &Reply) -> Option<(String, Vec<LockName>)> {
     let Reply::Array(parts) = reply else {
         return None;
     };
     let [Reply::Text(cursor), Reply::Array(keys)] = parts.as_slice() else {
         return None;
     };
+
     let name = |key: &Reply| match key {
         Reply::Text(key) => LockName::new(std::str::from_utf8(key).ok()?).ok(),
         _ => None,
@@ -112,11 +126,12 @@ fn scanned(reply: &Reply) -> Option<(String, Vec<LockName>)> {
 }
 
 /// Reads `{number, holder, milliseconds left, number of waiters, counter, …}`.
-fn listed(reply: &Reply, names: &[LockName]) -> Option<Vec<Listed>> {
+fn parse_listing(reply: &Reply, names: &[LockName]) -> Option<Vec<Listed>> {
     let Reply::Array(parts) = reply else {
         return None;
     };
-    let listed = |parts: &[Reply]| match parts {
+
+    let parse_listing = |parts: &[Reply]| match parts {
         [
             Reply::Int(number),
             holder @ Reply::Text(_),
@@ -127,11 +142,11 @@ fn listed(reply: &Reply, names: &[LockName]) -> Option<Vec<Listed>> {
             let name = names.get(usize::try_from(*number).ok()?.checked_sub(1)?)?;
             let holder = holder_with_time(&[holder.clone(), left.clone()]).ok()?;
             let lock = Listed::new(name.clone(), holder, u64::try_from(*waiting).ok()?);
-            Some(lock.fenced(fence_at(*counter)))
+            Some(lock.fenced(parse_fence(*counter)))
         }
         _ => None,
     };
-    parts.chunks(5).map(listed).collect()
+    parts.chunks(5).map(parse_listing).collect()
 }
 
 /// The first cursor of a scan. In a reply, it means that the scan is complete.
@@ -162,7 +177,7 @@ mod tests {
             Reply::Text(b"18446744073709551615".to_vec()),
             Reply::Array(keys),
         ]);
-        let (cursor, names) = scanned(&reply).unwrap();
+        let (cursor, names) = parse_scan(&reply).unwrap();
         assert_eq!(cursor, "18446744073709551615");
         assert_eq!(names, [LockName::new("a").unwrap()]);
     }

@@ -3,10 +3,11 @@
 //!
 //! * `acquire` (also extensions), `queue`, `release`, `list`: the requests. `batch` and
 //!   `compare_delete` are fast paths.
-//! * `scripts`: the Lua that they run. `replies`, `pushes` and `faults` read what comes back.
+//! * `scripts`: the Lua that they run. `replies`, `pushes` and `faults` parse what comes back.
 //! * `wire`: RESP and multiplexing. `connect`: login, TLS and reconnects.
-//! * `servers`: restarts, Sentinel, Cluster and replicas. `failover` keeps leases through a
-//!   takeover.
+//! * `servers`: restarts, Sentinel, Cluster and replicas.
+//! * `failover`: detects that a new primary has taken over, and keeps leases through the change.
+//! * `doctor`: the checks of `redsync doctor`.
 
 mod acl;
 mod acquire;
@@ -50,7 +51,7 @@ use self::connect::lookups::Lookups;
 use self::failover::takeovers::Takeovers;
 use self::keys::Keys;
 use self::pushes::{Channels, Pushes};
-use self::replies::{inspected, unexpected};
+use self::replies::{parse_inspection, unexpected};
 use self::servers::cluster::Cluster;
 use self::servers::info;
 use self::servers::info::{ServerHistory, ServerInfo};
@@ -80,7 +81,7 @@ pub struct RedisNode {
     recently_queued: queue::RecentlyQueued,
     /// False once a release by the server's own command has found a waiter, or was refused.
     may_delete: AtomicBool,
-    /// The prefixes of lock names for which the user has all permissions.
+    /// The lock name prefixes for which the user has all permissions.
     permitted: Mutex<HashSet<String>>,
     takeovers: Mutex<Takeovers>,
 }
@@ -103,8 +104,8 @@ enum Server {
 }
 
 impl RedisNode {
-    /// The node that `url` names. It connects at the first request, and again after the connection
-    /// broke.
+    /// Creates the node that `url` names. It connects at the first request, and reconnects if the
+    /// connection breaks.
     ///
     /// * `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`, or the same with `valkey://`
     /// * `rediss://…` or `valkeys://…`: with TLS. Needs the feature `tls`.
@@ -158,7 +159,7 @@ impl RedisNode {
         Self::open_with(url, None)
     }
 
-    /// The files with passwords that `url` names. Only the command needs this.
+    /// Returns the password files that `url` names. Only the command needs this.
     #[doc(hidden)]
     #[must_use]
     pub fn password_files(url: &str) -> Vec<std::path::PathBuf> {
@@ -167,7 +168,8 @@ impl RedisNode {
             .unwrap_or_default()
     }
 
-    /// As [`open`](Self::open). `credentials` gives user and password in place of the URL.
+    /// Does what [`open`](Self::open) does, but `credentials` supplies the user and password in
+    /// place of the URL.
     pub(crate) fn open_with(
         url: &str,
         credentials: Option<&CredentialsFn>,
@@ -176,6 +178,7 @@ impl RedisNode {
         let pushes = Arc::<Pushes>::default();
         let function =
             |label: &String| credentials.map(|function| (function.clone(), label.clone()));
+
         let server = match address::cluster(url)? {
             Some(mut members) => {
                 members.login.function = function(&members.label);
@@ -190,10 +193,11 @@ impl RedisNode {
                 ))
             }
         };
-        Ok(Self::on(server, pushes))
+
+        Ok(Self::from_server(server, pushes))
     }
 
-    /// A node that reaches its server through `client`.
+    /// Creates a node that reaches its server through `client`.
     pub fn with_client(client: impl Client) -> Self {
         let server = Server::Client {
             client: Arc::new(client),
@@ -201,10 +205,10 @@ impl RedisNode {
             channels: Channels::default(),
             number: rand::random(),
         };
-        Self::on(server, Arc::default())
+        Self::from_server(server, Arc::default())
     }
 
-    fn on(server: Server, pushes: Arc<Pushes>) -> Self {
+    fn from_server(server: Server, pushes: Arc<Pushes>) -> Self {
         Self {
             server,
             pushes,
@@ -217,13 +221,13 @@ impl RedisNode {
         }
     }
 
-    /// Returns what `read` finds in the abilities of the server that keeps the lock `name`. Without
-    /// an open connection of the node's own, the client relies on nothing.
+    /// Calls `read` with the capabilities of the server that stores the lock `name`. If the node
+    /// has no open connection of its own, `read` gets the defaults, which promise nothing.
     pub(crate) fn capabilities<T>(&self, name: &LockName, read: impl Fn(&Capabilities) -> T) -> T {
         let found = match &self.server {
             Server::ReconnectingConnection(link) => link.capabilities(&read),
             Server::Cluster(cluster) => cluster
-                .known_link_of(name)
+                .known_lock_link(name)
                 .and_then(|link| link.capabilities(&read)),
             Server::Client { .. } => None,
         };
@@ -248,6 +252,7 @@ impl RedisNode {
                 client, history, ..
             } => (client, history),
         };
+
         let mut answers = [const { String::new() }; 3];
         for (answer, command) in answers.iter_mut().zip(ServerInfo::commands()) {
             *answer = replies::text(client.execute(command).await)?;
@@ -258,12 +263,12 @@ impl RedisNode {
     fn known_uptime(&self, name: &LockName) -> Option<Uptime> {
         match &self.server {
             Server::ReconnectingConnection(link) => link.known_uptime(),
-            Server::Cluster(cluster) => cluster.known_link_of(name)?.known_uptime(),
+            Server::Cluster(cluster) => cluster.known_lock_link(name)?.known_uptime(),
             Server::Client { .. } => None,
         }
     }
 
-    /// True if leases count only once replicas have them.
+    /// Returns true if leases count only once replicas have them.
     fn needs_replicas(&self) -> bool {
         match &self.server {
             Server::ReconnectingConnection(link) => link.replicas.is_some(),
@@ -277,11 +282,12 @@ impl RedisNode {
         if !self.needs_replicas() {
             return Ok(());
         }
+
         match &self.server {
             Server::ReconnectingConnection(link) => link.confirm_replicas().await,
             Server::Cluster(cluster) => {
                 let link = cluster
-                    .link_of(name)
+                    .lock_link(name)
                     .await
                     .map_err(NodeFault::perhaps_applied)?;
                 link.confirm_replicas().await
@@ -292,7 +298,7 @@ impl RedisNode {
 
     /// Refuses a name whose keys lie in different slots of a cluster. The cluster would grant the
     /// lock, but refuse to release it.
-    async fn refuse_where_split(&self, name: &LockName) -> Result<(), NodeFault> {
+    async fn reject_split_name(&self, name: &LockName) -> Result<(), NodeFault> {
         let is_cluster = match &self.server {
             Server::ReconnectingConnection(link) => {
                 link.connection().await?.capabilities.is_cluster
@@ -303,16 +309,15 @@ impl RedisNode {
                 .await?
                 .is_some_and(|server_info| server_info.is_cluster),
         };
-        match is_cluster {
-            true => Err(NodeFault::refused(
-                "CROSSSLOT",
-                format!(
-                    "a cluster cannot keep a lock of this name: put a hash tag into it, as in {{tag}}:{name}"
-                ),
-            )
-            .with_remedy(Remedy::Node)),
-            false => Ok(()),
+
+        if !is_cluster {
+            return Ok(());
         }
+
+        let message = format!(
+            "a cluster cannot keep a lock of this name: put a hash tag into it, as in {{tag}}:{name}"
+        );
+        Err(NodeFault::refused("CROSSSLOT", message).with_remedy(Remedy::Node))
     }
 
     /// Connects to the server that keeps the lock `name`, and checks the user's permissions for it.
@@ -336,7 +341,10 @@ impl RedisNode {
             }
             Server::Client { .. } => {}
         }
-        if let Some(name) = name.filter(|name| self.needs_permission_check(name)) {
+
+        if let Some(name) = name
+            && self.needs_permission_check(name)
+        {
             // If this fails, the request checks again and reports it.
             lookups
                 .timeout(CONNECT_TIMEOUT, self.check_permissions(name))
@@ -357,14 +365,14 @@ impl Node for RedisNode {
                 // refusal of INFO.
                 link.connection().await?;
             }
+
             let server = replies::text(self.execute(Command::new("INFO").arg("server")).await)?;
-            Ok(
-                match info::field(&server, "run_id").filter(|id| !id.is_empty()) {
-                    Some(id) => format!("redis {id}"),
-                    // Such a server is only noticed as a duplicate under the same address.
-                    None => format!("redis at {self}"),
-                },
-            )
+            let run_id = info::field(&server, "run_id").filter(|id| !id.is_empty());
+            Ok(match run_id {
+                Some(id) => format!("redis {id}"),
+                // Such a server is only noticed as a duplicate under the same address.
+                None => format!("redis at {self}"),
+            })
         })
     }
 
@@ -382,7 +390,11 @@ impl Node for RedisNode {
             }
             Server::Client { .. } => true,
         };
-        (!is_connected).then(|| Box::pin(self.connect(name)) as Answer<'a, ()>)
+        if is_connected {
+            return None;
+        }
+
+        Some(Box::pin(self.connect(name)))
     }
 
     fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
@@ -391,10 +403,11 @@ impl Node for RedisNode {
         if let Some(known) = self.known_uptime(name) {
             return Box::pin(ready(Ok(known)));
         }
+
         Box::pin(async move {
             match &self.server {
                 Server::ReconnectingConnection(link) => link.uptime().await,
-                Server::Cluster(cluster) => cluster.link_of(name).await?.uptime().await,
+                Server::Cluster(cluster) => cluster.lock_link(name).await?.uptime().await,
                 Server::Client { .. } => Ok(self
                     .server_info()
                     .await?
@@ -428,6 +441,7 @@ impl Node for RedisNode {
                     .map(|server_info| server_info.health_warnings.clone())
                     .unwrap_or_default());
             };
+
             let mut warnings = Vec::new();
             for (address, link) in cluster.links().await? {
                 // An unreachable primary is a fault of the requests that need it, not a health
@@ -441,25 +455,26 @@ impl Node for RedisNode {
                     );
                 }
             }
+
             Ok(warnings)
         })
     }
 
     fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
-        let (needs_permission_check, is_split) = (
-            self.needs_permission_check(&claim.name),
-            keys::is_split(&claim.name),
-        );
+        let needs_permission_check = self.needs_permission_check(&claim.name);
+        let is_split = keys::is_split(&claim.name);
         if !needs_permission_check && !is_split && !self.needs_replicas() {
             return self.acquire_lease(claim);
         }
+
         Box::pin(async move {
             if needs_permission_check {
                 self.check_permissions(&claim.name).await?;
             }
             if is_split {
-                self.refuse_where_split(&claim.name).await?;
+                self.reject_split_name(&claim.name).await?;
             }
+
             let acquired = self.acquire_lease(claim).await?;
             if matches!(acquired, Acquired::Granted(_)) {
                 self.confirm_replicas(&claim.name).await?;
@@ -472,6 +487,7 @@ impl Node for RedisNode {
         if self.may_fail_over() {
             return Box::pin(self.extend_guarded(claim, if_free));
         }
+
         Box::pin(async move {
             let extended = self.extend_lease(claim, if_free).await?;
             if matches!(extended, Extended::Extended(_) | Extended::Retaken) {
@@ -507,8 +523,9 @@ impl Node for RedisNode {
             let reply = self.run(name, &scripts::INSPECT, &keys, |command| {
                 command.number(Look::SHOWN as u64)
             });
+
             let reply = reply.await?;
-            inspected(&reply).ok_or_else(|| unexpected("the inspect script", &reply))
+            parse_inspection(&reply).ok_or_else(|| unexpected("the inspect script", &reply))
         })
     }
 

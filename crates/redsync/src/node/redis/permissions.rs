@@ -25,7 +25,7 @@ pub(crate) enum Permission {
 }
 
 impl RedisNode {
-    /// True if [`check_permissions`](Self::check_permissions) has to run before the grant.
+    /// Returns true if [`check_permissions`](Self::check_permissions) has to run before the grant.
     pub(crate) fn needs_permission_check(&self, name: &LockName) -> bool {
         self.account().names_a_user() && !self.permitted.lock().contains(prefix(name))
     }
@@ -34,19 +34,18 @@ impl RedisNode {
     ///
     /// Cancel safe: it changes nothing on the server.
     pub(crate) async fn check_permissions(&self, name: &LockName) -> Result<(), NodeFault> {
-        match self.missing(name).await {
-            Ok(missing) if missing.is_empty() => {
-                let mut permitted = self.permitted.lock();
-                // One program rarely uses this many prefixes.
-                if permitted.len() >= MAX_PREFIXES {
-                    permitted.clear();
-                }
-                permitted.insert(prefix(name).to_owned());
-                Ok(())
-            }
-            Ok(missing) => Err(self.lacks(name, &missing)),
-            Err(fault) => Err(fault),
+        let missing = self.missing(name).await?;
+        if !missing.is_empty() {
+            return Err(self.permission_fault(name, &missing));
         }
+
+        let mut permitted = self.permitted.lock();
+        // One program rarely uses this many prefixes.
+        if permitted.len() >= MAX_PREFIXES {
+            permitted.clear();
+        }
+        permitted.insert(prefix(name).to_owned());
+        Ok(())
     }
 
     /// Returns `fault`, or if the server denied something, a fault that names the missing
@@ -59,10 +58,11 @@ impl RedisNode {
         if !is_denied(&fault) {
             return fault;
         }
+
         self.permitted.lock().clear();
         match self.missing(name).await {
             Ok(missing) if !missing.is_empty() => {
-                let denied = self.lacks(name, &missing);
+                let denied = self.permission_fault(name, &missing);
                 if fault.applied() == Applied::Unknown {
                     denied.perhaps_applied()
                 } else {
@@ -75,10 +75,12 @@ impl RedisNode {
 
     /// Returns the permissions for the lock `name` that the user lacks.
     pub(crate) async fn missing(&self, name: &LockName) -> Result<Vec<Permission>, NodeFault> {
-        let (keys, link) = match &self.server {
-            Server::Cluster(cluster) => (Keys::of(name), Some(cluster.link_of(name).await?)),
-            _ => (Keys::of(name), None),
+        let keys = Keys::of(name);
+        let link = match &self.server {
+            Server::Cluster(cluster) => Some(cluster.lock_link(name).await?),
+            _ => None,
         };
+
         // Each command is tried on a key that does not exist, so it has no effect. Then each of the
         // lock's keys is accessed without changing it.
         let none = keys.none();
@@ -96,15 +98,18 @@ impl RedisNode {
             [keys.lease(), keys.fence()].map(|key| (Some(key), Command::new("PTTL").joined(&key)));
         let writes = [keys.queue(), keys.readers()]
             .map(|key| (Some(key), Command::new("ZREM").joined(&key).arg("")));
+
         let tried = commands.chain(reads).chain(writes).map(|(key, command)| {
             let verb =
                 String::from_utf8_lossy(command.parts().next().unwrap_or_default()).to_lowercase();
-            let reply = link
-                .as_ref()
-                .map(|link| link.execute(command.clone()))
-                .unwrap_or_else(|| self.execute(command));
+            let reply = match &link {
+                Some(link) => link.execute(command.clone()),
+                None => self.execute(command),
+            };
+
             async move {
                 match (reply.await, key) {
+                    // The connection or the login failed, which says nothing about permissions.
                     (Err(fault), _)
                         if fault.code().is_none()
                             || !is_denied(&fault) && fault.remedy() == Some(Remedy::Access) =>
@@ -121,6 +126,7 @@ impl RedisNode {
                 }
             }
         });
+
         let tried: Vec<_> = tried.collect();
         join_all(tried)
             .await
@@ -130,22 +136,25 @@ impl RedisNode {
     }
 
     /// Returns the fault that names the ACL rules to add.
-    fn lacks(&self, name: &LockName, missing: &[Permission]) -> NodeFault {
+    fn permission_fault(&self, name: &LockName, missing: &[Permission]) -> NodeFault {
+        // One wildcard rule covers all of the lock's keys other than the lease.
         let queue = Keys::of(name).queue().concat();
-        let beside = queue.strip_suffix("line").unwrap_or(&queue);
+        let shared_prefix = queue.strip_suffix("line").unwrap_or(&queue);
+
         let mut rules: Vec<String> = Vec::new();
         for permission in missing {
             let rule = match permission {
-                Permission::Key(key) if key.starts_with(beside) => {
-                    format!("~{}*", acl::pattern_of(beside))
+                Permission::Key(key) if key.starts_with(shared_prefix) => {
+                    format!("~{}*", acl::key_pattern(shared_prefix))
                 }
-                Permission::Key(key) => format!("~{}", acl::pattern_of(key)),
+                Permission::Key(key) => format!("~{}", acl::key_pattern(key)),
                 Permission::Command(verb) => format!("+{verb}"),
             };
             if !rules.contains(&rule) {
                 rules.push(rule);
             }
         }
+
         let rules = rules.join(" ");
         let user = self.account().acl_user();
         let message = format!(

@@ -27,12 +27,13 @@ impl Pushes {
     /// Passes a message on to the channel's listener. Unless `is_trusted`, the waiter must confirm
     /// a grant.
     pub(crate) fn message(&self, channel: &str, payload: &[u8], is_trusted: bool) {
-        let Some(client) = keys::client_of(channel) else {
+        let Some(client) = keys::parse_client(channel) else {
             return;
         };
         let Some(listener) = self.0.lock().get(client).and_then(Weak::upgrade) else {
             return;
         };
+
         match std::str::from_utf8(payload).ok().and_then(parse) {
             Some(Notice::Granted(grant)) => {
                 listener.granted(Grant {
@@ -48,7 +49,9 @@ impl Pushes {
     /// Notifies all listeners that messages may have been lost.
     pub(crate) fn interrupted(&self) {
         let listeners: Vec<_> = self.0.lock().values().filter_map(Weak::upgrade).collect();
-        listeners.iter().for_each(|listener| listener.interrupted());
+        for listener in &listeners {
+            listener.interrupted();
+        }
     }
 }
 
@@ -64,17 +67,20 @@ fn parse(text: &str) -> Option<Notice> {
     if first == "freed" {
         return LockName::new(rest).ok().map(Notice::Freed);
     }
+
     let (fence, rest) = rest.split_once(':')?;
     let (length, rest) = rest.split_once(':')?;
     let (token, name) = rest.split_at_checked(length.parse().ok()?)?;
-    let (token, name) = (Token::from_text(token).ok()?, LockName::new(name).ok()?);
-    let fence = Some(fence)
-        .filter(|fence| *fence != "0")
-        .map(str::parse::<Fence>)
-        .transpose()
-        .ok()?;
+    let token = Token::from_text(token).ok()?;
+    let name = LockName::new(name).ok()?;
+    let fence = match fence {
+        "0" => None,
+        fence => Some(fence.parse::<Fence>().ok()?),
+    };
+
+    let round = Round::new(first.parse().ok()?);
     Some(Notice::Granted(
-        Grant::new(name, token, Round::new(first.parse().ok()?)).fenced(fence),
+        Grant::new(name, token, round).fenced(fence),
     ))
 }
 
@@ -96,6 +102,7 @@ impl Channels {
                 None => Arc::clone(channels.entry(channel.into()).or_default()),
             }
         };
+
         subscribed.get_or_try_init(subscribing).await.copied()
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::client::{Command, Messages, Reply};
 use super::connect::capabilities::Proof;
 use super::keys::Keys;
-use super::replies::{entered, numbers, unexpected};
+use super::replies::{numbers, parse_entered, unexpected};
 use super::servers::slots::slot_of;
 use super::{RedisNode, Server, keys, scripts};
 use crate::node::messages::no_places;
@@ -29,17 +29,19 @@ impl RedisNode {
             return Err(no_places());
         };
         if keys::is_split(name) {
-            self.refuse_where_split(name).await?;
+            self.reject_split_name(name).await?;
         }
         if self.needs_permission_check(name) {
             Box::pin(self.check_permissions(name)).await?;
         }
+
         self.record_attempt(name, false);
         self.recently_queued.insert(name);
-        let contact = self.push_channel(client, name).await?;
+        let channel = self.push_channel(client, name).await?;
+
         let keys = &Keys::of(name).all();
         let arguments = |command: Command| {
-            let command = command.arg(&contact).number(is_yielding.into());
+            let command = command.arg(&channel).number(is_yielding.into());
             places.iter().fold(command, |command, place| {
                 let (fence, retention) = numbers(place.claim.fence);
                 command
@@ -51,6 +53,7 @@ impl RedisNode {
                     .number(retention)
             })
         };
+
         let mut reply = self.run(name, &scripts::ENTER, keys, arguments).await?;
         // One call drops a limited number of dead waiters. The reply 1 means that more may be left.
         let mut repeated_calls = RepeatedCalls::default();
@@ -59,25 +62,27 @@ impl RedisNode {
             let further = self.run(name, &scripts::ENTER, keys, arguments).await;
             reply = further.map_err(NodeFault::perhaps_applied)?;
         }
-        let entered =
-            entered(&reply, places.len()).ok_or_else(|| unexpected("the enter script", &reply))?;
-        if entered
+
+        let entered = parse_entered(&reply, places.len())
+            .ok_or_else(|| unexpected("the enter script", &reply))?;
+        let is_granted = entered
             .places
             .iter()
-            .any(|placed| matches!(placed, Placed::Granted(_)))
-        {
+            .any(|placed| matches!(placed, Placed::Granted(_)));
+        if is_granted {
             self.confirm_replicas(name).await?;
         }
-        Ok(match contact.is_empty() {
-            true => entered.unless_asked_within(POLL_INTERVAL),
-            false if self.may_lose_pushes(name) => {
-                entered.unless_asked_within(BACKUP_POLL_INTERVAL)
-            }
-            false => entered,
+
+        Ok(if channel.is_empty() {
+            entered.unless_asked_within(POLL_INTERVAL)
+        } else if self.may_lose_pushes(name) {
+            entered.unless_asked_within(BACKUP_POLL_INTERVAL)
+        } else {
+            entered
         })
     }
 
-    /// True if the subscription may be on another shard than the lock.
+    /// Returns true if the subscription may be on another shard than the lock.
     fn may_lose_pushes(&self, name: &LockName) -> bool {
         !matches!(self.server, Server::Client { .. })
             && self.capabilities(name, |capabilities| {
@@ -86,7 +91,7 @@ impl RedisNode {
     }
 
     /// Subscribes the client to its channel. Returns the channel as the scripts take it, or an
-    /// empty text if the client cannot subscribe.
+    /// empty string if the client cannot subscribe.
     pub(crate) async fn push_channel(
         &self,
         client: &ClientId,
@@ -95,13 +100,11 @@ impl RedisNode {
         let (is_subscribed, kind, channel) = match &self.server {
             Server::ReconnectingConnection(link) => {
                 let is_cluster = link.connection().await?.capabilities.is_cluster;
-                let (kind, verb, channel) = match is_cluster {
-                    true => (
-                        'S',
-                        "SSUBSCRIBE",
-                        keys::channel_in_slot(client, slot_of(name.as_str().as_bytes())),
-                    ),
-                    false => ('P', "SUBSCRIBE", keys::channel(client)),
+                let (kind, verb, channel) = if is_cluster {
+                    let slot = slot_of(name.as_str().as_bytes());
+                    ('S', "SSUBSCRIBE", keys::channel_in_slot(client, slot))
+                } else {
+                    ('P', "SUBSCRIBE", keys::channel(client))
                 };
                 (link.subscribe(name, verb, &channel).await?, kind, channel)
             }
@@ -110,13 +113,10 @@ impl RedisNode {
                 let (address, link) = cluster.link(Some(slot)).await?;
                 let channel = keys::channel_in_slot(client, slot);
                 let subscribing = link.subscribe(name, "SSUBSCRIBE", &channel);
-                (
-                    cluster
-                        .unless_replaced(Some(slot), &address, subscribing)
-                        .await?,
-                    'S',
-                    channel,
-                )
+                let is_subscribed = cluster
+                    .unless_replaced(Some(slot), &address, subscribing)
+                    .await?;
+                (is_subscribed, 'S', channel)
             }
             Server::Client {
                 client: own,
@@ -124,15 +124,13 @@ impl RedisNode {
                 number,
                 ..
             } => {
-                let channel = keys::channel_of_node(client, *number);
+                let channel = keys::node_channel(client, *number);
                 let subscribing = || own.subscribe(&channel, Messages::new(&channel, &self.pushes));
-                (
-                    channels.subscribe(&channel, subscribing).await?,
-                    'P',
-                    channel,
-                )
+                let is_subscribed = channels.subscribe(&channel, subscribing).await?;
+                (is_subscribed, 'P', channel)
             }
         };
+
         Ok(if is_subscribed {
             format!("{kind}{channel}")
         } else {
@@ -184,7 +182,7 @@ impl RecentlyQueued {
     }
 }
 
-/// Paces the repeated calls of a script that has not dropped all dead waiters yet.
+/// Throttles the repeated calls of a script that has not dropped all dead waiters yet.
 #[derive(Default)]
 pub(crate) struct RepeatedCalls(u32);
 

@@ -1,4 +1,8 @@
-//! Connections of the redis crate, for programs that have one already.
+//! Connections of the redis crate, for programs that already have one.
+//!
+//! [`RedisRs`] implements [`Client`] by converting commands and replies. [`RedisRsPushes`] forwards
+//! Pub/Sub messages and counts disconnections, so that the next command can restore the
+//! subscriptions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -43,8 +47,8 @@ pub struct RedisRs<C> {
     resubscribed_at: AtomicU64,
 }
 
-/// Takes the server's messages from a connection of the redis crate, so that waiters learn of their
-/// turn at once.
+/// Receives the server's messages from a connection of the redis crate, so that waiters learn of
+/// their turn at once.
 ///
 /// Pass [`sender`](Self::sender) to the connection's `set_push_sender`, and this value to
 /// [`RedisRs::with_pushes`]. The connection must use RESP3 (`?protocol=resp3`).
@@ -59,8 +63,8 @@ struct Subscribed {
 }
 
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
-    /// The client that uses `connection`. Messages call the server `name`, which must not contain a
-    /// password.
+    /// Creates a client that uses `connection`. Messages call the server `name`, which must not
+    /// contain a password.
     pub fn new(name: impl Into<String>, connection: C) -> Self {
         Self {
             name: name.into(),
@@ -70,7 +74,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
         }
     }
 
-    /// The same client, whose server notifies waiters by these messages.
+    /// Makes the server notify waiters through `pushes`.
     #[must_use]
     pub fn with_pushes(self, pushes: &RedisRsPushes) -> Self {
         Self {
@@ -81,13 +85,15 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
 
     async fn send(mut connection: C, command: &Command) -> Result<Reply, NodeFault> {
         let mut request = redis::Cmd::new();
-        command.parts().for_each(|part| _ = request.arg(part));
-        reply(
-            connection
-                .req_packed_command(&request)
-                .await
-                .map_err(|error| fault(&error))?,
-        )
+        for part in command.parts() {
+            request.arg(part);
+        }
+
+        let value = connection
+            .req_packed_command(&request)
+            .await
+            .map_err(|error| to_fault(&error))?;
+        to_reply(value)
     }
 
     /// Subscribes to all channels again if the connection has broken since.
@@ -97,28 +103,32 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
         if self.resubscribed_at.load(Relaxed) >= breaks {
             return;
         }
+
         let channels = pushes.0.lock().channels.clone();
-        let Ok(takes_pushes) = self.takes_pushes().await else {
+        let Ok(supports_pushes) = self.supports_pushes().await else {
             return;
         };
-        for (channel, _) in channels.iter().filter(|_| takes_pushes) {
-            let sent = Self::send(
-                self.connection.clone(),
-                &Command::new("SUBSCRIBE").arg(channel),
-            )
-            .await;
-            if sent.is_err_and(|fault| fault.code().is_none()) {
-                return;
+        if supports_pushes {
+            for (channel, _) in &channels {
+                let sent = Self::send(
+                    self.connection.clone(),
+                    &Command::new("SUBSCRIBE").arg(channel),
+                )
+                .await;
+                if sent.is_err_and(|fault| fault.code().is_none()) {
+                    return;
+                }
             }
         }
+
         // Recorded last, because the caller may drop this future before.
         self.resubscribed_at.fetch_max(breaks, Relaxed);
         pushes.interrupted();
     }
 
-    /// True if the connection uses RESP3. Otherwise a subscription would make it useless for all
-    /// other commands.
-    async fn takes_pushes(&self) -> Result<bool, NodeFault> {
+    /// Returns true if the connection uses RESP3. Otherwise a subscription would make it useless
+    /// for all other commands.
+    async fn supports_pushes(&self) -> Result<bool, NodeFault> {
         match Self::send(self.connection.clone(), &Command::new("HELLO")).await {
             Ok(Reply::Array(fields)) => Ok(fields
                 .chunks(2)
@@ -136,12 +146,12 @@ impl RedisRsPushes {
     ) -> impl Fn(PushInfo) -> Result<(), redis::aio::SendError> + Send + Sync + 'static {
         let pushes = self.clone();
         move |push| {
-            pushes.take(&push);
+            pushes.dispatch(&push);
             Ok(())
         }
     }
 
-    fn take(&self, push: &PushInfo) {
+    fn dispatch(&self, push: &PushInfo) {
         match (&push.kind, push.data.as_slice()) {
             (PushKind::Disconnection, _) => {
                 self.0.lock().breaks += 1;
@@ -151,7 +161,9 @@ impl RedisRsPushes {
                 let found = self.0.lock().channels.iter().find_map(|(name, messages)| {
                     (name.as_bytes() == channel).then(|| messages.clone())
                 });
-                found.iter().for_each(|messages| messages.message(payload));
+                if let Some(messages) = found {
+                    messages.message(payload);
+                }
             }
             _ => {}
         }
@@ -160,9 +172,9 @@ impl RedisRsPushes {
     /// Makes the waiters poll the server, because pushes may have been lost.
     fn interrupted(&self) {
         let channels = self.0.lock().channels.clone();
-        channels
-            .iter()
-            .for_each(|(_, messages)| messages.interrupted());
+        for (_, messages) in &channels {
+            messages.interrupted();
+        }
     }
 }
 
@@ -180,15 +192,17 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
             let Some(pushes) = &self.pushes else {
                 return Ok(false);
             };
-            if !self.takes_pushes().await? {
+            if !self.supports_pushes().await? {
                 return Ok(false);
             }
+
             let subscribe = Command::new("SUBSCRIBE").arg(channel);
             pushes
                 .0
                 .lock()
                 .channels
                 .push((channel.to_owned(), messages));
+
             match Self::send(self.connection.clone(), &subscribe).await {
                 Ok(_) => Ok(true),
                 Err(fault) => {
@@ -205,7 +219,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
     }
 }
 
-fn fault(error: &RedisError) -> NodeFault {
+fn to_fault(error: &RedisError) -> NodeFault {
     match error.code() {
         Some(code) => refused(
             code,
@@ -218,14 +232,15 @@ fn fault(error: &RedisError) -> NodeFault {
     }
 }
 
-fn reply(value: Value) -> Result<Reply, NodeFault> {
+fn to_reply(value: Value) -> Result<Reply, NodeFault> {
     let all = |values: Vec<Value>| {
         values
             .into_iter()
-            .map(reply)
+            .map(to_reply)
             .collect::<Result<_, _>>()
             .map(Reply::Array)
     };
+
     match value {
         Value::Nil => Ok(Reply::Nil),
         Value::Int(number) => Ok(Reply::Int(number)),

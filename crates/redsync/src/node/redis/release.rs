@@ -24,6 +24,7 @@ impl RedisNode {
         if token.is_shared() || self.recently_queued.contains(name) {
             return self.release_by_script(name, token, succession).await;
         }
+
         match self.compare_delete(name, token).await? {
             Remaining::Nothing => {}
             Remaining::HandOver => {
@@ -47,6 +48,7 @@ impl RedisNode {
                 }
             }
         }
+
         Ok(Released::Released)
     }
 
@@ -69,10 +71,12 @@ impl RedisNode {
                 Succession::Barging => command.arg("barging"),
             }
         };
+
         let mut reply = self.run_on_primary(name, script, keys, arguments).await?;
         // One call drops a limited number of dead waiters. Only the first call's reply shows
-        // whether the token had the lease.
-        let (mut first, mut repeated_calls) = (None, RepeatedCalls::default());
+        // whether the token held the lease.
+        let mut first = None;
+        let mut repeated_calls = RepeatedCalls::default();
         while let Reply::Int(unfinished @ UNFINISHED..) = reply {
             // Boxed, to keep the future small for the usual release.
             Box::pin(repeated_calls.pause()).await;
@@ -80,10 +84,11 @@ impl RedisNode {
             let further = Box::pin(self.run(name, script, keys, arguments)).await;
             reply = further.map_err(NodeFault::perhaps_applied)?;
         }
-        match first
+
+        let reply = first
             .filter(|first| *first != Reply::Int(0))
-            .unwrap_or(reply)
-        {
+            .unwrap_or(reply);
+        match reply {
             Reply::Int(2) => Ok(Released::Left),
             Reply::Int(1) => Ok(Released::Released),
             Reply::Int(0) => Ok(Released::NotHeld),

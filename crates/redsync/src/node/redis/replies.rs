@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use super::client::Reply;
-use super::faults::is_about_the_command;
+use super::faults::is_command_refusal;
 use crate::node::{Entered, Holder, Look, NodeFault, Placed, QueueEntry, TimeLeft};
 use crate::protocol::{Fence, Proposal, Ticket};
 
 /// Reads `{holder, milliseconds left, microseconds, position…}`.
-pub(crate) fn entered(reply: &Reply, expected: usize) -> Option<Entered> {
+pub(crate) fn parse_entered(reply: &Reply, expected: usize) -> Option<Entered> {
     let Reply::Array(parts) = reply else {
         return None;
     };
@@ -17,23 +17,24 @@ pub(crate) fn entered(reply: &Reply, expected: usize) -> Option<Entered> {
     else {
         return None;
     };
+
     let placed = |place: &Reply| match place {
-        Reply::Int(counter @ ..=0) => Some(Placed::Granted(fence_at(counter.saturating_neg()))),
+        Reply::Int(counter @ ..=0) => Some(Placed::Granted(parse_fence(counter.saturating_neg()))),
         Reply::Int(position) => Some(Placed::Queued(u64::try_from(*position).ok()?)),
         _ => None,
     };
     let places: Vec<Placed> = places.iter().map(placed).collect::<Option<_>>()?;
-    let is_complete = places.len() == expected;
-    is_complete.then_some(Entered::new(
-        places,
-        holder_with_time(holder).ok()?,
-        u64::try_from(*micros).ok()?,
-    ))
+    if places.len() != expected {
+        return None;
+    }
+
+    let holder = holder_with_time(holder).ok()?;
+    Some(Entered::new(places, holder, u64::try_from(*micros).ok()?))
 }
 
 /// Reads `{holder or nil, milliseconds left, number of waiters, counter, microseconds, {reader,
 /// milliseconds left, …}, token, ticket, token, ticket, …}`.
-pub(crate) fn inspected(reply: &Reply) -> Option<Look> {
+pub(crate) fn parse_inspection(reply: &Reply) -> Option<Look> {
     let Reply::Array(parts) = reply else {
         return None;
     };
@@ -49,6 +50,7 @@ pub(crate) fn inspected(reply: &Reply) -> Option<Look> {
     else {
         return None;
     };
+
     let readers = readers
         .chunks(2)
         .map(holder_with_time)
@@ -58,7 +60,8 @@ pub(crate) fn inspected(reply: &Reply) -> Option<Look> {
         Reply::Nil => None,
         holder => Some(holder_with_time(&[holder.clone(), left.clone()]).ok()?),
     };
-    let in_queue = |pair: &[Reply]| match pair {
+
+    let parse_entry = |pair: &[Reply]| match pair {
         [Reply::Text(token), Reply::Text(ticket)] => {
             let ticket: f64 = String::from_utf8_lossy(ticket).parse().ok()?;
             Some(QueueEntry::new(
@@ -68,10 +71,11 @@ pub(crate) fn inspected(reply: &Reply) -> Option<Look> {
         }
         _ => None,
     };
-    let queue = queue.chunks(2).map(in_queue).collect::<Option<_>>()?;
+    let queue = queue.chunks(2).map(parse_entry).collect::<Option<_>>()?;
+
     let look = Look::new(holder, queue, u64::try_from(*waiting).ok()?)
         .read_by(readers)
-        .fenced(fence_at(*counter));
+        .fenced(parse_fence(*counter));
     Some(match u64::try_from(*micros).ok()? {
         0 => look,
         micros => look.at(micros),
@@ -82,13 +86,13 @@ pub(crate) fn inspected(reply: &Reply) -> Option<Look> {
 pub(crate) fn text(reply: Result<Reply, NodeFault>) -> Result<String, NodeFault> {
     match reply {
         Ok(Reply::Text(text)) => Ok(String::from_utf8_lossy(&text).into_owned()),
-        Err(fault) if !is_about_the_command(&fault) => Err(fault),
+        Err(fault) if !is_command_refusal(&fault) => Err(fault),
         _ => Ok(String::new()),
     }
 }
 
 /// Reads a fence counter. 0 means that there is none; 2⁵³ means that it is exhausted.
-pub(crate) fn fence_at(counter: i64) -> Option<Fence> {
+pub(crate) fn parse_fence(counter: i64) -> Option<Fence> {
     Fence::new(u64::try_from(counter).ok()?).ok()
 }
 
@@ -100,7 +104,7 @@ pub(crate) fn numbers(proposal: Option<Proposal>) -> (u64, u64) {
     })
 }
 
-/// Returns at least 1, and at most what a server can store.
+/// Returns the duration in milliseconds: at least 1, and at most what a server can store.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis())
         .unwrap_or(u64::MAX)
@@ -114,13 +118,14 @@ pub(crate) fn holder_with_time(reply: &[Reply]) -> Result<Holder, NodeFault> {
             "the server answered {reply:?} in place of a holder"
         )));
     };
+
     let time_left = u64::try_from(*millis).map_or(TimeLeft::Forever, |left| {
         TimeLeft::For(Duration::from_millis(left))
     });
-    Ok(holder_of(token, time_left))
+    Ok(parse_holder(token, time_left))
 }
 
-pub(crate) fn holder_of(token: &[u8], time_left: TimeLeft) -> Holder {
+pub(crate) fn parse_holder(token: &[u8], time_left: TimeLeft) -> Holder {
     Holder::new(String::from_utf8_lossy(token), time_left)
 }
 

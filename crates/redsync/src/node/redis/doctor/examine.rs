@@ -77,6 +77,7 @@ impl RedisNode {
         let name = LockName::new("redsync-doctor")
             .map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
         self.connect(Some(&name)).await?;
+
         // If the server refuses the marker script, a later check reports why.
         let uptime = self.uptime(&name).await.ok();
         let (round_trip, clock_ahead_micros) = self.compare_clocks().await?;
@@ -85,6 +86,7 @@ impl RedisNode {
             fsync,
             replicas_needed,
         } = read_report(|command| self.execute(command)).await?;
+
         let mut findings = Vec::new();
         let mut withheld_for = None;
         if let Some(wrong) = self.wrong_role(&name, &info).await? {
@@ -93,13 +95,12 @@ impl RedisNode {
         } else {
             // First, because a refusal may end the connection, and the server's capabilities are
             // unknown then.
-            let cautious = self.proxy_note(&name, &info);
+            let proxy_note = self.proxy_note(&name, &info);
             let obstacle = self.obstacle(&name, &info).await?;
-            findings.extend(
-                [obstacle, slowness(round_trip, expiry), cautious]
-                    .into_iter()
-                    .flatten(),
-            );
+            findings.extend(obstacle);
+            findings.extend(check_latency(round_trip, expiry));
+            findings.extend(proxy_note);
+
             if !self.may_fail_over() {
                 findings.extend(unguarded_failover(&info));
             }
@@ -115,12 +116,14 @@ impl RedisNode {
                 let needed = link.replicas.as_ref().map_or(0, |replicas| replicas.needed);
                 findings.extend(unconfirmed(&info, needed));
             }
+
             if self.may_fail_over() {
                 findings.extend(
                     self.slow_failover(expiry, max_expiry.unwrap_or(expiry))
                         .await,
                 );
             }
+
             if restart_guard {
                 if let Some(withheld) = withheld(
                     uptime.unwrap_or(Uptime::Unknown),
@@ -132,15 +135,16 @@ impl RedisNode {
                     let is_explained = findings
                         .iter()
                         .any(|finding| finding.severity == Severity::Error);
-                    findings.extend(
-                        (withheld.wait.is_some() || !is_explained).then(|| restarted(withheld)),
-                    );
+                    if withheld.wait.is_some() || !is_explained {
+                        findings.push(restarted(withheld));
+                    }
                 }
             } else {
-                findings.extend(forgetting(&info, &fsync));
+                findings.extend(persistence_risk(&info, &fsync));
             }
         }
         findings.sort_by_key(|finding| Reverse(finding.severity));
+
         let shown = |name: &str| info::field(&info, name).map(|value| clean(value, info::SHOWN));
         // Compatible servers also show the version of Redis that they imitate.
         let server = [
@@ -153,15 +157,14 @@ impl RedisNode {
         ]
         .into_iter()
         .find_map(|name| {
-            Some(format!(
-                "{name} {}",
-                shown(&format!("{}_version", name.to_lowercase()))?
-            ))
+            let version = shown(&format!("{}_version", name.to_lowercase()));
+            Some(format!("{name} {}", version?))
         });
+
         Ok(Examination {
             server,
             run_id: shown("run_id"),
-            uptime: info::uptime_in(&info),
+            uptime: info::parse_uptime(&info),
             withheld_for,
             round_trip,
             clock_ahead_micros,
@@ -173,13 +176,15 @@ impl RedisNode {
     async fn compare_clocks(&self) -> Result<(Duration, Option<i64>), NodeFault> {
         let mut fastest = (Duration::MAX, None);
         for _ in 0..3 {
-            let (wall, sent) = (SystemClock.wall_micros(), Instant::now());
+            let wall = SystemClock.wall_micros();
+            let sent = Instant::now();
             let time = match self.execute(Command::new("TIME")).await {
-                Ok(reply) => micros(&reply),
+                Ok(reply) => parse_time(&reply),
                 Err(fault) if fault.kind() == FaultKind::Refused => None,
                 Err(fault) => return Err(fault),
             };
             let took = sent.elapsed();
+
             if took < fastest.0 {
                 let middle = i64::try_from(wall)
                     .unwrap_or(i64::MAX)
@@ -192,16 +197,27 @@ impl RedisNode {
 
     /// Finds a replica, or a member of a cluster that shares the locks with others.
     async fn wrong_role(&self, name: &LockName, info: &str) -> Result<Option<Finding>, NodeFault> {
-        let is_off = matches!(&self.server, Server::ReconnectingConnection(link) if link.shared.dialler.address.failover == Failover::Off);
-        if let Some(replica) = flaws::replica(info).filter(|_| !is_off || info::is_read_only(info))
+        let link = match &self.server {
+            Server::ReconnectingConnection(link) => Some(link),
+            _ => None,
+        };
+
+        let is_guard_off =
+            link.is_some_and(|link| link.shared.dialler.address.failover == Failover::Off);
+        if let Some(replica) = flaws::replica(info)
+            && (!is_guard_off || info::is_read_only(info))
         {
             return Ok(Some(finding(Severity::Error, replica)));
         }
+
         let is_cluster = info::field(info, "cluster_enabled") == Some("1")
-            || matches!(&self.server, Server::ReconnectingConnection(link) if link.capabilities(|capabilities| capabilities.is_cluster) == Some(true));
+            || link.is_some_and(|link| {
+                link.capabilities(|capabilities| capabilities.is_cluster) == Some(true)
+            });
         if !is_cluster || matches!(self.server, Server::Cluster(_)) {
             return Ok(None);
         }
+
         let cluster = text(self.execute(Command::new("CLUSTER").arg("INFO")).await)?;
         let has_all_slots = info::field(&cluster, "cluster_size") == Some("1")
             && info::field(&cluster, "cluster_slots_ok") == Some("16384");
@@ -210,6 +226,7 @@ impl RedisNode {
         if has_all_slots || is_silent || self.serves_any_key(name).await {
             return Ok(None);
         }
+
         let message = "it is a member of a cluster, and keeps only some of the locks";
         let finding = Finding::new(Severity::Error, "cluster_member", message);
         Ok(Some(
@@ -219,8 +236,8 @@ impl RedisNode {
         ))
     }
 
-    /// True if keys of many slots can be read here. Envoy forwards them, although it answers as one
-    /// member does.
+    /// Returns true if keys of many slots can be read here. Envoy forwards them, although it
+    /// answers as one member does.
     async fn serves_any_key(&self, name: &LockName) -> bool {
         for key in keys::spread(name, 16) {
             if self.execute(Command::new("GET").arg(key)).await.is_err() {
@@ -248,6 +265,7 @@ impl RedisNode {
             Err(fault) if fault.kind() != FaultKind::Refused => return Err(fault),
             _ => {}
         }
+
         let missing = match self.missing(name).await {
             Ok(missing) => missing,
             Err(fault) if fault.kind() == FaultKind::Refused => return Ok(Some(fault.into())),
@@ -264,14 +282,13 @@ impl RedisNode {
                 failing => Ok(failing),
             };
         }
+
         let user = self.account().acl_user();
         let message = format!("user {user} lacks permissions to take and release locks");
         let finding =
             Finding::new(Severity::Error, "permissions", message).with_remedy(Remedy::Access);
-        Ok(Some(finding.with_fix(format!(
-            "ACL SETUSER {user} {}",
-            commands.join(" ")
-        ))))
+        let fix = format!("ACL SETUSER {user} {}", commands.join(" "));
+        Ok(Some(finding.with_fix(fix)))
     }
 
     /// Runs scripts of a lock that change nothing. A server may refuse in a script what it permits
@@ -280,11 +297,14 @@ impl RedisNode {
         let token = Token::from_text("@doctor")
             .map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
         let claim = Claim::new(name.clone(), token, Expiry::MAX);
+
         let released = self
             .release_lease(name, &claim.token, Succession::HandOver)
             .await
             .map(drop);
-        match released.and(self.extend_lease(&claim, IfFree::Leave).await) {
+        let extended = self.extend_lease(&claim, IfFree::Leave).await;
+
+        match released.and(extended) {
             // The user's key patterns need not cover the doctor's key.
             Err(fault) if fault.kind() == FaultKind::Refused => {
                 Ok((!is_denied(&fault)).then(|| fault.into()))
@@ -302,6 +322,7 @@ impl RedisNode {
         if is_genuine || matches!(self.server, Server::Client { .. }) {
             return None;
         }
+
         let fields = [
             ("run_id", "a run id"),
             ("master_replid", "a replication id"),
@@ -313,15 +334,18 @@ impl RedisNode {
         let mut lacks: Vec<&str> = match info {
             "" => vec!["INFO"],
             _ => hidden
-                .chain(info::uptime_in(info).is_none().then_some("an uptime"))
+                .chain(info::parse_uptime(info).is_none().then_some("an uptime"))
                 .collect(),
         };
-        lacks.extend((!has_pushes).then_some("RESP3"));
+        if !has_pushes {
+            lacks.push("RESP3");
+        }
         let lacks = if lacks.is_empty() {
             String::new()
         } else {
             format!(" (it lacks {})", lacks.join(", "))
         };
+
         // A proxy shows no role. If it shows an uptime, that is one shard's.
         let unseen =
             match ["role", "maxmemory_policy"].map(|field| info::field(info, field).is_some()) {
@@ -344,27 +368,30 @@ impl RedisNode {
         // One for the whole process, so that a program that examines its nodes often has only one
         // subscription.
         static CLIENT: LazyLock<ClientId> = LazyLock::new(ClientId::random);
+
         // A proxy may close the connection at SUBSCRIBE. After two such failures, the node stops
         // subscribing.
-        let mut contact = self.push_channel(&CLIENT, name).await;
+        let mut subscription = self.push_channel(&CLIENT, name).await;
         for _ in 0..MAX_FAILED_SUBSCRIPTIONS {
-            contact = if contact.is_err() {
-                self.push_channel(&CLIENT, name).await
-            } else {
-                contact
-            };
+            if subscription.is_err() {
+                subscription = self.push_channel(&CLIENT, name).await;
+            }
         }
-        let (contact, user) = (contact?, self.account().acl_user());
+
+        let subscription = subscription?;
+        let user = self.account().acl_user();
         let (has_pushes, is_cluster) = self.capabilities(name, |it| (it.has_pushes, it.is_cluster));
         let with_rules = |finding: Finding, verb| match channel_rules(info, is_cluster, verb) {
             Some(rules) if has_pushes => finding.with_fix(format!("ACL SETUSER {user} {rules}")),
             _ => finding,
         };
-        let Some((kind, channel)) = contact.split_at_checked(1) else {
+
+        let Some((kind, channel)) = subscription.split_at_checked(1) else {
             let message = "waiters cannot subscribe to its messages, and ask every 50 ms instead";
             let finding = Finding::new(Severity::Note, "no_subscription", message);
             return Ok(Some(with_rules(finding, "subscribe")));
         };
+
         let publish = if kind == "S" { "SPUBLISH" } else { "PUBLISH" };
         let message =
             "it does not notify waiters, so they get a free lock up to a third of its expiry late";
@@ -391,15 +418,23 @@ impl RedisNode {
 fn channel_rules(info: &str, is_cluster: bool, verb: &str) -> Option<String> {
     let is_before =
         |first| info::version(info, "redis_version").is_some_and(|version| version < first);
-    match is_cluster {
-        true if is_before([7, 0, 0]) => None,
-        true => Some(format!("+s{verb} &{{*}}:redsync:redsync:grants:*")),
-        false if is_before([6, 2, 0]) => Some(format!("+{verb}")),
-        false => Some(format!("+{verb} &redsync:grants:*")),
+
+    if is_cluster {
+        // Sharded Pub/Sub needs Redis 7.0.
+        if is_before([7, 0, 0]) {
+            return None;
+        }
+        return Some(format!("+s{verb} &{{*}}:redsync:redsync:grants:*"));
     }
+
+    // Channel patterns need Redis 6.2.
+    if is_before([6, 2, 0]) {
+        return Some(format!("+{verb}"));
+    }
+    Some(format!("+{verb} &redsync:grants:*"))
 }
 
-/// One server's INFO and settings. A text is empty if the server refuses the command.
+/// One server's INFO and settings. A field is empty if the server refuses the command.
 struct ServerReport {
     info: String,
     fsync: String,
@@ -415,6 +450,7 @@ async fn read_report<F: Future<Output = Result<Reply, NodeFault>>>(
         setting("appendfsync"),
         setting("min-replicas-to-write")
     );
+
     Ok(ServerReport {
         info: text(info)?,
         fsync: text(fsync)?,
@@ -458,12 +494,14 @@ fn lock_loss_risks(info: &str, replicas_needed: &str, is_under_sentinel: bool) -
         .into_iter()
         .chain(flaws::risks(info))
         .chain(cut_off);
+
     // Under Sentinel, the warning replaces the note.
-    let of_replicas = replicas(info, replicas_needed).into_iter();
-    let of_replicas = of_replicas.filter(|it| !is_under_sentinel || it.kind != flaws::CUT_OFF.kind);
+    let replica_findings = replicas(info, replicas_needed).into_iter();
+    let replica_findings =
+        replica_findings.filter(|it| !is_under_sentinel || it.kind != flaws::CUT_OFF.kind);
     flaws
         .map(|flaw| finding(Severity::Warning, flaw))
-        .chain(of_replicas)
+        .chain(replica_findings)
         .collect()
 }
 
@@ -472,7 +510,7 @@ fn finding(severity: Severity, flaw: Flaw) -> Finding {
 }
 
 /// Reads the reply to `TIME`.
-fn micros(reply: &Reply) -> Option<i64> {
+fn parse_time(reply: &Reply) -> Option<i64> {
     let Reply::Array(parts) = reply else {
         return None;
     };
@@ -490,15 +528,18 @@ fn half_in_micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros() / 2).unwrap_or(i64::MAX)
 }
 
-fn slowness(round_trip: Duration, expiry: Expiry) -> Option<Finding> {
+fn check_latency(round_trip: Duration, expiry: Expiry) -> Option<Finding> {
     // A request may have to subscribe, or to send a script's source.
     const ROUND_TRIPS: u32 = 3;
     let limit = RequestTimeout::of(expiry, TimeoutFactor::default()).as_duration();
-    let severity = match () {
-        () if round_trip >= limit => Severity::Error,
-        () if round_trip.saturating_mul(ROUND_TRIPS) >= limit => Severity::Warning,
-        () => return None,
+    let severity = if round_trip >= limit {
+        Severity::Error
+    } else if round_trip.saturating_mul(ROUND_TRIPS) >= limit {
+        Severity::Warning
+    } else {
+        return None;
     };
+
     let message = format!(
         "it answers after {round_trip:.0?}, but a request may take only {limit:.0?}, and some need {ROUND_TRIPS} round trips"
     );
@@ -536,7 +577,10 @@ fn restarted(withheld: Withheld) -> Finding {
 
 /// Finds replicas that may take over an address whose URL does not allow for that.
 fn unguarded_failover(info: &str) -> Option<Finding> {
-    info::field(info, "connected_slaves").filter(|count| *count != "0")?;
+    if info::field(info, "connected_slaves")? == "0" {
+        return None;
+    }
+
     let message =
         "it has replicas: if one takes over this address, it may grant a lock that is still held";
     let fix = "if a provider or a proxy moves this address, add ?failover=on to the URL; under Sentinel, write redis+sentinel://";
@@ -544,7 +588,7 @@ fn unguarded_failover(info: &str) -> Option<Finding> {
 }
 
 /// Finds what a restart makes the server forget. `fsync` is empty if it is unknown.
-fn forgetting(info: &str, fsync: &str) -> Option<Finding> {
+fn persistence_risk(info: &str, fsync: &str) -> Option<Finding> {
     let is_dragonfly = info::field(info, "dragonfly_version").is_some();
     let (severity, message, fix) = match (info::field(info, "aof_enabled"), fsync) {
         _ if is_dragonfly => (
@@ -578,6 +622,7 @@ fn replicas(info: &str, needed: &str) -> Vec<Finding> {
     let replicas: Vec<&str> = (0..)
         .map_while(|n| info::field(info, &format!("slave{n}")))
         .collect();
+
     let mut findings = Vec::new();
     for replica in &replicas {
         let part = |name: &str| {
@@ -586,7 +631,8 @@ fn replicas(info: &str, needed: &str) -> Vec<Finding> {
                 .find_map(|(part, value)| (part == name).then_some(value))
                 .unwrap_or("?")
         };
-        let (state, lag) = (part("state"), part("lag"));
+        let state = part("state");
+        let lag = part("lag");
         if state != "online" || lag.parse().is_ok_and(|lag: u64| lag > LAG) {
             let (ip, port) = (part("ip"), part("port"));
             let message = format!(
@@ -595,6 +641,7 @@ fn replicas(info: &str, needed: &str) -> Vec<Finding> {
             findings.push(Finding::new(Severity::Warning, "replica_behind", message));
         }
     }
+
     let count = replicas.len();
     if needed == "0" && count > 0 {
         let message = "after a failover, it may still grant locks until it notices";
@@ -619,12 +666,14 @@ fn replicas(info: &str, needed: &str) -> Vec<Finding> {
 /// Returns a finding if too few replicas can confirm leases.
 fn unconfirmed(info: &str, needed: u32) -> Option<Finding> {
     let count: u32 = info::field(info, "connected_slaves")?.parse().ok()?;
+    if count >= needed {
+        return None;
+    }
+
     let message = format!(
         "only {count} of {needed} replicas follow it, so no lease counts (replicas={needed})"
     );
-    (count < needed).then(|| {
-        Finding::new(Severity::Error, "too_few_replicas", message).with_fix("start the others")
-    })
+    Some(Finding::new(Severity::Error, "too_few_replicas", message).with_fix("start the others"))
 }
 
 #[cfg(test)]
@@ -668,7 +717,8 @@ mod tests {
     #[test]
     fn only_a_synchronous_log_keeps_every_lock() {
         let severity = |log, fsync| {
-            forgetting(&format!("aof_enabled:{log}\r\n"), fsync).map(|finding| finding.severity)
+            persistence_risk(&format!("aof_enabled:{log}\r\n"), fsync)
+                .map(|finding| finding.severity)
         };
         assert_eq!(severity(0, "everysec"), Some(Severity::Warning));
         assert_eq!(severity(1, "everysec"), Some(Severity::Note));
@@ -697,7 +747,7 @@ mod tests {
     fn a_request_needs_time_for_several_round_trips() {
         let expiry = Expiry::new(Duration::from_secs(8)).unwrap();
         let severity = |millis| {
-            slowness(Duration::from_millis(millis), expiry).map(|finding| finding.severity)
+            check_latency(Duration::from_millis(millis), expiry).map(|finding| finding.severity)
         };
         assert_eq!(
             [133, 134, 399].map(severity),

@@ -30,30 +30,25 @@ impl RedisNode {
             Server::ReconnectingConnection(link) => match &link.shared.dialler.address.target {
                 Target::SentinelPrimary(watched) => (
                     Detector::Sentinels,
-                    down_after_of(watched).await?,
+                    query_down_after(watched).await?,
                     link.live()?,
                 ),
                 Target::Server(_) => (Detector::Provider, Duration::ZERO, link.live()?),
             },
             Server::Cluster(cluster) => {
-                let shown = self
-                    .execute(
-                        Command::new("CONFIG")
-                            .arg("GET")
-                            .arg(Detector::Cluster.setting()),
-                    )
-                    .await;
+                let command = Command::new("CONFIG")
+                    .arg("GET")
+                    .arg(Detector::Cluster.setting());
+                let shown = self.execute(command).await;
                 let silence = Duration::from_millis(text(shown).ok()?.parse().ok()?);
-                (
-                    Detector::Cluster,
-                    silence,
-                    cluster.link(None).await.ok()?.1.live()?,
-                )
+                let live = cluster.link(None).await.ok()?.1.live()?;
+                (Detector::Cluster, silence, live)
             }
             Server::Client { .. } => return None,
         };
+
         let cut_off = live.epoch.as_ref()?.present().cut_off;
-        detector.too_slow(
+        detector.check_expiry(
             silence,
             cut_off,
             expiry.as_duration(),
@@ -63,7 +58,7 @@ impl RedisNode {
 }
 
 /// Returns the largest `down-after-milliseconds` of the sentinels.
-pub(crate) async fn down_after_of(watched: &SentinelPrimary) -> Option<Duration> {
+pub(crate) async fn query_down_after(watched: &SentinelPrimary) -> Option<Duration> {
     let command = Command::new("SENTINEL").arg("MASTER").arg(&watched.primary);
     let answers = query_all(
         &watched.sentinels,
@@ -72,15 +67,16 @@ pub(crate) async fn down_after_of(watched: &SentinelPrimary) -> Option<Duration>
         |_| false,
     )
     .await;
+
     answers
         .iter()
-        .filter_map(|(_, answer)| down_after(answer.as_ref().ok()?))
+        .filter_map(|(_, answer)| parse_down_after(answer.as_ref().ok()?))
         .max()
         .map(Duration::from_millis)
 }
 
 /// Reads the answer to `SENTINEL MASTER`.
-fn down_after(answer: &Value) -> Option<u64> {
+fn parse_down_after(answer: &Value) -> Option<u64> {
     std::str::from_utf8(value_of(answer, Detector::Sentinels.setting())?)
         .ok()?
         .parse()
@@ -120,7 +116,7 @@ impl Detector {
         Duration::from_secs((2 * (takeover + cut_off)).as_millis().div_ceil(1_000) as u64)
     }
 
-    fn too_slow(
+    fn check_expiry(
         self,
         silence: Duration,
         cut_off: Duration,
@@ -132,9 +128,13 @@ impl Detector {
         if least <= expiry {
             return None;
         }
-        let option = |expiry: Duration| match expiry > max_expiry {
-            true => format!("--expiry {expiry:?} and --max-expiry {expiry:?}"),
-            false => format!("--expiry {expiry:?}"),
+
+        let option = |expiry: Duration| {
+            if expiry > max_expiry {
+                format!("--expiry {expiry:?} and --max-expiry {expiry:?}")
+            } else {
+                format!("--expiry {expiry:?}")
+            }
         };
         let setting = self.setting();
         let message = format!(
@@ -152,14 +152,16 @@ impl Detector {
                 return Some(Finding::new(Severity::Note, "slow_failover", message).with_fix(fix));
             }
         };
+
         let message = format!("{message} ({setting} {})", silence.as_millis());
-        let fix = match silence > SILENCE || cut_off > usual {
-            true => format!(
+        let fix = if silence > SILENCE || cut_off > usual {
+            format!(
                 "set {setting} 1000{more}, and use {}; or use {}",
                 option(self.least_expiry(SILENCE, usual)),
                 option(least)
-            ),
-            false => format!("use {}", option(least)),
+            )
+        } else {
+            format!("use {}", option(least))
         };
         Some(Finding::new(Severity::Note, "slow_failover", message).with_fix(fix))
     }
@@ -173,7 +175,7 @@ mod tests {
     fn half_of_the_expiry_covers_the_takeover_and_the_former_primary() {
         let seconds = Duration::from_secs;
         let found = |detector: Detector, silence, cut_off, expiry| {
-            let found = detector.too_slow(
+            let found = detector.check_expiry(
                 seconds(silence),
                 seconds(cut_off),
                 seconds(expiry),

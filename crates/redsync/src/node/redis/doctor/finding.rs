@@ -1,4 +1,7 @@
 //! What an operator should know about a node.
+//!
+//! Each check reports a [`Finding`] with a severity and, if one is known, a fix. Its texts are
+//! sanitized, because they may quote the server.
 
 use crate::node::{NodeFault, Remedy};
 use crate::protocol::words::clean;
@@ -31,7 +34,7 @@ pub enum Severity {
 }
 
 impl Finding {
-    /// A finding without a fix.
+    /// Creates a finding without a fix.
     pub fn new(severity: Severity, kind: &'static str, message: impl Into<String>) -> Self {
         let message = clean(&message.into(), NodeFault::MESSAGE_CHARS);
         Self {
@@ -43,7 +46,7 @@ impl Finding {
         }
     }
 
-    /// Returns the finding with what to do about it.
+    /// Sets what the operator should do about the finding.
     #[must_use]
     pub fn with_fix(self, fix: impl Into<String>) -> Self {
         Self {
@@ -60,7 +63,7 @@ impl Finding {
     }
 }
 
-/// The node did not answer as it should.
+/// Reports a failed request as an error finding.
 impl From<NodeFault> for Finding {
     fn from(fault: NodeFault) -> Self {
         let finding = Self::new(Severity::Error, fault.kind().label(), fault.to_string());

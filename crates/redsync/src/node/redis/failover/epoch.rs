@@ -32,7 +32,7 @@ use crate::sync::Mutex;
 /// What one connection knows of its server's epoch.
 pub(crate) struct PrimaryEpoch {
     key: String,
-    /// True if the script may use the key with the counters of promotions.
+    /// True if the script may use the key that stores the promotion counters.
     has_counters: bool,
     /// Present if sentinels name this server, and may name another.
     pub(crate) sentinels: Option<Arc<Sentinels>>,
@@ -40,7 +40,7 @@ pub(crate) struct PrimaryEpoch {
     cut_off: Duration,
     endpoint: Endpoint,
     predecessors: Arc<Predecessors>,
-    /// `None` if the server did not show it.
+    /// The start of the epoch. `None` if the server did not report it.
     known: Mutex<Option<EpochStart>>,
 }
 
@@ -54,6 +54,25 @@ struct EpochStart {
 }
 
 impl EpochStart {
+    /// Reads `{the marker's text, its age in microseconds}`, which arrived at `now`.
+    fn parse(reply: &Value, now: Instant, sent: protocol::Instant) -> Option<Self> {
+        let Value::Array(parts) = reply else {
+            return None;
+        };
+        let [Value::Text(text), Value::Int(micros)] = parts.as_slice() else {
+            return None;
+        };
+
+        // The reply took some time, so the marker is at least this old.
+        let age = Duration::from_micros(u64::try_from(*micros).ok()?);
+        let at = now.checked_sub(age).unwrap_or_else(|| earliest(now));
+        Some(Self {
+            text: text.clone(),
+            at,
+            checked: sent,
+        })
+    }
+
     fn epoch(&self, cut_off: Duration) -> Epoch {
         Epoch {
             age: self.at.elapsed(),
@@ -61,8 +80,8 @@ impl EpochStart {
         }
     }
 
-    /// The epoch's start as the marker has it. The marker's other fields change if the server's
-    /// counters are reset.
+    /// Returns the epoch's start as stored in the marker. The marker's other fields change if the
+    /// server's counters are reset.
     fn time(&self) -> Option<&[u8]> {
         self.text.rsplit(|byte| *byte == b' ').next()
     }
@@ -98,18 +117,22 @@ impl PrimaryEpoch {
             let reply = send(command);
             async { reply.await.map_err(|broken| disconnect_before_use(&broken)) }
         };
-        if source.sentinels.is_some() || source.is_cluster && source.is_genuine {
+
+        if source.sentinels.is_some() || (source.is_cluster && source.is_genuine) {
             return Self::locate(&send, source, account).await;
         }
-        // Sent now, so that they cost no round trip of their own.
-        let pending: Vec<_> = shards::questions(account).map(send).collect();
+
+        // The server may be a sharding proxy. The probes are sent now, so that they cost no round
+        // trip of their own.
+        let pending: Vec<_> = shards::probe_commands(account).map(send).collect();
         let epoch = Self::locate(&send, source, account).await?;
         let mut replies = Vec::with_capacity(pending.len());
         for reply in pending {
             replies.push(reply.await?);
         }
-        match Shards::shown_by(&replies) {
-            // SAFETY RULE (protocol §10): the marker shows nothing of another shard.
+
+        match Shards::from_replies(&replies) {
+            // SAFETY RULE (protocol §10): the marker says nothing about other shards.
             Shards::Several => Err(unguarded(
                 "this is a proxy with several shards, of which the guard sees only one",
                 None,
@@ -123,6 +146,7 @@ impl PrimaryEpoch {
         }
     }
 
+    /// Finds a marker key that this server accepts, and runs the marker script on it.
     async fn locate<F: Future<Output = Result<Value, NodeFault>>>(
         send: impl Fn(Command) -> F,
         source: EpochSource,
@@ -141,22 +165,26 @@ impl PrimaryEpoch {
             sentinels,
             ..Self::new(MARKER.to_owned(), Duration::ZERO, endpoint, predecessors)
         };
+
         let mut slot_fault = None;
         loop {
             if is_cluster {
-                let (id, map) = (
-                    send(Command::new("CLUSTER").arg("MYID")),
-                    send(Command::new("CLUSTER").arg("SLOTS")),
-                );
-                // A member that does not say which slots it keeps may keep all of them.
-                let slot = epoch
-                    .home_slot(&id.await?, &map.await?, account)
-                    .map_err(|fault| slot_fault = Some(fault));
-                epoch.key = marker_in_slot(slot.unwrap_or_default());
+                let id = send(Command::new("CLUSTER").arg("MYID"));
+                let map = send(Command::new("CLUSTER").arg("SLOTS"));
+                let slot = match epoch.home_slot(&id.await?, &map.await?, account) {
+                    Ok(slot) => slot,
+                    // A member that does not say which slots it serves may serve all of them.
+                    Err(fault) => {
+                        slot_fault = Some(fault);
+                        0
+                    }
+                };
+                epoch.key = marker_in_slot(slot);
                 // While the slot moves, a cluster refuses a script if one of its keys does not
                 // exist.
                 epoch.has_counters = false;
             }
+
             epoch.cut_off = match cut_off {
                 Some(cut_off) => cut_off,
                 None => configured_cut_off(&send, is_cluster).await?,
@@ -166,14 +194,18 @@ impl PrimaryEpoch {
                 // not cut off.
                 epoch.cut_off = epoch.cut_off.max(LEFT_WITHIN);
             }
+
             let sent = SystemClock.now();
             let reply = send(epoch.refresh_command()).await?;
-            if let Some(fault) = slot_fault.take().filter(|_| has_moved(&reply)) {
+            if let Some(fault) = slot_fault.take()
+                && has_moved(&reply)
+            {
                 return Err(fault);
             }
+
             match &reply {
                 Value::Error(error) if error.code() == UNGUARDED => {
-                    return Err(unguarded_by(error, account));
+                    return Err(parse_unguarded(error, account));
                 }
                 // A redirection: the server is in a cluster, although neither HELLO nor INFO has
                 // said so.
@@ -181,16 +213,11 @@ impl PrimaryEpoch {
                 Value::Error(error) if !has_moved(&reply) => {
                     let fault = refused(error.code(), error.details(), account);
                     match fault.remedy() {
-                        // The user may have only the marker's key, or the server may keep the other
-                        // one in another shard.
+                        // The user may have access only to the marker key, or the server may keep
+                        // the counters key in another shard.
                         Some(_) if epoch.has_counters => epoch.has_counters = false,
-                        Some(_) => {
-                            return Err(if is_denied(&fault) {
-                                epoch.denied(account)
-                            } else {
-                                fault
-                            });
-                        }
+                        Some(_) if is_denied(&fault) => return Err(epoch.denied_fault(account)),
+                        Some(_) => return Err(fault),
                         None => return Ok(epoch),
                     }
                 }
@@ -233,11 +260,13 @@ impl PrimaryEpoch {
                 .with_acl_command(fault.has_acl_command()),
             });
         }
+
         let address = self.endpoint.host_and_port().unwrap_or_default();
         // A server without slots grants nothing, so it needs no marker.
         let Some(map) = SlotMap::read(map, &address.0) else {
             return Ok(0);
         };
+
         let own = match id {
             Value::Text(id) if map.has_ids() => String::from_utf8_lossy(id).into_owned(),
             _ => match map.members.iter().find(|member| member.address == address) {
@@ -248,6 +277,7 @@ impl PrimaryEpoch {
                 }
             },
         };
+
         Ok(map.home_slot(&own).unwrap_or_default())
     }
 
@@ -265,9 +295,11 @@ impl PrimaryEpoch {
         self.key.replace("marker", word)
     }
 
-    /// The fault if the user may not use the marker.
-    fn denied(&self, account: &Account) -> NodeFault {
-        let (user, key, all) = (account.acl_user(), &self.key, self.beside("*"));
+    /// Returns the fault for a user who may not use the marker.
+    fn denied_fault(&self, account: &Account) -> NodeFault {
+        let user = account.acl_user();
+        let key = &self.key;
+        let all = self.beside("*");
         let message = format!(
             "user {user} may not use the key {key}, which shows failovers (NOPERM); add: ACL SETUSER {user} ~{all}"
         );
@@ -276,21 +308,24 @@ impl PrimaryEpoch {
             .with_acl_command(true)
     }
 
-    /// The call of `marker.lua`, which reads the marker and starts a new epoch if necessary.
+    /// Returns the call of `marker.lua`, which reads the marker and starts a new epoch if
+    /// necessary.
     pub(crate) fn refresh_command(&self) -> Command {
         let script = Command::new("EVAL").arg(include_str!("../scripts/marker.lua"));
-        let script = match self.has_counters {
-            true => script
+        let script = if self.has_counters {
+            script
                 .number(2)
                 .arg(&self.key)
-                .arg(format!("{}:counters", self.key)),
-            false => script.number(1).arg(&self.key),
+                .arg(format!("{}:counters", self.key))
+        } else {
+            script.number(1).arg(&self.key)
         };
+
         // In whole seconds, so a replica may have been silent for one more.
         script.number(self.cut_off.as_secs().saturating_sub(1).max(1))
     }
 
-    /// The command that only reads the marker.
+    /// Returns the command that only reads the marker.
     pub(crate) fn read_command(&self) -> Command {
         Command::new("GET").arg(&self.key)
     }
@@ -301,8 +336,10 @@ impl PrimaryEpoch {
     /// The machine may have been suspended since the server replied, so the reply counts as being
     /// as old as the request.
     pub(crate) fn record_refresh(&self, reply: &Value, sent: protocol::Instant) {
-        let (now, mut known) = (Instant::now(), self.known.lock());
-        *known = match (epoch_start(reply, now, sent), known.take()) {
+        let now = Instant::now();
+        let mut known = self.known.lock();
+
+        *known = match (EpochStart::parse(reply, now, sent), known.take()) {
             // The age comes from the server's clock. If that clock jumps forward, the same epoch
             // must not become older.
             (Some(new), Some(old)) if old.time() == new.time() => Some(EpochStart {
@@ -316,19 +353,19 @@ impl PrimaryEpoch {
         };
     }
 
-    /// True if the script must run before the next request.
+    /// Returns true if the script must run before the next request.
     ///
     /// SAFETY RULE (protocol §10): a primary that was frozen, or cut off, does not notice at once
     /// that another has taken its place. The marker does not show it either, but the script does.
-    /// No failover is over within [`CHECKED_EVERY`].
+    /// No failover completes within [`CHECKED_EVERY`].
     pub(crate) fn is_stale(&self) -> bool {
         self.known.lock().as_ref().is_none_or(|epoch_start| {
             SystemClock.now().saturating_since(epoch_start.checked) >= CHECKED_EVERY
         })
     }
 
-    /// True if the reply to [`read_command`](Self::read_command) is the known marker. Otherwise the
-    /// script must run again.
+    /// Returns true if the reply to [`read_command`](Self::read_command) is the known marker.
+    /// Otherwise the script must run again.
     pub(crate) fn is_confirmed_by<E>(&self, reply: &Result<Value, E>) -> bool {
         match reply {
             Ok(Value::Text(text)) => self
@@ -353,7 +390,7 @@ impl PrimaryEpoch {
         })
     }
 
-    /// As [`present`](Self::present). `None` if the server has not shown the age.
+    /// Returns the epoch with its present age, or `None` if the server has not reported the age.
     pub(crate) fn known_epoch(&self) -> Option<Epoch> {
         self.known
             .lock()
@@ -361,7 +398,7 @@ impl PrimaryEpoch {
             .map(|start| start.epoch(self.cut_off))
     }
 
-    /// Records a sight of this primary: it has replied to a request that was sent at `sent`.
+    /// Records that this primary was seen: it has replied to a request that was sent at `sent`.
     ///
     /// SAFETY RULE (protocol §10): only an uncontested primary can tell a holder that it has no
     /// rival. Under sentinels, only their replies show that it has not been replaced.
@@ -370,10 +407,10 @@ impl PrimaryEpoch {
             .sentinels
             .as_ref()
             .map_or(sent, |sentinels| sentinels.last_sight());
+
         let known = self.known.lock();
-        if let Some(epoch_start) = known
-            .as_ref()
-            .filter(|it| it.epoch(self.cut_off).contested().is_none())
+        if let Some(epoch_start) = known.as_ref()
+            && epoch_start.epoch(self.cut_off).contested().is_none()
         {
             self.predecessors.record_sight(
                 &self.key,
@@ -400,7 +437,7 @@ impl PrimaryEpoch {
     /// Returns the last uncontested primary that the client has seen for this node or shard. That
     /// may be this server.
     pub(crate) fn predecessor(&self) -> Option<Arc<Predecessor>> {
-        self.predecessors.of(&self.key)
+        self.predecessors.get(&self.key)
     }
 }
 
@@ -410,41 +447,42 @@ async fn configured_cut_off<F: Future<Output = Result<Value, NodeFault>>>(
     send: impl Fn(Command) -> F,
     is_cluster: bool,
 ) -> Result<Duration, NodeFault> {
-    let (setting, unit, usual, margin) = match is_cluster {
-        // The server checks its replicas once a second, and counts whole seconds.
-        false => ("min-replicas-max-lag", SECOND, 10, 2 * SECOND),
-        true => (
+    let (setting, unit, default, margin) = if is_cluster {
+        (
             "cluster-node-timeout",
             Duration::from_millis(1),
             15_000,
             SECOND,
-        ),
+        )
+    } else {
+        // The server checks its replicas once a second, and counts whole seconds.
+        ("min-replicas-max-lag", SECOND, 10, 2 * SECOND)
     };
+
     let shown = send(Command::new("CONFIG").arg("GET").arg(setting)).await?;
-    Ok(unit * number_in(&shown).unwrap_or(usual) + margin)
+    Ok(unit * parse_setting(&shown).unwrap_or(default) + margin)
 }
 
 /// Returns the fault for the `UNGUARDED` error of `marker.lua`. Its details are `REASON` or
 /// `REASON COMMAND: SERVER'S ERROR`.
-fn unguarded_by(error: &ErrorReply, account: &Account) -> NodeFault {
+fn parse_unguarded(error: &ErrorReply, account: &Account) -> NodeFault {
     let (reason, said) = error
         .details()
         .split_once(": ")
         .unwrap_or((error.details(), ""));
     let reason = clean(&account.redact(reason), 80);
-    match reason
-        .rsplit(' ')
-        .next()
-        .filter(|_| is_denial("", said) || said.contains("NOPERM"))
+
+    if (is_denial("", said) || said.contains("NOPERM"))
+        && let Some(command) = reason.rsplit(' ').next()
     {
-        Some(command) => {
-            let (user, command) = (account.acl_user(), command.to_ascii_lowercase());
-            let reason =
-                format!("user {user} lacks a permission; add it: ACL SETUSER {user} +{command}");
-            unguarded(&reason, Some(Remedy::Access)).with_acl_command(true)
-        }
-        None => unguarded(&reason, None),
+        let user = account.acl_user();
+        let command = command.to_ascii_lowercase();
+        let reason =
+            format!("user {user} lacks a permission; add it: ACL SETUSER {user} +{command}");
+        return unguarded(&reason, Some(Remedy::Access)).with_acl_command(true);
     }
+
+    unguarded(&reason, None)
 }
 
 /// Returns the fault of a server on which the failover guard cannot work.
@@ -457,7 +495,7 @@ fn unguarded(reason: &str, remedy: Option<Remedy>) -> NodeFault {
 }
 
 /// Reads the only setting in a reply to `CONFIG GET`. `None` if the server does not show it.
-fn number_in(reply: &Value) -> Option<u32> {
+fn parse_setting(reply: &Value) -> Option<u32> {
     let Value::Array(parts) = reply else {
         return None;
     };
@@ -465,24 +503,6 @@ fn number_in(reply: &Value) -> Option<u32> {
         return None;
     };
     std::str::from_utf8(text).ok()?.parse().ok()
-}
-
-/// Reads `{the marker's text, its age in microseconds}`, which arrived at `now`.
-fn epoch_start(reply: &Value, now: Instant, sent: protocol::Instant) -> Option<EpochStart> {
-    let Value::Array(parts) = reply else {
-        return None;
-    };
-    let [Value::Text(text), Value::Int(micros)] = parts.as_slice() else {
-        return None;
-    };
-    // The reply took some time, so the marker is at least this old.
-    let age = Duration::from_micros(u64::try_from(*micros).ok()?);
-    let at = now.checked_sub(age).unwrap_or_else(|| earliest(now));
-    Some(EpochStart {
-        text: text.clone(),
-        at,
-        checked: sent,
-    })
 }
 
 /// After this long, the script must run again before a grant or an extension.
@@ -499,10 +519,8 @@ mod tests {
 
     #[test]
     fn only_the_script_s_refusal_shows_which_server_is_a_replica() {
-        let (predecessors, endpoint) = (
-            Arc::<Predecessors>::default(),
-            Endpoint::Unix("/nowhere".into()),
-        );
+        let predecessors = Arc::<Predecessors>::default();
+        let endpoint = Endpoint::Unix("/nowhere".into());
         let epoch = PrimaryEpoch::new(MARKER.to_owned(), Duration::ZERO, endpoint, predecessors);
         epoch.record_refresh(
             &reply("aa:bb:0 1", Duration::from_secs(60)),

@@ -1,4 +1,10 @@
-//! Extends leases while a new primary takes over.
+//! The failover guard: detects that a new primary has taken over, and keeps leases through the
+//! change.
+//!
+//! * `epoch` uses a marker key to find out how long the server has been the primary.
+//! * `predecessor` remembers the last primary, in case another server replaces it.
+//! * `takeovers` tracks which leases have reached the new primary.
+//! * This file extends and releases leases on a node that may fail over.
 //!
 //! An extension on a new primary proves nothing while a *rival*, any other server, may still grant
 //! the lock. By the epoch alone, rivals are possible for the whole cut-off time. The *predecessor*,
@@ -28,7 +34,7 @@ use super::client::Command;
 use super::connect::address::{Address, Failover, Target};
 use super::connect::connection::Connection;
 use super::connect::link::ReconnectingConnection;
-use super::doctor::failover_time::{Detector, down_after_of};
+use super::doctor::failover_time::{Detector, query_down_after};
 use super::keys::Keys;
 use super::servers::info::field;
 use super::servers::sentinel::LEFT_WITHIN;
@@ -54,36 +60,39 @@ impl RedisNode {
         let sent = SystemClock.now();
         let mut is_carried =
             self.takeovers.lock().progress(&claim.name, &claim.token) == Progress::Carried;
-        let mut extended = self
-            .extend_lease(claim, if is_carried { IfFree::Retake } else { if_free })
-            .await;
+        let if_free = if is_carried { IfFree::Retake } else { if_free };
+        let mut extended = self.extend_lease(claim, if_free).await;
+
+        // The lease may be missing only because it was never replicated to the new primary.
         let is_denied = matches!(extended, Ok(Extended::NotHeld | Extended::HeldByAnother(_)));
         if is_denied && claim.trusts_pause && Box::pin(self.was_left_behind(claim, sent)).await {
             is_carried = true;
             extended = Box::pin(self.extend_lease(claim, IfFree::Retake)).await;
         }
+
+        // A waiter may have reached the new primary before the carried lease did.
         if let Ok(Extended::HeldByAnother(other)) = &extended
             && is_carried
             && Box::pin(self.displace(claim, other)).await
         {
             extended = Box::pin(self.extend_lease(claim, IfFree::Retake)).await;
         }
+
         match extended {
             Ok(extended @ (Extended::Extended(_) | Extended::Retaken)) => {
                 self.takeovers.lock().record_arrival(claim);
                 let live = self
-                    .connection_for(&claim.name)
+                    .lock_connection(&claim.name)
                     .await
                     .map_err(NodeFault::perhaps_applied)?;
                 self.confirm_replicas(&claim.name).await?;
-                match live
-                    .epoch
-                    .as_ref()
-                    .map(PrimaryEpoch::present)
-                    .filter(|it| it.contested().is_some())
-                {
+
+                let epoch = live.epoch.as_ref().map(PrimaryEpoch::present);
+                match epoch.filter(|epoch| epoch.contested().is_some()) {
                     None => Ok(extended),
-                    Some(epoch) => Err(Box::pin(self.contested(&live, claim, sent, epoch)).await),
+                    Some(epoch) => {
+                        Err(Box::pin(self.contested_fault(&live, claim, sent, epoch)).await)
+                    }
                 }
             }
             // Other libraries ignore the pause, so their client holds the lock.
@@ -97,7 +106,7 @@ impl RedisNode {
                 "it is a new primary, and has granted the lease to another client",
             )),
             Ok(denied) => Ok(denied),
-            Err(fault) => Err(Box::pin(self.failed(fault, claim, sent)).await),
+            Err(fault) => Err(Box::pin(self.annotate_fault(fault, claim, sent)).await),
         }
     }
 
@@ -119,7 +128,7 @@ impl RedisNode {
     }
 
     /// Returns the fault of an extension on a primary whose `epoch` is contested.
-    async fn contested(
+    async fn contested_fault(
         &self,
         live: &Connection,
         claim: &Claim,
@@ -133,6 +142,7 @@ impl RedisNode {
                 .lock()
                 .record(&status.predecessor, claim, sent, Progress::Arrived);
         }
+
         let rivals = epoch.rivals_for(status.as_ref().and_then(|status| status.rivals));
         let message = format!(
             "it took over from another server, which may still grant this lock for {}",
@@ -141,20 +151,21 @@ impl RedisNode {
         let fault = NodeFault::refused(FAILOVER, message)
             .perhaps_applied()
             .with_rivals_for(rivals);
+
         // Half of the expiry is available; see `doctor::failover_time`.
-        let fault = with_least_expiry(
-            fault,
-            claim,
-            predecessor.map(|it| 2 * (it.observed().unseen + rivals)),
-        );
-        match status.is_some_and(|status| status.is_silent) && self.sentinel_link().is_some() {
-            true => fault.followed_by(PERHAPS_PAUSED),
-            false => fault,
+        let least = predecessor.map(|it| 2 * (it.observed().unseen + rivals));
+        let fault = with_least_expiry(fault, claim, least);
+
+        let is_silent = status.is_some_and(|status| status.is_silent);
+        if is_silent && self.sentinel_link().is_some() {
+            fault.followed_by(PERHAPS_PAUSED)
+        } else {
+            fault
         }
     }
 
-    /// True if the new primary has never had the lease, and its predecessor still has it. The node
-    /// carries it from now on.
+    /// Returns true if the lease never reached the new primary, and its predecessor still holds it.
+    /// The node carries such a lease from now on.
     async fn was_left_behind(&self, claim: &Claim, sent: Instant) -> bool {
         let progress = self.takeovers.lock().progress(&claim.name, &claim.token);
         // The query would extend the lease on the predecessor, so it is sent only if its reply can
@@ -162,13 +173,15 @@ impl RedisNode {
         if !progress.was_left_behind(ProbedLease::Extended) {
             return false;
         }
-        let Ok(live) = self.connection_for(&claim.name).await else {
+
+        let Ok(live) = self.lock_connection(&claim.name).await else {
             return false;
         };
         let status = self.check_predecessor(&live, claim).await;
         let Some(status) = status.filter(|status| progress.was_left_behind(status.lease)) else {
             return false;
         };
+
         self.takeovers
             .lock()
             .record(&status.predecessor, claim, sent, Progress::Carried);
@@ -187,27 +200,28 @@ impl RedisNode {
         let Some(epoch) = live.epoch.as_ref().filter(|_| other.owner().is_some()) else {
             return false;
         };
+
         let script =
             scripts::DISPLACE.by_source(&[Keys::of(&claim.name).lease(), [epoch.key(), "", ""]]);
         let pause = u64::try_from(epoch.present().cut_off.as_micros()).unwrap_or_default();
-        matches!(
-            live.wire
-                .send(&script.arg(other.token()).number(pause))
-                .await,
-            Ok(Value::Int(1))
-        )
+        let reply = live
+            .wire
+            .send(&script.arg(other.token()).number(pause))
+            .await;
+        matches!(reply, Ok(Value::Int(1)))
     }
 
-    /// Adds to `fault` for how long rivals may grant the lock, or else which expiry would outlast
-    /// the failover.
-    async fn failed(&self, fault: NodeFault, claim: &Claim, sent: Instant) -> NodeFault {
-        // With `?replicas=N`, no lease counts that replicas lack.
+    /// Adds to `fault` how long rivals may grant the lock, or else which expiry would outlast the
+    /// failover.
+    async fn annotate_fault(&self, fault: NodeFault, claim: &Claim, sent: Instant) -> NodeFault {
+        // With `?replicas=N`, a lease counts only if replicas have it.
         let is_refusal = fault.code() == Some(NO_REPLICAS) && !self.needs_replicas();
         let rivals = if is_refusal && claim.trusts_pause {
             self.carry(claim, sent).await
         } else {
             None
         };
+
         match rivals {
             Some(rivals) => fault.with_rivals_for(rivals),
             None if fault.remedy().is_some() => fault,
@@ -224,17 +238,17 @@ impl RedisNode {
     async fn carry(&self, claim: &Claim, sent: Instant) -> Option<Duration> {
         let link = self.sentinel_link()?;
         let live = link.connection().await.ok()?;
-        let (epoch, predecessor) = live
-            .epoch
-            .as_ref()
-            .and_then(|it| Some((it, it.predecessor()?)))?;
+        let epoch = live.epoch.as_ref()?;
+        let predecessor = epoch.predecessor()?;
+
         let sentinels = epoch.sentinels.as_ref()?;
         link.poll_sentinels(sentinels, &live);
         let (probe, text) = tokio::join!(
             LeaseProbe::send(&live, claim),
             live.wire.send(&epoch.read_command())
         );
-        let probe = probe.filter(|probe| probe.succeeds(&predecessor))?;
+        let probe = probe.filter(|probe| probe.is_successor(&predecessor))?;
+
         let is_inherited = matches!(text, Ok(Value::Text(text)) if text == predecessor.marker);
         if probe.lease == ProbedLease::Another {
             self.takeovers.lock().record_end(&claim.name, &claim.token);
@@ -242,6 +256,7 @@ impl RedisNode {
         if !is_inherited || probe.lease == ProbedLease::Another {
             return None;
         }
+
         sentinels.confirm().await.ok()?;
         predecessor.observe_at(sentinels.recent_sight()?, FormerPrimary::record_pause);
         if !predecessor
@@ -250,6 +265,7 @@ impl RedisNode {
         {
             return None;
         }
+
         let status = self.query_predecessor(predecessor, claim).await;
         let mut takeovers = self.takeovers.lock();
         if !takeovers
@@ -258,6 +274,7 @@ impl RedisNode {
         {
             return None;
         }
+
         takeovers.record(&status.predecessor, claim, sent, Progress::Carried);
         status.rivals
     }
@@ -269,26 +286,29 @@ impl RedisNode {
         live: &Connection,
         claim: &Claim,
     ) -> Option<PredecessorStatus> {
-        let (epoch, predecessor) = live
-            .epoch
-            .as_ref()
-            .and_then(|it| it.known_epoch().zip(it.predecessor()))?;
+        let primary = live.epoch.as_ref()?;
+        let epoch = primary.known_epoch()?;
+        let predecessor = primary.predecessor()?;
         epoch.contested()?;
+
         if !predecessor
             .observed()
             .is_only_rival(epoch.age, claim.expiry.as_duration())
         {
             return None;
         }
-        let info = text_of(live.wire.send(&Command::new("INFO")).await.ok()?)?;
-        if !(LeaseProbe {
+
+        let info = into_string(live.wire.send(&Command::new("INFO")).await.ok()?)?;
+        let probe = LeaseProbe {
             info,
             lease: ProbedLease::Unknown,
-        })
-        .succeeds(&predecessor)
-        {
+        };
+        if !probe.is_successor(&predecessor) {
             return None;
         }
+
+        drop(probe);
+
         Some(self.query_predecessor(predecessor, claim).await)
     }
 
@@ -300,32 +320,36 @@ impl RedisNode {
         claim: &Claim,
     ) -> PredecessorStatus {
         predecessor.observe(FormerPrimary::record_successor);
-        let (mut lease, mut is_silent) = (ProbedLease::Unknown, false);
+
+        let mut lease = ProbedLease::Unknown;
+        let mut is_silent = false;
         // If it is known to be a replica, it grants nothing, and need not be queried.
-        if let Some(address) = self
-            .address_of(&predecessor)
-            .filter(|_| predecessor.observed().demoted.is_none())
+        if let Some(address) = self.predecessor_address(&predecessor)
+            && predecessor.observed().demoted.is_none()
         {
             let link = self.takeovers.lock().link(&predecessor, address);
+
             let probing = async { LeaseProbe::send(&*link.connection().await.ok()?, claim).await };
             // The predecessor may hang, and the extension may count without it. So it gets only
-            // half of the default request time-out.
+            // half of the default request timeout.
             let limit = (claim.expiry.as_duration() / 40)
                 .clamp(Duration::from_millis(25), Duration::from_secs(1));
             let probe = timeout(limit, probing).await;
             is_silent = probe.is_err();
-            match probe
+
+            // Another server may be at that address by now, so check the run id.
+            let probe = probe
                 .ok()
                 .flatten()
-                .filter(|probe| probe.field("run_id") == Some(predecessor.incarnation().run))
-            {
+                .filter(|probe| probe.field("run_id") == Some(predecessor.incarnation().run));
+            match probe {
                 Some(probe) if probe.field("role") == Some("slave") => {
                     predecessor.observe(FormerPrimary::record_demotion);
                 }
                 Some(probe) => {
-                    if ["connected_slaves", "min_slaves_good_slaves"].map(|name| probe.field(name))
-                        == [Some("0"); 2]
-                    {
+                    let replica_counts = ["connected_slaves", "min_slaves_good_slaves"]
+                        .map(|name| probe.field(name));
+                    if replica_counts == [Some("0"); 2] {
                         predecessor.observe(FormerPrimary::record_desertion);
                     }
                     lease = probe.lease;
@@ -333,6 +357,7 @@ impl RedisNode {
                 None => link.disconnect(),
             }
         }
+
         let rivals = predecessor
             .observed()
             .rivals_for(lease, self.sentinel_address().map(|_| LEFT_WITHIN));
@@ -345,12 +370,13 @@ impl RedisNode {
     }
 
     /// Returns how to reach a former primary. `None` if its address has moved to its successor.
-    fn address_of(&self, predecessor: &Predecessor) -> Option<Address> {
+    fn predecessor_address(&self, predecessor: &Predecessor) -> Option<Address> {
         let endpoint = predecessor.endpoint.clone();
         let address = match &self.server {
-            Server::Cluster(cluster) => cluster.address_of(&endpoint.host_and_port()?),
+            Server::Cluster(cluster) => cluster.member_address(&endpoint.host_and_port()?),
             _ => self.sentinel_address()?.clone(),
         };
+
         Some(Address {
             target: Target::Server(endpoint),
             failover: Failover::Never,
@@ -367,19 +393,16 @@ impl RedisNode {
         let Server::ReconnectingConnection(link) = &self.server else {
             return None;
         };
-        matches!(
-            link.shared.dialler.address.target,
-            Target::SentinelPrimary(_)
-        )
-        .then_some(link)
+        let target = &link.shared.dialler.address.target;
+        matches!(target, Target::SentinelPrimary(_)).then_some(link)
     }
 
     /// Returns the connection on which the server of the lock `name` has just replied. If that is
     /// gone, a new one is as good: a server that has taken over since has a new epoch.
-    async fn connection_for(&self, name: &LockName) -> Result<Arc<Connection>, NodeFault> {
+    async fn lock_connection(&self, name: &LockName) -> Result<Arc<Connection>, NodeFault> {
         match &self.server {
             Server::ReconnectingConnection(link) => link.connection().await,
-            Server::Cluster(cluster) => cluster.link_of(name).await?.connection().await,
+            Server::Cluster(cluster) => cluster.lock_link(name).await?.connection().await,
             Server::Client { .. } => Err(NodeFault::unreachable(
                 "the program's client has no failover guard",
             )),
@@ -394,11 +417,10 @@ impl RedisNode {
             Server::Cluster(cluster) => &cluster.predecessors,
             Server::Client { .. } => return None,
         };
+
         let primary = predecessors.any()?;
-        let (detector, silence) = match (
-            &self.server,
-            self.sentinel_address().map(|address| &address.target),
-        ) {
+        let target = self.sentinel_address().map(|address| &address.target);
+        let (detector, silence) = match (&self.server, target) {
             (Server::Cluster(_), _) => (
                 Detector::Cluster,
                 PrimaryEpoch::node_timeout(primary.cut_off),
@@ -411,9 +433,9 @@ impl RedisNode {
                     if self.takeovers.lock().may_query_settings() {
                         let watched = watched.clone();
                         tokio::spawn(async move {
-                            down_after_of(&watched)
-                                .await
-                                .map(|it| primary.silence.set(it))
+                            if let Some(silence) = query_down_after(&watched).await {
+                                _ = primary.silence.set(silence);
+                            }
                         });
                     }
                     return None;
@@ -421,6 +443,7 @@ impl RedisNode {
             },
             _ => (Detector::Provider, primary.observed().unseen),
         };
+
         Some(detector.least_expiry(silence, primary.cut_off))
     }
 }
@@ -455,12 +478,13 @@ struct LeaseProbe {
 
 impl LeaseProbe {
     /// Extends the lease without checking the server's epoch. The script writes only if the token
-    /// has the lease, so a refused write also proves that it has.
+    /// holds the lease, so a refused write also proves that it does.
     async fn send(live: &Connection, claim: &Claim) -> Option<Self> {
         let [info, reply] = live
             .wire
             .send_all([&Command::new("INFO"), &acquire::plain_extension(claim)]);
-        let info = text_of(info.await.ok()?)?;
+        let info = into_string(info.await.ok()?)?;
+
         let lease = match reply.await.ok()? {
             Value::Int(1) => ProbedLease::Extended,
             Value::Array(_) => ProbedLease::Another,
@@ -475,8 +499,9 @@ impl LeaseProbe {
         Some(Self { info, lease })
     }
 
-    /// True if the server is another primary, and followed `predecessor` until it was promoted.
-    fn succeeds(&self, predecessor: &Predecessor) -> bool {
+    /// Returns true if the server is another primary, and followed `predecessor` until it was
+    /// promoted.
+    fn is_successor(&self, predecessor: &Predecessor) -> bool {
         let ids = self.field("run_id").zip(self.field("master_replid2"));
         self.field("role") == Some("master")
             && ids.is_some_and(|(run, history)| {
@@ -489,7 +514,7 @@ impl LeaseProbe {
     }
 }
 
-fn text_of(value: Value) -> Option<String> {
+fn into_string(value: Value) -> Option<String> {
     let Value::Text(text) = value else {
         return None;
     };

@@ -1,6 +1,6 @@
 //! The *predecessor*: the last uncontested primary of a node, which a client remembers in case
-//! another server takes over. The protocol's [`FormerPrimary`] has the rules. This file keeps its
-//! ages in step with the system's clock.
+//! another server takes over. The protocol's [`FormerPrimary`] defines the rules. This file keeps
+//! the ages of its observations in step with the system clock.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -32,10 +32,9 @@ impl Predecessors {
             Some(same) if same.marker == text => same.observe_at(seen, FormerPrimary::record_sight),
             _ => {
                 let observed = Mutex::new((FormerPrimary::seen(Duration::ZERO), seen));
-                let (marker, endpoint) = (text.to_vec(), endpoint.clone());
                 let primary = Predecessor {
-                    marker,
-                    endpoint,
+                    marker: text.to_vec(),
+                    endpoint: endpoint.clone(),
                     cut_off,
                     silence: OnceLock::new(),
                     observed,
@@ -48,11 +47,14 @@ impl Predecessors {
     /// Records that the server with this run id is a replica now.
     pub(crate) fn record_replica(&self, run_id: &str) {
         let known = self.0.lock();
-        let same = known.values().filter(|it| it.incarnation().run == run_id);
-        same.for_each(|it| it.observe(FormerPrimary::record_demotion));
+        for predecessor in known.values() {
+            if predecessor.incarnation().run == run_id {
+                predecessor.observe(FormerPrimary::record_demotion);
+            }
+        }
     }
 
-    pub(crate) fn of(&self, key: &str) -> Option<Arc<Predecessor>> {
+    pub(crate) fn get(&self, key: &str) -> Option<Arc<Predecessor>> {
         self.0.lock().get(key).cloned()
     }
 
@@ -112,7 +114,10 @@ impl Predecessor {
     fn update<T>(&self, action: impl FnOnce(&mut FormerPrimary, Instant) -> T) -> T {
         let (observed, updated) = &mut *self.observed.lock();
         let now = SystemClock.now();
-        observed.grow_older(now.saturating_since(std::mem::replace(updated, now)));
+        let elapsed = now.saturating_since(*updated);
+        *updated = now;
+        observed.grow_older(elapsed);
+
         action(observed, now)
     }
 }

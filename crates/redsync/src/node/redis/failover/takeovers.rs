@@ -1,5 +1,6 @@
-//! The state of `failover` during a takeover: the connection to the former primary, and for each
-//! lease whether it has reached the new one.
+//! What a node remembers while a new primary takes over: the connection to the former primary, and
+//! whether each lease has reached the new one. The record is dropped once the cut-off time has
+//! passed and its leases have expired.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,8 +37,11 @@ impl Takeovers {
         if self.all.is_empty() {
             return Progress::Unknown;
         }
-        let (now, key) = (SystemClock.now(), (name.clone(), token.clone()));
+
+        let now = SystemClock.now();
+        let key = (name.clone(), token.clone());
         self.all.retain(|takeover| now < takeover.end);
+
         let latest = self
             .all
             .iter()
@@ -56,22 +60,22 @@ impl Takeovers {
         sent: Instant,
         progress: Progress,
     ) {
-        let (takeover, end) = (self.after(predecessor), sent + claim.expiry.as_duration());
-        let noted = takeover
+        let takeover = self.get_or_insert(predecessor);
+        let end = sent + claim.expiry.as_duration();
+
+        let entry = takeover
             .leases
             .entry((claim.name.clone(), claim.token.clone()))
             .or_insert((progress, end));
-        *noted = (noted.0.then(progress), end);
+        *entry = (entry.0.then(progress), end);
         takeover.end = takeover.end.max(end);
     }
 
     /// Records that the present primary has extended the lease.
     pub(crate) fn record_arrival(&mut self, claim: &Claim) {
         for takeover in &mut self.all {
-            if let Some((progress, _)) = takeover
-                .leases
-                .get_mut(&(claim.name.clone(), claim.token.clone()))
-            {
+            let key = (claim.name.clone(), claim.token.clone());
+            if let Some((progress, _)) = takeover.leases.get_mut(&key) {
                 *progress = progress.then(Progress::Arrived);
             }
         }
@@ -94,11 +98,11 @@ impl Takeovers {
         predecessor: &Arc<Predecessor>,
         address: Address,
     ) -> Arc<ReconnectingConnection> {
-        Arc::clone(
-            self.after(predecessor)
-                .link
-                .get_or_insert_with(|| Arc::new(ReconnectingConnection::unreported(address))),
-        )
+        let takeover = self.get_or_insert(predecessor);
+        let link = takeover
+            .link
+            .get_or_insert_with(|| Arc::new(ReconnectingConnection::unreported(address)));
+        Arc::clone(link)
     }
 
     /// Rate-limits queries for the sentinels' settings. The sentinels may refuse them, and each
@@ -108,27 +112,28 @@ impl Takeovers {
         let is_due = self
             .queried_at
             .is_none_or(|queried_at| now.saturating_since(queried_at) >= QUERY_INTERVAL);
-        self.queried_at = if is_due { Some(now) } else { self.queried_at };
+        if is_due {
+            self.queried_at = Some(now);
+        }
         is_due
     }
 
-    fn after(&mut self, predecessor: &Arc<Predecessor>) -> &mut Takeover {
+    /// Returns the record of the takeover from `predecessor`, and creates it if necessary.
+    fn get_or_insert(&mut self, predecessor: &Arc<Predecessor>) -> &mut Takeover {
         let found = self
             .all
             .iter()
             .position(|takeover| Arc::ptr_eq(&takeover.predecessor, predecessor));
-        let index = found.unwrap_or_else(|| {
-            let (predecessor, end) = (
-                Arc::clone(predecessor),
-                SystemClock.now() + predecessor.cut_off,
-            );
-            self.all.push(Takeover {
-                predecessor,
-                link: None,
-                leases: HashMap::new(),
-                end,
-            });
-            self.all.len() - 1
+        if let Some(index) = found {
+            return &mut self.all[index];
+        }
+
+        let index = self.all.len();
+        self.all.push(Takeover {
+            predecessor: Arc::clone(predecessor),
+            link: None,
+            leases: HashMap::new(),
+            end: SystemClock.now() + predecessor.cut_off,
         });
         &mut self.all[index]
     }

@@ -38,10 +38,8 @@ impl RedisNode {
         keys: &[Key<'_>],
         with_arguments: impl Fn(Command) -> Command,
     ) -> Result<Reply, NodeFault> {
-        match (
-            self.evaluate(name, script, keys, with_arguments).await,
-            keys,
-        ) {
+        let reply = self.evaluate(name, script, keys, with_arguments).await;
+        match (reply, keys) {
             (Err(fault), [lease, queue, ..]) if fault.code() == Some("WRONGTYPE") => {
                 Err(Box::pin(self.name_wrong_type(fault, *lease, *queue)).await)
             }
@@ -53,7 +51,7 @@ impl RedisNode {
     }
 
     /// Names the key with the wrong type, because the server's error does not. The lease is read
-    /// again: if it is a text, the queue is the culprit.
+    /// again: if it is a string, the queue is the culprit.
     async fn name_wrong_type(&self, fault: NodeFault, lease: Key<'_>, queue: Key<'_>) -> NodeFault {
         match self.execute(Command::new("GET").joined(&lease)).await {
             Ok(Reply::Text(_) | Reply::Nil) => {
@@ -61,19 +59,18 @@ impl RedisNode {
                     "the key {:?} holds something other than the queue of this lock; delete it (WRONGTYPE)",
                     queue.concat()
                 );
-                let of_queue = NodeFault::refused("WRONGTYPE", message);
+                let queue_fault = NodeFault::refused("WRONGTYPE", message);
                 if fault.applied() == Applied::Unknown {
-                    of_queue.perhaps_applied()
+                    queue_fault.perhaps_applied()
                 } else {
-                    of_queue
+                    queue_fault
                 }
             }
             _ => fault,
         }
     }
 
-    /// Runs a script by EVALSHA. If the server does not have the script, or loads none, runs it by
-    /// EVAL.
+    /// Runs a script by EVALSHA. Uses EVAL if the server has not cached the script, or caches none.
     pub(crate) async fn evaluate(
         &self,
         name: &LockName,
@@ -88,15 +85,17 @@ impl RedisNode {
                 other => return other,
             }
         }
+
         self.execute(with_arguments(script.by_source(keys))).await
     }
 
-    /// True if the caller should repeat the refused request. The server could not write, so it
-    /// applied nothing, and its connection was given up. The next one may reach the new primary.
+    /// Returns true if the caller should repeat the refused request. The server could not write, so
+    /// it applied nothing, and its connection was given up. The next one may reach the new primary.
     pub(crate) fn may_reach_new_primary(&self, fault: &NodeFault) -> bool {
-        fault
-            .code()
-            .is_some_and(|code| DEMOTED.contains(&code) || [SUBSCRIBED, LOGGED_OUT].contains(&code))
+        let is_retryable = fault.code().is_some_and(|code| {
+            DEMOTED.contains(&code) || [SUBSCRIBED, LOGGED_OUT].contains(&code)
+        });
+        is_retryable
             && matches!(&self.server, Server::ReconnectingConnection(link) if link.live().is_none())
     }
 }

@@ -76,12 +76,12 @@ impl Script {
         }
     }
 
-    /// Loads the script into the server's cache without running it.
+    /// Returns the command that loads the script into the server's cache without running it.
     pub(crate) fn load(&self) -> Command {
         Command::new("SCRIPT").arg("LOAD").arg(&self.source)
     }
 
-    /// The beginning of a call, before the number of keys.
+    /// Returns the start of a call, up to the number of keys.
     pub(crate) fn head(&self, needs_source: bool) -> Command {
         let (verb, script) = if needs_source {
             ("EVAL", &self.source)
@@ -91,14 +91,15 @@ impl Script {
         Command::with_room(verb, 2, script.len()).arg(script)
     }
 
-    /// Runs the cached script on `keys`. The caller adds the arguments.
+    /// Returns the command that runs the cached script on `keys`. The caller adds the arguments.
     pub(crate) fn by_hash(&self, keys: &[Key<'_>]) -> Command {
-        called("EVALSHA", &self.hash, keys).with_effect(self.effect)
+        call_command("EVALSHA", &self.hash, keys).with_effect(self.effect)
     }
 
-    /// Runs the script from its source, which also caches it. The caller adds the arguments.
+    /// Returns the command that runs the script from its source, which also caches it. The caller
+    /// adds the arguments.
     pub(crate) fn by_source(&self, keys: &[Key<'_>]) -> Command {
-        called("EVAL", &self.source, keys).with_effect(self.effect)
+        call_command("EVAL", &self.source, keys).with_effect(self.effect)
     }
 }
 
@@ -108,14 +109,14 @@ fn assemble(file: &str, source: &mut String) {
     for line in file.split_inclusive('\n').map(str::trim_ascii_start) {
         if !line.starts_with("--") {
             source.push_str(line);
-        } else if let Some((included, _)) = include_in(line) {
+        } else if let Some((included, _)) = parse_include(line) {
             assemble(included, source);
         }
     }
 }
 
 /// Reads an include line. Returns the included file's text, and the list of names.
-fn include_in(line: &str) -> Option<(&'static str, &str)> {
+fn parse_include(line: &str) -> Option<(&'static str, &str)> {
     let rest = line.strip_prefix("--#include ")?.trim_ascii_end();
     let (path, names) = rest.split_once(": ").unwrap_or((rest, ""));
     let Some((_, included)) = LIB.iter().find(|(known, _)| *known == path) else {
@@ -126,7 +127,7 @@ fn include_in(line: &str) -> Option<(&'static str, &str)> {
     Some((included, names))
 }
 
-fn called(verb: &str, script: &str, keys: &[Key<'_>]) -> Command {
+fn call_command(verb: &str, script: &str, keys: &[Key<'_>]) -> Command {
     // Room for a token and a few numbers.
     const ARGUMENTS: (usize, usize) = (5, 120);
     let bytes: usize = keys.iter().flatten().map(|part| part.len()).sum();
@@ -135,6 +136,7 @@ fn called(verb: &str, script: &str, keys: &[Key<'_>]) -> Command {
         2 + keys.len() + ARGUMENTS.0,
         script.len() + 1 + bytes + ARGUMENTS.1,
     );
+
     let command = command.arg(script).number(keys.len() as u64);
     keys.iter()
         .fold(command, |command, key| command.joined(key))
@@ -154,7 +156,7 @@ mod tests {
                 .filter(|line| !line.trim_start().starts_with("--"));
             let outside_of_strings = code.flat_map(|line| line.split('\'').step_by(2));
             let used: BTreeSet<_> = outside_of_strings.flat_map(words).collect();
-            for (included, names) in file.lines().filter_map(include_in) {
+            for (included, names) in file.lines().filter_map(parse_include) {
                 let declarations = included
                     .lines()
                     .filter_map(|line| line.strip_prefix("local "));

@@ -50,7 +50,8 @@ struct Topology {
     owners: Vec<Option<HostAndPort>>,
     /// All members in the latest slot map, including replicas.
     known: Vec<HostAndPort>,
-    /// The same text on all clients, whatever fails over: the least of all servers' ids.
+    /// Identifies the cluster: the smallest server id. It is the same on all clients, and a
+    /// failover does not change it.
     identity: String,
     /// For each unresponsive primary, when a request last waited for it for [`SILENCE`].
     silent: BTreeMap<HostAndPort, Instant>,
@@ -82,14 +83,16 @@ impl Cluster {
         self.members.may_fail_over()
     }
 
-    /// Sends `command` to the primary that keeps its key. Follows redirections, also those of a
-    /// slot that is just moving.
+    /// Sends `command` to the primary that keeps its key. Follows redirections, including those for
+    /// a migrating slot.
     ///
     /// The caller's deadline ends it. A request is repeated only if a server has refused it or
     /// never received it.
     pub(crate) async fn execute(self: &Arc<Self>, command: Command) -> Result<Reply, NodeFault> {
-        let slot = key_of(&command).map(slot_of);
-        let (mut pause, mut moves) = (FIRST_PAUSE, 0);
+        let slot = routing_key(&command).map(slot_of);
+        let mut pause = FIRST_PAUSE;
+        let mut moves = 0;
+
         while moves < MAX_MOVES {
             let (address, link) = self.link(slot).await?;
             let value = match self
@@ -109,13 +112,14 @@ impl Cluster {
                     continue;
                 }
             };
-            let value = match redirected(&value, &address) {
+
+            let value = match parse_redirect(&value, &address) {
                 Some(("MOVED", slot, owner)) => {
                     match owner {
-                        Redirected::To(owner) => self.moved(slot, &owner),
-                        // The redirection has no host, but the slot map has.
+                        Redirected::To(owner) => self.record_move(slot, &owner),
+                        // The redirection names no host, but the slot map does.
                         Redirected::Unnamed(_) => {
-                            self.apply_slots(self.slots_from(&address).await?)
+                            self.apply_slots(self.fetch_slots(&address).await?)
                         }
                     }
                     if command.effect() == Effect::Queues {
@@ -132,6 +136,7 @@ impl Cluster {
                 Some(("ASK", _, importer)) => self.ask(&importer, &command).await?.unwrap_or(value),
                 _ => value,
             };
+
             let Value::Error(error) = &value else {
                 return Reply::read(value, self.account());
             };
@@ -140,7 +145,7 @@ impl Cluster {
                 // disagrees with the owner for a moment. The next try begins at the owner again.
                 "TRYAGAIN" | "MOVED" | "ASK" => {
                     sleep(pause).await;
-                    pause = (pause * 2).min(LAST_PAUSE);
+                    pause = (pause * 2).min(MAX_PAUSE);
                 }
                 "CLUSTERDOWN" => {
                     self.refresh_after_fault(&address).await;
@@ -155,6 +160,7 @@ impl Cluster {
                 _ => return Reply::read(value, self.account()),
             }
         }
+
         Err(NodeFault::refused(
             "MOVED",
             "the members of the cluster name each other for this lock, again and again",
@@ -168,7 +174,7 @@ impl Cluster {
         importer: &Redirected,
         command: &Command,
     ) -> Result<Option<Value>, NodeFault> {
-        for link in self.links_to(importer) {
+        for link in self.redirect_links(importer) {
             let value = link.exchange_with_asking(command.clone()).await?;
             if !has_moved(&value) {
                 return Ok(Some(value));
@@ -194,6 +200,7 @@ impl Cluster {
                 }
                 return answer;
             }
+
             if !self.topology.lock().links.contains_key(address) {
                 let (host, port) = address;
                 let message = format!(
@@ -201,6 +208,7 @@ impl Cluster {
                 );
                 return Err(NodeFault::disconnected(message));
             }
+
             let before = self
                 .topology
                 .lock()
@@ -212,8 +220,8 @@ impl Cluster {
         }
     }
 
-    /// Polls the other members for the slot map until the `silent` one keeps none, because a
-    /// replica has taken over. Ends if no request has waited for it for a while.
+    /// Polls the other members for the slot map until the `silent` one has lost all its slots,
+    /// because a replica has taken over. Stops if no request has waited for it for a while.
     async fn seek_successor(self: Arc<Self>, slot: Option<u16>, silent: HostAndPort) {
         while self
             .topology
@@ -227,10 +235,11 @@ impl Cluster {
             if others.is_empty() {
                 return;
             }
+
             // Only one member per poll, because all clients of the unresponsive server are polling
             // now.
             let other = others.swap_remove(rand::rng().random_range(0..others.len()));
-            if let Ok(Ok(map)) = timeout(REFRESH_INTERVAL, self.slots_from(&other)).await
+            if let Ok(Ok(map)) = timeout(REFRESH_INTERVAL, self.fetch_slots(&other)).await
                 && !map.has_primary(&silent)
             {
                 self.apply_slots(map);
@@ -262,7 +271,7 @@ impl Cluster {
         })
     }
 
-    /// As [`link`](Self::link), from the cached slot map.
+    /// Does what [`link`](Self::link) does, but uses only the cached slot map.
     pub(crate) fn known_link(
         &self,
         slot: Option<u16>,
@@ -276,15 +285,15 @@ impl Cluster {
     }
 
     /// Returns the connection to the primary that keeps the lock `name`.
-    pub(crate) async fn link_of(
+    pub(crate) async fn lock_link(
         &self,
         name: &LockName,
     ) -> Result<Arc<ReconnectingConnection>, NodeFault> {
         Ok(self.link(Some(slot_of(name.as_str().as_bytes()))).await?.1)
     }
 
-    /// As [`link_of`](Self::link_of), from the cached slot map.
-    pub(crate) fn known_link_of(&self, name: &LockName) -> Option<Arc<ReconnectingConnection>> {
+    /// Does what [`lock_link`](Self::lock_link) does, but uses only the cached slot map.
+    pub(crate) fn known_lock_link(&self, name: &LockName) -> Option<Arc<ReconnectingConnection>> {
         Some(self.known_link(Some(slot_of(name.as_str().as_bytes())))?.1)
     }
 
@@ -299,15 +308,15 @@ impl Cluster {
         Ok(self.topology.lock().links.iter().map(named).collect())
     }
 
-    /// Returns a text that identifies the cluster.
+    /// Returns a string that identifies the cluster.
     pub(crate) async fn identity(&self) -> Result<String, NodeFault> {
         self.refresh_slots().await?;
         Ok(format!("redis cluster {}", self.topology.lock().identity))
     }
 
     /// Records that `owner` keeps `slot` now.
-    fn moved(&self, slot: u16, owner: &HostAndPort) {
-        self.link_to(owner);
+    fn record_move(&self, slot: u16, owner: &HostAndPort) {
+        self.get_or_open_link(owner);
         if let Some(present) = self.topology.lock().owners.get_mut(usize::from(slot)) {
             *present = Some(owner.clone());
         }
@@ -315,9 +324,9 @@ impl Cluster {
 
     /// Returns the connection to the server that a redirection names. If its name is unknown,
     /// returns those to all primaries that it may be.
-    fn links_to(&self, named: &Redirected) -> Vec<Arc<ReconnectingConnection>> {
+    fn redirect_links(&self, named: &Redirected) -> Vec<Arc<ReconnectingConnection>> {
         match named {
-            Redirected::To(address) => vec![self.link_to(address)],
+            Redirected::To(address) => vec![self.get_or_open_link(address)],
             Redirected::Unnamed(port) => {
                 let topology = self.topology.lock();
                 let links = topology.links.iter().filter(|((_, own), _)| own == port);
@@ -326,7 +335,7 @@ impl Cluster {
         }
     }
 
-    fn link_to(&self, address: &HostAndPort) -> Arc<ReconnectingConnection> {
+    fn get_or_open_link(&self, address: &HostAndPort) -> Arc<ReconnectingConnection> {
         let mut topology = self.topology.lock();
         let link = topology.links.entry(address.clone());
         Arc::clone(link.or_insert_with(|| Arc::new(self.open(address))))
@@ -334,14 +343,14 @@ impl Cluster {
 
     fn open(&self, address: &HostAndPort) -> ReconnectingConnection {
         ReconnectingConnection::member(
-            self.address_of(address),
+            self.member_address(address),
             Arc::clone(&self.pushes),
             Arc::clone(&self.predecessors),
         )
     }
 
     /// Returns how to reach a member.
-    pub(crate) fn address_of(&self, address: &HostAndPort) -> Address {
+    pub(crate) fn member_address(&self, address: &HostAndPort) -> Address {
         let Members {
             login,
             account,
@@ -356,16 +365,14 @@ impl Cluster {
             port: 0,
         });
         let label = format!("{label} ({}:{})", address.0, address.1);
-        let (login, account, failover, replicas) =
-            (login.clone(), account.clone(), *failover, *replicas);
-        let target = Target::Server(endpoint);
+
         Address {
-            target,
-            login,
-            account,
+            target: Target::Server(endpoint),
+            login: login.clone(),
+            account: account.clone(),
             label,
-            failover,
-            replicas,
+            failover: *failover,
+            replicas: *replicas,
         }
     }
 
@@ -387,15 +394,16 @@ impl Cluster {
     }
 
     /// Fetches the slot map from one member.
-    async fn slots_from(&self, address: &HostAndPort) -> Result<SlotMap, NodeFault> {
+    async fn fetch_slots(&self, address: &HostAndPort) -> Result<SlotMap, NodeFault> {
         let endpoint = self.endpoint(address).into_iter().collect::<Vec<_>>();
         let answers = query_all(
             &endpoint,
             (&self.members.login, &self.members.account),
-            &slots(),
+            &slots_command(),
             |_| false,
         )
         .await;
+
         let answer = answers
             .into_iter()
             .next()
@@ -419,6 +427,7 @@ impl Cluster {
                 return topology.failed.clone().map_or(Ok(()), Err);
             }
         }
+
         let mut hosts: Vec<HostAndPort> = self
             .members
             .seeds
@@ -435,16 +444,18 @@ impl Cluster {
             .iter()
             .filter_map(|address| self.endpoint(address))
             .collect();
+
         let read = |answers: &Replies| {
             answers
                 .iter()
                 .find_map(|(index, answer)| SlotMap::read(answer.as_ref().ok()?, &hosts[*index].0))
         };
         let login = (&self.members.login, &self.members.account);
-        let answers = query_all(&endpoints, login, &slots(), |answers| {
+        let answers = query_all(&endpoints, login, &slots_command(), |answers| {
             read(answers).is_some()
         })
         .await;
+
         match read(&answers) {
             Some(map) => {
                 self.apply_slots(map);
@@ -454,8 +465,8 @@ impl Cluster {
                 let fault = most_useful_fault(answers)
                     .unwrap_or_else(|| NodeFault::unreachable("the cluster has no slots yet"));
                 let mut topology = self.topology.lock();
-                (topology.refreshed_at, topology.failed) =
-                    (Some(Instant::now()), Some(fault.clone()));
+                topology.refreshed_at = Some(Instant::now());
+                topology.failed = Some(fault.clone());
                 Err(fault)
             }
         }
@@ -466,8 +477,9 @@ impl Cluster {
         for (first, last, primary) in &map.ranges {
             let range = usize::from(*first)..=usize::from(*last).min(owners.len() - 1);
             owners[range].fill(Some(primary.address.clone()));
-            self.link_to(&primary.address);
+            self.get_or_open_link(&primary.address);
         }
+
         let mut topology = self.topology.lock();
         let has_moved = !topology.owners.is_empty() && topology.owners != owners;
         topology.links.retain(|address, _| map.has_primary(address));
@@ -485,9 +497,11 @@ impl Cluster {
             .into_iter()
             .map(|member| member.address)
             .collect();
-        (topology.owners, topology.refreshed_at, topology.failed) =
-            (owners, Some(Instant::now()), None);
+        topology.owners = owners;
+        topology.refreshed_at = Some(Instant::now());
+        topology.failed = None;
         drop(topology);
+
         if has_moved {
             // Makes the waiters subscribe and enter again, on the new servers.
             self.pushes.interrupted();
@@ -496,7 +510,7 @@ impl Cluster {
 }
 
 /// Reads a reply of the server at `from` as a redirection: its code, the slot, and where it leads.
-fn redirected<'a>(reply: &'a Value, from: &HostAndPort) -> Option<(&'a str, u16, Redirected)> {
+fn parse_redirect<'a>(reply: &'a Value, from: &HostAndPort) -> Option<(&'a str, u16, Redirected)> {
     let Value::Error(error) = reply else {
         return None;
     };
@@ -504,13 +518,13 @@ fn redirected<'a>(reply: &'a Value, from: &HostAndPort) -> Option<(&'a str, u16,
     Some((error.code(), slot, target))
 }
 
-fn slots() -> Command {
+fn slots_command() -> Command {
     Command::new("CLUSTER").arg("SLOTS")
 }
 
-/// Returns the key that decides where `command` goes: the lock's name. Scripts without keys have it
-/// for their first argument.
-fn key_of(command: &Command) -> Option<&[u8]> {
+/// Returns the key that decides where `command` goes: the lock's name. Scripts without keys pass it
+/// as their first argument.
+fn routing_key(command: &Command) -> Option<&[u8]> {
     let mut parts = command.parts();
     match parts.next()? {
         b"SET" | b"GET" | b"SPUBLISH" => parts.next(),
@@ -528,9 +542,9 @@ impl fmt::Display for Cluster {
 /// How often the slot of one request may change its owner.
 const MAX_MOVES: u32 = 100;
 
-/// The pauses while a slot is moving.
+/// The first and the longest backoff while a slot is migrating.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
-const LAST_PAUSE: Duration = Duration::from_millis(20);
+const MAX_PAUSE: Duration = Duration::from_millis(20);
 
 /// The shortest interval between refreshes of the slot map after faults.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);

@@ -35,7 +35,7 @@ pub(crate) async fn query_all(
     query_all_reusing(&connections, servers, (login, account), command, is_enough).await
 }
 
-/// As [`query_all`]. It reuses `connections`, one per server, and leaves them open.
+/// Does what [`query_all`] does, but reuses `connections`, one per server, and leaves them open.
 pub(crate) async fn query_all_reusing(
     connections: &[IdleConnection],
     servers: &[Endpoint],
@@ -51,6 +51,7 @@ pub(crate) async fn query_all_reusing(
             Box::pin(connection.request(server, login, account, command)),
         ));
     }
+
     let mut answers = Replies::new();
     let mut grace = Box::pin(tokio::time::sleep(GRACE));
     let mut is_late = false;
@@ -62,19 +63,21 @@ pub(crate) async fn query_all_reusing(
                 false
             }
         });
+
         is_late = is_late || grace.as_mut().poll(context).is_ready();
         let has_answer = answers.iter().any(|(_, answer)| answer.is_ok());
-        match pending.is_empty() || is_enough(&answers) || (is_late && has_answer) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        if pending.is_empty() || is_enough(&answers) || (is_late && has_answer) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
         }
     })
     .await;
+
     answers
 }
 
-/// Returns the fault to report. One that a person can correct is worth more than a refused
-/// connection.
+/// Returns the fault to report. Prefers one that a person can correct to a refused connection.
 pub(crate) fn most_useful_fault(answers: Replies) -> Option<NodeFault> {
     answers
         .into_iter()
@@ -104,6 +107,7 @@ impl IdleConnection {
                 .map(|answer| (open, answer)),
             None => None,
         };
+
         let (open, answer) = match answered {
             // After an error, the login may have ended.
             None | Some((_, Value::Error(_))) => {
@@ -123,6 +127,7 @@ impl IdleConnection {
             }
             Some(answered) => answered,
         };
+
         *self.0.lock() = Some(open);
         match answer {
             Value::Error(error) => Err(refused(error.code(), error.details(), account)),

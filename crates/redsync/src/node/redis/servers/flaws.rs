@@ -1,5 +1,5 @@
-//! What a server's INFO shows that puts locks at risk. A connection's health warnings and `doctor`
-//! both come from here, so they agree on what is grave.
+//! Finds the settings in a server's INFO that put locks at risk. A connection's health warnings and
+//! `doctor` both come from here, so they agree on what is serious.
 
 use std::borrow::Cow;
 
@@ -20,10 +20,12 @@ impl Flaw {
     }
 }
 
+/// Returns a flaw if the server is a replica.
 pub(crate) fn replica(info: &str) -> Option<Flaw> {
     if field(info, "role") != Some("slave") {
         return None;
     }
+
     let primary = clean(
         field(info, "master_host").unwrap_or("another server"),
         SHOWN,
@@ -36,6 +38,7 @@ pub(crate) fn replica(info: &str) -> Option<Flaw> {
     } else {
         "which does not see its locks"
     };
+
     let message = format!("it is a replica of {primary}{port}, {effect}").into();
     Some(Flaw {
         kind: "replica",
@@ -54,10 +57,11 @@ pub(crate) fn risks(info: &str) -> impl Iterator<Item = Flaw> {
 }
 
 fn eviction(info: &str) -> Option<Flaw> {
-    // A provider that hides the limit has one.
+    // If a provider hides the limit, assume that there is one.
     let is_limited = field(info, "maxmemory") != Some("0");
     let policy =
         field(info, "maxmemory_policy").filter(|policy| is_limited && *policy != "noeviction")?;
+
     let policy = clean(policy, SHOWN);
     let message =
         format!("it evicts keys when its memory is full, even locks (maxmemory-policy {policy})");
@@ -68,7 +72,7 @@ fn eviction(info: &str) -> Option<Flaw> {
     })
 }
 
-/// Finds a primary that takes writes although its replicas are out of reach. That is grave under
+/// Finds a primary that accepts writes although its replicas are unreachable. That is serious under
 /// Sentinel.
 pub(crate) fn cut_off(info: &str) -> Option<Flaw> {
     let has_replicas = field(info, "connected_slaves").is_some_and(|number| number != "0");

@@ -15,7 +15,7 @@ use crate::sync::Mutex;
 /// A server's INFO at one moment. Providers and compatible servers leave out any of it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServerInfo {
-    /// A new one for each start of the server. Empty if it is unknown.
+    /// Changes each time the server starts. Empty if it is unknown.
     run_id: String,
     /// How many restarts and promotions of the node's server the client has seen.
     run_number: u64,
@@ -44,7 +44,7 @@ pub(crate) struct ServerInfo {
 }
 
 impl ServerInfo {
-    /// The INFO commands for [`read`](Self::read), in its order.
+    /// Returns the INFO commands for [`read`](Self::read), in its order.
     pub(crate) fn commands() -> [Command; 3] {
         ["server", "replication", "memory"].map(|section| Command::new("INFO").arg(section))
     }
@@ -56,6 +56,7 @@ impl ServerInfo {
         if answers.iter().all(String::is_empty) {
             return None;
         }
+
         let replication_id = field(replication, "master_replid").unwrap_or_default();
         // Zeros mean that there was none.
         let former = field(replication, "master_replid2").unwrap_or_default();
@@ -69,13 +70,13 @@ impl ServerInfo {
             is_cluster: ["redis_mode", "server_mode"]
                 .iter()
                 .any(|mode| field(server, mode) == Some("cluster")),
-            delete_if: DeleteIf::of(server),
+            delete_if: DeleteIf::from_info(server),
             has_lax_scripts: version(server, "redis_version")
                 .is_some_and(|it| it < [6, 0, 17] || ([6, 1, 0]..[6, 2, 7]).contains(&it)),
             has_former_history: former.bytes().any(|digit| digit != b'0'),
             // SAFETY RULE (protocol §10): the uptime is rounded down. The server counts both its
             // start and the time in whole seconds, so its uptime may be up to one second too long.
-            started: uptime_in(server).map(|uptime| {
+            started: parse_uptime(server).map(|uptime| {
                 now.checked_sub(uptime.saturating_sub(Duration::from_secs(1)))
                     .unwrap_or_else(|| earliest(now))
             }),
@@ -86,8 +87,8 @@ impl ServerInfo {
         })
     }
 
-    /// The command for [`with_command_stats`](Self::with_command_stats). Send it after the others,
-    /// so that its reply counts every call that has changed the replication id.
+    /// Returns the command for [`with_command_stats`](Self::with_command_stats). Send it after the
+    /// others, so that its reply counts every call that has changed the replication id.
     pub(crate) fn command_stats() -> Command {
         Command::new("INFO").arg("commandstats")
     }
@@ -115,6 +116,7 @@ impl ServerInfo {
             _ => self.run_id == earlier.run_id,
         };
         self.run_number = earlier.run_number + u64::from(!is_same_run || is_promoted);
+
         if !is_same_run {
             // A server that restarted here began after it was last alive. One that claims to be
             // older is another server, or its clock was set ahead and its uptime is wrong.
@@ -133,8 +135,8 @@ impl ServerInfo {
         self
     }
 
-    /// True if the server may have been demoted and promoted again since the `earlier` INFO of the
-    /// same run.
+    /// Returns true if the server may have been demoted and promoted again since the `earlier` INFO
+    /// of the same run.
     ///
     /// A primary also takes a new replication id when it creates or frees its replication backlog,
     /// as it does for `redis-cli --rdb`. It keeps all leases then.
@@ -165,6 +167,7 @@ impl ServerInfo {
         let Some(started) = self.started else {
             return Uptime::Unknown;
         };
+
         // A replica grants nothing, so a grant means that it was promoted a moment ago.
         let since = if self.is_replica {
             now
@@ -174,7 +177,7 @@ impl ServerInfo {
         Uptime::AtLeast(now.saturating_duration_since(since))
     }
 
-    /// `None` if the server does not tell its uptime.
+    /// Returns the server's present run, or `None` if it does not report its uptime.
     pub(crate) fn run(&self, now: Instant) -> Option<ServerRun> {
         let Uptime::AtLeast(uptime) = self.uptime(now) else {
             return None;
@@ -185,7 +188,8 @@ impl ServerInfo {
         })
     }
 
-    /// True if the server shows all that a Redis or Valkey shows of its identity.
+    /// Returns true if the server reports its run id, replication id and uptime, as Redis and
+    /// Valkey do.
     pub(crate) const fn is_complete(&self) -> bool {
         !self.run_id.is_empty() && !self.replication_id.is_empty() && self.started.is_some()
     }
@@ -201,8 +205,9 @@ impl ServerInfo {
     /// Adds the warning that matters only under Sentinel. A cluster stops a primary that is cut off
     /// by itself, and a provider's settings are not the user's to change.
     pub(crate) fn warn_under_sentinel(&mut self) {
-        self.health_warnings
-            .extend(self.grants_when_cut_off.then(|| flaws::CUT_OFF.in_words()));
+        if self.grants_when_cut_off {
+            self.health_warnings.push(flaws::CUT_OFF.in_words());
+        }
     }
 
     /// Adds the warning that the client has not checked the server's certificate.
@@ -224,7 +229,7 @@ struct CommandCounts {
 }
 
 impl CommandCounts {
-    /// `None` if the counts are hidden. True ones include the client's own calls of `INFO`.
+    /// Returns `None` if the counts are hidden. Real counts include the client's own `INFO` calls.
     fn parse(stats: &str) -> Option<Self> {
         let line = |command: &str| field(stats, &format!("cmdstat_{command}"));
         let calls = |command: &str| match line(command) {
@@ -258,7 +263,7 @@ pub(crate) enum DeleteIf {
 }
 
 impl DeleteIf {
-    fn of(server: &str) -> Option<Self> {
+    fn from_info(server: &str) -> Option<Self> {
         match version(server, "valkey_version") {
             Some(valkey) => (valkey >= [9, 0, 0]).then_some(Self::Delifeq),
             None => (version(server, "redis_version")? >= [8, 4, 0]).then_some(Self::Delex),
@@ -286,12 +291,14 @@ impl ServerHistory {
     pub(crate) fn record(&self, server_info: Option<ServerInfo>) -> Option<Arc<ServerInfo>> {
         let now = Instant::now();
         let mut history = self.0.lock();
+
         history.last = server_info.map(|server_info| {
             Arc::new(match &history.known {
                 Some((earlier, alive)) => server_info.after(earlier, *alive, now),
                 None => server_info,
             })
         });
+
         if let Some(server_info) = &history.last {
             history.known = Some((Arc::clone(server_info), now));
         }
@@ -300,11 +307,12 @@ impl ServerHistory {
 
     /// Records a further INFO on the same connection. The connection's health warnings are kept.
     pub(crate) fn record_again(&self, mut server_info: ServerInfo) -> Arc<ServerInfo> {
-        self.last().inspect(|last| {
+        if let Some(last) = self.last() {
             server_info
                 .health_warnings
-                .clone_from(&last.health_warnings)
-        });
+                .clone_from(&last.health_warnings);
+        }
+
         self.record(Some(server_info)).unwrap_or_default()
     }
 
@@ -327,26 +335,26 @@ pub(crate) fn no_store(server: &str) -> Option<NodeFault> {
     let mode = ["redis_mode", "server_mode"]
         .iter()
         .find_map(|mode| field(server, mode));
-    (mode == Some("sentinel")).then(|| {
-        NodeFault::unreachable(
-            "this is a Sentinel, which keeps no locks; write redis+sentinel://HOST:PORT/NAME, with the NAME from SENTINEL masters",
-        )
-        .with_remedy(Remedy::Node)
-    })
+    if mode != Some("sentinel") {
+        return None;
+    }
+
+    let message = "this is a Sentinel, which keeps no locks; write redis+sentinel://HOST:PORT/NAME, with the NAME from SENTINEL masters";
+    Some(NodeFault::unreachable(message).with_remedy(Remedy::Node))
 }
 
 /// Returns the uptime in an answer to INFO. `None` if there is none, or if it cannot be true.
 ///
 /// SAFETY RULE (protocol §10): some providers show the time since 1970 there. Their restarted
 /// server would seem old enough to vote.
-pub(crate) fn uptime_in(server: &str) -> Option<Duration> {
+pub(crate) fn parse_uptime(server: &str) -> Option<Duration> {
     const THIRTY_YEARS: u64 = 30 * 365 * 24 * 3_600;
     let seconds = field(server, "uptime_in_seconds")?.parse().ok()?;
     (seconds < THIRTY_YEARS).then(|| Duration::from_secs(seconds))
 }
 
-/// Two readings of one server's start differ by less: it counts in whole seconds, and its reply
-/// takes time.
+/// Two readings of one server's start time differ by less than this: the server counts in whole
+/// seconds, and its reply takes time.
 const SAME_START: Duration = Duration::from_secs(3);
 
 /// Returns the earliest instant that this machine can represent, for a server that has been up for
@@ -379,7 +387,7 @@ pub(crate) fn version(info: &str, name: &str) -> Option<[u32; 3]> {
     ])
 }
 
-/// True if a replica refuses writes, by its answer to INFO.
+/// Returns true if a replica refuses writes, according to its INFO.
 pub(crate) fn is_read_only(replication: &str) -> bool {
     field(replication, "slave_read_only") == Some("1")
 }

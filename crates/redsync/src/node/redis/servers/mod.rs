@@ -1,8 +1,8 @@
 //! Which server is behind a node, and whether it may have lost leases.
 //!
-//! `info` detects restarts. `sentinel` and `cluster` find the primary, by
-//! way of `discovery`. `replicas` waits for replication. `shards` detects a proxy that hides
-//! several servers. `flaws` finds settings that put locks at risk.
+//! `info` detects restarts. `sentinel` and `cluster` find the primary through `discovery`, and
+//! `slots` maps keys to cluster members. `replicas` waits for replication. `shards` detects a proxy
+//! that hides several servers. `flaws` finds settings that put locks at risk.
 
 pub(crate) mod cluster;
 pub(crate) mod discovery;

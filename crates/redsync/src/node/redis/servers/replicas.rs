@@ -1,8 +1,8 @@
 //! Leases that count only once replicas have them: `?replicas=N`.
 //!
-//! `WAIT` tells how many replicas have the last write of its own connection, and blocks that
-//! connection. So it has a connection of its own, which first writes a small key. Replication is
-//! one ordered stream, so replicas that have this key have every lease that was granted before.
+//! `WAIT` reports how many replicas have received the last write of its own connection, and blocks
+//! that connection. So it has a connection of its own, which first writes a small key. Replication
+//! is one ordered stream, so replicas that have this key have every lease that was granted before.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,8 +34,8 @@ impl Replicas {
 
     /// Waits until enough replicas have the lease that the server has just granted.
     ///
-    /// SAFETY RULE (protocol §10): the number of replicas is configured, and never that of the
-    /// connected ones.
+    /// SAFETY RULE (protocol §10): the required number of replicas comes from the configuration,
+    /// never from how many are connected.
     ///
     /// # Errors
     ///
@@ -49,6 +49,7 @@ impl Replicas {
         let (Some(live), Some(key)) = (live, key) else {
             return Err(NodeFault::disconnected("the connection broke"));
         };
+
         let server_info = primary.known_info();
         let run_id = server_info
             .as_ref()
@@ -60,13 +61,18 @@ impl Replicas {
                 _ => Err(NodeFault::disconnected("the connection broke")),
             }
         };
-        let confirmed = self.rounds.next(count).await.map_err(|fault| {
-            if fault.code() == Some(TAKEN_OVER) {
-                // Either connection may be the one that still leads to the former server.
-                primary.shared.replace(&live, Some(&fault));
+
+        let confirmed = match self.rounds.next(count).await {
+            Ok(confirmed) => confirmed,
+            Err(fault) => {
+                if fault.code() == Some(TAKEN_OVER) {
+                    // Either connection may be the one that still leads to the former server.
+                    primary.shared.replace(&live, Some(&fault));
+                }
+                return Err(fault.perhaps_applied());
             }
-            fault.perhaps_applied()
-        })?;
+        };
+
         let needed = self.needed;
         if confirmed >= needed {
             return Ok(());
@@ -86,10 +92,12 @@ impl Replicas {
         let wait = Command::new("WAIT")
             .number(self.needed.into())
             .number(WAIT_TIMEOUT.as_millis() as u64);
+
         // The server executes them in this order.
         let (written, replicas) =
             tokio::join!(biased; self.link.execute(write), self.link.execute(wait));
         written?;
+
         // The address may lead to another server by now.
         if self
             .link
@@ -102,6 +110,7 @@ impl Replicas {
                 "another server has just taken over",
             ));
         }
+
         match replicas? {
             Reply::Int(replicas) => Ok(u32::try_from(replicas).unwrap_or_default()),
             reply => Err(unexpected("WAIT", &reply)),
@@ -120,7 +129,7 @@ struct Rounds {
 #[derive(Clone, Copy, Default)]
 struct Round {
     /// The number of the last caller that this round serves.
-    upto: u64,
+    last_caller: u64,
     /// How many replicas had their leases.
     replicas: u32,
 }
@@ -134,13 +143,14 @@ impl Rounds {
     ) -> Result<u32, NodeFault> {
         let number = self.callers.fetch_add(1, Ordering::Relaxed) + 1;
         let mut last = self.last.lock().await;
-        if last.upto < number {
-            let upto = self.callers.load(Ordering::Relaxed);
+        if last.last_caller < number {
+            let last_caller = self.callers.load(Ordering::Relaxed);
             *last = Round {
-                upto,
+                last_caller,
                 replicas: count.await?,
             };
         }
+
         Ok(last.replicas)
     }
 }
@@ -150,5 +160,5 @@ const TAKEN_OVER: &str = "FAILOVER";
 /// How long the key for `WAIT` lasts, in milliseconds.
 const KEY_EXPIRY: u64 = 100;
 
-/// The time-out of `WAIT`. Meanwhile, other leases wait for the next round.
+/// The timeout of `WAIT`. Meanwhile, other leases wait for the next round.
 const WAIT_TIMEOUT: Duration = Duration::from_millis(250);

@@ -27,7 +27,7 @@ use crate::node::redis::wire::Value;
 use crate::node::{NodeFault, Remedy};
 use crate::protocol::{Instant, Quorum};
 
-/// A primary, by the name that its sentinels have for it.
+/// A primary, identified by the name under which its sentinels watch it.
 #[derive(Clone)]
 pub(crate) struct SentinelPrimary {
     pub(crate) sentinels: Vec<Endpoint>,
@@ -55,18 +55,20 @@ impl SentinelPrimary {
             .map(|_| IdleConnection::default())
             .collect();
         let answers = self.query(&connections).await;
+
         match most_named(&answers) {
             Some((Some((host, port)), _)) => {
                 let server = self.sentinels[0].at(host.clone(), port).map_err(|error| {
                     NodeFault::unreachable(format!("the sentinels name {host:?}: {error}"))
                 })?;
+
                 let named = Some((host, port));
                 let is_agreed = self.decided(&answers).as_ref() == Some(&named);
                 let status = Status {
                     asked,
                     named: asked,
                     agreed: if is_agreed { asked } else { Instant::default() },
-                    answering: votes_for(&named, &answers),
+                    answering: count_votes(&named, &answers),
                     is_awaited: true,
                     is_replaced: false,
                 };
@@ -85,7 +87,7 @@ impl SentinelPrimary {
                 );
                 Err(NodeFault::unreachable(message).with_remedy(Remedy::Node))
             }
-            None => Err(silent(answers)),
+            None => Err(no_answer_fault(answers)),
         }
     }
 
@@ -103,11 +105,13 @@ impl SentinelPrimary {
         };
         let others_are_silent = async {
             _ = so_far
-                .wait_for(|answers| named(answers).any(|named| named.is_some()))
+                .wait_for(|answers| named_servers(answers).any(|named| named.is_some()))
                 .await;
             sleep(REPLY_TIMEOUT).await;
         };
-        let (login, command) = ((&self.login, &self.account), self.command());
+
+        let login = (&self.login, &self.account);
+        let command = self.command();
         tokio::select! {
             biased;
             answers = query_all_reusing(connections, &self.sentinels, login, &command, is_decided) => answers,
@@ -147,7 +151,7 @@ struct Status {
     asked: Instant,
     /// When the last poll began in which the sentinels named this server.
     named: Instant,
-    /// The same, if more than half of all sentinels have answered so.
+    /// When the last poll began in which more than half of all sentinels named this server.
     agreed: Instant,
     /// How many sentinels named this server in the last complete poll. Requests do not wait for
     /// more replies than that.
@@ -172,18 +176,17 @@ impl Sentinels {
             if since < POLL_INTERVAL {
                 return false;
             }
+
             // After an idle period, requests wait for the sentinels again, even if the last poll
             // had no reply.
-            *status = Status {
-                asked: now,
-                is_awaited: status.is_awaited || since >= FRESH,
-                ..*status
-            };
+            status.asked = now;
+            status.is_awaited |= since >= FRESH;
             true
         });
         if !is_due {
             return;
         }
+
         let sentinels = Arc::clone(self);
         runtime.spawn(async move {
             if sentinels.poll(now).await == Verdict::Another {
@@ -205,12 +208,14 @@ impl Sentinels {
         let is_replaced = |answers: &Replies| {
             let named = self.watched.decided(answers).flatten();
             self.record_agreement(asked, answers);
-            let votes = votes_for(&self.server, answers);
-            if named == self.server || votes >= answering && self.judge(answers) == Verdict::This {
+            let votes = count_votes(&self.server, answers);
+            if named == self.server || (votes >= answering && self.judge(answers) == Verdict::This)
+            {
                 self.record(asked, Verdict::This);
             }
             named.is_some() && named != self.server
         };
+
         let command = self.watched.command();
         let answers = query_all_reusing(
             &self.connections,
@@ -219,10 +224,11 @@ impl Sentinels {
             &command,
             is_replaced,
         );
+
         let verdict = match timeout(POLL_INTERVAL, answers).await {
             Ok(answers) => {
                 self.record_agreement(asked, &answers);
-                let votes = votes_for(&self.server, &answers);
+                let votes = count_votes(&self.server, &answers);
                 // If none named this server, the next poll must not be decided by its first reply.
                 self.status.send_modify(|status| {
                     status.answering = if votes > 0 { votes } else { usize::MAX }
@@ -231,6 +237,7 @@ impl Sentinels {
             }
             Err(_) => Verdict::Nothing,
         };
+
         self.record(asked, verdict);
         verdict
     }
@@ -247,7 +254,7 @@ impl Sentinels {
             Some((named, _)) if named == self.server => Verdict::This,
             // They do not know the primary.
             Some((None, _)) | None => Verdict::Nothing,
-            Some((_, votes)) if votes == votes_for(&self.server, answers) => Verdict::Nothing,
+            Some((_, votes)) if votes == count_votes(&self.server, answers) => Verdict::Nothing,
             Some(_) => Verdict::Another,
         }
     }
@@ -255,11 +262,8 @@ impl Sentinels {
     fn record(&self, asked: Instant, verdict: Verdict) {
         self.status.send_modify(|status| match verdict {
             Verdict::This => {
-                *status = Status {
-                    named: status.named.max(asked),
-                    is_awaited: true,
-                    ..*status
-                };
+                status.named = status.named.max(asked);
+                status.is_awaited = true;
             }
             Verdict::Another => status.is_replaced = true,
             Verdict::Nothing => status.is_awaited = false,
@@ -276,15 +280,18 @@ impl Sentinels {
         self.wait_for_verdict(RECENT).await
     }
 
-    /// As [`confirm`](Self::confirm), but before a request, so that its reply need not wait.
+    /// Does what [`confirm`](Self::confirm) does, but before a request, so that its reply need not
+    /// wait.
     pub(crate) async fn prepare(&self) -> Result<(), NodeFault> {
         self.wait_for_verdict(FRESH).await
     }
 
-    /// True if [`poll_if_due`](Self::poll_if_due) and [`prepare`](Self::prepare) would wait for
-    /// them.
+    /// Returns true if [`poll_if_due`](Self::poll_if_due) and [`prepare`](Self::prepare) would wait
+    /// for the sentinels.
     pub(crate) fn is_awaited(&self) -> bool {
-        let (now, status) = (SystemClock.now(), *self.status.borrow());
+        let now = SystemClock.now();
+        let status = *self.status.borrow();
+
         let is_awaited = status.is_awaited || now.saturating_since(status.asked) >= FRESH;
         is_awaited && now.saturating_since(status.named) >= FRESH
     }
@@ -294,20 +301,19 @@ impl Sentinels {
         self.status.borrow().agreed - LEFT_WITHIN.saturating_sub(RECENT)
     }
 
-    /// As [`last_sight`](Self::last_sight), if most sentinels have named the server lately. Their
-    /// silence does not count here.
+    /// Returns [`last_sight`](Self::last_sight), if most sentinels have named the server lately.
+    /// Their silence does not count here.
     pub(crate) fn recent_sight(&self) -> Option<Instant> {
-        Some(self.last_sight())
-            .filter(|seen| SystemClock.now().saturating_since(*seen) < LEFT_WITHIN)
+        let seen = self.last_sight();
+        (SystemClock.now().saturating_since(seen) < LEFT_WITHIN).then_some(seen)
     }
 
-    async fn wait_for_verdict(&self, at_most_old: Duration) -> Result<(), NodeFault> {
+    async fn wait_for_verdict(&self, max_age: Duration) -> Result<(), NodeFault> {
         let now = SystemClock.now();
         let is_settled = |status: &Status| {
-            status.is_replaced
-                || !status.is_awaited
-                || now.saturating_since(status.named) < at_most_old
+            status.is_replaced || !status.is_awaited || now.saturating_since(status.named) < max_age
         };
+
         let mut status = *self.status.borrow();
         if !is_settled(&status) {
             let mut changes = self.status.subscribe();
@@ -317,12 +323,13 @@ impl Sentinels {
                 _ => self.record(now, Verdict::Nothing),
             }
         }
-        match status.is_replaced {
-            true => Err(NodeFault::disconnected(
+
+        if status.is_replaced {
+            return Err(NodeFault::disconnected(
                 "the sentinels name another primary by now",
-            )),
-            false => Ok(()),
+            ));
         }
+        Ok(())
     }
 }
 
@@ -356,23 +363,25 @@ pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_millis(200);
 /// Returns the answer that most sentinels gave, and their number. Any address wins over "unknown",
 /// because a sentinel may have lost its configuration.
 fn most_named(answers: &Replies) -> Option<(Named, usize)> {
-    let counted = named(answers).map(|answer| (votes_for(&answer, answers), answer));
+    let counted = named_servers(answers).map(|answer| (count_votes(&answer, answers), answer));
     let (votes, most) = counted.max_by_key(|(votes, answer)| (answer.is_some(), *votes))?;
     Some((most, votes))
 }
 
-fn votes_for(server: &Named, answers: &Replies) -> usize {
-    named(answers).filter(|answer| answer == server).count()
+fn count_votes(server: &Named, answers: &Replies) -> usize {
+    named_servers(answers)
+        .filter(|answer| answer == server)
+        .count()
 }
 
-fn named(answers: &Replies) -> impl Iterator<Item = Named> {
+fn named_servers(answers: &Replies) -> impl Iterator<Item = Named> {
     answers
         .iter()
-        .filter_map(|(_, answer)| address(answer.as_ref().ok()?))
+        .filter_map(|(_, answer)| parse_address(answer.as_ref().ok()?))
 }
 
 /// Reads a sentinel's answer: host and port, or nil. `None` if it is neither.
-fn address(answer: &Value) -> Option<Named> {
+fn parse_address(answer: &Value) -> Option<Named> {
     match answer {
         Value::Nil => Some(None),
         Value::Array(parts) => match parts.as_slice() {
@@ -387,10 +396,11 @@ fn address(answer: &Value) -> Option<Named> {
 }
 
 /// Returns the fault for a query in which no sentinel gave an address.
-fn silent(answers: Replies) -> NodeFault {
+fn no_answer_fault(answers: Replies) -> NodeFault {
     let Some(fault) = most_useful_fault(answers) else {
         return NodeFault::unreachable("no sentinel gave an address");
     };
+
     let hint = match fault.remedy() {
         Some(Remedy::Access) => "; their login is ?sentinel_user=USER&sentinel_password=PASSWORD",
         _ => "",

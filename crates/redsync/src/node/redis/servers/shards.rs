@@ -13,7 +13,7 @@ use crate::node::redis::scripts::RUN_ID;
 use crate::node::redis::servers::slots::has_moved;
 use crate::node::redis::wire::Value;
 
-/// What the replies to the [`questions`] show.
+/// What the replies to the [`probe_commands`] show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shards {
     /// Nothing points to a second server.
@@ -23,11 +23,11 @@ pub(crate) enum Shards {
     Unsettled,
 }
 
-/// The scripts to send, in this order. The first and the last have the marker for their key.
+/// Returns the scripts to send, in order. The first and the last use the marker as their key.
 ///
 /// A named user gets only keys that match the manual's ACL pattern, because each refusal fills the
 /// ACL log. Otherwise every other key has no such prefix, which a proxy might take for a hash tag.
-pub(crate) fn questions(account: &Account) -> impl Iterator<Item = Command> {
+pub(crate) fn probe_commands(account: &Account) -> impl Iterator<Item = Command> {
     let is_named = account.acl_user() != "default";
     let random = (0..KEYS).map(move |number| {
         // Long, because some proxies hash similar keys to the same shard.
@@ -38,6 +38,7 @@ pub(crate) fn questions(account: &Account) -> impl Iterator<Item = Command> {
             word
         }
     });
+
     let keys = iter::once(MARKER.to_owned())
         .chain(random)
         .chain([MARKER.to_owned()]);
@@ -45,20 +46,22 @@ pub(crate) fn questions(account: &Account) -> impl Iterator<Item = Command> {
 }
 
 impl Shards {
-    pub(crate) fn shown_by(replies: &[Value]) -> Self {
+    pub(crate) fn from_replies(replies: &[Value]) -> Self {
         let [marked, others @ .., again] = replies else {
             return Self::Unsettled;
         };
-        let others: Vec<_> = others
+
+        let others: Vec<_> = others.iter().filter(|reply| !is_key_error(reply)).collect();
+        let runs: Vec<_> = others
             .iter()
-            .filter(|reply| !is_about_the_key(reply))
+            .filter_map(|reply| parse_run_id(reply))
             .collect();
-        let runs: Vec<_> = others.iter().filter_map(|reply| run_in(reply)).collect();
-        match run_in(marked) {
-            None if is_about_the_key(marked) => Self::One,
-            run if run.is_none() || run != run_in(again) => Self::Unsettled,
+
+        match parse_run_id(marked) {
+            None if is_key_error(marked) => Self::One,
+            run if run.is_none() || run != parse_run_id(again) => Self::Unsettled,
             run if runs.iter().any(|other| Some(*other) != run) => Self::Several,
-            // If all fail, the server refuses such keys in words of its own.
+            // If all of them fail, the server refuses such keys with an error of its own.
             _ if runs.is_empty() || runs.len() == others.len() => Self::One,
             _ => Self::Unsettled,
         }
@@ -69,16 +72,16 @@ impl Shards {
 pub(crate) fn first_failure(replies: Vec<Value>) -> Option<Value> {
     replies
         .into_iter()
-        .find(|reply| matches!(reply, Value::Error(_)) && !is_about_the_key(reply))
+        .find(|reply| matches!(reply, Value::Error(_)) && !is_key_error(reply))
 }
 
-fn run_in(reply: &Value) -> Option<&[u8]> {
+fn parse_run_id(reply: &Value) -> Option<&[u8]> {
     let Value::Text(run) = reply else { return None };
     Some(run)
 }
 
-/// True if the user may not use the key, or if a member of a cluster does not keep it.
-fn is_about_the_key(reply: &Value) -> bool {
+/// Returns true if the user may not use the key, or if a cluster member does not serve it.
+fn is_key_error(reply: &Value) -> bool {
     has_moved(reply)
         || matches!(reply, Value::Error(error) if ["NOPERM", "CLUSTERDOWN"].contains(&error.code()))
 }
@@ -93,15 +96,18 @@ mod tests {
 
     /// A lower-case word is a run id, and any other an error.
     fn replies(words: &str) -> Vec<Value> {
-        let reply = |word: &str| match word == word.to_lowercase() {
-            true => Value::Text(word.into()),
-            false => Value::Error(ErrorReply::new(word)),
+        let reply = |word: &str| {
+            if word == word.to_lowercase() {
+                Value::Text(word.into())
+            } else {
+                Value::Error(ErrorReply::new(word))
+            }
         };
         words.split(' ').map(reply).collect()
     }
 
-    fn shown_by(words: &str) -> Shards {
-        Shards::shown_by(&replies(words))
+    fn from_replies(words: &str) -> Shards {
+        Shards::from_replies(&replies(words))
     }
 
     #[test]
@@ -116,7 +122,10 @@ mod tests {
 
     #[test]
     fn only_another_run_id_while_the_marker_s_server_stays_shows_shards() {
-        assert_eq!(["a a b a", "a ERR b a"].map(shown_by), [Shards::Several; 2]);
+        assert_eq!(
+            ["a a b a", "a ERR b a"].map(from_replies),
+            [Shards::Several; 2]
+        );
         assert_eq!(
             [
                 "a a a a",
@@ -124,11 +133,11 @@ mod tests {
                 "a ERR ERR a",
                 "MOVED a MOVED MOVED"
             ]
-            .map(shown_by),
+            .map(from_replies),
             [Shards::One; 4]
         );
         assert_eq!(
-            ["a a b b", "a ERR a a", "BUSY a a a"].map(shown_by),
+            ["a a b b", "a ERR a a", "BUSY a a a"].map(from_replies),
             [Shards::Unsettled; 3]
         );
     }

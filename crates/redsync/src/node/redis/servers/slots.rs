@@ -1,4 +1,5 @@
-//! The slots of a cluster, and which server keeps them.
+//! The slots of a cluster, and which server keeps them. A key's slot is the CRC16 of its hash tag,
+//! or of the whole key, modulo 16,384. [`SlotMap`] is the parsed reply to `CLUSTER SLOTS`.
 //!
 //! Source: Redis Cluster specification, "Key distribution model" and "Hash tags".
 
@@ -19,6 +20,7 @@ pub(crate) fn hashed(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|byte| *byte == b'{') else {
         return key;
     };
+
     let rest = &key[open + 1..];
     match rest.iter().position(|byte| *byte == b'}') {
         None | Some(0) => key,
@@ -27,7 +29,8 @@ pub(crate) fn hashed(key: &[u8]) -> &[u8] {
 }
 
 /// Returns a hash tag for `slot`: any key that contains it in braces is in that slot.
-pub(crate) fn tag_of(slot: u16) -> String {
+pub(crate) fn slot_tag(slot: u16) -> String {
+    // For each slot, the smallest number whose decimal digits hash to it.
     static NUMBERS: LazyLock<Box<[u32]>> = LazyLock::new(|| {
         let mut numbers = vec![u32::MAX; usize::from(SLOTS)].into_boxed_slice();
         let mut left = numbers.len();
@@ -43,11 +46,12 @@ pub(crate) fn tag_of(slot: u16) -> String {
         }
         numbers
     });
+
     NUMBERS[usize::from(slot % SLOTS)].to_string()
 }
 
 /// CRC16 of the XMODEM protocol, with the polynomial x¹⁶ + x¹² + x⁵ + 1. It divides a byte at a
-/// time, because [`tag_of`] hashes some 100,000 keys within the time-out of a connection.
+/// time, because [`slot_tag`] hashes some 100,000 keys within a connection's timeout.
 fn crc16(bytes: &[u8]) -> u16 {
     bytes.iter().fold(0, |crc, byte| {
         let top = (crc >> 8) ^ u16::from(*byte);
@@ -83,6 +87,7 @@ impl SlotMap {
         let Value::Array(ranges) = answer else {
             return None;
         };
+
         let mut map = Self::default();
         for range in ranges {
             let Value::Array(parts) = range else {
@@ -92,10 +97,10 @@ impl SlotMap {
             else {
                 return None;
             };
-            let primary = member(primary, asked)?;
-            for member in std::iter::once(primary.clone())
-                .chain(replicas.iter().filter_map(|part| member(part, asked)))
-            {
+
+            let primary = parse_member(primary, asked)?;
+            let replicas = replicas.iter().filter_map(|part| parse_member(part, asked));
+            for member in std::iter::once(primary.clone()).chain(replicas) {
                 if !map.members.contains(&member) {
                     map.members.push(member);
                 }
@@ -106,17 +111,18 @@ impl SlotMap {
                 primary,
             ));
         }
+
         (!map.ranges.is_empty()).then_some(map)
     }
 
-    /// True if the cluster shows the ids of its primaries. No id has a colon.
+    /// Returns true if the cluster shows the ids of its primaries. No id contains a colon.
     pub(crate) fn has_ids(&self) -> bool {
         self.ranges
             .iter()
             .all(|(_, _, primary)| !primary.id.contains(':'))
     }
 
-    /// True if the server at `address` keeps any slots.
+    /// Returns true if the server at `address` keeps any slots.
     pub(crate) fn has_primary(&self, address: &HostAndPort) -> bool {
         self.ranges
             .iter()
@@ -147,13 +153,14 @@ const UNNAMED: &str = "?";
 
 /// Reads `{host, port, id, {"ip": address, …}}`. Without a host, or without any address, the server
 /// is reached by the host that was `asked`.
-fn member(value: &Value, asked: &str) -> Option<Member> {
+fn parse_member(value: &Value, asked: &str) -> Option<Member> {
     let Value::Array(parts) = value else {
         return None;
     };
     let [host, Value::Int(port), more @ ..] = parts.as_slice() else {
         return None;
     };
+
     let host = match host {
         Value::Text(host) if host == UNNAMED.as_bytes() => {
             more.get(1).and_then(|more| value_of(more, "ip"))
@@ -165,6 +172,7 @@ fn member(value: &Value, asked: &str) -> Option<Member> {
         Some(host) => String::from_utf8(host.clone()).ok()?,
         None => asked.to_owned(),
     };
+
     let id = match more.first() {
         Some(Value::Text(id)) if !id.is_empty() => String::from_utf8(id.clone()).ok()?,
         _ => format!("{host}:{port}"),
@@ -180,6 +188,7 @@ pub(crate) fn value_of<'a>(reply: &'a Value, name: &str) -> Option<&'a Vec<u8>> 
     let Value::Array(parts) = reply else {
         return None;
     };
+
     let is_named = |found: &Value| matches!(found, Value::Text(found) if found == name.as_bytes());
     match parts.chunks_exact(2).find(|pair| is_named(&pair[0]))? {
         [_, Value::Text(text)] => Some(text),
@@ -187,7 +196,7 @@ pub(crate) fn value_of<'a>(reply: &'a Value, name: &str) -> Option<&'a Vec<u8>> 
     }
 }
 
-/// True if a key of this server is now on another one.
+/// Returns true if the reply redirects the request to another server.
 pub(crate) fn has_moved(reply: &Value) -> bool {
     matches!(reply, Value::Error(error) if ["MOVED", "ASK"].contains(&error.code()))
 }
@@ -206,6 +215,7 @@ pub(crate) fn redirection(details: &str, asked: &str) -> Option<(u16, Redirected
     let (slot, address) = details.split_once(' ')?;
     let (host, port) = address.trim_end().rsplit_once(':')?;
     let port = port.parse().ok()?;
+
     let to = match host {
         UNNAMED => Redirected::Unnamed(port),
         "" => Redirected::To((asked.to_owned(), port)),
@@ -240,7 +250,10 @@ mod tests {
     #[test]
     fn each_slot_has_a_tag() {
         for slot in 0..SLOTS {
-            assert_eq!(slot_of(format!("{{{}}}:x", tag_of(slot)).as_bytes()), slot);
+            assert_eq!(
+                slot_of(format!("{{{}}}:x", slot_tag(slot)).as_bytes()),
+                slot
+            );
         }
     }
 
@@ -324,7 +337,7 @@ mod tests {
         let text = |text: &str| Value::Text(text.into());
         let host = |host, more| {
             let server = Value::Array(vec![host, Value::Int(6381), text("id"), more]);
-            member(&server, "asked").unwrap().address.0
+            parse_member(&server, "asked").unwrap().address.0
         };
         let flat = || Value::Array(vec![text("ip"), text("10.0.0.1")]);
         assert_eq!(host(text("?"), flat()), "10.0.0.1");
