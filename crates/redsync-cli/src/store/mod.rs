@@ -12,3 +12,4 @@ pub(crate) mod password_files;
 pub(crate) mod prefix;
 pub(crate) mod risks;
 pub(crate) mod settings;
+mod settings_lookup;
