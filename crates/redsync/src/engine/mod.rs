@@ -17,7 +17,8 @@
 //! # Renewal
 //!
 //! 1. A task of the [`renewer`] wakes at the earliest deadline of all guards.
-//! 2. [`renew`] reports each guard whose validity has ended, and starts each renewal that is due.
+//! 2. [`renew`] decides which renewals are due, and [`loss`] reports each guard whose validity has
+//!    ended.
 //! 3. [`extend`] sends it through [`broadcast`]. The replies move the guard's validity in
 //!    [`state`].
 //!
@@ -52,6 +53,7 @@ pub(crate) mod connect;
 pub(crate) mod ending;
 pub(crate) mod extend;
 pub(crate) mod fence;
+mod loss;
 pub(crate) mod node_clocks;
 mod overload;
 pub(crate) mod queue;

@@ -19,7 +19,8 @@ use tokio::sync::Notify;
 use tracing::instrument::WithSubscriber;
 
 use crate::clock::{Clock, timeout_at};
-use crate::engine::renew::{Due, PendingLoss};
+use crate::engine::loss::PendingLoss;
+use crate::engine::renew::Due;
 use crate::engine::state::TokenState;
 use crate::events;
 use crate::protocol::Instant;

@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use crate::clock::timeout_at;
 use crate::engine::Engine;
+use crate::engine::loss::LossWakers;
 use crate::engine::overload::QueueVisit;
-use crate::engine::renew::{LossWakers, RenewalState};
+use crate::engine::renew::RenewalState;
 use crate::engine::renewer::Deadline;
 use crate::engine::waiters::Waiters;
 use crate::error::{Error, NodeError};

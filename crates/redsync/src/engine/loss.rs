@@ -1,0 +1,161 @@
+//! Reports the loss of a guard (protocol §8).
+//!
+//! Tasks that wait for the loss register their wakers here, and check the guard again whenever they
+//! are woken. A [`PendingLoss`] records the event and calls the program's `on_lost`. The error of
+//! the last extension is kept as the cause.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::task::Waker;
+
+use crate::engine::state::TokenState;
+use crate::error::{Error, Lost};
+use crate::events::{self, LossReason};
+use crate::protocol::leases::Standing;
+
+/// A lost guard that is not reported yet. Dropping this reports it, so the report survives the end
+/// of a runtime.
+pub(crate) struct PendingLoss(pub(crate) Arc<TokenState>);
+
+impl Drop for PendingLoss {
+    fn drop(&mut self) {
+        self.0.report_end();
+    }
+}
+
+impl TokenState {
+    /// Reports the end of the guard. This may run the program's `on_lost` and its tracing
+    /// subscriber.
+    pub(crate) fn report_end(&self) {
+        let reported = catch_unwind(AssertUnwindSafe(|| match self.standing() {
+            Standing::Lost => {
+                let lost = self.lost();
+                events::lost(
+                    lost.name(),
+                    self.reason_for(&lost),
+                    lost.cause(),
+                    self.held_for(),
+                );
+                events::held(|| self.held_for());
+                if let Some(hook) = &self.config.options().on_lost {
+                    hook.call(&lost);
+                }
+            }
+            // The caller released it at the last moment.
+            Standing::Held | Standing::Released => events::held(|| self.held_for()),
+        }));
+        // If a subscriber of the program panics, there is nothing left to report.
+        drop(reported);
+    }
+
+    /// Returns why the guard was lost, for logs and metrics.
+    pub(crate) fn reason_for(&self, lost: &Lost) -> LossReason {
+        let options = self.config.options();
+        let inner = self.lock();
+        let end = inner.leases.valid_until().unwrap_or_default();
+
+        match lost.cause() {
+            Some(Error::Taken { .. } | Error::AlreadyExpired { .. }) => LossReason::Gone,
+            Some(Error::NoQuorum { .. }) => LossReason::NoQuorum,
+            _ if !options.renew => LossReason::RenewalOff,
+            _ if self.capped_expiry(&inner, end).is_none() => LossReason::MaxHold,
+            _ if self.engine.renewer.is_shut_down() => LossReason::ShutDown,
+            _ => LossReason::Stalled,
+        }
+    }
+
+    /// Returns the loss, with the error of the last extension as its cause.
+    pub(crate) fn lost(&self) -> Lost {
+        let cause = match self.standing() {
+            // Only a shutdown fires the `LostSignal` of a guard that is still valid.
+            Standing::Held => Some(Arc::new(Error::ShutDown)),
+            Standing::Lost | Standing::Released => self.lock().renewal.last_error.clone(),
+        };
+        Lost::new(self.name(), self.standing() == Standing::Released, cause)
+    }
+
+    /// Records the error of the last extension, or clears it after a success. [`lost`](Self::lost)
+    /// reports it as the cause.
+    pub(super) fn record_extension(&self, result: &Result<(), Error>) {
+        // The loss is not its own cause.
+        if let Err(Error::Lost(_)) = result {
+            return;
+        }
+
+        let last_error = result.as_ref().err().cloned().map(Arc::new);
+        let previous = std::mem::replace(&mut self.lock().renewal.last_error, last_error);
+        drop(previous);
+    }
+
+    /// Registers `waker` for [`wake_loss_waiters`](Self::wake_loss_waiters), and returns its key.
+    /// With the `key` of an earlier call, it replaces that waker.
+    pub(crate) fn listen(&self, key: Option<u64>, waker: &Waker) -> u64 {
+        let mut inner = self.lock();
+        let loss_wakers = &mut inner.loss_wakers;
+        let key = key.unwrap_or_else(|| {
+            loss_wakers.last_key += 1;
+            loss_wakers.last_key
+        });
+
+        let previous = match loss_wakers
+            .wakers
+            .iter_mut()
+            .find(|(other, _)| *other == key)
+        {
+            Some((_, stored)) if stored.will_wake(waker) => None,
+            Some((_, stored)) => Some(std::mem::replace(stored, waker.clone())),
+            None => {
+                loss_wakers.wakers.push((key, waker.clone()));
+                None
+            }
+        };
+
+        drop(inner);
+        // Dropped after unlocking, because dropping a waker may drop a task that also waits for
+        // this guard.
+        drop(previous);
+        key
+    }
+
+    /// Removes the waker that [`listen`](Self::listen) registered under `key`.
+    pub(crate) fn stop_listening(&self, key: u64) {
+        let mut inner = self.lock();
+        let loss_wakers = &mut inner.loss_wakers;
+        let at = loss_wakers
+            .wakers
+            .iter()
+            .position(|(other, _)| *other == key);
+        let waker = at.map(|at| loss_wakers.wakers.swap_remove(at));
+
+        drop(inner);
+        drop(waker);
+    }
+
+    /// Wakes the tasks that wait for the loss. Each checks the guard, and registers again if it is
+    /// still valid.
+    pub(crate) fn wake_loss_waiters(&self) {
+        let wakers = self.lock().loss_wakers.take();
+        wake(wakers);
+    }
+}
+
+/// The tasks that wait for one guard's loss.
+#[derive(Debug, Default)]
+pub(super) struct LossWakers {
+    last_key: u64,
+    wakers: Vec<(u64, Waker)>,
+}
+
+impl LossWakers {
+    /// Removes all wakers. Pass them to [`wake`] after unlocking the token's mutex.
+    pub(super) fn take(&mut self) -> Vec<(u64, Waker)> {
+        std::mem::take(&mut self.wakers)
+    }
+}
+
+pub(super) fn wake(wakers: Vec<(u64, Waker)>) {
+    for (_, waker) in wakers {
+        // A waker that panics must not keep the other tasks asleep.
+        let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
+    }
+}
