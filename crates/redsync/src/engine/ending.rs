@@ -20,10 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::{Clock, SystemClock, timeout_at};
-use crate::engine::release::{BackgroundRelease, OnOutcome};
-use crate::engine::rescue::RescueScope;
+use crate::engine::release::MinimumHold;
+use crate::engine::rescue::{BackgroundRelease, OnOutcome, RescueScope};
 use crate::engine::state::TokenState;
-use crate::error::Error;
+use crate::error::{Error, NodeError, Operation};
 use crate::events;
 use crate::protocol::Instant;
 use crate::protocol::leases::Standing;
@@ -151,6 +151,38 @@ impl TokenState {
         self.release_in_background(WorkState::NotBegun, |_| {});
     }
 
+    /// Spawns the release. Calls `on_outcome` once the outcome is certain, unless the process exits
+    /// first.
+    fn release_in_background(self: &Arc<Self>, work: WorkState, on_outcome: impl OnOutcome) {
+        let now = self.engine.clock.now();
+        let is_open = {
+            let leases = &mut self.lock().leases;
+            leases.give_back(now);
+            leases.is_open()
+        };
+        self.stop_renewing();
+
+        if !is_open {
+            self.expect_no_grants();
+            let nodes = self.engine.all_nodes().map(|index| NodeError::NotHeld {
+                node: self.node_name(index),
+            });
+            on_outcome(Err(Error::AlreadyExpired {
+                name: self.name(),
+                operation: Operation::Unlock,
+                nodes: nodes.collect(),
+            }));
+            return;
+        }
+
+        let release = BackgroundRelease {
+            state: Arc::clone(self),
+            hold: None,
+            on_outcome: Some(on_outcome),
+        };
+        ReleaseTask::spawn(release, work);
+    }
+
     /// Decides how the lock ends if its guard ends now. Also returns whether the guard is lost.
     #[inline]
     pub(crate) fn plan_end(&self, has_work_ended: bool) -> (LeaseEnd, WorkState, bool) {
@@ -227,9 +259,23 @@ impl TokenState {
     }
 }
 
+impl MinimumHold {
+    /// Sends the extension in the background. Calls `on_outcome` once the outcome is certain,
+    /// unless the process exits first.
+    pub(crate) fn run(self, work: WorkState, on_outcome: impl OnOutcome) {
+        let state = Arc::clone(&self.state);
+        let release = BackgroundRelease {
+            state,
+            hold: Some(self),
+            on_outcome: Some(on_outcome),
+        };
+        ReleaseTask::spawn(release, work);
+    }
+}
+
 /// A background release in one of the program's runtimes. If that runtime drops it unfinished, it
 /// moves to the fallback runtime, either at once or when the process exits.
-pub(super) struct ReleaseTask<D: OnOutcome> {
+struct ReleaseTask<D: OnOutcome> {
     release: Option<BackgroundRelease<D>>,
     work: WorkState,
     /// A runtime that shuts down waits for the rescued releases when it drops the last reference to
@@ -239,7 +285,7 @@ pub(super) struct ReleaseTask<D: OnOutcome> {
 
 impl<D: OnOutcome> ReleaseTask<D> {
     /// Spawns `release`.
-    pub(super) fn spawn(release: BackgroundRelease<D>, work: WorkState) {
+    fn spawn(release: BackgroundRelease<D>, work: WorkState) {
         let state = Arc::clone(&release.state);
         let engine = &state.engine;
         let scope = engine

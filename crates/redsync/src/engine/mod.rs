@@ -57,6 +57,7 @@ mod loss;
 pub(crate) mod node_clocks;
 mod overload;
 pub(crate) mod queue;
+mod queue_visit;
 mod record_lease;
 pub(crate) mod release;
 pub(crate) mod renew;

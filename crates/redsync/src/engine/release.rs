@@ -16,8 +16,6 @@ use tokio::sync::watch;
 
 use crate::clock::timeout_at;
 use crate::engine::broadcast::{Answers, NodeResult, OnReply, QuorumCall};
-use crate::engine::ending::{ReleaseTask, WorkState};
-use crate::engine::rescue::RescueReport;
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, LossReason, RequestKind};
@@ -90,45 +88,9 @@ impl TokenState {
         events::released(&self.config.claim.name, released.as_ref());
     }
 
-    /// Spawns the release. Calls `on_outcome` once the outcome is certain, unless the process exits
-    /// first.
-    pub(super) fn release_in_background(
-        self: &Arc<Self>,
-        work: WorkState,
-        on_outcome: impl OnOutcome,
-    ) {
-        let now = self.engine.clock.now();
-        let is_open = {
-            let leases = &mut self.lock().leases;
-            leases.give_back(now);
-            leases.is_open()
-        };
-        self.stop_renewing();
-
-        if !is_open {
-            self.expect_no_grants();
-            let nodes = self.engine.all_nodes().map(|index| NodeError::NotHeld {
-                node: self.node_name(index),
-            });
-            on_outcome(Err(Error::AlreadyExpired {
-                name: self.name(),
-                operation: Operation::Unlock,
-                nodes: nodes.collect(),
-            }));
-            return;
-        }
-
-        let release = BackgroundRelease {
-            state: Arc::clone(self),
-            hold: None,
-            on_outcome: Some(on_outcome),
-        };
-        ReleaseTask::spawn(release, work);
-    }
-
     /// Prepares the release. `only_known` skips nodes that have not confirmed a lease or a queue
     /// entry for the token.
-    fn prepare_release(
+    pub(super) fn prepare_release(
         self: &Arc<Self>,
         only_known: bool,
         now: Instant,
@@ -336,141 +298,23 @@ impl<H: OnReply<Released>> Drop for LateReplies<H> {
     }
 }
 
-/// A release in the background. It may be interrupted and sent again.
-pub(super) struct BackgroundRelease<D> {
-    pub(super) state: Arc<TokenState>,
-    /// Present if the leases are extended for `hold_at_least` instead of released.
-    hold: Option<MinimumHold>,
-    on_outcome: Option<D>,
-}
-
-impl<D: OnOutcome> BackgroundRelease<D> {
-    /// Returns until when the lock must stay taken, if the leases are extended instead of released.
-    pub(super) fn closed_until(&self) -> Option<Instant> {
-        self.hold.as_ref().map(|hold| hold.until)
-    }
-
-    /// Keeps the lock taken for at least `delay` from now.
-    pub(super) fn keep_closed_for(&mut self, delay: Duration) {
-        if delay.is_zero() {
-            return;
-        }
-
-        let state = Arc::clone(&self.state);
-        let delay_ends = state.engine.clock.now() + delay;
-        let until = self
-            .closed_until()
-            .map_or(delay_ends, |until| until.max(delay_ends));
-        let voters = state.lock().leases.holders();
-        self.hold = Some(MinimumHold {
-            state,
-            voters,
-            until,
-            may_be_overtaken: false,
-        });
-    }
-
-    pub(super) const fn is_unreported(&self) -> bool {
-        self.on_outcome.is_some()
-    }
-
-    /// Completes when every node has answered or timed out.
-    pub(super) async fn send(&mut self, progress: Option<RescueReport>) {
-        let state = Arc::clone(&self.state);
-        match &self.hold {
-            None => {
-                self.await_replies(
-                    state.prepare_release(false, state.engine.clock.now()),
-                    true,
-                    progress,
-                )
-                .await;
-            }
-            Some(hold) => {
-                let fail_fast = state.config.options().fail_fast;
-                let on_reply =
-                    move |index, returned: NodeResult<_>| state.extension_vote(index, returned?);
-                let votes = hold.send().quorum_call(Operation::Unlock, on_reply);
-                self.await_replies(votes, fail_fast, progress).await;
-            }
-        }
-    }
-
-    async fn await_replies<T>(
-        &mut self,
-        mut votes: QuorumCall<T, impl OnReply<T>>,
-        fail_fast: bool,
-        mut progress: Option<RescueReport>,
-    ) {
-        votes.decide(fail_fast).await;
-        let result = votes.result(&self.state.config.claim.name);
-
-        // If the outcome was reported before, this is a rescue that goes only to the slow nodes.
-        let mut has_answered = true;
-        if let Some(on_outcome) = self.on_outcome.take() {
-            has_answered = !matches!(result, Err(Error::NoQuorum { .. }));
-            on_outcome(result);
-        }
-        if let Some(progress) = &mut progress {
-            progress.decided(has_answered);
-        }
-
-        votes.finish().await;
-    }
-
-    /// Repeats the request for nodes that may have missed it, or may apply an older one after it.
-    pub(super) async fn follow_up(&mut self) {
-        let state = &self.state;
-        match &self.hold {
-            None => state.retry_release().await,
-            Some(hold) if hold.may_be_overtaken => {
-                // A renewal that a node applies late would set the lease to the usual expiry, which
-                // may end too early.
-                let clock = &state.engine.clock;
-                clock
-                    .sleep_until(clock.now() + state.config.timing.timeout)
-                    .await;
-                hold.send().finish().await;
-            }
-            Some(_) => {}
-        }
-    }
-}
-
-/// The callback for the outcome of a background release.
-pub(crate) trait OnOutcome: FnOnce(Result<(), Error>) + Send + 'static {}
-
-impl<D: FnOnce(Result<(), Error>) + Send + 'static> OnOutcome for D {}
-
 /// An early release under `hold_at_least` or `lock_delay`, which keeps the lock taken until a
 /// given instant.
 ///
 /// The client sets its leases to expire then, and forgets them. So the nodes need no special
 /// command, and no client holds the lock meanwhile.
 pub(crate) struct MinimumHold {
-    state: Arc<TokenState>,
+    pub(super) state: Arc<TokenState>,
     /// The nodes that may have the lease.
-    voters: Vec<usize>,
+    pub(super) voters: Vec<usize>,
     pub(super) until: Instant,
     /// True if a node may apply an older request after the client's last one.
-    may_be_overtaken: bool,
+    pub(super) may_be_overtaken: bool,
 }
 
 impl MinimumHold {
-    /// Sends the extension in the background. Calls `on_outcome` once the outcome is certain,
-    /// unless the process exits first.
-    pub(crate) fn run(self, work: WorkState, on_outcome: impl OnOutcome) {
-        let state = Arc::clone(&self.state);
-        let release = BackgroundRelease {
-            state,
-            hold: Some(self),
-            on_outcome: Some(on_outcome),
-        };
-        ReleaseTask::spawn(release, work);
-    }
-
     /// Sets the leases to expire at `until`.
-    fn send(&self) -> Answers<Extended> {
+    pub(super) fn send(&self) -> Answers<Extended> {
         let state = &self.state;
         let engine = &state.engine;
         let rest = self.until.saturating_since(engine.clock.now()) + ROUND_UP;

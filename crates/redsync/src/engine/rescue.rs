@@ -1,9 +1,9 @@
 //! Finishes the releases whose runtime ends before they do, as at the end of `main`.
 //!
-//! A runtime that ends drops its tasks, and a dropped release moves to the fallback runtime. The
-//! last such task blocks for a moment, so that the locks are free when the runtime has ended. The
-//! exit of the process waits for the releases that are left. Any number of releases share these
-//! waits.
+//! A runtime that ends drops its tasks, and a dropped [`BackgroundRelease`] moves to the fallback
+//! runtime. The last such task blocks for a moment, so that the locks are free when the runtime has
+//! ended. The exit of the process waits for the releases that are left. Any number of releases
+//! share these waits.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,13 +12,122 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime;
 
-use crate::engine::release::{BackgroundRelease, OnOutcome};
+use crate::engine::broadcast::{NodeResult, OnReply, QuorumCall};
+use crate::engine::release::MinimumHold;
+use crate::engine::state::TokenState;
+use crate::error::{Error, Operation};
 use crate::events;
-use crate::protocol::LockName;
+use crate::protocol::{self, LockName};
 use crate::runtime::connection_owners;
 use crate::runtime::exit::{self, Unfinished};
 use crate::runtime::fallback::fallback_runtime;
 use crate::sync::Mutex;
+
+/// A release in the background. It may be interrupted and sent again.
+pub(super) struct BackgroundRelease<D> {
+    pub(super) state: Arc<TokenState>,
+    /// Present if the leases are extended for `hold_at_least` instead of released.
+    pub(super) hold: Option<MinimumHold>,
+    pub(super) on_outcome: Option<D>,
+}
+
+impl<D: OnOutcome> BackgroundRelease<D> {
+    /// Returns until when the lock must stay taken, if the leases are extended instead of released.
+    pub(super) fn closed_until(&self) -> Option<protocol::Instant> {
+        self.hold.as_ref().map(|hold| hold.until)
+    }
+
+    /// Keeps the lock taken for at least `delay` from now.
+    pub(super) fn keep_closed_for(&mut self, delay: Duration) {
+        if delay.is_zero() {
+            return;
+        }
+
+        let state = Arc::clone(&self.state);
+        let delay_ends = state.engine.clock.now() + delay;
+        let until = self
+            .closed_until()
+            .map_or(delay_ends, |until| until.max(delay_ends));
+        let voters = state.lock().leases.holders();
+        self.hold = Some(MinimumHold {
+            state,
+            voters,
+            until,
+            may_be_overtaken: false,
+        });
+    }
+
+    const fn is_unreported(&self) -> bool {
+        self.on_outcome.is_some()
+    }
+
+    /// Completes when every node has answered or timed out.
+    pub(super) async fn send(&mut self, progress: Option<RescueReport>) {
+        let state = Arc::clone(&self.state);
+        match &self.hold {
+            None => {
+                self.await_replies(
+                    state.prepare_release(false, state.engine.clock.now()),
+                    true,
+                    progress,
+                )
+                .await;
+            }
+            Some(hold) => {
+                let fail_fast = state.config.options().fail_fast;
+                let on_reply =
+                    move |index, returned: NodeResult<_>| state.extension_vote(index, returned?);
+                let votes = hold.send().quorum_call(Operation::Unlock, on_reply);
+                self.await_replies(votes, fail_fast, progress).await;
+            }
+        }
+    }
+
+    async fn await_replies<T>(
+        &mut self,
+        mut votes: QuorumCall<T, impl OnReply<T>>,
+        fail_fast: bool,
+        mut progress: Option<RescueReport>,
+    ) {
+        votes.decide(fail_fast).await;
+        let result = votes.result(&self.state.config.claim.name);
+
+        // If the outcome was reported before, this is a rescue that goes only to the slow nodes.
+        let mut has_answered = true;
+        if let Some(on_outcome) = self.on_outcome.take() {
+            has_answered = !matches!(result, Err(Error::NoQuorum { .. }));
+            on_outcome(result);
+        }
+        if let Some(progress) = &mut progress {
+            progress.decided(has_answered);
+        }
+
+        votes.finish().await;
+    }
+
+    /// Repeats the request for nodes that may have missed it, or may apply an older one after it.
+    pub(super) async fn follow_up(&mut self) {
+        let state = &self.state;
+        match &self.hold {
+            None => state.retry_release().await,
+            Some(hold) if hold.may_be_overtaken => {
+                // A renewal that a node applies late would set the lease to the usual expiry, which
+                // may end too early.
+                let clock = &state.engine.clock;
+                clock
+                    .sleep_until(clock.now() + state.config.timing.timeout)
+                    .await;
+                hold.send().finish().await;
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+/// The callback for the outcome of a background release.
+pub(crate) trait OnOutcome: FnOnce(Result<(), Error>) + Send + 'static {}
+
+impl<D: FnOnce(Result<(), Error>) + Send + 'static> OnOutcome for D {}
 
 /// The rescued releases of one [`Redsync`](crate::Redsync).
 #[derive(Debug, Default)]

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::clock::timeout_at;
 use crate::engine::Engine;
 use crate::engine::loss::LossWakers;
-use crate::engine::overload::QueueVisit;
+use crate::engine::queue_visit::QueueVisit;
 use crate::engine::renew::RenewalState;
 use crate::engine::renewer::Deadline;
 use crate::engine::waiters::Waiters;
