@@ -18,7 +18,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// What happens to the first redsync.
 #[derive(Clone, Copy, Debug)]
-enum Way {
+enum Disruption {
     Signal(Signal),
     Key(&'static str),
     /// Another program of its pipeline reads from the terminal in the background.
@@ -53,45 +53,45 @@ const SLOW: &str = "trap 'trap \"\" TERM INT HUP; for step in 1 2 3 4 5; do slee
 
 #[test]
 fn no_work_is_left_after_sigterm() {
-    check_all(Way::Signal(Signal::TERM));
+    check_all(Disruption::Signal(Signal::TERM));
 }
 
 #[test]
 fn no_work_is_left_after_sighup() {
-    check_all(Way::Signal(Signal::HUP));
+    check_all(Disruption::Signal(Signal::HUP));
 }
 
 #[test]
 fn no_work_is_left_after_sigkill() {
-    check_all(Way::Signal(Signal::KILL));
+    check_all(Disruption::Signal(Signal::KILL));
 }
 
 #[test]
 fn no_work_is_left_after_sigstop() {
-    check_all(Way::Signal(Signal::STOP));
+    check_all(Disruption::Signal(Signal::STOP));
 }
 
 #[test]
 fn no_work_is_left_after_the_interrupt_key() {
-    check_all(Way::Key("\u{3}"));
+    check_all(Disruption::Key("\u{3}"));
 }
 
 #[test]
 fn no_work_is_left_after_the_suspend_key() {
-    check_all(Way::Key("\u{1a}"));
+    check_all(Disruption::Key("\u{1a}"));
 }
 
 #[test]
 fn no_work_is_left_after_a_read_in_the_background() {
-    check_all(Way::BackgroundRead);
+    check_all(Disruption::BackgroundRead);
 }
 
 #[test]
 fn no_work_is_left_after_a_loss() {
-    check_all(Way::Loss);
+    check_all(Disruption::Loss);
 }
 
-fn check_all(way: Way) {
+fn check_all(disruption: Disruption) {
     // Each call runs 16 commands. All calls at once starve the watchdogs of a small machine for
     // longer than a lock lasts, and the manual names that as a limit.
     static TURN: Mutex<()> = Mutex::new(());
@@ -99,13 +99,13 @@ fn check_all(way: Way) {
     let server = &RedisServer::start();
     thread::scope(|scope| {
         for (number, shape) in SHAPES.into_iter().enumerate() {
-            scope.spawn(move || check(server, &format!("job{number}"), way, shape));
+            scope.spawn(move || check(server, &format!("job{number}"), disruption, shape));
             scope.spawn(move || {
                 let subcommand = format!("{} --signal-command-only", shape.0);
                 check(
                     server,
                     &format!("service{number}"),
-                    way,
+                    disruption,
                     (&subcommand, shape.1),
                 );
             });
@@ -113,7 +113,7 @@ fn check_all(way: Way) {
     });
 }
 
-fn check(server: &RedisServer, name: &str, way: Way, (subcommand, script): (&str, &str)) {
+fn check(server: &RedisServer, name: &str, disruption: Disruption, (subcommand, script): (&str, &str)) {
     let machine = Machine::with_nodes([server]);
     for (file, text) in [
         ("job", &*format!("echo $PPID > redsync; {script}")),
@@ -127,15 +127,15 @@ fn check(server: &RedisServer, name: &str, way: Way, (subcommand, script): (&str
     let first = format!(
         "REDSYNC_NODES={node} $redsync {subcommand} --expiry 8s --timeout-factor 0.25 {name} -- sh job"
     );
-    let (mut terminal, running) = match way {
-        Way::Key(_) => (
+    let (mut terminal, running) = match disruption {
+        Disruption::Key(_) => (
             Some(Terminal::start(
                 &machine,
                 &format!("set -m; trap : INT; {first}; read line"),
             )),
             None,
         ),
-        Way::BackgroundRead => {
+        Disruption::BackgroundRead => {
             machine.fifo("go");
             let script =
                 format!("set -m; {first} | (read line < go; read key < /dev/tty) & read line");
@@ -157,11 +157,11 @@ fn check(server: &RedisServer, name: &str, way: Way, (subcommand, script): (&str
         machine.read("steps").lines().count() > 3
     });
 
-    match way {
-        Way::Signal(signal) => send(&redsync, signal),
-        Way::Key(key) => terminal.as_mut().unwrap().press(key),
-        Way::BackgroundRead => fs::write(machine.path("go"), "go\n").unwrap(),
-        Way::Loss => _ = server.command(&["ACL", "SETUSER", name, "-@all"]),
+    match disruption {
+        Disruption::Signal(signal) => send(&redsync, signal),
+        Disruption::Key(key) => terminal.as_mut().unwrap().press(key),
+        Disruption::BackgroundRead => fs::write(machine.path("go"), "go\n").unwrap(),
+        Disruption::Loss => _ = server.command(&["ACL", "SETUSER", name, "-@all"]),
     }
 
     let next = next.outcome();
@@ -170,7 +170,7 @@ fn check(server: &RedisServer, name: &str, way: Way, (subcommand, script): (&str
         send(&redsync, Signal::CONT);
     }
     let said = running.as_ref().map(Running::stderr).unwrap_or_default();
-    let case = format!("{way:?}, {subcommand}, {script}, which said {said:?}");
+    let case = format!("{disruption:?}, {subcommand}, {script}, which said {said:?}");
     assert_eq!(next.code, Some(0), "{case}: {next}");
     wait_until(&format!("{case}: the worker is gone"), SOON, || {
         !is_alive(&worker)

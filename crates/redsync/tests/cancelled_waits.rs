@@ -61,14 +61,14 @@ impl Shared {
 }
 
 /// When a task cancels its wait.
-enum Moment {
+enum CancelPoint {
     /// After this number of polls.
     Poll(u32),
     /// After this time, with the precision of timers.
     Later(Duration),
 }
 
-impl Moment {
+impl CancelPoint {
     fn any(random: &mut StdRng) -> Self {
         match random.random_range(0..4) {
             0 => Self::Poll(1),
@@ -80,10 +80,10 @@ impl Moment {
 }
 
 /// Locks the mutex until `moment`. Returns `None` if the wait was cancelled.
-async fn lock_until(mutex: &redsync::Mutex, moment: Moment) -> Option<Result<Guard, Error>> {
+async fn lock_until(mutex: &redsync::Mutex, moment: CancelPoint) -> Option<Result<Guard, Error>> {
     match moment {
-        Moment::Later(time) => timeout(time, mutex.lock()).await.ok(),
-        Moment::Poll(most) => {
+        CancelPoint::Later(time) => timeout(time, mutex.lock()).await.ok(),
+        CancelPoint::Poll(most) => {
             let mut wait = pin!(mutex.lock());
             let mut polls = 0;
             poll_fn(|context| {
@@ -106,7 +106,7 @@ async fn cancel_waits(redsync: Redsync, shared: Arc<Shared>, mut random: StdRng)
         .expiry(EXPIRY)
         .timeout_factor(TIMEOUT_FACTOR);
     while !shared.is_over.load(Ordering::Relaxed) {
-        match lock_until(&mutex, Moment::any(&mut random)).await {
+        match lock_until(&mutex, CancelPoint::any(&mut random)).await {
             Some(locked) => shared.hold(locked.unwrap(), &mut random).await,
             None => {
                 let cancelled = shared.cancelled.fetch_add(1, Ordering::Relaxed) + 1;

@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use crate::support::workers::{Entry, Fleet, What, assert_exclusive, when};
+use crate::support::workers::{Entry, Fleet, EventKind, assert_exclusive, when};
 use crate::support::{DEADLINE, connect, connect_to, timed, wait_until_empty};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guard, Mutex, Redsync};
@@ -72,7 +72,7 @@ async fn a_killed_holder_blocks_waiters_for_one_expiry_and_causes_few_commands()
     );
     workers.all_freed(WAITERS, DEADLINE);
     assert_eq!(
-        workers.order(What::Held)[1..],
+        workers.order(EventKind::Held)[1..],
         (0..WAITERS).collect::<Vec<_>>()
     );
     assert!(
@@ -150,9 +150,9 @@ async fn a_stopped_waiter_delays_others_by_one_expiry_and_gets_the_lock_after_it
         workers.all_freed(2, DEADLINE);
         println!("{nodes} nodes: the second waiter had the lock after {took:?}");
         assert_exclusive(&workers.log);
-        assert_eq!(workers.order(What::Held), [1, 0]);
-        let gap = when(&workers.log, What::Held, 0).unwrap();
-        let gap = gap.saturating_since(when(&workers.log, What::Freeing, 1).unwrap());
+        assert_eq!(workers.order(EventKind::Held), [1, 0]);
+        let gap = when(&workers.log, EventKind::Held, 0).unwrap();
+        let gap = gap.saturating_since(when(&workers.log, EventKind::Freeing, 1).unwrap());
         println!(
             "{nodes} nodes: the resumed waiter had the lock {gap:?} after the second released it"
         );

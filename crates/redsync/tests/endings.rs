@@ -22,7 +22,7 @@ use crate::support::warnings::all_warnings;
 use crate::support::{DEADLINE, connect_to, over};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Way {
+enum Ending {
     Returns,
     Fails,
     Panics,
@@ -64,21 +64,21 @@ enum Stage {
 ///
 /// `Cut` for `SpawnBlocking` means that the thread outlives its lock. `docs/in-a-service.md` names
 /// these rows. With several workers, `NextRuntime` and `ThreadEnds` are like `RuntimeCloses`.
-const TABLE: [(Way, [Stage; 3]); 12] = {
+const TABLE: [(Ending, [Stage; 3]); 12] = {
     use Stage::{Cut, Done, Exit};
     [
-        (Way::Returns, [Done, Done, Done]),
-        (Way::Fails, [Done, Done, Done]),
-        (Way::Panics, [Done, Done, Done]),
-        (Way::IsAborted, [Cut, Cut, Done]),
-        (Way::LosesSelect, [Cut, Cut, Done]),
-        (Way::RuntimeCloses, [Exit, Exit, Done]),
-        (Way::MainReturns, [Exit, Exit, Exit]),
-        (Way::Shutdown, [Cut, Cut, Done]),
-        (Way::NextRuntime, [Done, Done, Done]),
-        (Way::ThreadEnds, [Done, Done, Done]),
-        (Way::ClosesInBackground, [Exit, Exit, Done]),
-        (Way::MainReturnsWithDelay, [Exit, Exit, Exit]),
+        (Ending::Returns, [Done, Done, Done]),
+        (Ending::Fails, [Done, Done, Done]),
+        (Ending::Panics, [Done, Done, Done]),
+        (Ending::IsAborted, [Cut, Cut, Done]),
+        (Ending::LosesSelect, [Cut, Cut, Done]),
+        (Ending::RuntimeCloses, [Exit, Exit, Done]),
+        (Ending::MainReturns, [Exit, Exit, Exit]),
+        (Ending::Shutdown, [Cut, Cut, Done]),
+        (Ending::NextRuntime, [Done, Done, Done]),
+        (Ending::ThreadEnds, [Done, Done, Done]),
+        (Ending::ClosesInBackground, [Exit, Exit, Done]),
+        (Ending::MainReturnsWithDelay, [Exit, Exit, Exit]),
     ]
 };
 
@@ -96,9 +96,9 @@ const ROW: &str = "REDSYNC_TEST_ROW";
 fn the_next_holder_may_start_when_the_table_says() {
     if let Ok(row) = env::var(ROW) {
         let words: Vec<&str> = row.split(' ').collect();
-        let [way, kind, flavour] = [0, 1, 2].map(|at| words[at].parse::<usize>().unwrap());
+        let [ending, kind, flavour] = [0, 1, 2].map(|at| words[at].parse::<usize>().unwrap());
         return play(
-            TABLE[way].0,
+            TABLE[ending].0,
             KINDS[kind],
             runtime(flavour),
             words[3] == "true",
@@ -110,8 +110,8 @@ fn the_next_holder_may_start_when_the_table_says() {
         for (kind, flavour) in (0..KINDS.len()).flat_map(|kind| [(kind, 0), (kind, 1)]) {
             let servers = &servers;
             scope.spawn(move || {
-                for way in 0..TABLE.len() {
-                    check_row(&servers[..1], false, way, kind, flavour);
+                for ending in 0..TABLE.len() {
+                    check_row(&servers[..1], false, ending, kind, flavour);
                 }
             });
         }
@@ -122,8 +122,8 @@ fn the_next_holder_may_start_when_the_table_says() {
         for (nodes, is_reader) in [(1, true), (3, false), (3, true)] {
             let servers = &servers[..nodes];
             scope.spawn(move || {
-                for way in 8..TABLE.len() {
-                    check_row(servers, is_reader, way, 1, 0);
+                for ending in 8..TABLE.len() {
+                    check_row(servers, is_reader, ending, 1, 0);
                 }
             });
         }
@@ -133,26 +133,26 @@ fn the_next_holder_may_start_when_the_table_says() {
 fn check_row(
     servers: &[RedisServer],
     is_reader: bool,
-    way_index: usize,
+    ending_index: usize,
     kind: usize,
     flavour: usize,
 ) {
     let urls: Vec<String> = servers.iter().map(RedisServer::url).collect();
     let row = format!(
-        "{way_index} {kind} {flavour} {is_reader} {}",
+        "{ending_index} {kind} {flavour} {is_reader} {}",
         urls.join(" ")
     );
-    let (way, stages) = TABLE[way_index];
-    let what = format!("{way:?}, {:?}, row {row}", KINDS[kind]);
+    let (ending, stages) = TABLE[ending_index];
+    let what = format!("{ending:?}, {:?}, row {row}", KINDS[kind]);
 
     let has_workers = flavour == 1;
-    let free_from = match way {
-        Way::NextRuntime | Way::ThreadEnds if has_workers && KINDS[kind] != Kind::RunBlocking => {
+    let free_from = match ending {
+        Ending::NextRuntime | Ending::ThreadEnds if has_workers && KINDS[kind] != Kind::RunBlocking => {
             Stage::Exit
         }
         _ => stages[kind],
     };
-    let delay = if way == Way::MainReturnsWithDelay {
+    let delay = if ending == Ending::MainReturnsWithDelay {
         DELAY
     } else {
         Duration::ZERO
@@ -171,7 +171,7 @@ fn check_row(
     player.awaits("works");
     for stage in [Stage::Cut, Stage::Done, Stage::Exit] {
         // When `main` returns, the exit follows the last thread at once.
-        if matches!(way, Way::MainReturns | Way::MainReturnsWithDelay)
+        if matches!(ending, Ending::MainReturns | Ending::MainReturnsWithDelay)
             && (stage == Stage::Done || stage == Stage::Cut && KINDS[kind] == Kind::Async)
         {
             continue;
@@ -191,7 +191,7 @@ fn check_row(
         }
     }
 
-    if way == Way::MainReturnsWithDelay && KINDS[kind] != Kind::RunBlocking {
+    if ending == Ending::MainReturnsWithDelay && KINDS[kind] != Kind::RunBlocking {
         let closed = servers
             .iter()
             .filter(|server| time_left(server) > DELAY / 2)
@@ -249,7 +249,7 @@ fn say(word: &str) {
 }
 
 /// The part of the child process. This function stands for its `main`.
-fn play(way: Way, kind: Kind, runtime: Runtime, is_reader: bool, urls: &[&str]) {
+fn play(ending: Ending, kind: Kind, runtime: Runtime, is_reader: bool, urls: &[&str]) {
     let ((cut, is_cut), (finish, may_finish)) = (oneshot::channel(), oneshot::channel());
     let (exit, may_exit) = oneshot::channel();
     thread::spawn(move || {
@@ -267,17 +267,17 @@ fn play(way: Way, kind: Kind, runtime: Runtime, is_reader: bool, urls: &[&str]) 
         redsync.mutex(&name)
     }
     .expiry(LONG);
-    let mutex = if way == Way::MainReturnsWithDelay {
+    let mutex = if ending == Ending::MainReturnsWithDelay {
         mutex.lock_delay(DELAY)
     } else {
         mutex
     };
     // Async work could finish before `main` returns, and then no delay would apply.
     let (_never, never_finishes) = oneshot::channel();
-    let is_endless = way == Way::MainReturnsWithDelay && kind == Kind::Async;
+    let is_endless = ending == Ending::MainReturnsWithDelay && kind == Kind::Async;
     let (work, has_ended) = work(
         mutex,
-        way,
+        ending,
         kind,
         if is_endless {
             never_finishes
@@ -292,7 +292,7 @@ fn play(way: Way, kind: Kind, runtime: Runtime, is_reader: bool, urls: &[&str]) 
     };
     let call_again = || self::runtime(0).block_on(connect().inspect(&name)).unwrap();
     runtime.block_on(async {
-        if way == Way::LosesSelect {
+        if ending == Ending::LosesSelect {
             tokio::select! {
                 () = work => {}
                 _ = is_cut => {}
@@ -301,29 +301,29 @@ fn play(way: Way, kind: Kind, runtime: Runtime, is_reader: bool, urls: &[&str]) 
         }
         let task = tokio::spawn(work);
         is_cut.await.unwrap();
-        if matches!(way, Way::IsAborted | Way::Shutdown) {
+        if matches!(ending, Ending::IsAborted | Ending::Shutdown) {
             task.abort();
         }
-        if way == Way::Shutdown {
+        if ending == Ending::Shutdown {
             redsync.shutdown().await;
         }
     });
 
-    match way {
-        Way::MainReturns | Way::MainReturnsWithDelay => {
+    match ending {
+        Ending::MainReturns | Ending::MainReturnsWithDelay => {
             say("Cut");
             drop(runtime);
         }
-        Way::RuntimeCloses | Way::NextRuntime => {
+        Ending::RuntimeCloses | Ending::NextRuntime => {
             say("Cut");
             drop(runtime);
             await_end();
-            if way == Way::NextRuntime {
+            if ending == Ending::NextRuntime {
                 call_again();
             }
             done();
         }
-        Way::ThreadEnds => {
+        Ending::ThreadEnds => {
             say("Cut");
             let dropping = thread::spawn(move || {
                 drop(runtime);
@@ -332,7 +332,7 @@ fn play(way: Way, kind: Kind, runtime: Runtime, is_reader: bool, urls: &[&str]) 
             dropping.join().unwrap();
             done();
         }
-        Way::ClosesInBackground => {
+        Ending::ClosesInBackground => {
             runtime.shutdown_background();
             call_again();
             say("Cut");
@@ -361,7 +361,7 @@ fn play(way: Way, kind: Kind, runtime: Runtime, is_reader: bool, urls: &[&str]) 
 /// that time.
 fn work(
     mutex: Mutex,
-    way: Way,
+    ending: Ending,
     kind: Kind,
     may_finish: oneshot::Receiver<()>,
 ) -> (impl Future<Output = ()>, mpsc::Receiver<()>) {
@@ -370,9 +370,9 @@ fn work(
         _ = may_finish.blocking_recv();
         drop((go, ended));
     });
-    let end = move || match way {
-        Way::Fails => Err("the test asked for this"),
-        Way::Panics => panic!("the test asked for this"),
+    let end = move || match ending {
+        Ending::Fails => Err("the test asked for this"),
+        Ending::Panics => panic!("the test asked for this"),
         _ => Ok(()),
     };
     let on_thread = move |may_end: oneshot::Receiver<()>| {

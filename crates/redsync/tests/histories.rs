@@ -70,7 +70,7 @@ fn under_restarts_each_kind_of_lock_keeps_its_promise() {
 
 /// A time during which a process held a lock. Times are nanoseconds of [`SystemClock`].
 #[derive(Debug, Deserialize, Serialize)]
-struct Use {
+struct HoldInterval {
     name: String,
     held: Range<u64>,
     is_reader: bool,
@@ -79,7 +79,7 @@ struct Use {
     arrived: Option<u64>,
 }
 
-impl Use {
+impl HoldInterval {
     fn exclusive(name: &str, held: Range<u64>, fence: Option<Fence>) -> Self {
         let fence = fence.map(|fence| fence.as_u64());
         Self {
@@ -93,10 +93,10 @@ impl Use {
 }
 
 /// Compares each use with the earlier ones of the same lock.
-fn check(mut uses: Vec<Use>) {
+fn check(mut uses: Vec<HoldInterval>) {
     uses.sort_by_key(|it| it.held.start);
     let (mut last_writers, mut last_to_end) =
-        (HashMap::<&str, &Use>::new(), HashMap::<&str, &Use>::new());
+        (HashMap::<&str, &HoldInterval>::new(), HashMap::<&str, &HoldInterval>::new());
     for this in &uses {
         if let Some(writer) = last_writers.get(&*this.name) {
             assert!(
@@ -134,7 +134,7 @@ fn check(mut uses: Vec<Use>) {
 }
 
 /// Lets processes use locks of this kind for `time`, while nodes restart.
-fn history(kind: &str, nodes: usize, time: Duration) -> Vec<Use> {
+fn history(kind: &str, nodes: usize, time: Duration) -> Vec<HoldInterval> {
     // Without `fsync`, a killed server loses nothing, because the kernel has its data.
     let servers: Vec<RedisServer> = (0..nodes)
         .map(|_| {
@@ -200,7 +200,7 @@ impl Worker {
     }
 
     /// Waits for its end, and returns its uses.
-    fn uses(&mut self) -> Vec<Use> {
+    fn uses(&mut self) -> Vec<HoldInterval> {
         let status = self.child.wait().unwrap();
         let report = fs::read_to_string(&self.report).unwrap();
         assert!(status.success(), "a process failed with {status}: {report}");
@@ -246,13 +246,13 @@ fn worker() {
 async fn use_lock(
     kind: &str,
     redsync: &Redsync,
-    uses: &mut Vec<Use>,
+    uses: &mut Vec<HoldInterval>,
 ) -> Result<(), Box<dyn Error>> {
     let options = LockOptions::new().expiry(Duration::from_secs(3));
     match kind {
         "mutex" => {
             let guard = redsync.mutex("name").with(options).fenced().lock().await?;
-            uses.push(Use::exclusive(
+            uses.push(HoldInterval::exclusive(
                 "name",
                 guard.run(work()).await?,
                 Some(guard.fence()),
@@ -268,7 +268,7 @@ async fn use_lock(
             uses.extend(
                 names
                     .iter()
-                    .map(|name| Use::exclusive(name, held.clone(), None)),
+                    .map(|name| HoldInterval::exclusive(name, held.clone(), None)),
             );
             guards.unlock().await?;
         }
@@ -278,16 +278,16 @@ async fn use_lock(
             let mutex = if is_reader { lock.read() } else { lock.write() };
             let guard = mutex.with(options).fenced().lock().await?;
             let held = guard.run(work()).await?;
-            uses.push(Use {
+            uses.push(HoldInterval {
                 is_reader,
-                ..Use::exclusive("name", held, Some(guard.fence()))
+                ..HoldInterval::exclusive("name", held, Some(guard.fence()))
             });
             guard.unlock().await?;
         }
         "semaphore" => {
             let permit = redsync.semaphore("name", 3).with(options).acquire().await?;
             assert!(permit.slot() < 3);
-            uses.push(Use::exclusive(
+            uses.push(HoldInterval::exclusive(
                 &format!("slot-{}", permit.slot()),
                 permit.run(work()).await?,
                 None,
@@ -296,7 +296,7 @@ async fn use_lock(
         }
         "election" => {
             let leadership = redsync.election("name").with(options).campaign().await?;
-            uses.push(Use::exclusive(
+            uses.push(HoldInterval::exclusive(
                 "name",
                 leadership.run(work()).await?,
                 Some(leadership.term()),
@@ -313,9 +313,9 @@ async fn use_lock(
             let held = turn.run(work()).await?;
             // The next caller may repeat a run that was not recorded.
             let arrived = turn.finish().await.is_ok().then_some(arrived);
-            uses.push(Use {
+            uses.push(HoldInterval {
                 arrived,
-                ..Use::exclusive("name", held, None)
+                ..HoldInterval::exclusive("name", held, None)
             });
         }
         _ => panic!("{kind:?} is no kind of lock"),

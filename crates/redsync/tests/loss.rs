@@ -252,9 +252,9 @@ async fn each_of_300_concurrent_losses_has_its_cause() {
 
 /// The names of the locks for which `on_lost` was called.
 #[derive(Clone, Default)]
-struct Called(Arc<Mutex<Vec<String>>>);
+struct LostNames(Arc<Mutex<Vec<String>>>);
 
-impl Called {
+impl LostNames {
     fn hook(&self) -> impl Fn(&Lost) + Send + Sync + 'static {
         let called = Arc::clone(&self.0);
         move |lost| called.lock().unwrap().push(lost.name().to_string())
@@ -284,7 +284,7 @@ async fn end_after_loss(redsync: &redsync::Redsync, guard: Guard) {
 async fn on_lost_is_called_once_when_the_time_runs_out() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let called = Called::default();
+    let called = LostNames::default();
     let mutex = redsync
         .mutex("orders:42")
         .expiry(SHORT)
@@ -302,7 +302,7 @@ async fn on_lost_is_called_once_when_the_time_runs_out() {
 async fn on_lost_is_called_once_when_another_client_took_the_lock() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let called = Called::default();
+    let called = LostNames::default();
     let guard = redsync
         .mutex("orders:42")
         .expiry(SECOND)
@@ -324,7 +324,7 @@ async fn on_lost_is_called_once_when_another_client_took_the_lock() {
 async fn on_lost_is_not_called_for_a_released_lock() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let called = Called::default();
+    let called = LostNames::default();
     let mutex = redsync
         .mutex("name")
         .expiry(3 * SHORT)
@@ -346,7 +346,7 @@ async fn on_lost_is_not_called_for_a_released_lock() {
 async fn a_panic_in_on_lost_affects_no_other_guard() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let called = Called::default();
+    let called = LostNames::default();
     // `resume_unwind` prints no message.
     let panicking = |_: &Lost| std::panic::resume_unwind(Box::new("a panic"));
 

@@ -104,7 +104,7 @@ struct Rival {
 }
 
 impl Rival {
-    fn of(redsync: &Redsync, expiry: Duration) -> Self {
+    fn new(redsync: &Redsync, expiry: Duration) -> Self {
         let (tries, has_lock) = (
             Arc::new(AtomicUsize::new(0)),
             Arc::new(AtomicBool::new(false)),
@@ -153,7 +153,7 @@ async fn wait_until_repaired(server: &RedisServer, guard: &Guard) {
 }
 
 /// The result of a rolling restart under a held lock.
-struct Rolled {
+struct RollingRestartResult {
     is_valid: bool,
     has_lock: bool,
     tries: usize,
@@ -162,7 +162,7 @@ struct Rolled {
 
 /// Kills each of three servers in turn and restarts it without its data. Waits until it has the key
 /// again before it kills the next.
-async fn rolling_restart() -> Rolled {
+async fn rolling_restart() -> RollingRestartResult {
     const EXPIRY: Duration = Duration::from_secs(2);
     let servers = servers(3);
     let guard = guarded(&servers)
@@ -172,7 +172,7 @@ async fn rolling_restart() -> Rolled {
         .lock()
         .await
         .unwrap();
-    let rival = Rival::of(&guarded(&servers), EXPIRY);
+    let rival = Rival::new(&guarded(&servers), EXPIRY);
     for server in &servers {
         wait_until_repaired(server, &guard).await;
     }
@@ -187,7 +187,7 @@ async fn rolling_restart() -> Rolled {
     let tries = rival.tries.load(Ordering::SeqCst);
     guard.unlock().await.unwrap();
     let after_unlock = timeout(DEADLINE, rival.task).await.is_ok();
-    Rolled {
+    RollingRestartResult {
         is_valid,
         has_lock,
         tries,

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::seed::seed;
-use crate::support::workers::{Entry, Fleet, What, assert_exclusive, list_of, of, when};
+use crate::support::workers::{Entry, Fleet, EventKind, assert_exclusive, list_of, events, when};
 use crate::support::{DEADLINE, connect, connect_to, wait_until_empty};
 use rand::RngExt;
 use redsync::Redsync;
@@ -55,7 +55,7 @@ async fn processes_get_a_lock_in_order_of_arrival() {
         });
         holder.unlock().await.unwrap();
         workers.all_freed(WAITERS, DEADLINE);
-        let order_of_holders = workers.order(What::Held);
+        let order_of_holders = workers.order(EventKind::Held);
         let booked: Vec<usize> = server
             .command(&["LRANGE", &list_of(name), "0", "-1"])
             .array()
@@ -123,10 +123,10 @@ async fn on_three_nodes_no_waiter_is_overtaken_by_one_that_came_50_ms_later() {
     workers.all_freed(WAITERS, 2 * DEADLINE);
     assert_exclusive(&workers.log);
     let mut worst = Duration::ZERO;
-    for early in of(&workers.log, What::Entered) {
-        let held = when(&workers.log, What::Held, early.number).unwrap();
-        for late in of(&workers.log, What::Entered).filter(|late| late.at > early.at) {
-            if when(&workers.log, What::Held, late.number).unwrap() < held {
+    for early in events(&workers.log, EventKind::Entered) {
+        let held = when(&workers.log, EventKind::Held, early.number).unwrap();
+        for late in events(&workers.log, EventKind::Entered).filter(|late| late.at > early.at) {
+            if when(&workers.log, EventKind::Held, late.number).unwrap() < held {
                 worst = worst.max(late.at.saturating_since(early.at));
             }
         }
@@ -154,7 +154,7 @@ async fn cost_of_each_waiter(waiters: usize) -> (usize, f64) {
         workers.start_wait(0, Entry::new(number, "name"));
     }
     workers.receive_until("every task waits", DEADLINE, |log| {
-        of(log, What::Entered).count() == waiters
+        events(log, EventKind::Entered).count() == waiters
     });
     redsync_testkit::wait_until("every waiter is in the queue", DEADLINE, || {
         server.waiting("name") == waiters
@@ -163,7 +163,7 @@ async fn cost_of_each_waiter(waiters: usize) -> (usize, f64) {
     holder.unlock().await.unwrap();
     workers.all_freed(waiters, 2 * DEADLINE);
     let commands = (requests(server) - asked) as f64 / waiters as f64;
-    assert_eq!(workers.order(What::Held), (0..waiters).collect::<Vec<_>>());
+    assert_eq!(workers.order(EventKind::Held), (0..waiters).collect::<Vec<_>>());
     assert_exclusive(&workers.log);
     println!("{waiters} waiters: {memory} bytes resident and {commands:.2} requests for each");
     (memory, commands)

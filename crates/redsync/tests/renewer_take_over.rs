@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::support::DEADLINE;
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::timing::{RENEWED, await_renewals};
+use crate::support::runtimes::{current_thread, in_memory, multi_thread};
 use redsync::Redsync;
 use redsync::clock::DrivenClock;
 use redsync::node::MemoryNode;
@@ -16,23 +17,6 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
 
 const MILLIS: Duration = Duration::from_millis(1);
-
-fn current_thread() -> Runtime {
-    Builder::new_current_thread().enable_all().build().unwrap()
-}
-
-fn multi_thread(workers: usize) -> Runtime {
-    Builder::new_multi_thread()
-        .worker_threads(workers)
-        .enable_all()
-        .build()
-        .unwrap()
-}
-
-/// A client of a memory node, which needs no runtime.
-fn in_memory() -> Redsync {
-    Redsync::new(MemoryNode::new()).unwrap()
-}
 
 #[test]
 fn a_replaced_renewer_does_not_consume_the_notifications_of_its_successor() {

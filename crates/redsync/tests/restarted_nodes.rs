@@ -48,7 +48,7 @@ async fn rival(redsync: Redsync, expiry: Duration, restart_guard: bool) -> (Guar
 
 /// Why node 3 has no lease of the first holder.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Third {
+enum ThirdNodeFault {
     /// The holder cannot reach the node, which runs all the time.
     CutOff,
     /// The node is down while the holder acquires.
@@ -57,13 +57,13 @@ enum Third {
 
 /// A client holds the lock on nodes 1 and 2. Node 2 restarts without its data, and node 3 becomes
 /// reachable. Returns the end of the guard, and when a rival that polls gets the lock.
-async fn end_and_rival_lock(third: Third, rival_guards: bool) -> (Instant, Instant) {
+async fn end_and_rival_lock(third: ThirdNodeFault, rival_guards: bool) -> (Instant, Instant) {
     const EXPIRY: Duration = Duration::from_secs(3);
     let servers = servers(3);
     let proxy = Proxy::before(&servers[2]);
     let urls = [servers[0].url(), servers[1].url(), proxy.url()];
     let bob = guarded(&servers).await;
-    if third == Third::CutOff {
+    if third == ThirdNodeFault::CutOff {
         // Until then, the votes of nodes 1 and 3 do not count for the rival.
         tokio::time::sleep(EXPIRY + SECOND / 4).await;
         proxy.refuse();
@@ -83,7 +83,7 @@ async fn end_and_rival_lock(third: Third, rival_guards: bool) -> (Instant, Insta
     });
     servers[1].kill();
     servers[1].restart();
-    if third == Third::Down {
+    if third == ThirdNodeFault::Down {
         servers[2].restart();
     }
     let rival = timeout(DEADLINE, rival(bob, EXPIRY, rival_guards)).await;
@@ -94,7 +94,7 @@ async fn end_and_rival_lock(third: Third, rival_guards: bool) -> (Instant, Insta
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_node_does_not_vote_for_a_rival_before_the_holders_end() {
-    let (end, locked_at) = end_and_rival_lock(Third::CutOff, true).await;
+    let (end, locked_at) = end_and_rival_lock(ThirdNodeFault::CutOff, true).await;
 
     assert!(
         locked_at >= end,
@@ -110,7 +110,7 @@ async fn a_restarted_node_does_not_vote_for_a_rival_before_the_holders_end() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_restarted_nodes_do_not_vote_for_a_rival_before_the_holders_end() {
-    let (end, locked_at) = end_and_rival_lock(Third::Down, true).await;
+    let (end, locked_at) = end_and_rival_lock(ThirdNodeFault::Down, true).await;
 
     assert!(
         locked_at >= end,
@@ -126,7 +126,7 @@ async fn two_restarted_nodes_do_not_vote_for_a_rival_before_the_holders_end() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_the_restart_guard_a_rival_gets_a_held_lock() {
-    let (end, locked_at) = end_and_rival_lock(Third::Down, false).await;
+    let (end, locked_at) = end_and_rival_lock(ThirdNodeFault::Down, false).await;
 
     assert!(
         locked_at < end,

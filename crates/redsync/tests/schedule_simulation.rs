@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::support::calendar::{Calendar, START, wipe};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Story {
+enum Scenario {
     /// Timers start calls a little early, or late by up to most of the gap.
     Delays,
     StartsByHand,
@@ -49,13 +49,13 @@ type Runs = BTreeMap<u64, Vec<bool>>;
 #[tokio::test(start_paused = true)]
 async fn each_time_runs_once_despite_delays_starts_by_hand_and_deployments() {
     for story in [
-        Story::Delays,
-        Story::StartsByHand,
-        Story::Deployments,
-        Story::Failures,
+        Scenario::Delays,
+        Scenario::StartsByHand,
+        Scenario::Deployments,
+        Scenario::Failures,
     ] {
         each_case(story, |case, at_most_once, runs| {
-            let may_miss = at_most_once && story == Story::Failures;
+            let may_miss = at_most_once && story == Scenario::Failures;
             assert!(
                 runs.values()
                     .all(|runs| runs == &[false] || may_miss && runs.is_empty()),
@@ -68,7 +68,7 @@ async fn each_time_runs_once_despite_delays_starts_by_hand_and_deployments() {
 
 #[tokio::test(start_paused = true)]
 async fn each_time_runs_once_on_machines_with_wrong_clocks() {
-    each_case(Story::WrongClocks, |case, _, runs| {
+    each_case(Scenario::WrongClocks, |case, _, runs| {
         assert!(
             runs.values().all(|runs| runs == &[false]),
             "{case}: {runs:?}"
@@ -80,7 +80,7 @@ async fn each_time_runs_once_on_machines_with_wrong_clocks() {
 #[tokio::test(start_paused = true)]
 async fn after_lost_data_a_time_runs_twice_only_as_a_guess_and_at_most_once_misses_one_time_at_most()
  {
-    each_case(Story::LostData, |case, at_most_once, runs| {
+    each_case(Scenario::LostData, |case, at_most_once, runs| {
         let missed = runs.values().filter(|runs| runs.is_empty()).count();
         let repeats: Vec<bool> = runs
             .values()
@@ -97,7 +97,7 @@ async fn after_lost_data_a_time_runs_twice_only_as_a_guess_and_at_most_once_miss
     .await;
 }
 
-async fn each_case(story: Story, judge: impl Fn(&str, bool, &Runs)) {
+async fn each_case(story: Scenario, judge: impl Fn(&str, bool, &Runs)) {
     for (seed, schedule) in (0..).zip(SCHEDULES) {
         for (nodes, at_most_once) in [(1, false), (1, true), (3, false), (3, true)] {
             let case = format!(
@@ -118,7 +118,7 @@ async fn each_case(story: Story, judge: impl Fn(&str, bool, &Runs)) {
 }
 
 async fn simulate(
-    story: Story,
+    story: Scenario,
     (text, has): Schedule,
     nodes: usize,
     at_most_once: bool,
@@ -161,7 +161,7 @@ async fn simulate(
     };
     let mut tasks = JoinSet::new();
     for machine in 0..3 {
-        let clock = calendar.ahead_by(if story == Story::WrongClocks {
+        let clock = calendar.ahead_by(if story == Scenario::WrongClocks {
             rng.random_range(-120_000..120_000)
         } else {
             0
@@ -175,7 +175,7 @@ async fn simulate(
             job
         };
         let mut at = |moment: f64, call| tasks.spawn(later(clock.at(moment), call));
-        if story == Story::Deployments {
+        if story == Scenario::Deployments {
             let mut start = plan[0] as f64 - 20.0;
             for index in (1..TIMES).step_by(3).chain([TIMES - 1]) {
                 let (job, runs, stop) =
@@ -197,15 +197,15 @@ async fn simulate(
         }
         for (index, &time) in plan.iter().enumerate().take(TIMES) {
             let delay = match story {
-                Story::Delays if rng.random_bool(0.3) => -rng.random_range(0.0..5.0),
-                Story::Delays => after(index, rng.random_range(0.0..0.8)) - time as f64,
+                Scenario::Delays if rng.random_bool(0.3) => -rng.random_range(0.0..5.0),
+                Scenario::Delays => after(index, rng.random_range(0.0..0.8)) - time as f64,
                 _ => rng.random_range(0.0..1.0),
             };
             // One machine succeeds.
-            let fails = story == Story::Failures && machine != index % 3 && rng.random_bool(0.5);
+            let fails = story == Scenario::Failures && machine != index % 3 && rng.random_bool(0.5);
             at(time as f64 + delay, call(&job, time, fails));
-            if story == Story::StartsByHand && rng.random_bool(0.3)
-                || story == Story::LostData && index == 4
+            if story == Scenario::StartsByHand && rng.random_bool(0.3)
+                || story == Scenario::LostData && index == 4
             {
                 at(
                     after(index, rng.random_range(0.5..0.7)),
@@ -214,7 +214,7 @@ async fn simulate(
             }
         }
     }
-    if story == Story::LostData {
+    if story == Scenario::LostData {
         calendar.at(after(4, 0.3)).await;
         for node in &nodes {
             wipe(node).await;

@@ -23,13 +23,13 @@ const SECOND: Duration = Duration::from_secs(1);
 const SHORT_WAIT: Duration = Duration::from_millis(380);
 
 /// Who works. Fails if more work than there are slots, or two in one slot.
-struct Room {
+struct OccupancyCheck {
     slots: usize,
     workers: Mutex<Vec<(u32, LostSignals)>>,
     entered: AtomicU32,
 }
 
-impl Room {
+impl OccupancyCheck {
     fn new(slots: usize) -> Arc<Self> {
         Arc::new(Self {
             slots,
@@ -83,7 +83,7 @@ impl Room {
 #[tokio::test(flavor = "multi_thread")]
 async fn never_more_callers_work_than_there_are_slots() {
     for (servers, slots) in [(servers(1), 3), (servers(3), 2), (servers(3), 5)] {
-        let room = Room::new(slots as usize);
+        let room = OccupancyCheck::new(slots as usize);
         let mut callers = JoinSet::new();
         for _ in 0..4 {
             let semaphore = connect(&servers).await.semaphore("render", slots);
@@ -426,7 +426,7 @@ async fn of_many_callers_that_try_at_once_as_many_succeed_as_there_are_slots() {
 #[tokio::test(flavor = "multi_thread")]
 async fn three_callers_that_reach_two_of_three_nodes_each_do_not_get_two_slots() {
     let servers = servers(3);
-    let room = Room::new(2);
+    let room = OccupancyCheck::new(2);
     let mut callers = JoinSet::new();
     let mut proxies = Vec::new();
     for cut_off in 0..3 {
@@ -728,7 +728,7 @@ async fn each_slot_has_its_own_fences() {
 async fn restarts_of_a_node_let_no_more_callers_in() {
     let length =
         env::var("REDSYNC_HISTORY_SECONDS").map_or(3, |seconds| seconds.parse().expect("a number"));
-    let (servers, room) = (servers(3), Room::new(2));
+    let (servers, room) = (servers(3), OccupancyCheck::new(2));
     let is_over = Arc::new(AtomicBool::new(false));
     let mut callers = JoinSet::new();
     for _ in 0..5 {

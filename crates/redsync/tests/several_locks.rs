@@ -157,7 +157,7 @@ impl Drop for Worker {
 #[tokio::test]
 async fn free_locks_take_one_round_trip() {
     for nodes in [1, 3] {
-        let far = Far::new(nodes);
+        let far = DistantNodes::new(nodes);
         let began = far.clock.now();
 
         let guards = far
@@ -180,7 +180,7 @@ async fn free_locks_take_one_round_trip() {
 
 #[tokio::test]
 async fn all_locks_are_renewed_together() {
-    let far = Far::new(1);
+    let far = DistantNodes::new(1);
     let guards = far
         .run_to_end(all(far.redsync.lock_all(["a", "b", "c"])))
         .await;
@@ -204,7 +204,7 @@ async fn locks_without_renewal_last_while_the_caller_waits_for_others() {
         (options.clone().renew(false), 7_500),
         (options.max_hold(Duration::from_secs(8)), 5_000),
     ] {
-        let far = Far::new(1);
+        let far = DistantNodes::new(1);
         let taken = far.run_to_end(all(far.redsync.lock_all(["b"]))).await;
         let waiting = tokio::spawn(all(far.redsync.lock_all(["a", "b"]).with(options)));
         let end = far.clock.now() + Duration::from_secs(60);
@@ -493,13 +493,13 @@ async fn all(locks: LockAll) -> Guards {
 const ROUND_TRIP: Duration = Duration::from_millis(10);
 
 /// Distant nodes on a driven clock.
-struct Far {
+struct DistantNodes {
     clock: DrivenClock,
     redsync: Redsync,
     nodes: Vec<Scripted>,
 }
 
-impl Far {
+impl DistantNodes {
     fn new(nodes: usize) -> Self {
         let clock = DrivenClock::new();
         let nodes: Vec<_> = (0..nodes)

@@ -18,7 +18,7 @@ use crate::support::network::Route;
 
 /// What goes wrong in a schedule besides delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Trouble {
+enum FaultKind {
     None,
     /// Connections break at random.
     Cuts,
@@ -39,7 +39,7 @@ struct Schedule {
     longest_delay: Duration,
     longest_hold: Duration,
     longest_pause: Duration,
-    trouble: Trouble,
+    trouble: FaultKind,
     /// True if the clients take fenced locks.
     is_fenced: bool,
     /// True if some clients have wall clocks that are five minutes off.
@@ -49,7 +49,7 @@ struct Schedule {
 const EXPIRY: Duration = Duration::from_secs(8);
 
 impl Schedule {
-    fn of(seed: u64, trouble: Trouble) -> Self {
+    fn new(seed: u64, trouble: FaultKind) -> Self {
         let mut random = SmallRng::seed_from_u64(seed);
         let millis = |millis: u64| Duration::from_millis(millis);
         Self {
@@ -64,7 +64,7 @@ impl Schedule {
             trouble,
             is_fenced: random.random_bool(0.5),
             // Then the order of arrival is known only after the nodes have answered.
-            has_wrong_clocks: matches!(trouble, Trouble::Cuts | Trouble::Crashes)
+            has_wrong_clocks: matches!(trouble, FaultKind::Cuts | FaultKind::Crashes)
                 && random.random_bool(0.3),
         }
     }
@@ -95,7 +95,7 @@ impl Clock for WrongClock {
 
 /// What the test records and checks during a schedule.
 #[derive(Default)]
-struct Watch {
+struct Observations {
     guards: Vec<(usize, Arc<Guard>)>,
     /// Client, start of the call and time of the acquisition, in order of acquisition.
     history: Vec<(usize, Instant, Instant)>,
@@ -115,7 +115,7 @@ struct World {
     schedule: Schedule,
     clock: DrivenClock,
     nodes: Vec<MemoryNode>,
-    watch: Mutex<Watch>,
+    watch: Mutex<Observations>,
 }
 
 impl World {
@@ -260,7 +260,7 @@ async fn take_turns(world: Arc<World>, client: Client) {
             .token_fn(token);
         let asked = world.clock.now();
         world.note(format_args!("client {number} asks"));
-        let cancels = world.schedule.trouble == Trouble::Cancellations
+        let cancels = world.schedule.trouble == FaultKind::Cancellations
             && below(Duration::from_micros(3)).as_micros() == 0;
         let is_fenced = world.schedule.is_fenced;
         let lock = || async {
@@ -348,7 +348,7 @@ async fn run(schedule: Schedule) -> Arc<World> {
             .advance(next.saturating_since(world.clock.now()));
         settle().await;
         steps += 1;
-        if steps.is_multiple_of(16) && trouble == Trouble::Cuts && random.random_bool(0.1) {
+        if steps.is_multiple_of(16) && trouble == FaultKind::Cuts && random.random_bool(0.1) {
             let (client, node) = (
                 random.random_range(0..clients),
                 random.random_range(0..world.nodes.len()),
@@ -359,7 +359,7 @@ async fn run(schedule: Schedule) -> Arc<World> {
             routes[client][node].cut();
         }
         if steps.is_multiple_of(16)
-            && trouble == Trouble::Crashes
+            && trouble == FaultKind::Crashes
             && tasks.len() > 1
             && random.random_bool(0.02)
         {
@@ -371,8 +371,8 @@ async fn run(schedule: Schedule) -> Arc<World> {
             settle().await;
         }
         let patience = match trouble {
-            Trouble::None | Trouble::Cancellations => EXPIRY / 2,
-            Trouble::Cuts | Trouble::Crashes => EXPIRY * 12,
+            FaultKind::None | FaultKind::Cancellations => EXPIRY / 2,
+            FaultKind::Cuts | FaultKind::Crashes => EXPIRY * 12,
         };
         let elapsed = world.clock.now().saturating_since(began);
         if elapsed > patience {
@@ -388,7 +388,7 @@ async fn run(schedule: Schedule) -> Arc<World> {
 }
 
 /// Runs `count` schedules, or only that of `REDSYNC_SEED`.
-fn simulate(trouble: Trouble, count: u64, check: impl Fn(&World)) {
+fn simulate(trouble: FaultKind, count: u64, check: impl Fn(&World)) {
     let seeds = match std::env::var("REDSYNC_SEED") {
         Ok(seed) => vec![seed.parse().expect("REDSYNC_SEED is a number")],
         Err(_) => (0..repetitions(count / 25, count)).collect::<Vec<u64>>(),
@@ -397,7 +397,7 @@ fn simulate(trouble: Trouble, count: u64, check: impl Fn(&World)) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
             .unwrap();
-        let world = runtime.block_on(run(Schedule::of(seed, trouble)));
+        let world = runtime.block_on(run(Schedule::new(seed, trouble)));
         check(&world);
     }
 }
@@ -420,7 +420,7 @@ fn assert_order_of_arrival(world: &World) {
 
 #[test]
 fn with_delays_alone_holders_exclude_one_another_and_waiters_keep_their_order() {
-    simulate(Trouble::None, 3_000, |world| {
+    simulate(FaultKind::None, 3_000, |world| {
         assert_order_of_arrival(world);
         assert!(world.is_free_everywhere());
     });
@@ -428,7 +428,7 @@ fn with_delays_alone_holders_exclude_one_another_and_waiters_keep_their_order() 
 
 #[test]
 fn cancelled_waits_leave_no_lease_and_no_place() {
-    simulate(Trouble::Cancellations, 2_500, |world| {
+    simulate(FaultKind::Cancellations, 2_500, |world| {
         assert_order_of_arrival(world);
         if !world.is_free_everywhere() {
             world.fail("a lease or a place is left on a node");
@@ -438,12 +438,12 @@ fn cancelled_waits_leave_no_lease_and_no_place() {
 
 #[test]
 fn every_client_gets_the_lock_although_connections_break() {
-    simulate(Trouble::Cuts, 2_500, |_| {});
+    simulate(FaultKind::Cuts, 2_500, |_| {});
 }
 
 #[test]
 fn every_surviving_client_gets_the_lock_after_crashes() {
-    simulate(Trouble::Crashes, 2_500, |_| {});
+    simulate(FaultKind::Crashes, 2_500, |_| {});
 }
 
 #[test]
@@ -452,7 +452,7 @@ fn a_seed_reproduces_its_schedule() {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
             .unwrap();
-        let world = runtime.block_on(run(Schedule::of(seed, Trouble::Cuts)));
+        let world = runtime.block_on(run(Schedule::new(seed, FaultKind::Cuts)));
         world.watch.lock().unwrap().log.clone()
     };
     for seed in [1, 7, 42] {

@@ -311,9 +311,9 @@ fn a_reboot_that_the_clock_hides_ends_no_new_lease_of_a_container() {
 
 /// A clock that somebody sets ahead by ten years.
 #[derive(Clone, Debug)]
-struct Corrected(std::sync::Arc<std::sync::atomic::AtomicBool>);
+struct AdjustableClock(std::sync::Arc<std::sync::atomic::AtomicBool>);
 
-impl Clock for Corrected {
+impl Clock for AdjustableClock {
     fn now(&self) -> Instant {
         SystemClock.now()
     }
@@ -335,7 +335,7 @@ impl Clock for Corrected {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
 async fn a_holder_that_renews_after_the_clock_was_set_keeps_its_lock() {
     let machine = Machine::new();
-    let clock = Corrected(std::sync::Arc::default());
+    let clock = AdjustableClock(std::sync::Arc::default());
     let redsync = Redsync::new(SqliteNode::with_clock(machine.path(), clock.clone())).unwrap();
     let guard = redsync.mutex("job").lock().await.unwrap();
     clock.0.store(true, std::sync::atomic::Ordering::SeqCst);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::support::timing::{RENEWED, await_renewals, lost_on_time};
 use crate::support::{DEADLINE, connect, connect_to, over};
+use crate::support::runtimes::{current_thread, in_memory, multi_thread};
 use redsync::clock::{Clock, SystemClock};
 use redsync::node::{MemoryNode, Node, Succession};
 use redsync::{Error, Guard, Redsync};
@@ -20,23 +21,6 @@ use tokio::time::{sleep, timeout};
 const MILLIS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
-
-fn current_thread() -> Runtime {
-    Builder::new_current_thread().enable_all().build().unwrap()
-}
-
-fn multi_thread(workers: usize) -> Runtime {
-    Builder::new_multi_thread()
-        .worker_threads(workers)
-        .enable_all()
-        .build()
-        .unwrap()
-}
-
-/// A client of a memory node, which needs no runtime.
-fn in_memory() -> Redsync {
-    Redsync::new(MemoryNode::new()).unwrap()
-}
 
 /// Drives `future` on this thread without a runtime, for `deadline` at most. Returns the number of
 /// polls and the output.

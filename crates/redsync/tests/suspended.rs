@@ -50,14 +50,14 @@ impl Round {
             .nanos
     }
 
-    fn of<'a>(&'a self, who: &'a str) -> impl Iterator<Item = &'a Line> {
+    fn lines_by<'a>(&'a self, who: &'a str) -> impl Iterator<Item = &'a Line> {
         self.lines.iter().filter(move |line| line.who == who)
     }
 
     /// Returns the lines of `who` from after the end.
     fn late<'a>(&'a self, who: &'a str) -> impl Iterator<Item = &'a Line> {
         let end = self.end();
-        self.of(who).filter(move |line| line.nanos >= end)
+        self.lines_by(who).filter(move |line| line.nanos >= end)
     }
 }
 
@@ -265,7 +265,7 @@ fn run_does_no_work_after_the_end() {
     }
     for round in &*RESULTS {
         assert!(
-            round.of("work").count() > 50,
+            round.lines_by("work").count() > 50,
             "the holder worked before the stop"
         );
         assert_eq!(
@@ -281,7 +281,7 @@ fn run_does_no_work_after_the_end() {
 #[test]
 fn run_returns_lost_after_a_long_stop() {
     for round in &*RESULTS {
-        assert!(round.of("end").all(|line| !line.is_valid));
+        assert!(round.lines_by("end").all(|line| !line.is_valid));
     }
 }
 
@@ -304,7 +304,7 @@ fn the_guard_is_invalid_at_the_first_check_after_the_stop() {
 fn the_lost_signal_completes_before_other_work_in_the_same_task() {
     for round in &*RESULTS {
         assert!(
-            round.of("wait").count() > 50,
+            round.lines_by("wait").count() > 50,
             "the waiter ran before the stop"
         );
         assert_eq!(

@@ -179,7 +179,7 @@ async fn contend(
 ) -> Result<Figures, Box<dyn Error>> {
     let clients = options.clients.min(row.waiters);
     let rounds = options.acquisitions.div_ceil(row.waiters).max(1);
-    let course = Arc::new(Course::new(
+    let course = Arc::new(SharedRunState::new(
         row.waiters as u64,
         (rounds * row.waiters) as u64,
     ));
@@ -192,7 +192,7 @@ async fn contend(
         redsyncs.push(redsync);
     }
     let managers: Vec<LockManager> = (0..clients).map(|_| rslock_manager(urls)).collect();
-    let mut counts = Counts::of(servers);
+    let mut counts = Counts::read(servers);
     let (begun, hold) = (Instant::now(), row.hold);
     let tasks: Vec<_> = (0..row.waiters)
         .map(|number| {
@@ -250,14 +250,14 @@ async fn contend(
             .is_ok()
     {
         (counts, counted_from) = (
-            Counts::of(servers),
+            Counts::read(servers),
             course.acquisitions.load(Ordering::Relaxed),
         );
     }
     let is_cut_short = tokio::time::timeout_at(end.into(), course.over.notified())
         .await
         .is_err();
-    let (took, commands) = (begun.elapsed(), Counts::of(servers).since(&counts));
+    let (took, commands) = (begun.elapsed(), Counts::read(servers).since(&counts));
     course.is_over.store(true, Ordering::Relaxed);
     let acquisitions = course.acquisitions.load(Ordering::Relaxed);
     for task in &tasks {
@@ -304,7 +304,7 @@ struct Times {
 }
 
 /// The state that all callers of one row share.
-struct Course {
+struct SharedRunState {
     begun: Instant,
     waiters: u64,
     goal: u64,
@@ -324,7 +324,7 @@ struct Course {
     callers: AtomicU64,
 }
 
-impl Course {
+impl SharedRunState {
     fn new(waiters: u64, goal: u64) -> Self {
         Self {
             begun: Instant::now(),
@@ -397,7 +397,7 @@ impl Course {
 }
 
 /// The loop of one caller.
-async fn run<G, L, F, U, V>(course: &Course, hold: Duration, lock: L, unlock: U)
+async fn run<G, L, F, U, V>(course: &SharedRunState, hold: Duration, lock: L, unlock: U)
 where
     L: Fn() -> F,
     F: Future<Output = Option<G>>,
@@ -426,7 +426,7 @@ struct Counts {
 }
 
 impl Counts {
-    fn of(servers: &[RedisServer]) -> Self {
+    fn read(servers: &[RedisServer]) -> Self {
         servers.iter().fold(
             Self {
                 all: 0,

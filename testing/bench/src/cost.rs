@@ -26,7 +26,7 @@ pub(crate) struct Options {
 
 /// What callgrind watches.
 #[derive(Debug, Args)]
-pub(crate) struct Counted {
+pub(crate) struct CountedRun {
     contestant: String,
     pairs: u32,
     urls: Vec<String>,
@@ -134,7 +134,7 @@ fn count(
     Ok([instructions, allocations])
 }
 
-impl Counted {
+impl CountedRun {
     pub(crate) async fn run(&self) -> Result<(), Box<dyn Error>> {
         let (redsync, bare) = (
             Redsync::connect(&self.urls).await?,

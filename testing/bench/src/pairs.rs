@@ -30,13 +30,13 @@ pub(crate) struct Options {
     delay: u64,
     /// The comparison
     #[arg(long, value_enum, default_value = "floor")]
-    beside: Beside,
+    beside: Baseline,
     #[command(flatten)]
     rounds: Rounds,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Beside {
+enum Baseline {
     /// `Mutex::run` and dropped guards beside rslock, and the same commands through the bare redis
     /// crate
     Floor,
@@ -57,7 +57,7 @@ impl Options {
             nodes: vec![1, 3],
             tasks: vec![1, 64],
             delay: 0,
-            beside: Beside::Unfenced,
+            beside: Baseline::Unfenced,
             rounds,
         }
     }
@@ -66,14 +66,14 @@ impl Options {
 /// Runs the measurement and prints a row for each number of nodes and tasks.
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let (measurement, heading) = match options.beside {
-        Beside::Floor => (
+        Baseline::Floor => (
             "pairs",
             "uncontended pairs of lock and unlock, beside rslock and the bare redis crate",
         ),
-        Beside::Unfenced => ("fenced", "pairs with fences, beside pairs without"),
-        Beside::Independent => ("failover", "pairs with ?failover=0s, beside pairs without"),
-        Beside::Unconfirmed => ("replicas", "pairs with ?replicas=1, beside pairs without"),
-        Beside::Fast => (
+        Baseline::Unfenced => ("fenced", "pairs with fences, beside pairs without"),
+        Baseline::Independent => ("failover", "pairs with ?failover=0s, beside pairs without"),
+        Baseline::Unconfirmed => ("replicas", "pairs with ?replicas=1, beside pairs without"),
+        Baseline::Fast => (
             "cautious",
             "pairs with ?protocol=2, which leaves the server unproved, beside pairs without",
         ),
@@ -96,7 +96,7 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
     for &nodes in &options.nodes {
         let (servers, urls) = (&servers[..nodes], &urls[..nodes]);
         let replicas = match options.beside {
-            Beside::Unconfirmed => servers
+            Baseline::Unconfirmed => servers
                 .iter()
                 .map(|server| RedisServer::builder().replica_of(server).start())
                 .collect(),
@@ -104,27 +104,27 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         };
         let plain = Redsync::connect(urls).await?;
         let contestants = match options.beside {
-            Beside::Floor => vec![
+            Baseline::Floor => vec![
                 Contestant::run(&plain),
                 Contestant::dropped(&plain),
                 Contestant::rslock(urls),
                 Contestant::floor(urls).await?,
             ],
-            Beside::Unfenced => {
+            Baseline::Unfenced => {
                 vec![
                     Contestant::fenced("fenced", &plain),
                     Contestant::redsync("redsync", &plain),
                 ]
             }
-            Beside::Independent => vec![
+            Baseline::Independent => vec![
                 Contestant::redsync("failover", &with("?failover=0s", urls)?),
                 Contestant::redsync("redsync", &plain),
             ],
-            Beside::Unconfirmed => vec![
+            Baseline::Unconfirmed => vec![
                 Contestant::redsync("replicas", &with("?failover=0s&replicas=1", urls)?),
                 Contestant::redsync("redsync", &plain),
             ],
-            Beside::Fast => vec![
+            Baseline::Fast => vec![
                 Contestant::redsync("cautious", &with("?protocol=2", urls)?),
                 Contestant::redsync("redsync", &plain),
             ],

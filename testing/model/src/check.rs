@@ -14,7 +14,7 @@ use crate::restart::{self, Restart};
 use crate::rules::Rule;
 use crate::schedule::{self, Schedule};
 use crate::semaphore::{self, Semaphore};
-use crate::several::{self, Several};
+use crate::several::{self, MultiLockModel};
 use crate::tries::{self, Tries};
 use crate::world::World;
 use crate::{catalogue, trace};
@@ -59,7 +59,7 @@ pub fn configurations(is_quick: bool) -> Vec<&'static str> {
     let others = [
         Restart::NAME,
         Acknowledgement::NAME,
-        Several::NAME,
+        MultiLockModel::NAME,
         Tries::NAME,
         AtLeast::NAME,
     ]
@@ -110,7 +110,7 @@ fn search(name: &str, broken: Option<Rule>, threads: usize, seed: u64) -> Option
     match name {
         Acknowledgement::NAME => Some(run(&Acknowledgement { broken }, threads, seed)),
         Restart::NAME => Some(run(&Restart { broken }, threads, seed)),
-        Several::NAME => Some(run(&Several { broken }, threads, seed)),
+        MultiLockModel::NAME => Some(run(&MultiLockModel { broken }, threads, seed)),
         Tries::NAME => Some(run(&Tries { broken }, threads, seed)),
         AtLeast::NAME => Some(run(&AtLeast { broken }, threads, seed)),
         _ => None,
@@ -179,7 +179,7 @@ impl Searched for Restart {
     }
 }
 
-impl Searched for Several {
+impl Searched for MultiLockModel {
     fn title(&self) -> (&'static str, &'static str) {
         (Self::NAME, Self::WORDS)
     }

@@ -13,8 +13,8 @@ use crate::configuration::Role;
 use crate::node::{Acquired, Extended, Placed, Token};
 use crate::rules::Rule;
 use crate::time::{TICK, wall_micros};
-use crate::wire::{Answer, Request, Said, What};
-use crate::world::{Agreed, State, World};
+use crate::wire::{Answer, Request, ReplyBody, RequestBody};
+use crate::world::{AgreedFence, State, World};
 
 /// How many tokens one client may draw.
 const ATTEMPTS: u16 = 16;
@@ -87,7 +87,7 @@ impl<'a> Driver<'a> {
         }
         let number = self.leases().acquire(world.term, now);
         self.this().count = Some((number, Tally::new(world.quorum)));
-        self.send(0..world.quorum.nodes(), number, What::Acquire, call.ticket);
+        self.send(0..world.quorum.nodes(), number, RequestBody::Acquire, call.ticket);
     }
 
     /// Enters the queue on each node that has not granted the lease.
@@ -111,7 +111,7 @@ impl<'a> Driver<'a> {
     fn enter(&mut self, nodes: &[usize]) {
         let (term, now, ticket) = (self.world.term, self.now(), self.this().call.ticket);
         let number = self.leases().enter(nodes, term, now);
-        self.send(nodes.iter().copied(), number, What::Enter, ticket);
+        self.send(nodes.iter().copied(), number, RequestBody::Enter, ticket);
     }
 
     /// Yields the leases of a minority.
@@ -128,7 +128,7 @@ impl<'a> Driver<'a> {
             return;
         };
         self.state.client_mut(self.client).yields -= 1;
-        self.send(minority, number, What::Yield, ticket);
+        self.send(minority, number, RequestBody::Yield, ticket);
     }
 
     /// Extends the leases of a holder.
@@ -150,8 +150,8 @@ impl<'a> Driver<'a> {
         let (term, now) = (self.world.term, self.now());
         let (number, nodes) = self.leases().extend(if_free, term, now);
         let what = match if_free {
-            IfFree::Leave => What::Extend,
-            IfFree::Retake => What::Retake,
+            IfFree::Leave => RequestBody::Extend,
+            IfFree::Retake => RequestBody::Retake,
         };
         if if_free == IfFree::Leave {
             let mut tally = Tally::new(self.world.quorum);
@@ -175,7 +175,7 @@ impl<'a> Driver<'a> {
     pub(crate) fn ask_to_release(&mut self) {
         let now = self.now();
         let nodes = self.leases().release(false, now);
-        self.send(nodes, RequestNumber::default(), What::Release, 0);
+        self.send(nodes, RequestNumber::default(), RequestBody::Release, 0);
     }
 
     /// Receives an answer.
@@ -184,9 +184,9 @@ impl<'a> Driver<'a> {
         let (now, index, uptime) = (self.now(), usize::from(node), self.uptime(node));
         let is_grant = matches!(
             said,
-            Said::Acquired(Acquired::Granted(_))
-                | Said::Placed(Placed::Granted(_))
-                | Said::Extended(_)
+            ReplyBody::Acquired(Acquired::Granted(_))
+                | ReplyBody::Placed(Placed::Granted(_))
+                | ReplyBody::Extended(_)
         );
         let number = match is_grant && !self.world.keeps(Rule::BoundsStartBeforeSending) {
             true => self.number(index),
@@ -194,22 +194,22 @@ impl<'a> Driver<'a> {
         };
         let leases = self.leases();
         let agrees = match said {
-            Said::Acquired(Acquired::Granted(fence)) | Said::Placed(Placed::Granted(fence)) => {
+            ReplyBody::Acquired(Acquired::Granted(fence)) | ReplyBody::Placed(Placed::Granted(fence)) => {
                 leases.granted(index, number, fence, uptime, now).is_ok()
             }
-            Said::Acquired(Acquired::Taken(_) | Acquired::Uncountable) => {
+            ReplyBody::Acquired(Acquired::Taken(_) | Acquired::Uncountable) => {
                 leases.refused(index, number, now);
                 false
             }
-            Said::Placed(Placed::Queued(_)) => {
+            ReplyBody::Placed(Placed::Queued(_)) => {
                 leases.queued(index, number, now);
                 false
             }
-            Said::Extended(extended) => {
+            ReplyBody::Extended(extended) => {
                 leases.extended(index, number, &extended, now);
                 matches!(extended, Extended::Extended(_))
             }
-            Said::Released(released) => {
+            ReplyBody::Released(released) => {
                 leases.released(index, &released);
                 false
             }
@@ -222,9 +222,9 @@ impl<'a> Driver<'a> {
         self.attempt = request.attempt;
         let index = usize::from(node);
         match request.what {
-            What::PassOn => {}
-            What::Release => self.leases().release_lost(index),
-            What::Yield if !self.world.keeps(Rule::LostYieldsSpoil) => {
+            RequestBody::PassOn => {}
+            RequestBody::Release => self.leases().release_lost(index),
+            RequestBody::Yield if !self.world.keeps(Rule::LostYieldsSpoil) => {
                 self.leases().not_applied(index, request.number);
             }
             _ => self.leases().lost(index, request.number),
@@ -267,7 +267,7 @@ impl<'a> Driver<'a> {
             Push::Unwanted => {
                 self.state.unwanted.push((self.client, node, token));
                 if self.world.keeps(Rule::UnwantedGrantsArePassedOn) {
-                    self.send([index], RequestNumber::default(), What::PassOn, 0);
+                    self.send([index], RequestNumber::default(), RequestBody::PassOn, 0);
                 }
             }
         }
@@ -318,7 +318,7 @@ impl<'a> Driver<'a> {
             Step::Hold(fence) => {
                 (self.this().fence, self.this().count) = (fence, None);
                 let (floor, shares) = (self.this().call.floor, self.role().shares);
-                self.state.agreed.extend(fence.map(|fence| Agreed {
+                self.state.agreed.extend(fence.map(|fence| AgreedFence {
                     fence,
                     floor,
                     shares,
@@ -338,7 +338,7 @@ impl<'a> Driver<'a> {
                     &self.leases().fences(Instant::default()),
                     0,
                 ) {
-                    Fenced::Agreed(fence) => Step::Hold(Some(fence)),
+                    Fenced::AgreedFence(fence) => Step::Hold(Some(fence)),
                     _ => step,
                 }
             }
@@ -381,7 +381,7 @@ impl<'a> Driver<'a> {
         &mut self,
         nodes: impl IntoIterator<Item = usize>,
         number: RequestNumber,
-        what: What,
+        what: RequestBody,
         fence: u64,
     ) {
         let fence = self.world.configuration.is_fenced.then_some(fence);

@@ -19,11 +19,11 @@ struct Arguments {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<Selection>,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum Selection {
     /// The same as --quick.
     Ci,
     /// Break each rule in turn, or one rule, and show how the checker notices.
@@ -48,12 +48,12 @@ fn main() -> ExitCode {
     let run = Run {
         threads,
         seed,
-        is_quick: quick || matches!(what, Some(What::Ci)),
+        is_quick: quick || matches!(what, Some(Selection::Ci)),
     };
     let holds = match what {
-        Some(What::Mutants { name }) => run.mutants(name.as_deref(), true),
-        Some(What::Only { name }) => run.configurations(&[&name]),
-        None | Some(What::Ci) => {
+        Some(Selection::Mutants { name }) => run.mutants(name.as_deref(), true),
+        Some(Selection::Only { name }) => run.configurations(&[&name]),
+        None | Some(Selection::Ci) => {
             let holds = run.configurations(&configurations(run.is_quick));
             (!run.is_quick || run.mutants(None, false)) && holds
         }

@@ -53,7 +53,7 @@ impl Model for World {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        properties::of(&self.configuration)
+        properties::all(&self.configuration)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::configuration::Configuration;
 use crate::ending;
 use crate::node::{Extended, Look, Told};
 use crate::time::instant_at;
-use crate::wire::{Said, What};
+use crate::wire::{ReplyBody, RequestBody};
 use crate::world::{State, World};
 use redsync_proto::course::Phase;
 
@@ -72,7 +72,7 @@ const SOMETIMES: [(&str, Condition); 14] = [
             .any(|node| !node.inspect(state.micros()).queue.is_empty())
     }),
     ("yields", |_, state| {
-        some_request(state, |what| what == What::Yield)
+        some_request(state, |what| what == RequestBody::Yield)
     }),
     ("replaces a token", |_, state| {
         some_attempt(state, |attempt| attempt.leases.needs_new_token())
@@ -87,11 +87,11 @@ const SOMETIMES: [(&str, Condition); 14] = [
     }),
     ("extends", |_, state| {
         some_answer(state, |said| {
-            matches!(said, Said::Extended(Extended::Extended(_)))
+            matches!(said, ReplyBody::Extended(Extended::Extended(_)))
         })
     }),
     ("retakes a lease", |_, state| {
-        some_answer(state, |said| *said == Said::Extended(Extended::Retaken))
+        some_answer(state, |said| *said == ReplyBody::Extended(Extended::Retaken))
     }),
     ("withholds a vote", |_, state| {
         some_attempt(state, |attempt| attempt.leases.has_unconfirmed())
@@ -104,7 +104,7 @@ const SOMETIMES: [(&str, Condition); 14] = [
     }),
 ];
 
-pub(crate) fn of(configuration: &Configuration) -> Vec<Property<World>> {
+pub(crate) fn all(configuration: &Configuration) -> Vec<Property<World>> {
     let always = ALWAYS
         .iter()
         .map(|(name, condition)| Property::always(name, *condition));
@@ -202,7 +202,7 @@ fn ended_tokens_are_gone(_: &World, state: &State) -> bool {
 /// push.
 fn unwanted_grants_are_released(_: &World, state: &State) -> bool {
     state.unwanted.iter().all(|(client, node, token)| {
-        let releases = |what: What| matches!(what, What::Release | What::PassOn);
+        let releases = |what: RequestBody| matches!(what, RequestBody::Release | RequestBody::PassOn);
         let mut requests = state.link(*client, *node).requests.iter();
         requests.any(|request| request.token == *token && releases(request.what))
     })
@@ -215,7 +215,7 @@ fn releases_serve_waiters(world: &World, state: &State) -> bool {
     !world.configuration.deletes
         || state.now > 0
         || state.faults != world.configuration.faults
-        || some_request(state, |what| what == What::PassOn)
+        || some_request(state, |what| what == RequestBody::PassOn)
         || state
             .nodes
             .iter()
@@ -235,14 +235,14 @@ fn some_attempt(state: &State, is_so: impl Fn(&Attempt) -> bool) -> bool {
         .any(|attempt| is_so(attempt))
 }
 
-fn some_request(state: &State, is_so: impl Fn(What) -> bool) -> bool {
+fn some_request(state: &State, is_so: impl Fn(RequestBody) -> bool) -> bool {
     state
         .links()
         .flat_map(|link| &link.requests)
         .any(|request| is_so(request.what))
 }
 
-fn some_answer(state: &State, is_so: impl Fn(&Said) -> bool) -> bool {
+fn some_answer(state: &State, is_so: impl Fn(&ReplyBody) -> bool) -> bool {
     state
         .links()
         .flat_map(|link| &link.answers)

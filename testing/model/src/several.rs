@@ -24,7 +24,7 @@ const LOSSES: u8 = 1;
 
 /// The world, with one rule broken or none.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Several {
+pub(crate) struct MultiLockModel {
     pub(crate) broken: Option<Rule>,
 }
 
@@ -79,7 +79,7 @@ pub(crate) enum Step {
     Lose(usize, usize),
 }
 
-impl Several {
+impl MultiLockModel {
     pub(crate) const NAME: &str = "several-names";
     pub(crate) const WORDS: &str = "three callers that want two of three names each";
 
@@ -177,7 +177,7 @@ impl State {
     }
 }
 
-impl Model for Several {
+impl Model for MultiLockModel {
     type State = State;
     type Action = Step;
 

@@ -11,7 +11,7 @@ use crate::driver::Driver;
 use crate::node::{Acquired, Claim, ClientId, Place, Placed, Succession, Told, fence_of};
 use crate::rules::Rule;
 use crate::time::RETENTION;
-use crate::wire::{Answer, Push, Request, Said, What};
+use crate::wire::{Answer, Push, Request, ReplyBody, RequestBody};
 use crate::world::{State, World};
 use redsync_proto::course::Phase;
 
@@ -36,7 +36,7 @@ impl World {
         node: u8,
         request: Request,
         is_heard: bool,
-    ) -> Said {
+    ) -> ReplyBody {
         let (now, id) = (state.micros(), ClientId(client));
         let ticket = state.client(client).attempts[usize::from(request.attempt)]
             .call
@@ -57,29 +57,29 @@ impl World {
         let passes = request.token.is_shared()
             && state.nodes[usize::from(node)].is_awaited(now, request.token, ticket);
         let target = state.node_mut(node);
-        if is_heard && matches!(request.what, What::Enter | What::Yield) {
+        if is_heard && matches!(request.what, RequestBody::Enter | RequestBody::Yield) {
             // A client listens on a connection before it asks for its first place there.
             target.listen(id);
         }
         let (said, told) = match request.what {
-            What::Acquire => (Said::Acquired(target.acquire(now, claim).reply), Vec::new()),
-            What::Enter => {
+            RequestBody::Acquire => (ReplyBody::Acquired(target.acquire(now, claim).reply), Vec::new()),
+            RequestBody::Enter => {
                 let step = target.enter(now, id, &[place]);
-                (Said::Placed(step.reply[0]), step.told)
+                (ReplyBody::Placed(step.reply[0]), step.told)
             }
-            What::Yield => {
+            RequestBody::Yield => {
                 let step = target.yield_lease(now, id, place);
-                (Said::Placed(step.reply), step.told)
+                (ReplyBody::Placed(step.reply), step.told)
             }
-            What::Extend => (
-                Said::Extended(target.extend(now, claim, false).reply),
+            RequestBody::Extend => (
+                ReplyBody::Extended(target.extend(now, claim, false).reply),
                 Vec::new(),
             ),
-            What::Retake => (
-                Said::Extended(target.extend(now, claim, true).reply),
+            RequestBody::Retake => (
+                ReplyBody::Extended(target.extend(now, claim, true).reply),
                 Vec::new(),
             ),
-            What::Release
+            RequestBody::Release
                 if self.configuration.deletes && target.end_for(now, request.token).is_some() =>
             {
                 // As a release that frees the name, but the node tells no waiter.
@@ -91,20 +91,20 @@ impl World {
                     && self.keeps(Rule::DeletesLookForWaiters)
                 {
                     state.link_mut(client, node).requests.push(Request {
-                        what: What::PassOn,
+                        what: RequestBody::PassOn,
                         ..request
                     });
                 }
-                (Said::Released(released), Vec::new())
+                (ReplyBody::Released(released), Vec::new())
             }
-            What::Release | What::PassOn => {
+            RequestBody::Release | RequestBody::PassOn => {
                 let step = target.release(now, request.token, Succession::HandOver);
-                (Said::Released(step.reply), step.told)
+                (ReplyBody::Released(step.reply), step.told)
             }
         };
         let is_granted = matches!(
             said,
-            Said::Acquired(Acquired::Granted(_)) | Said::Placed(Placed::Granted(_))
+            ReplyBody::Acquired(Acquired::Granted(_)) | ReplyBody::Placed(Placed::Granted(_))
         );
         state.has_passed |= passes && is_granted;
         told.into_iter().for_each(|told| state.push(node, told));
@@ -195,7 +195,7 @@ impl Step<'_> {
     fn apply_next(&mut self, client: u8, node: u8) -> Option<Answer> {
         let request = self.state.link_mut(client, node).requests.remove(0);
         let said = self.world.apply(self.state, client, node, request, true);
-        let is_awaited = request.what != What::PassOn && !self.state.client(client).is_crashed;
+        let is_awaited = request.what != RequestBody::PassOn && !self.state.client(client).is_crashed;
         is_awaited.then_some(Answer { request, said })
     }
 

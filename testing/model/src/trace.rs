@@ -6,7 +6,7 @@ use stateright::Path;
 use crate::configuration::Action;
 use crate::node::{Acquired, ClientId, Extended, Placed, Told};
 use crate::time::micros;
-use crate::wire::{Answer, Request, Said};
+use crate::wire::{Answer, Request, ReplyBody};
 use crate::world::{State, World};
 
 /// The steps of `path`, after those that the world begins with.
@@ -150,18 +150,18 @@ fn asked(client: u8, request: &Request) -> String {
     )
 }
 
-fn answered(said: Said) -> String {
+fn answered(said: ReplyBody) -> String {
     match said {
-        Said::Acquired(Acquired::Granted(fence)) | Said::Placed(Placed::Granted(fence)) => {
+        ReplyBody::Acquired(Acquired::Granted(fence)) | ReplyBody::Placed(Placed::Granted(fence)) => {
             format!("granted{}", number(", counter ", fence))
         }
-        Said::Extended(Extended::Extended(fence)) => {
+        ReplyBody::Extended(Extended::Extended(fence)) => {
             format!("extended{}", number(", counter ", fence))
         }
-        Said::Acquired(said) => format!("{said:?}"),
-        Said::Placed(said) => format!("{said:?}"),
-        Said::Extended(said) => format!("{said:?}"),
-        Said::Released(said) => format!("{said:?}"),
+        ReplyBody::Acquired(said) => format!("{said:?}"),
+        ReplyBody::Placed(said) => format!("{said:?}"),
+        ReplyBody::Extended(said) => format!("{said:?}"),
+        ReplyBody::Released(said) => format!("{said:?}"),
     }
 }
 

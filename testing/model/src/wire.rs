@@ -26,7 +26,7 @@ pub(crate) struct Request {
     pub(crate) attempt: u8,
     pub(crate) token: Token,
     pub(crate) number: RequestNumber,
-    pub(crate) what: What,
+    pub(crate) what: RequestBody,
     /// The fence that the client proposes, or that the node raises its counter to.
     pub(crate) fence: Option<u64>,
     /// True if the request travels for longer than a tick.
@@ -35,7 +35,7 @@ pub(crate) struct Request {
 
 /// What a client asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum What {
+pub(crate) enum RequestBody {
     Acquire,
     Enter,
     Yield,
@@ -50,12 +50,12 @@ pub(crate) enum What {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Answer {
     pub(crate) request: Request,
-    pub(crate) said: Said,
+    pub(crate) said: ReplyBody,
 }
 
 /// What a node answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Said {
+pub(crate) enum ReplyBody {
     Acquired(Acquired),
     Placed(Placed),
     Extended(Extended),

@@ -10,7 +10,7 @@ use crate::configuration::{Configuration, Faults};
 use crate::node::{ModelNode, Token, Told};
 use crate::rules::Rule;
 use crate::time::{TICK, instant, micros};
-use crate::wire::{Link, Push, Request, What};
+use crate::wire::{Link, Push, Request, RequestBody};
 
 /// A configuration, with one rule broken or none.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ pub(crate) struct State {
     /// The first node that has done nothing yet. Such nodes are interchangeable.
     pub(crate) unnamed: u8,
     /// The fences that holders had, oldest first.
-    pub(crate) agreed: Vec<Agreed>,
+    pub(crate) agreed: Vec<AgreedFence>,
     /// Pushed grants that a client did not want, each with the client and the node.
     pub(crate) unwanted: Vec<(u8, u8, Token)>,
     /// True if a node granted a lease to a dead waiter.
@@ -54,7 +54,7 @@ pub(crate) struct State {
 
 /// A holder's fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Agreed {
+pub(crate) struct AgreedFence {
     pub(crate) fence: Fence,
     /// The highest fence when its call began. For a reader, those of readers do not count.
     pub(crate) floor: Option<Fence>,
@@ -227,7 +227,7 @@ impl State {
         let is_asked = |node: u8| {
             self.link(client, node)
                 .unheard()
-                .any(|request| request.what == What::Enter)
+                .any(|request| request.what == RequestBody::Enter)
         };
         let due = self.client(client).due;
         self.nodes()

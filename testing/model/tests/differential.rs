@@ -22,8 +22,8 @@ use redsync_testkit::RedisServer;
 
 use self::hunt::hunt;
 use self::library::Library;
-use self::slip::{Slip, Slipping};
-use self::world::{BEGINNING, Grain, Kind, World};
+use self::slip::{Defect, DefectiveNode};
+use self::world::{BEGINNING, TimeResolution, Kind, World};
 
 /// Unless another number is asked for.
 const REQUESTS: u64 = 3_000;
@@ -59,7 +59,7 @@ fn all_kinds_of_nodes_answer_alike() {
     ];
     go_on(
         "model, memory, sqlite and redis",
-        World::new(Grain::Millis, clock, kinds),
+        World::new(TimeResolution::Millis, clock, kinds),
     );
 }
 
@@ -69,21 +69,21 @@ fn kinds_that_count_microseconds_agree_on_every_end() {
     let kinds = vec![model(), memory(&clock), file(&clock, directory.path())];
     go_on(
         "model, memory and sqlite",
-        World::new(Grain::Micros, clock, kinds),
+        World::new(TimeResolution::Micros, clock, kinds),
     );
 }
 
 #[test]
 fn a_slip_in_a_node_is_found_and_shown_in_a_few_steps() {
-    for slip in Slip::ALL {
+    for slip in Defect::ALL {
         let clock = clock();
-        let slipping = Slipping {
+        let slipping = DefectiveNode {
             node: MemoryNode::with_clock(clock.clone()),
             slip,
         };
         let slipping = Kind::Library(Box::new(Library::shared(Arc::new(slipping))));
         let mut world = World::new(
-            Grain::Micros,
+            TimeResolution::Micros,
             clock.clone(),
             vec![memory(&clock), ("slipping", slipping)],
         );

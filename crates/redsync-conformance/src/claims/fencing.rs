@@ -260,7 +260,7 @@ pub(crate) async fn a_hand_over_uses_the_proposal_of_the_new_holder(trial: &Tria
         waiters: [first, second, third],
         numbers,
         ..
-    } = Queue::of(trial).await?;
+    } = Queue::new(trial).await?;
     holder.releases().await?;
     exactly(numbers[0], first.is_handed_a_fence().await?)?;
     first.owner().releases().await?;
@@ -294,7 +294,7 @@ pub(crate) async fn a_yield_uses_the_proposal_of_the_new_holder(trial: &Trial) -
         waiters: [first, second, ..],
         numbers,
         ..
-    } = Queue::of(trial).await?;
+    } = Queue::new(trial).await?;
     let yielding = first
         .client()
         .waiter_as(holder.proposing(HIGHEST), Ticket::from_micros(15));
@@ -317,7 +317,7 @@ pub(crate) async fn entering_a_free_name_uses_the_proposal_of_the_new_holder(
         waiters: [first, second, third],
         numbers,
         ..
-    } = Queue::of(trial).await?;
+    } = Queue::new(trial).await?;
     holder.releases_barging().await?;
     // The first waiter is not the one that sends the request.
     let last = trial
@@ -348,7 +348,7 @@ pub(crate) async fn a_grant_uses_the_last_proposal_of_a_place(trial: &Trial) -> 
         waiters: [first, second, third],
         numbers,
         fence,
-    } = Queue::of(trial).await?;
+    } = Queue::new(trial).await?;
     // Waiters may correct their proposals in either direction.
     let (first, second) = (
         first.proposing(fence + 500),
@@ -376,7 +376,7 @@ pub(crate) async fn barging_keeps_the_counter(trial: &Trial) -> Verdict {
         waiters: [first, ..],
         numbers,
         fence,
-    } = Queue::of(trial).await?;
+    } = Queue::new(trial).await?;
     holder.releases_barging().await?;
     first.lock().is_counted_to(Some(fence)).await?;
     holder
@@ -392,7 +392,7 @@ pub(crate) async fn skipped_waiters_do_not_raise_the_counter(trial: &Trial) -> V
         waiters: [next, dead, late],
         fence,
         ..
-    } = Queue::of(trial).await?;
+    } = Queue::new(trial).await?;
     let (dead, late) = (dead.at(5), late.at(6));
     let asked = Instant::now();
     dead.enter(SHORT).await?;
@@ -420,7 +420,7 @@ struct Queue {
 }
 
 impl Queue {
-    async fn of(trial: &Trial) -> Result<Self, Breach> {
+    async fn new(trial: &Trial) -> Result<Self, Breach> {
         let (lock, client) = (trial.lock(), trial.client());
         let holder = lock.owner("holder").proposing(1);
         let fence = holder.is_fenced().await?;

@@ -93,17 +93,17 @@ impl Account {
             .filter(|header| header.0.eq_ignore_ascii_case(HEADER))
             .collect();
         let fence = match sent[..] {
-            [] => return Answer::of("428 Precondition Required"),
+            [] => return Answer::new("428 Precondition Required"),
             [(_, text)] => text.parse::<Fence>(),
-            _ => return Answer::of("400 Bad Request"),
+            _ => return Answer::new("400 Bad Request"),
         };
         let Ok(fence) = fence else {
-            return Answer::of("400 Bad Request");
+            return Answer::new("400 Bad Request");
         };
         if let Err(stale) = self.fences.admit(fence) {
             return Answer {
                 highest: Some(stale.highest()),
-                ..Answer::of("412 Precondition Failed")
+                ..Answer::new("412 Precondition Failed")
             };
         }
         if request.method == "PUT" {
@@ -111,7 +111,7 @@ impl Account {
         }
         Answer {
             body: self.balance.clone(),
-            ..Answer::of("200 OK")
+            ..Answer::new("200 OK")
         }
     }
 }
@@ -203,7 +203,7 @@ struct Answer {
 }
 
 impl Answer {
-    fn of(status: &'static str) -> Self {
+    fn new(status: &'static str) -> Self {
         Self {
             status,
             ..Self::default()

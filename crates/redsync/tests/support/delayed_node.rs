@@ -37,14 +37,14 @@ struct State {
     yields: Delivery,
     releases: Delivery,
     is_down: bool,
-    held_back: Vec<HeldBack>,
+    held_back: Vec<DelayedRequest>,
     /// Releases in flight.
     releasing: Vec<oneshot::Sender<()>>,
     listeners: Vec<Arc<PushRelay>>,
 }
 
 /// A request in flight.
-struct HeldBack {
+struct DelayedRequest {
     apply: Apply,
     answer: oneshot::Sender<Result<(), NodeFault>>,
 }
@@ -114,7 +114,7 @@ impl DelayedNode {
     /// Applies all delayed requests. Answers them if `is_answered`.
     pub(crate) async fn deliver(&self, is_answered: bool) {
         let held_back = std::mem::take(&mut self.state().held_back);
-        for HeldBack { apply, answer } in held_back {
+        for DelayedRequest { apply, answer } in held_back {
             let applied = apply.await;
             if is_answered {
                 // The caller may have dropped its request.
@@ -236,7 +236,7 @@ impl State {
             }
             Delivery::Delayed => {
                 let (answer, answered) = oneshot::channel();
-                self.held_back.push(HeldBack { apply, answer });
+                self.held_back.push(DelayedRequest { apply, answer });
                 Box::pin(async {
                     match answered.await {
                         Ok(answer) => answer,

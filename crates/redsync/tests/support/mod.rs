@@ -9,6 +9,7 @@ pub(crate) mod network;
 #[path = "../../examples/own_client.rs"]
 pub(crate) mod own_client;
 pub(crate) mod route;
+pub(crate) mod runtimes;
 pub(crate) mod scripted;
 pub(crate) mod seed;
 pub(crate) mod stores;
@@ -108,11 +109,11 @@ pub(crate) async fn timed<T>(future: impl Future<Output = T>) -> (Duration, T) {
 }
 
 /// As [`timed`], for a test that also has a lower bound.
-pub(crate) async fn timed_both_ways<T>(future: impl Future<Output = T>) -> (Took, T) {
+pub(crate) async fn timed_both_ways<T>(future: impl Future<Output = T>) -> (Elapsed, T) {
     let stopwatch = Stopwatch::start();
     let output = future.await;
     (
-        Took {
+        Elapsed {
             real: stopwatch.elapsed(),
             net: stopwatch.net(),
         },
@@ -122,7 +123,7 @@ pub(crate) async fn timed_both_ways<T>(future: impl Future<Output = T>) -> (Took
 
 /// A time as it has passed, and without the machine's stalls.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Took {
+pub(crate) struct Elapsed {
     pub(crate) real: Duration,
     pub(crate) net: Duration,
 }

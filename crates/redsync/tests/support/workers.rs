@@ -69,7 +69,7 @@ impl<'a> Entry<'a> {
 
 /// A step of a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum EventKind {
     /// The worker is connected.
     Ready,
     /// The waiter has drawn its ticket and sent its first request.
@@ -87,7 +87,7 @@ pub(crate) enum What {
 /// One reported step.
 #[derive(Clone, Debug)]
 pub(crate) struct Event {
-    pub(crate) what: What,
+    pub(crate) what: EventKind,
     /// The number of the waiter.
     pub(crate) number: usize,
     /// The time by [`SystemClock`].
@@ -121,7 +121,7 @@ impl Fleet {
                 .push(Worker::start(&urls.join(" "), fleet.sender.clone()));
         }
         fleet.receive_until("all workers are connected", DEADLINE, |log| {
-            of(log, What::Ready).count() == workers
+            events(log, EventKind::Ready).count() == workers
         });
         fleet.log.clear();
         fleet
@@ -132,7 +132,7 @@ impl Fleet {
         self.start_wait(worker, entry);
         let what = format!("waiter {} has its ticket", entry.number);
         self.receive_until(&what, DEADLINE, |log| {
-            of(log, What::Entered).any(|event| event.number == entry.number)
+            events(log, EventKind::Entered).any(|event| event.number == entry.number)
         });
     }
 
@@ -169,7 +169,7 @@ impl Fleet {
             {
                 Ok(event) => {
                     assert!(
-                        event.what != What::Failed,
+                        event.what != EventKind::Failed,
                         "waiter {}: {}",
                         event.number,
                         event.text
@@ -191,22 +191,22 @@ impl Fleet {
     #[track_caller]
     pub(crate) fn held(&mut self, number: usize, within: Duration) -> redsync::clock::Instant {
         self.receive_until(&format!("waiter {number} holds"), within, |log| {
-            when(log, What::Held, number).is_some()
+            when(log, EventKind::Held, number).is_some()
         });
-        when(&self.log, What::Held, number).expect("the event is in the log")
+        when(&self.log, EventKind::Held, number).expect("the event is in the log")
     }
 
     /// Waits until `waiters` waiters have released the lock.
     #[track_caller]
     pub(crate) fn all_freed(&mut self, waiters: usize, within: Duration) {
         self.receive_until("all waiters have released the lock", within, |log| {
-            of(log, What::Freed).count() >= waiters
+            events(log, EventKind::Freed).count() >= waiters
         });
     }
 
     /// Returns the waiters in the order of this step.
-    pub(crate) fn order(&self, what: What) -> Vec<usize> {
-        let mut events: Vec<&Event> = of(&self.log, what).collect();
+    pub(crate) fn order(&self, what: EventKind) -> Vec<usize> {
+        let mut events: Vec<&Event> = events(&self.log, what).collect();
         events.sort_by_key(|event| event.at);
         events.into_iter().map(|event| event.number).collect()
     }
@@ -251,13 +251,13 @@ impl Fleet {
 }
 
 /// Returns all events of one kind.
-pub(crate) fn of(log: &[Event], what: What) -> impl Iterator<Item = &Event> {
+pub(crate) fn events(log: &[Event], what: EventKind) -> impl Iterator<Item = &Event> {
     log.iter().filter(move |event| event.what == what)
 }
 
 /// Returns when a waiter reached this step.
-pub(crate) fn when(log: &[Event], what: What, number: usize) -> Option<redsync::clock::Instant> {
-    of(log, what)
+pub(crate) fn when(log: &[Event], what: EventKind, number: usize) -> Option<redsync::clock::Instant> {
+    events(log, what)
         .find(|event| event.number == number)
         .map(|event| event.at)
 }
@@ -265,10 +265,10 @@ pub(crate) fn when(log: &[Event], what: What, number: usize) -> Option<redsync::
 /// Fails if a waiter held the lock before the previous holder started to release it.
 #[track_caller]
 pub(crate) fn assert_exclusive(log: &[Event]) {
-    let mut held: Vec<&Event> = of(log, What::Held).collect();
+    let mut held: Vec<&Event> = events(log, EventKind::Held).collect();
     held.sort_by_key(|event| event.at);
     for pair in held.windows(2) {
-        let freeing = when(log, What::Freeing, pair[0].number);
+        let freeing = when(log, EventKind::Freeing, pair[0].number);
         let is_exclusive = freeing.is_some_and(|freeing| freeing <= pair[1].at);
         assert!(
             is_exclusive,
@@ -331,12 +331,12 @@ impl Drop for Worker {
 fn parsed(line: &str) -> Option<Event> {
     let mut words = line.strip_prefix('@')?.splitn(4, ' ');
     let what = match words.next()? {
-        "ready" => What::Ready,
-        "entered" => What::Entered,
-        "held" => What::Held,
-        "freeing" => What::Freeing,
-        "freed" => What::Freed,
-        _ => What::Failed,
+        "ready" => EventKind::Ready,
+        "entered" => EventKind::Entered,
+        "held" => EventKind::Held,
+        "freeing" => EventKind::Freeing,
+        "freed" => EventKind::Freed,
+        _ => EventKind::Failed,
     };
     let number = words.next()?.parse().ok()?;
     let at = redsync::clock::Instant::from_nanos(words.next()?.parse().ok()?);

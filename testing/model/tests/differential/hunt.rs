@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::runtime::Runtime;
 
 use super::operation::{Operation, sequences};
-use super::world::{Disagreement, Grain, World};
+use super::world::{Disagreement, TimeResolution, World};
 
 /// What was found.
 pub(crate) struct Found {
@@ -28,7 +28,7 @@ pub(crate) fn hunt(world: &mut World, requests: u64, seed: u64) -> Result<u64, F
     StdRng::seed_from_u64(seed).fill(&mut bytes[..]);
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes);
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
-    let sequences = sequences(world.grain == Grain::Micros);
+    let sequences = sequences(world.grain == TimeResolution::Micros);
     while world.asked < requests {
         let mut tree = sequences
             .new_tree(&mut runner)

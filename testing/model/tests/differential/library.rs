@@ -22,7 +22,7 @@ pub(crate) struct Library {
     nodes: Vec<Arc<dyn Node>>,
     parties: Vec<Party>,
     names: Vec<LockName>,
-    heard: Arc<Heard>,
+    heard: Arc<ReceivedPushes>,
     /// The server, where each client has a connection of its own.
     server: Option<Arc<RedisServer>>,
     /// Which of these connections are new.
@@ -37,7 +37,7 @@ struct Party {
 
 /// All that was told, to whomever.
 #[derive(Debug, Default)]
-struct Heard(Mutex<Vec<(usize, Message)>>);
+struct ReceivedPushes(Mutex<Vec<(usize, Message)>>);
 
 #[derive(Debug)]
 enum Message {
@@ -48,7 +48,7 @@ enum Message {
 #[derive(Debug)]
 struct GrantListener {
     client: usize,
-    heard: Arc<Heard>,
+    heard: Arc<ReceivedPushes>,
 }
 
 impl GrantListener {
@@ -77,21 +77,21 @@ impl Listener for GrantListener {
 impl Library {
     /// One node that all clients share.
     pub(crate) fn shared(node: Arc<dyn Node>) -> Self {
-        Self::of(vec![node; CLIENTS], None)
+        Self::new(vec![node; CLIENTS], None)
     }
 
     /// A server, which knows of its clients' lives by their connections.
     pub(crate) fn on(server: Arc<RedisServer>) -> Self {
         let nodes = (0..CLIENTS).map(|_| connected(&server));
-        Self::of(nodes.collect(), Some(server))
+        Self::new(nodes.collect(), Some(server))
     }
 
-    fn of(nodes: Vec<Arc<dyn Node>>, server: Option<Arc<RedisServer>>) -> Self {
-        let heard = Arc::<Heard>::default();
+    fn new(nodes: Vec<Arc<dyn Node>>, server: Option<Arc<RedisServer>>) -> Self {
+        let heard = Arc::<ReceivedPushes>::default();
         let parties = nodes
             .iter()
             .enumerate()
-            .map(|(client, node)| Party::of(client, node, &heard));
+            .map(|(client, node)| Party::new(client, node, &heard));
         let parties = parties.collect();
         let are_new = [const { AtomicBool::new(true) }; CLIENTS];
         Self {
@@ -300,7 +300,7 @@ impl Library {
         }
         let gone = std::mem::replace(
             &mut self.parties[client],
-            Party::of(client, &self.nodes[client], &self.heard),
+            Party::new(client, &self.nodes[client], &self.heard),
         );
         let channel = format!("redsync:grants:{}", gone.id);
         drop(gone);
@@ -326,7 +326,7 @@ impl Library {
 }
 
 impl Party {
-    fn of(client: usize, node: &Arc<dyn Node>, heard: &Arc<Heard>) -> Self {
+    fn new(client: usize, node: &Arc<dyn Node>, heard: &Arc<ReceivedPushes>) -> Self {
         let (id, grant_listener) = (
             ClientId::random(),
             Arc::new(GrantListener {

@@ -26,30 +26,30 @@ pub(crate) const RETENTIONS: [u64; 3] = [12, 60, 900];
 pub(crate) enum Operation {
     Acquire {
         name: usize,
-        wish: Wish,
+        wish: LeaseRequest,
     },
     Enter {
         name: usize,
         client: usize,
-        places: Vec<Stand>,
+        places: Vec<EntryRequest>,
     },
     Yield {
         name: usize,
         client: usize,
-        place: Stand,
-        by: By,
+        place: EntryRequest,
+        by: Requester,
     },
     Extend {
         name: usize,
-        wish: Wish,
+        wish: LeaseRequest,
         retakes: bool,
-        by: By,
+        by: Requester,
     },
     Release {
         name: usize,
         token: usize,
         barging: bool,
-        by: By,
+        by: Requester,
     },
     Inspect {
         name: usize,
@@ -63,7 +63,7 @@ pub(crate) enum Operation {
 
 /// Who asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum By {
+pub(crate) enum Requester {
     /// Whoever is named.
     Named,
     /// Whoever has the lease, if anybody.
@@ -72,7 +72,7 @@ pub(crate) enum By {
 
 /// A lease that is wished for.
 #[derive(Clone, Debug)]
-pub(crate) struct Wish {
+pub(crate) struct LeaseRequest {
     pub(crate) token: usize,
     pub(crate) expiry: u64,
     pub(crate) fence: Option<Proposed>,
@@ -80,9 +80,9 @@ pub(crate) struct Wish {
 
 /// A place that is wished for.
 #[derive(Clone, Debug)]
-pub(crate) struct Stand {
+pub(crate) struct EntryRequest {
     /// Its token is one of its client's.
-    pub(crate) wish: Wish,
+    pub(crate) wish: LeaseRequest,
     /// Microseconds after the sequence began.
     pub(crate) ticket: u64,
     pub(crate) round: u32,
@@ -91,14 +91,14 @@ pub(crate) struct Stand {
 /// A fence that is proposed.
 #[derive(Clone, Debug)]
 pub(crate) struct Proposed {
-    pub(crate) which: Which,
+    pub(crate) which: FenceProposal,
     /// Milliseconds.
     pub(crate) retention: u64,
 }
 
 /// Which number is proposed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Which {
+pub(crate) enum FenceProposal {
     /// So many microseconds from what the node's clock shows.
     FromNow(i64),
     Least,
@@ -109,7 +109,7 @@ pub(crate) enum Which {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Advance {
     /// Milliseconds.
-    By(u64),
+    Requester(u64),
     /// To some lease's, place's or counter's end, or so many microseconds from it.
     To { which: usize, from: i64 },
 }
@@ -143,12 +143,12 @@ fn operations(fine: bool) -> impl Strategy<Value = Operation> {
     ]
 }
 
-fn by() -> impl Strategy<Value = By> {
-    prop_oneof![1 => Just(By::Named), 2 => Just(By::Holder)]
+fn by() -> impl Strategy<Value = Requester> {
+    prop_oneof![1 => Just(Requester::Named), 2 => Just(Requester::Holder)]
 }
 
 /// A name, a client, and what it asks for there.
-fn entering() -> impl Strategy<Value = (usize, usize, Vec<Stand>)> {
+fn entering() -> impl Strategy<Value = (usize, usize, Vec<EntryRequest>)> {
     let stands = prop::collection::vec(stand(), 1..=TOKENS_EACH);
     (0..NAMES, 0..CLIENTS, stands).prop_map(|(name, client, mut stands)| {
         // A token asks for one place at a time.
@@ -163,28 +163,28 @@ fn entering() -> impl Strategy<Value = (usize, usize, Vec<Stand>)> {
 
 fn advance(distances: &'static [i64]) -> impl Strategy<Value = Advance> {
     prop_oneof![
-        (1_u64..6).prop_map(Advance::By),
-        (1_u64..60).prop_map(Advance::By),
+        (1_u64..6).prop_map(Advance::Requester),
+        (1_u64..60).prop_map(Advance::Requester),
         (0_usize..6, prop::sample::select(distances))
             .prop_map(|(which, from)| Advance::To { which, from }),
     ]
 }
 
-fn stand() -> impl Strategy<Value = Stand> {
-    (wish(0..TOKENS_EACH), 0_u64..6, 1_u32..9).prop_map(|(wish, ticket, round)| Stand {
+fn stand() -> impl Strategy<Value = EntryRequest> {
+    (wish(0..TOKENS_EACH), 0_u64..6, 1_u32..9).prop_map(|(wish, ticket, round)| EntryRequest {
         wish,
         ticket,
         round,
     })
 }
 
-fn wish(token: std::ops::Range<usize>) -> impl Strategy<Value = Wish> {
+fn wish(token: std::ops::Range<usize>) -> impl Strategy<Value = LeaseRequest> {
     (
         token,
         prop::sample::select(&EXPIRIES),
         prop::option::of(proposed()),
     )
-        .prop_map(|(token, expiry, fence)| Wish {
+        .prop_map(|(token, expiry, fence)| LeaseRequest {
             token,
             expiry,
             fence,
@@ -194,11 +194,11 @@ fn wish(token: std::ops::Range<usize>) -> impl Strategy<Value = Wish> {
 fn proposed() -> impl Strategy<Value = Proposed> {
     const SECOND: i64 = 1_000_000;
     let which = prop_oneof![
-        8 => (-3_i64..4).prop_map(Which::FromNow),
+        8 => (-3_i64..4).prop_map(FenceProposal::FromNow),
         2 => prop::sample::select(&[-10 * SECOND, -SECOND, SECOND / 2, SECOND, SECOND + 1, 10 * SECOND])
-            .prop_map(Which::FromNow),
-        1 => Just(Which::Least),
-        2 => Just(Which::Most),
+            .prop_map(FenceProposal::FromNow),
+        1 => Just(FenceProposal::Least),
+        2 => Just(FenceProposal::Most),
     ];
     (which, prop::sample::select(&RETENTIONS))
         .prop_map(|(which, retention)| Proposed { which, retention })

@@ -13,7 +13,7 @@ use redsync::{LockName, Token};
 
 /// What is done wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Slip {
+pub(crate) enum Defect {
     LeasesLastAMillisecondLonger,
     FreeNamesAreAlwaysRetaken,
     BargingHandsOver,
@@ -23,7 +23,7 @@ pub(crate) enum Slip {
     PlacesKeepTheirFirstTicket,
 }
 
-impl Slip {
+impl Defect {
     pub(crate) const ALL: [Self; 7] = [
         Self::LeasesLastAMillisecondLonger,
         Self::FreeNamesAreAlwaysRetaken,
@@ -36,23 +36,23 @@ impl Slip {
 }
 
 /// A node in memory with a slip in it.
-pub(crate) struct Slipping {
+pub(crate) struct DefectiveNode {
     pub(crate) node: MemoryNode,
-    pub(crate) slip: Slip,
+    pub(crate) slip: Defect,
 }
 
-impl Slipping {
+impl DefectiveNode {
     fn place(&self, mut place: Place) -> Place {
         match self.slip {
-            Slip::HandOversAreNotCounted => place.claim.fence = None,
-            Slip::RoundsAreNotRenewed => place.round = Round::new(1),
+            Defect::HandOversAreNotCounted => place.claim.fence = None,
+            Defect::RoundsAreNotRenewed => place.round = Round::new(1),
             _ => {}
         }
         place
     }
 }
 
-impl Node for Slipping {
+impl Node for DefectiveNode {
     fn identity(&self) -> Answer<'_, String> {
         self.node.identity()
     }
@@ -68,7 +68,7 @@ impl Node for Slipping {
     fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
         Box::pin(async move {
             let mut claim = claim.clone();
-            if self.slip == Slip::LeasesLastAMillisecondLonger {
+            if self.slip == Defect::LeasesLastAMillisecondLonger {
                 let longer = claim.expiry.as_duration() + Duration::from_millis(1);
                 claim.expiry = Expiry::new(longer).expect("it is short");
             }
@@ -77,7 +77,7 @@ impl Node for Slipping {
     }
 
     fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
-        let always = self.slip == Slip::FreeNamesAreAlwaysRetaken;
+        let always = self.slip == Defect::FreeNamesAreAlwaysRetaken;
         self.node
             .extend(claim, if always { IfFree::Retake } else { if_free })
     }
@@ -88,7 +88,7 @@ impl Node for Slipping {
                 .iter()
                 .map(|place| self.place(place.clone()))
                 .collect();
-            if self.slip == Slip::PlacesKeepTheirFirstTicket {
+            if self.slip == Defect::PlacesKeepTheirFirstTicket {
                 let look = self.node.inspect(&places[0].claim.name).await?;
                 for place in &mut places {
                     let former = look
@@ -106,7 +106,7 @@ impl Node for Slipping {
         Box::pin(async move {
             let place = self.place(place.clone());
             match self.slip {
-                Slip::YieldingKeepsTheLease => self.node.enter(client, &[place]).await,
+                Defect::YieldingKeepsTheLease => self.node.enter(client, &[place]).await,
                 _ => self.node.yield_lease(client, &place).await,
             }
         })
@@ -118,7 +118,7 @@ impl Node for Slipping {
         token: &'a Token,
         succession: Succession,
     ) -> Answer<'a, Released> {
-        let hands_over = self.slip == Slip::BargingHandsOver;
+        let hands_over = self.slip == Defect::BargingHandsOver;
         self.node.release(
             name,
             token,
@@ -143,13 +143,13 @@ impl Node for Slipping {
     }
 }
 
-impl fmt::Display for Slipping {
+impl fmt::Display for DefectiveNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "a node of which {:?}", self.slip)
     }
 }
 
-impl fmt::Debug for Slipping {
+impl fmt::Debug for DefectiveNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }

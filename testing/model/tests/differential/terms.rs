@@ -158,11 +158,11 @@ impl Outcome {
 
 /// Says things in numbers that are near zero: microseconds from when the sequence began.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Words {
+pub(crate) struct Normalizer {
     pub(crate) origin: u64,
 }
 
-impl Words {
+impl Normalizer {
     pub(crate) fn request(self, name: usize, request: &Request) -> String {
         let name = name_of(name);
         match request {

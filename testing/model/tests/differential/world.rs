@@ -9,10 +9,10 @@ use redsync::clock::{Clock, DrivenClock};
 use super::library::Library;
 use super::modelled::Modelled;
 use super::operation::{
-    Advance, By, CLIENTS, NAMES, Operation, Proposed, READ, READERS, RETENTIONS, Stand, Which,
-    Wish, client_of, is_shared,
+    Advance, Requester, CLIENTS, NAMES, Operation, Proposed, READ, READERS, RETENTIONS, EntryRequest, FenceProposal,
+    LeaseRequest, client_of, is_shared,
 };
-use super::terms::{Claim, Holder, Look, Outcome, Place, Placed, Reply, Request, Words, name_of};
+use super::terms::{Claim, Holder, Look, Outcome, Place, Placed, Reply, Request, Normalizer, name_of};
 
 /// What the clock shows at first. Any time does that leaves room for clocks that are wrong.
 pub(crate) const BEGINNING: Duration = Duration::from_secs(1_700_000_000);
@@ -24,7 +24,7 @@ pub(crate) enum Kind {
 
 /// How exactly time is looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Grain {
+pub(crate) enum TimeResolution {
     /// All kinds count microseconds at least: they agree whenever they are asked.
     Micros,
     /// Redis is among them, whose keys expire by whole milliseconds.
@@ -34,7 +34,7 @@ pub(crate) enum Grain {
 pub(crate) struct World {
     clock: DrivenClock,
     kinds: Vec<(&'static str, Kind)>,
-    pub(crate) grain: Grain,
+    pub(crate) grain: TimeResolution,
     sequences: u64,
     /// How many requests every kind has answered.
     pub(crate) asked: u64,
@@ -67,7 +67,7 @@ struct Sequence {
 pub(crate) struct Disagreement(pub(crate) Vec<String>);
 
 impl World {
-    pub(crate) fn new(grain: Grain, clock: DrivenClock, kinds: Vec<(&'static str, Kind)>) -> Self {
+    pub(crate) fn new(grain: TimeResolution, clock: DrivenClock, kinds: Vec<(&'static str, Kind)>) -> Self {
         let (sights, sequence) = (BTreeMap::new(), Sequence::default());
         Self {
             clock,
@@ -124,7 +124,7 @@ impl World {
         }
         self.has_moved = false;
         self.asked += 1;
-        let said = Words {
+        let said = Normalizer {
             origin: self.sequence.origin,
         }
         .request(name, request);
@@ -161,13 +161,13 @@ impl World {
     async fn advance(&mut self, advance: Advance) -> Result<(), Disagreement> {
         let now = self.now();
         let mut then = match advance {
-            Advance::By(millis) => now + millis * 1_000,
+            Advance::Requester(millis) => now + millis * 1_000,
             Advance::To { which, from } => {
                 let ends: Vec<u64> = self.sequence.ends.range(now + 1..).copied().collect();
                 match (ends.is_empty(), self.grain) {
                     (true, _) => now,
-                    (false, Grain::Micros) => ends[which % ends.len()].saturating_add_signed(from),
-                    (false, Grain::Millis) => {
+                    (false, TimeResolution::Micros) => ends[which % ends.len()].saturating_add_signed(from),
+                    (false, TimeResolution::Millis) => {
                         let end = ends[which % ends.len()] / 1_000;
                         end.saturating_add_signed(from / 1_000) * 1_000 + now % 1_000
                     }
@@ -177,7 +177,7 @@ impl World {
         // Redis has a key through the whole of the millisecond in which it expires; the others take
         // the moment itself for the end. In that millisecond they would rightly differ, so nobody
         // is asked in it.
-        while self.grain == Grain::Millis && self.sequence.ending.contains(&(then / 1_000)) {
+        while self.grain == TimeResolution::Millis && self.sequence.ending.contains(&(then / 1_000)) {
             then += 1_000;
         }
         if then <= now {
@@ -393,7 +393,7 @@ impl World {
             said.left = shown.left;
         }
         // Redis tells whole milliseconds.
-        if self.grain == Grain::Millis {
+        if self.grain == TimeResolution::Millis {
             let Look {
                 holder, readers, ..
             } = look;
@@ -404,7 +404,7 @@ impl World {
     }
 
     fn compare(&mut self, said: &str, outcomes: &[Outcome]) -> Result<(), Disagreement> {
-        let words = Words {
+        let words = Normalizer {
             origin: self.sequence.origin,
         };
         let is_agreed = outcomes.windows(2).all(|pair| pair[0] == pair[1]);
@@ -444,33 +444,33 @@ impl World {
                 token - 2
             }
         };
-        let asks = |token: usize, by: By| {
+        let asks = |token: usize, by: Requester| {
             holder
-                .filter(|token| by == By::Holder && *token != READERS)
+                .filter(|token| by == Requester::Holder && *token != READERS)
                 .unwrap_or(named(token))
         };
-        let claim = |wish: &Wish, by: By| Claim {
+        let claim = |wish: &LeaseRequest, by: Requester| Claim {
             token: asks(wish.token, by),
             expiry_millis: wish.expiry,
             fence: wish.fence.as_ref().map(|Proposed { which, retention }| {
                 let fence = match which {
-                    Which::FromNow(distance) => now.saturating_add_signed(*distance),
-                    Which::Least => 1,
-                    Which::Most => (1 << 53) - 1,
+                    FenceProposal::FromNow(distance) => now.saturating_add_signed(*distance),
+                    FenceProposal::Least => 1,
+                    FenceProposal::Most => (1 << 53) - 1,
                 };
                 (fence, *retention)
             }),
         };
-        let place = |stand: &Stand, by: By| Place {
+        let place = |stand: &EntryRequest, by: Requester| Place {
             claim: claim(&stand.wish, by),
             ticket: self.sequence.origin + stand.ticket,
             round: stand.round,
         };
         Some(match operation {
-            Operation::Acquire { wish, .. } => Request::Acquire(claim(wish, By::Named)),
+            Operation::Acquire { wish, .. } => Request::Acquire(claim(wish, Requester::Named)),
             Operation::Enter { client, places, .. } => {
                 let mut places: Vec<Place> =
-                    places.iter().map(|stand| place(stand, By::Named)).collect();
+                    places.iter().map(|stand| place(stand, Requester::Named)).collect();
                 // Nobody asks for a place that it has, while it holds the lease by other means. A
                 // file's node would take it for one that was granted, and tell it of nothing any
                 // more; the others would tell it if its lease ran out before its place, and it was
@@ -497,7 +497,7 @@ impl World {
                 ..
             } => {
                 let place = place(stand, *by);
-                let client = if *by == By::Holder {
+                let client = if *by == Requester::Holder {
                     client_of(place.claim.token)
                 } else {
                     *client

@@ -54,16 +54,16 @@ pub enum Quirk {
 }
 
 /// What a front does instead of passing a command on.
-pub(super) enum Objection {
+pub(super) enum Interception {
     Error(&'static str),
     Close,
 }
 
 impl Quirk {
-    pub(super) fn objection(self, command: &[Vec<u8>], has_subscribed: bool) -> Option<Objection> {
+    pub(super) fn objection(self, command: &[Vec<u8>], has_subscribed: bool) -> Option<Interception> {
         let is_any = |names: &[&str]| names.iter().any(|name| is(command, name));
         let error = match self {
-            Self::ClosesAt(name) if is(command, name) => return Some(Objection::Close),
+            Self::ClosesAt(name) if is(command, name) => return Some(Interception::Close),
             Self::Refuses(name, error) if is(command, name) => error,
             Self::ScriptsNeedAKey
                 if is_any(&SCRIPTS) && command.get(2).is_some_and(|keys| keys == b"0") =>
@@ -80,7 +80,7 @@ impl Quirk {
             }
             _ => return None,
         };
-        Some(Objection::Error(error))
+        Some(Interception::Error(error))
     }
 
     /// Changes the server's reply to `command`.

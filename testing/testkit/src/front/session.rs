@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use super::lua;
-use super::quirk::{Objection, Quirk, SCRIPTS, is};
+use super::quirk::{Interception, Quirk, SCRIPTS, is};
 use crate::resp::{self, Frame};
 
 /// What all connections of a front share.
@@ -104,8 +104,8 @@ impl Session<'_> {
                 .clone()
                 .find_map(|quirk| quirk.objection(&command, has_subscribed))
             {
-                Some(Objection::Close) => return Ok(()),
-                Some(Objection::Error(error)) => Frame::line(&format!("-{error}")),
+                Some(Interception::Close) => return Ok(()),
+                Some(Interception::Error(error)) => Frame::line(&format!("-{error}")),
                 None => quirks.fold(self.answer(&command)?, |reply, quirk| {
                     quirk.change(&command, reply)
                 }),

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use socket2::{Domain, Socket, Type};
 
-use super::lane::{Lane, Next};
+use super::lane::{Buffer, Next};
 use super::mode::{Direction, Mode};
 use super::poller::Poller;
 
@@ -16,8 +16,8 @@ use super::poller::Poller;
 pub(super) struct Connection {
     client: TcpStream,
     upstream: TcpStream,
-    requests: Lane,
-    replies: Lane,
+    requests: Buffer,
+    replies: Buffer,
     mode: Mode,
 }
 
@@ -46,8 +46,8 @@ impl Connection {
         Self {
             client,
             upstream,
-            requests: Lane::new(Direction::Requests, Arc::clone(hidden)),
-            replies: Lane::new(Direction::Replies, Arc::clone(hidden)),
+            requests: Buffer::new(Direction::Requests, Arc::clone(hidden)),
+            replies: Buffer::new(Direction::Replies, Arc::clone(hidden)),
             mode,
         }
     }

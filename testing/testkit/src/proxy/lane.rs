@@ -7,20 +7,20 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::hidden::HiddenCommands;
-use super::mode::{Direction, Fate, Mode, Piece};
+use super::mode::{Direction, ChunkAction, Mode, Chunk};
 
 /// Data that one side has sent and the other has not received yet, in order.
 #[derive(Debug)]
-pub(super) struct Lane {
+pub(super) struct Buffer {
     direction: Direction,
     hidden: HiddenCommands,
     /// With the arrival time of each piece. The current mode decides when a piece is due.
-    in_flight: VecDeque<(Instant, Piece)>,
+    in_flight: VecDeque<(Instant, Chunk)>,
     source_has_ended: bool,
     end_is_delivered: bool,
 }
 
-impl Lane {
+impl Buffer {
     pub(super) fn new(direction: Direction, hidden: Arc<[String]>) -> Self {
         Self {
             direction,
@@ -59,14 +59,14 @@ impl Lane {
                 return true;
             }
             let piece = match source.read(&mut buffer) {
-                Ok(0) => Piece::End,
-                Ok(length) => Piece::Bytes(self.hidden.pass(&buffer[..length])),
+                Ok(0) => Chunk::End,
+                Ok(length) => Chunk::Bytes(self.hidden.pass(&buffer[..length])),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return true,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 // Includes a failed connect: ECONNREFUSED.
-                Err(_) => Piece::Reset,
+                Err(_) => Chunk::Reset,
             };
-            self.source_has_ended = !matches!(piece, Piece::Bytes(_));
+            self.source_has_ended = !matches!(piece, Chunk::Bytes(_));
             self.in_flight.push_back((now, piece));
         }
         false
@@ -75,10 +75,10 @@ impl Lane {
     fn deliver(&mut self, sink: &TcpStream, mode: Mode, now: Instant) -> Next {
         while let Some((came, piece)) = self.in_flight.front_mut() {
             match mode.fate(self.direction, piece) {
-                Fate::Kept => return Next::Event,
-                Fate::Fatal => return Next::Reset,
-                Fate::Dropped => {}
-                Fate::DeliveredAfter(latency) => {
+                ChunkAction::Kept => return Next::Event,
+                ChunkAction::Fatal => return Next::Reset,
+                ChunkAction::Dropped => {}
+                ChunkAction::DeliveredAfter(latency) => {
                     let Some(due) = came.checked_add(latency) else {
                         return Next::Event; // Beyond the range of the clock.
                     };
@@ -86,17 +86,17 @@ impl Lane {
                         return Next::At(due);
                     }
                     match piece {
-                        Piece::Bytes(bytes) => {
+                        Chunk::Bytes(bytes) => {
                             if !write_all_of(bytes, sink) {
                                 return Next::Event;
                             }
                         }
-                        Piece::End => {
+                        Chunk::End => {
                             // Fails if the sink is already closed.
                             let _ = sink.shutdown(Shutdown::Write);
                             self.end_is_delivered = true;
                         }
-                        Piece::Reset => return Next::Reset,
+                        Chunk::Reset => return Next::Reset,
                     }
                 }
             }

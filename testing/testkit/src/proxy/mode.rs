@@ -16,28 +16,28 @@ pub(super) enum Mode {
 }
 
 impl Mode {
-    pub(super) fn fate(self, way: Direction, piece: &Piece) -> Fate {
+    pub(super) fn fate(self, way: Direction, piece: &Chunk) -> ChunkAction {
         match (self, way, piece) {
-            (Self::Hold, _, _) => Fate::Kept,
-            (Self::Delay(latency), Direction::Requests, _) => Fate::DeliveredAfter(latency),
+            (Self::Hold, _, _) => ChunkAction::Kept,
+            (Self::Delay(latency), Direction::Requests, _) => ChunkAction::DeliveredAfter(latency),
             (Self::DropBoth, _, piece)
             | (Self::DropRequests, Direction::Requests, piece)
             | (Self::DropReplies, Direction::Replies, piece) => match piece {
-                Piece::Bytes(_) => Fate::Dropped,
+                Chunk::Bytes(_) => ChunkAction::Dropped,
                 // Keeps the end. Without it, the connection would stay open after the mode changes
                 // back.
-                Piece::End | Piece::Reset => Fate::Kept,
+                Chunk::End | Chunk::Reset => ChunkAction::Kept,
             },
-            (Self::ResetOnRequest, Direction::Requests, Piece::Bytes(_)) => Fate::Fatal,
-            (Self::SlowClose(late), _, Piece::End | Piece::Reset) => Fate::DeliveredAfter(late),
-            _ => Fate::DeliveredAfter(Duration::ZERO),
+            (Self::ResetOnRequest, Direction::Requests, Chunk::Bytes(_)) => ChunkAction::Fatal,
+            (Self::SlowClose(late), _, Chunk::End | Chunk::Reset) => ChunkAction::DeliveredAfter(late),
+            _ => ChunkAction::DeliveredAfter(Duration::ZERO),
         }
     }
 }
 
 /// A part of the data in a lane.
 #[derive(Debug)]
-pub(super) enum Piece {
+pub(super) enum Chunk {
     Bytes(Vec<u8>),
     /// The source has closed its side (FIN).
     End,
@@ -56,7 +56,7 @@ pub(super) enum Direction {
 
 /// What happens to a piece.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Fate {
+pub(super) enum ChunkAction {
     /// The proxy delivers it this long after its arrival.
     DeliveredAfter(Duration),
     /// The proxy keeps it, and everything behind it, until the mode changes.

@@ -20,7 +20,7 @@ use super::{Defect, WrongNode, time_left, token_of, unfenced};
 /// The state of these defects.
 #[derive(Default)]
 pub(super) struct Queues {
-    places: Mutex<HashMap<(LockName, Token), Noted>>,
+    places: Mutex<HashMap<(LockName, Token), EntryRequests>>,
     names: Mutex<HashMap<Token, LockName>>,
     /// How often a waiter entered that was already in the queue.
     entered_again: Mutex<HashMap<LockName, u64>>,
@@ -30,7 +30,7 @@ pub(super) struct Queues {
 
 /// The first and the last request for a place.
 #[derive(Clone)]
-struct Noted {
+struct EntryRequests {
     arrival: u64,
     since: Instant,
     first: (ClientId, Place),
@@ -144,7 +144,7 @@ impl WrongNode {
     ) -> Result<Released, NodeFault> {
         self.drop_ended_listeners();
         let look = self.inner.inspect(name).await?;
-        let queue: Vec<Noted> = look
+        let queue: Vec<EntryRequests> = look
             .queue
             .iter()
             .filter_map(|one| self.noted(name, one))
@@ -160,7 +160,7 @@ impl WrongNode {
         let silently_freed = || silently(self.inner.release(name, token, Succession::Barging));
         if is_holder {
             let is_brief =
-                |noted: &&Noted| noted.last.1.claim.expiry.as_duration() < Duration::from_secs(1);
+                |noted: &&EntryRequests| noted.last.1.claim.expiry.as_duration() < Duration::from_secs(1);
             let skipped = queue
                 .iter()
                 .filter(is_brief)
@@ -256,7 +256,7 @@ impl WrongNode {
                 release().await
             }
             (Defect::RenewsNoPlaces, Succession::HandOver) if is_holder => {
-                let is_late = |noted: &&Noted| {
+                let is_late = |noted: &&EntryRequests| {
                     noted.since.elapsed() > noted.first.1.claim.expiry.as_duration()
                 };
                 for late in queue.iter().filter(is_late) {
@@ -415,7 +415,7 @@ impl WrongNode {
         Ok((client, misread))
     }
 
-    async fn note(&self, client: &ClientId, place: &Place) -> Result<Noted, NodeFault> {
+    async fn note(&self, client: &ClientId, place: &Place) -> Result<EntryRequests, NodeFault> {
         let Claim { name, token, .. } = &place.claim;
         let queues = &self.notes.queues;
         let former = queues
@@ -444,13 +444,13 @@ impl WrongNode {
         let key = (name.clone(), token.clone());
         let mut places = queues.places.lock().unwrap();
         let noted = match places.remove(&key).filter(|_| is_in_queue) {
-            Some(noted) => Noted {
+            Some(noted) => EntryRequests {
                 last: asked,
                 ..noted
             },
             None => {
                 let arrival = queues.arrivals.fetch_add(1, Ordering::Relaxed) + 1;
-                Noted {
+                EntryRequests {
                     arrival,
                     since: Instant::now(),
                     first: asked.clone(),
@@ -465,7 +465,7 @@ impl WrongNode {
     /// Replaces the proposal of a waiter.
     fn propose_for(
         &self,
-        noted: Option<Noted>,
+        noted: Option<EntryRequests>,
         proposal: Option<Proposal>,
     ) -> Result<(), NodeFault> {
         let Some((client, mut place)) = noted.map(|noted| noted.last) else {
@@ -488,7 +488,7 @@ impl WrongNode {
         Ok(())
     }
 
-    fn noted(&self, name: &LockName, one: &QueueEntry) -> Option<Noted> {
+    fn noted(&self, name: &LockName, one: &QueueEntry) -> Option<EntryRequests> {
         let key = (name.clone(), Token::from_text(one.token()).ok()?);
         self.notes.queues.places.lock().unwrap().get(&key).cloned()
     }
