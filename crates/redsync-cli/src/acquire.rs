@@ -613,7 +613,7 @@ impl<'a> Waiting<'a> {
                 let withheld = inspection
                     .as_ref()
                     .ok()
-                    .map(|inspection| Withheld::of(inspection, guard).seen_by(&token));
+                    .map(|inspection| Withheld::new(inspection, guard).seen_by(&token));
                 let blocking =
                     withheld.filter(|withheld| !has_reported_withheld && withheld.blocks_quorum());
                 if let Some(withheld) = blocking {
@@ -651,13 +651,13 @@ impl<'a> Waiting<'a> {
 
         let mut facts = json!({ "name": name, "waited_ms": millis(waited) });
         if let Ok(inspection) = inspection {
-            holder::add_to(&mut facts, inspection.holder().as_ref());
-            let queue = Queue::of(&inspection);
-            facts["place"] = match queue.position_of(&self.tokens.latest()) {
+            holder::add_json_fields(&mut facts, inspection.holder().as_ref());
+            let queue = Queue::from_inspection(&inspection);
+            facts["place"] = match queue.position(&self.tokens.latest()) {
                 Some(Position::Nth(number)) => json!(number),
                 Some(Position::Beyond(_)) | None => Value::Null,
             };
-            facts["waiting"] = queue.waiting_in_json();
+            facts["waiting"] = queue.waiting_to_json();
         }
 
         report.note_with(
@@ -696,9 +696,9 @@ impl<'a> Waiting<'a> {
     fn obstacle(&self, inspection: &Inspection) -> String {
         let token = self.tokens.latest();
         let guard = self.restart_guard();
-        let withheld = Withheld::of(inspection, guard).seen_by(&token);
-        let position = Queue::of(inspection)
-            .position_of(&token)
+        let withheld = Withheld::new(inspection, guard).seen_by(&token);
+        let position = Queue::from_inspection(inspection)
+            .position(&token)
             .map(|position| format!("{position}; "))
             .unwrap_or_default();
 
@@ -720,7 +720,7 @@ impl<'a> Waiting<'a> {
                 )
             }
             LockState::Held(holder) if holder.token() != token => {
-                format!("{position}{}", holder::in_few_words(&holder))
+                format!("{position}{}", holder::describe_briefly(&holder))
             }
             _ if withheld.blocks_quorum() => match self.long_guard() {
                 // The reason comes first, because a terminal cuts off the rest.

@@ -197,7 +197,7 @@ async fn open(Cli { command, global }: &mut Cli, report: &Report) -> Result<Clie
         file.warn_of_suspect_lines(report);
     }
 
-    let settings = Settings::of(global, &nodes, report)?;
+    let settings = Settings::resolve(global, &nodes, report)?;
 
     let is_lead = matches!(command, Command::Lead(_));
     if let (Nodes::Urls(urls, _), Some(args)) = (&nodes, command.acquire())

@@ -106,7 +106,9 @@ impl Exit {
                 ..
             } => Self::Taken,
             _ => match error.kind() {
-                ErrorKind::NoQuorum if error.remedy().is_some() => Self::needing(error.remedy()),
+                ErrorKind::NoQuorum if error.remedy().is_some() => {
+                    Self::from_remedy(error.remedy())
+                }
                 // `ValidityExhausted`: the nodes replied too late, so they count as unreachable.
                 ErrorKind::NoQuorum | ErrorKind::ValidityExhausted => Self::NoQuorum,
                 ErrorKind::Invalid | ErrorKind::WouldDeadlock => Self::Usage,
@@ -118,7 +120,7 @@ impl Exit {
     }
 
     /// Returns the exit for a missing quorum. `remedy` is what a person has to change first.
-    pub(crate) const fn needing(remedy: Option<Remedy>) -> Self {
+    pub(crate) const fn from_remedy(remedy: Option<Remedy>) -> Self {
         match remedy {
             Some(Remedy::Access) => Self::NoAccess,
             Some(Remedy::Node) => Self::WrongNodes,

@@ -182,7 +182,7 @@ fn the_command_stops_at_the_deadline_before_the_search_for_its_processes() {
     std::thread::scope(|scope| {
         cases
             .into_iter()
-            .for_each(|case| _ = scope.spawn(move || check(case)))
+            .for_each(|case| _ = scope.spawn(move || check(case)));
     });
 }
 
@@ -236,7 +236,7 @@ fn the_command_does_not_work_beside_the_next_holder_during_a_slow_search() {
     std::thread::scope(|scope| {
         cases
             .iter()
-            .for_each(|case| _ = scope.spawn(move || check(case)))
+            .for_each(|case| _ = scope.spawn(move || check(case)));
     });
 }
 

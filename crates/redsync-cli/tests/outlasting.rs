@@ -113,7 +113,12 @@ fn check_all(disruption: Disruption) {
     });
 }
 
-fn check(server: &RedisServer, name: &str, disruption: Disruption, (subcommand, script): (&str, &str)) {
+fn check(
+    server: &RedisServer,
+    name: &str,
+    disruption: Disruption,
+    (subcommand, script): (&str, &str),
+) {
     let machine = Machine::with_nodes([server]);
     for (file, text) in [
         ("job", &*format!("echo $PPID > redsync; {script}")),
@@ -499,7 +504,7 @@ fn the_command_of_an_inner_redsync_gets_one_sigterm() {
                 .status()
                 .unwrap()
                 .success()
-        )
+        );
     };
     signal("STOP");
     running.signal(Signal::TERM);

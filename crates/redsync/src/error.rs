@@ -449,7 +449,7 @@ impl fmt::Display for Error {
             } => {
                 match name {
                     Some(name) if *is_about_record => {
-                        write!(f, "no quorum to record a run of job {name:?}")?
+                        write!(f, "no quorum to record a run of job {name:?}")?;
                     }
                     Some(name) => write!(f, "no quorum to {operation} lock {name:?}")?,
                     None => write!(f, "no quorum to {operation}")?,

@@ -193,7 +193,7 @@ pub(crate) fn released(lock: &LockName, result: Result<&(), &Error>) {
 
 /// The release after a caller's work failed. The caller gets the work's result, so only this event
 /// shows the error.
-pub(crate) fn done_unreleased(error: &Error) {
+pub(crate) fn release_failed_after_work(error: &Error) {
     tracing::warn!(lock = error.name().map(|name| tracing::field::display(EscapedName(name))), %error, "work is done, but its release failed");
 }
 

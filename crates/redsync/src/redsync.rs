@@ -375,7 +375,7 @@ impl Builder {
             .map_or_else(|| Ok(this_process()), OwnerLabel::new)?;
 
         // With several nodes, each one is wrapped so that a server listed twice cannot vote twice.
-        let identities = (quorum.nodes() > 1).then(|| Arc::new(Identities::of(&nodes)));
+        let identities = (quorum.nodes() > 1).then(|| Arc::new(Identities::new(&nodes)));
         if let Some(identities) = &identities {
             for (index, node) in nodes.iter_mut().enumerate() {
                 *node = Arc::new(Voter::new(Arc::clone(node), index, Arc::clone(identities)));

@@ -191,7 +191,7 @@ pub(crate) struct AttemptConfig {
 
 impl AttemptConfig {
     /// Returns a copy of this configuration with another expiry.
-    pub(crate) fn retimed(&self, expiry: Expiry) -> Result<Self, Error> {
+    pub(crate) fn with_expiry(&self, expiry: Expiry) -> Result<Self, Error> {
         let timing = Timing::new(expiry, self.options(), self.settings.max_expiry)?;
         let mut claim = Claim {
             expiry: timing.lease,
@@ -363,6 +363,6 @@ impl Defaults {
     pub(crate) fn check_name(&self, name: &LockName) -> Result<(), InvalidOption> {
         self.prefix
             .as_ref()
-            .map_or(Ok(()), |prefix| prefix.key_of(name).map(drop))
+            .map_or(Ok(()), |prefix| prefix.key(name).map(drop))
     }
 }

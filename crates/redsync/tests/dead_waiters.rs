@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use crate::support::workers::{Entry, Fleet, EventKind, assert_exclusive, when};
+use crate::support::workers::{Entry, EventKind, Fleet, assert_exclusive, when};
 use crate::support::{DEADLINE, connect, connect_to, timed, wait_until_empty};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guard, Mutex, Redsync};

@@ -147,7 +147,9 @@ fn check_row(
 
     let has_workers = flavour == 1;
     let free_from = match ending {
-        Ending::NextRuntime | Ending::ThreadEnds if has_workers && KINDS[kind] != Kind::RunBlocking => {
+        Ending::NextRuntime | Ending::ThreadEnds
+            if has_workers && KINDS[kind] != Kind::RunBlocking =>
+        {
             Stage::Exit
         }
         _ => stages[kind],

@@ -95,8 +95,10 @@ impl HoldInterval {
 /// Compares each use with the earlier ones of the same lock.
 fn check(mut uses: Vec<HoldInterval>) {
     uses.sort_by_key(|it| it.held.start);
-    let (mut last_writers, mut last_to_end) =
-        (HashMap::<&str, &HoldInterval>::new(), HashMap::<&str, &HoldInterval>::new());
+    let (mut last_writers, mut last_to_end) = (
+        HashMap::<&str, &HoldInterval>::new(),
+        HashMap::<&str, &HoldInterval>::new(),
+    );
     for this in &uses {
         if let Some(writer) = last_writers.get(&*this.name) {
             assert!(

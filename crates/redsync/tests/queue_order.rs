@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::seed::seed;
-use crate::support::workers::{Entry, Fleet, EventKind, assert_exclusive, list_of, events, when};
+use crate::support::workers::{Entry, EventKind, Fleet, assert_exclusive, events, list_of, when};
 use crate::support::{DEADLINE, connect, connect_to, wait_until_empty};
 use rand::RngExt;
 use redsync::Redsync;
@@ -163,7 +163,10 @@ async fn cost_of_each_waiter(waiters: usize) -> (usize, f64) {
     holder.unlock().await.unwrap();
     workers.all_freed(waiters, 2 * DEADLINE);
     let commands = (requests(server) - asked) as f64 / waiters as f64;
-    assert_eq!(workers.order(EventKind::Held), (0..waiters).collect::<Vec<_>>());
+    assert_eq!(
+        workers.order(EventKind::Held),
+        (0..waiters).collect::<Vec<_>>()
+    );
     assert_exclusive(&workers.log);
     println!("{waiters} waiters: {memory} bytes resident and {commands:.2} requests for each");
     (memory, commands)

@@ -6,9 +6,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::DEADLINE;
+use crate::support::runtimes::{current_thread, in_memory, multi_thread};
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::timing::{RENEWED, await_renewals};
-use crate::support::runtimes::{current_thread, in_memory, multi_thread};
 use redsync::Redsync;
 use redsync::clock::DrivenClock;
 use redsync::node::MemoryNode;

@@ -8,9 +8,9 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use crate::support::runtimes::{current_thread, in_memory, multi_thread};
 use crate::support::timing::{RENEWED, await_renewals, lost_on_time};
 use crate::support::{DEADLINE, connect, connect_to, over};
-use crate::support::runtimes::{current_thread, in_memory, multi_thread};
 use redsync::clock::{Clock, SystemClock};
 use redsync::node::{MemoryNode, Node, Succession};
 use redsync::{Error, Guard, Redsync};

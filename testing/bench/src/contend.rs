@@ -232,7 +232,7 @@ async fn contend(
                                 .ok()
                         };
                         run(&course, hold, acquire, async |lock| {
-                            manager.unlock(&lock).await
+                            manager.unlock(&lock).await;
                         })
                         .await;
                     }

@@ -115,7 +115,7 @@ impl Model for Acknowledgement {
             match client.stage {
                 Stage::Idle | Stage::Waits => steps.push(Step::Ask(number)),
                 Stage::Granted if self.is_acknowledged(*client) => {
-                    steps.push(Step::Acknowledge(number))
+                    steps.push(Step::Acknowledge(number));
                 }
                 Stage::Granted => {}
                 Stage::Holds => steps.push(Step::Release(number)),

@@ -13,7 +13,7 @@ use crate::configuration::Role;
 use crate::node::{Acquired, Extended, Placed, Token};
 use crate::rules::Rule;
 use crate::time::{TICK, wall_micros};
-use crate::wire::{Answer, Request, ReplyBody, RequestBody};
+use crate::wire::{Answer, ReplyBody, Request, RequestBody};
 use crate::world::{AgreedFence, State, World};
 
 /// How many tokens one client may draw.
@@ -87,7 +87,12 @@ impl<'a> Driver<'a> {
         }
         let number = self.leases().acquire(world.term, now);
         self.this().count = Some((number, Tally::new(world.quorum)));
-        self.send(0..world.quorum.nodes(), number, RequestBody::Acquire, call.ticket);
+        self.send(
+            0..world.quorum.nodes(),
+            number,
+            RequestBody::Acquire,
+            call.ticket,
+        );
     }
 
     /// Enters the queue on each node that has not granted the lease.
@@ -194,7 +199,8 @@ impl<'a> Driver<'a> {
         };
         let leases = self.leases();
         let agrees = match said {
-            ReplyBody::Acquired(Acquired::Granted(fence)) | ReplyBody::Placed(Placed::Granted(fence)) => {
+            ReplyBody::Acquired(Acquired::Granted(fence))
+            | ReplyBody::Placed(Placed::Granted(fence)) => {
                 leases.granted(index, number, fence, uptime, now).is_ok()
             }
             ReplyBody::Acquired(Acquired::Taken(_) | Acquired::Uncountable) => {
@@ -338,7 +344,7 @@ impl<'a> Driver<'a> {
                     &self.leases().fences(Instant::default()),
                     0,
                 ) {
-                    Fenced::AgreedFence(fence) => Step::Hold(Some(fence)),
+                    Fenced::Agreed(fence) => Step::Hold(Some(fence)),
                     _ => step,
                 }
             }

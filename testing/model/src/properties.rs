@@ -91,7 +91,9 @@ const SOMETIMES: [(&str, Condition); 14] = [
         })
     }),
     ("retakes a lease", |_, state| {
-        some_answer(state, |said| *said == ReplyBody::Extended(Extended::Retaken))
+        some_answer(state, |said| {
+            *said == ReplyBody::Extended(Extended::Retaken)
+        })
     }),
     ("withholds a vote", |_, state| {
         some_attempt(state, |attempt| attempt.leases.has_unconfirmed())
@@ -202,7 +204,8 @@ fn ended_tokens_are_gone(_: &World, state: &State) -> bool {
 /// push.
 fn unwanted_grants_are_released(_: &World, state: &State) -> bool {
     state.unwanted.iter().all(|(client, node, token)| {
-        let releases = |what: RequestBody| matches!(what, RequestBody::Release | RequestBody::PassOn);
+        let releases =
+            |what: RequestBody| matches!(what, RequestBody::Release | RequestBody::PassOn);
         let mut requests = state.link(*client, *node).requests.iter();
         requests.any(|request| request.token == *token && releases(request.what))
     })

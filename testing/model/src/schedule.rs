@@ -217,7 +217,7 @@ impl Schedule {
         match (self.broken, uptime) {
             (Some(Rule::RestartedNodesDoubt), _) => uptime = Uptime::Unbroken,
             (Some(Rule::OlderRecordsRemoveNoDoubt), _) if read.runs != [None; 2] => {
-                uptime = Uptime::Unbroken
+                uptime = Uptime::Unbroken;
             }
             (Some(Rule::DoubtCoversTheLead), Uptime::AtLeast(up)) => {
                 uptime = Uptime::AtLeast(up + call.lead(self.at_most_once));
@@ -436,7 +436,7 @@ impl Model for Schedule {
                 Phase::Waits if state.holder.is_none() => steps.push(Step::Lock(caller)),
                 Phase::Ready => steps.push(Step::Start(caller)),
                 Phase::Works => {
-                    steps.extend([true, false].map(|succeeds| Step::End { caller, succeeds }))
+                    steps.extend([true, false].map(|succeeds| Step::End { caller, succeeds }));
                 }
                 _ => {}
             }

@@ -11,7 +11,7 @@ use crate::driver::Driver;
 use crate::node::{Acquired, Claim, ClientId, Place, Placed, Succession, Told, fence_of};
 use crate::rules::Rule;
 use crate::time::RETENTION;
-use crate::wire::{Answer, Push, Request, ReplyBody, RequestBody};
+use crate::wire::{Answer, Push, ReplyBody, Request, RequestBody};
 use crate::world::{State, World};
 use redsync_proto::course::Phase;
 
@@ -62,7 +62,10 @@ impl World {
             target.listen(id);
         }
         let (said, told) = match request.what {
-            RequestBody::Acquire => (ReplyBody::Acquired(target.acquire(now, claim).reply), Vec::new()),
+            RequestBody::Acquire => (
+                ReplyBody::Acquired(target.acquire(now, claim).reply),
+                Vec::new(),
+            ),
             RequestBody::Enter => {
                 let step = target.enter(now, id, &[place]);
                 (ReplyBody::Placed(step.reply[0]), step.told)
@@ -195,7 +198,8 @@ impl Step<'_> {
     fn apply_next(&mut self, client: u8, node: u8) -> Option<Answer> {
         let request = self.state.link_mut(client, node).requests.remove(0);
         let said = self.world.apply(self.state, client, node, request, true);
-        let is_awaited = request.what != RequestBody::PassOn && !self.state.client(client).is_crashed;
+        let is_awaited =
+            request.what != RequestBody::PassOn && !self.state.client(client).is_crashed;
         is_awaited.then_some(Answer { request, said })
     }
 

@@ -6,7 +6,7 @@ use stateright::Path;
 use crate::configuration::Action;
 use crate::node::{Acquired, ClientId, Extended, Placed, Told};
 use crate::time::micros;
-use crate::wire::{Answer, Request, ReplyBody};
+use crate::wire::{Answer, ReplyBody, Request};
 use crate::world::{State, World};
 
 /// The steps of `path`, after those that the world begins with.
@@ -152,7 +152,8 @@ fn asked(client: u8, request: &Request) -> String {
 
 fn answered(said: ReplyBody) -> String {
     match said {
-        ReplyBody::Acquired(Acquired::Granted(fence)) | ReplyBody::Placed(Placed::Granted(fence)) => {
+        ReplyBody::Acquired(Acquired::Granted(fence))
+        | ReplyBody::Placed(Placed::Granted(fence)) => {
             format!("granted{}", number(", counter ", fence))
         }
         ReplyBody::Extended(Extended::Extended(fence)) => {

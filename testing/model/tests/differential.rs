@@ -23,7 +23,7 @@ use redsync_testkit::RedisServer;
 use self::hunt::hunt;
 use self::library::Library;
 use self::slip::{Defect, DefectiveNode};
-use self::world::{BEGINNING, TimeResolution, Kind, World};
+use self::world::{BEGINNING, Kind, TimeResolution, World};
 
 /// Unless another number is asked for.
 const REQUESTS: u64 = 3_000;

@@ -491,7 +491,7 @@ impl RunArgs {
     }
 
     /// Returns the guards of the locks in command-line order, or the guards of the slots.
-    pub(crate) fn in_order<'a>(&self, guards: &'a Guards) -> Vec<&'a Guard> {
+    pub(crate) fn ordered_guards<'a>(&self, guards: &'a Guards) -> Vec<&'a Guard> {
         match self.slots {
             None => self
                 .names()
@@ -504,7 +504,7 @@ impl RunArgs {
 
     /// Returns the lock's name for a usage error: as text, and as the words of a suggested command.
     pub(super) fn name_in_usage(&self) -> (String, String) {
-        let shown = messages::start_of(&masked(self.name.clone()));
+        let shown = messages::abbreviate(&masked(self.name.clone()));
         let word = if shown == self.name {
             for_shell(&shown)
         } else {

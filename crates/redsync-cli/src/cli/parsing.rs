@@ -208,7 +208,7 @@ fn one_line_message(error: &clap::Error) -> String {
         {
             text = text.replace(
                 &format!("'{long}'"),
-                &format!("'{}'", messages::start_of(long)),
+                &format!("'{}'", messages::abbreviate(long)),
             );
         }
     }

@@ -32,7 +32,7 @@ pub(crate) async fn ask(client: &Client, args: &AskArgs, report: &Report) -> Res
     };
     report.result(text, || {
         let mut object = json!({ "name": name, "outcome": outcome });
-        holder::add_to(&mut object, Some(&holder));
+        holder::add_json_fields(&mut object, Some(&holder));
         object
     })?;
     Ok(Exit::Success)

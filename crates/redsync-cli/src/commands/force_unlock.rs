@@ -38,7 +38,7 @@ pub(crate) async fn unlock(
     if !args.yes {
         let held = holder::describe(&holder);
         let fence = FenceState::from_inspection(&inspection);
-        let queue = Queue::of(&inspection);
+        let queue = Queue::from_inspection(&inspection);
         confirm(name, &format!("lock {name:?} is {held}{fence}; {queue}"))?;
     }
 
@@ -69,7 +69,7 @@ pub(crate) async fn unlock(
         Some(next) if next.token() == holder.token() => {
             "held by readers that came later".to_owned()
         }
-        Some(next) => holder::in_few_words(next),
+        Some(next) => holder::describe_briefly(next),
         None => "free".to_owned(),
     };
     let text = format!(
@@ -82,7 +82,7 @@ pub(crate) async fn unlock(
 
     report.result(text, || {
         let mut object = json!({ "name": name, "outcome": "forced" });
-        holder::add_to(&mut object, Some(&holder));
+        holder::add_json_fields(&mut object, Some(&holder));
         object["stale_below"] = json!(stale_from);
         object["next"] = json!(next.as_ref().map(Holder::token));
         object["next_owner"] = json!(next.as_ref().and_then(Holder::owner));
@@ -151,7 +151,7 @@ pub(crate) fn require_holder(
                 reasons.join("; ")
             );
             Err(Failure::new(
-                Exit::needing(inspection.remedy()),
+                Exit::from_remedy(inspection.remedy()),
                 "no_quorum",
                 message,
             ))

@@ -82,7 +82,7 @@ pub(crate) async fn hold(
             Exit::Success
         }
         // The program gets as much time to stop as the command of `run`.
-        () = until_left(&guards, Margins::of(expiry).terminate) => Exit::Lost,
+        () = until_left(&guards, Margins::from_expiry(expiry).terminate) => Exit::Lost,
         exit = signal_at_terminal(name, signals, report) => exit,
         never = report_risks(name, &guards, expiry) => match never {},
     };
@@ -170,7 +170,7 @@ fn read_until_release(mut stdin: impl Read) -> bool {
             }
             // The program may have made the pipe non-blocking.
             Err(io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
-                thread::sleep(POLL_INTERVAL)
+                thread::sleep(POLL_INTERVAL);
             }
             Ok(0) | Err(_) => return has_written,
         }

@@ -55,7 +55,7 @@ pub(crate) async fn leader(
                     "unknown",
                     &format!("it is not clear who leads {name:?}: {why}"),
                 );
-                Exit::needing(inspection.remedy())
+                Exit::from_remedy(inspection.remedy())
             }
         });
     }

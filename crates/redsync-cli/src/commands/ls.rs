@@ -74,7 +74,7 @@ pub(crate) async fn ls(client: &Client, args: &LsArgs, report: &Report) -> Resul
     if has_quorum {
         return Ok(Exit::Success);
     }
-    Ok(Exit::needing(listing.remedy()))
+    Ok(Exit::from_remedy(listing.remedy()))
 }
 
 /// Reports what concerns the whole list. `none` is the message for an empty list.
@@ -235,7 +235,7 @@ fn lock_to_json(lock: &ListedLock) -> Value {
         LockState::Held(holder) => Some(holder),
         _ => None,
     };
-    holder::add_to(&mut object, holder);
+    holder::add_json_fields(&mut object, holder);
 
     object["holders"] = lock
         .holders

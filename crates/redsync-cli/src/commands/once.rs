@@ -240,7 +240,7 @@ async fn wait_limit_reached(client: &Client, args: &OnceArgs, limit: Duration) {
 
     // A wait for failed or restarted nodes ends by itself, and names its own cause.
     while let Ok(inspection) = client.redsync.inspect(&args.run.name).await {
-        let withheld = Withheld::of(
+        let withheld = Withheld::new(
             &inspection,
             client.restart_guard_for(args.run.acquire.expiry()),
         );
@@ -361,7 +361,7 @@ async fn skipped(
     let holder = last.as_ref().map(|last| &last.holder);
     let mut facts =
         json!({ "name": name, "due_in_ms": last.as_ref().map(|last| millis(last.due_in)) });
-    holder::add_to(&mut facts, holder);
+    holder::add_json_fields(&mut facts, holder);
 
     // A guess may be wrong, and an edited schedule looks the same as two jobs with one name. So -q
     // reports these skips, but only once for each skipped run.

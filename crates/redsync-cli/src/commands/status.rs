@@ -34,7 +34,7 @@ pub(crate) async fn status(
     let inspection = inspection?;
 
     // The expiry of the next client is unknown. Assumes the default.
-    let withheld = Withheld::of(
+    let withheld = Withheld::new(
         &inspection,
         client.restart_guard_for(LockOptions::DEFAULT_EXPIRY),
     );
@@ -66,7 +66,7 @@ pub(crate) async fn status(
     })?;
 
     Ok(match state {
-        State::Unknown => Exit::needing(inspection.remedy()),
+        State::Unknown => Exit::from_remedy(inspection.remedy()),
         _ if !args.exit_code => Exit::Success,
         State::Held => Exit::Success,
         State::Free => Exit::Failure,
@@ -198,7 +198,7 @@ fn to_text(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Stri
     if !readers.is_empty() {
         text.push_str(&format!("; {}", holder::describe_readers(&readers)));
     }
-    let queue = Queue::of(inspection);
+    let queue = Queue::from_inspection(inspection);
     if !queue.is_empty() {
         text.push_str(&format!("; {queue}"));
     }
@@ -233,7 +233,7 @@ fn vote_to_text(vote: Option<Vote>) -> String {
 fn node_to_text(report: &NodeReport) -> String {
     match &report.answer {
         Ok(None) => format!("{}: free", report.node),
-        Ok(Some(holder)) => format!("{}: {}", report.node, holder::in_few_words(holder)),
+        Ok(Some(holder)) => format!("{}: {}", report.node, holder::describe_briefly(holder)),
         // The message names the node.
         Err(error) => one_line(&error.to_string()),
     }
@@ -243,19 +243,19 @@ fn to_json(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Valu
     let node = |report| node_to_json(report, inspection, withheld.vote(report));
     let nodes: Vec<Value> = inspection.nodes().iter().map(node).collect();
     let mut object = json!({ "name": name, "nodes": nodes });
-    holder::add_to(&mut object, inspection.holder().as_ref());
+    holder::add_json_fields(&mut object, inspection.holder().as_ref());
 
     let readers = inspection.readers();
     object["readers"] = readers.iter().map(holder::reader_to_json).collect();
     object["fence"] = json!(FenceState::from_inspection(inspection).fence());
 
-    let queue = Queue::of(inspection);
+    let queue = Queue::from_inspection(inspection);
     let has_answer = inspection
         .nodes()
         .iter()
         .any(|report| report.answer.is_ok());
     object["waiting"] = if has_answer {
-        queue.waiting_in_json()
+        queue.waiting_to_json()
     } else {
         Value::Null
     };
@@ -283,11 +283,11 @@ fn node_to_json(report: &NodeReport, inspection: &Inspection, vote: Option<Vote>
         Some(Vote::UnknownUptime) | None => Value::Null,
     };
 
-    holder::add_to(&mut object, holder);
+    holder::add_json_fields(&mut object, holder);
     // The node's counter, which is not necessarily the fence of the holder.
     object["fence"] = json!(report.fence);
     object["waiting"] = match report.answer {
-        Ok(_) => Queue::from_node(report, inspection).waiting_in_json(),
+        Ok(_) => Queue::from_node(report, inspection).waiting_to_json(),
         Err(_) => Value::Null,
     };
     object

@@ -62,7 +62,7 @@ impl Child {
         shell_text::warn_of_background(command, report);
 
         let token = args
-            .in_order(guards)
+            .ordered_guards(guards)
             .first()
             .map_or(NO_TOKEN, |first| random_digits(first.token()));
         let search = Search::before_command(token);

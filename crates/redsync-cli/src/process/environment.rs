@@ -24,7 +24,7 @@ pub(crate) fn set_variables(args: &RunArgs, guards: &Guards, command: &mut Comma
         }
     }
 
-    let in_order = args.in_order(guards);
+    let in_order = args.ordered_guards(guards);
     if let Some(first) = in_order.first() {
         command
             .env(NAME, &args.name)

@@ -222,7 +222,7 @@ impl Job {
 
             match signal {
                 JobSignal::WindowChanged if self.is_command_only => {
-                    self.send_to_command(Signal::WINCH)
+                    self.send_to_command(Signal::WINCH);
                 }
                 JobSignal::WindowChanged => self.command.send(Signal::WINCH),
                 JobSignal::StopRequested => return Action::Stop,

@@ -49,8 +49,8 @@ impl<'a> RunLock<'a> {
         Self {
             name: &args.name,
             guards,
-            first: args.in_order(guards).first().copied(),
-            margins: Margins::of(expiry),
+            first: args.ordered_guards(guards).first().copied(),
+            margins: Margins::from_expiry(expiry),
             watchdog,
             report,
             ends_command,
@@ -143,7 +143,7 @@ pub(crate) struct Margins {
 
 impl Margins {
     /// The manual page describes these numbers.
-    pub(crate) fn of(expiry: Duration) -> Self {
+    pub(crate) fn from_expiry(expiry: Duration) -> Self {
         Self {
             terminate: (expiry / 6).min(Duration::from_secs(2)),
             kill: (expiry / 20).min(Duration::from_millis(500)),

@@ -62,7 +62,7 @@ const MAX_NAMED: usize = 10;
 /// Returns one reader as JSON. The members are those of a lock's holder.
 pub(crate) fn reader_to_json(reader: &Holder) -> Value {
     let mut object = json!({});
-    add_to(&mut object, Some(reader));
+    add_json_fields(&mut object, Some(reader));
 
     object["token"] = object["holder"].take();
     if let Some(members) = object.as_object_mut() {
@@ -72,7 +72,7 @@ pub(crate) fn reader_to_json(reader: &Holder) -> Value {
 }
 
 /// Describes the holder for a short line: `held by web-1:20, renewing (5.3 s left)`.
-pub(crate) fn in_few_words(holder: &Holder) -> String {
+pub(crate) fn describe_briefly(holder: &Holder) -> String {
     format!("held by {}, {}", who(holder), describe_time_left(holder))
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn describe_time_left(holder: &Holder) -> String {
 /// null in both cases. `since_ms`, in milliseconds since 1970, and `since` are when the holder
 /// requested the lock, by its own clock. `renews` is whether it renews its lease. These three are
 /// null for holders that use other libraries.
-pub(crate) fn add_to(object: &mut Value, holder: Option<&Holder>) {
+pub(crate) fn add_json_fields(object: &mut Value, holder: Option<&Holder>) {
     let left = holder.map(Holder::time_left);
     let since = holder.and_then(Holder::since);
 
@@ -163,11 +163,11 @@ mod tests {
             "held by web-1:20 for another 7.3 s"
         );
         assert_eq!(
-            in_few_words(&holder(Some(true), left)),
+            describe_briefly(&holder(Some(true), left)),
             "held by web-1:20, renewing (7.3 s left)"
         );
         assert_eq!(
-            in_few_words(&holder(None, left)),
+            describe_briefly(&holder(None, left)),
             "held by web-1:20, 7.3 s left"
         );
     }
@@ -180,7 +180,7 @@ mod tests {
             "held by readers (free in 7.3 s unless one of them renews)"
         );
         assert_eq!(
-            in_few_words(&readers),
+            describe_briefly(&readers),
             "held by readers, free in 7.3 s unless renewed"
         );
         let reader = || holder(Some(true), TimeLeft::Forever);
@@ -196,7 +196,7 @@ mod tests {
     #[test]
     fn json_has_the_facts_of_the_token_and_null_for_missing_ones() {
         let mut object = json!({});
-        add_to(&mut object, Some(&holder(Some(true), TimeLeft::Forever)));
+        add_json_fields(&mut object, Some(&holder(Some(true), TimeLeft::Forever)));
         assert_eq!(
             (&object["renews"], &object["expires"]),
             (&json!(true), &json!(false))
@@ -205,7 +205,7 @@ mod tests {
             object["since_ms"].is_u64() && object["since"].as_str().unwrap().ends_with('Z'),
             "{object}"
         );
-        add_to(&mut object, Some(&holder(None, TimeLeft::Unknown)));
+        add_json_fields(&mut object, Some(&holder(None, TimeLeft::Unknown)));
         for member in ["renews", "since_ms", "since", "expires", "time_left_ms"] {
             assert_eq!(object[member], Value::Null, "{member}");
         }

@@ -16,7 +16,7 @@ pub(crate) struct Queue<'a> {
 
 impl<'a> Queue<'a> {
     /// Returns the queue of all nodes together.
-    pub(crate) fn of(inspection: &'a Inspection) -> Self {
+    pub(crate) fn from_inspection(inspection: &'a Inspection) -> Self {
         Self::behind(
             inspection.holder().as_ref(),
             inspection.queue(),
@@ -47,7 +47,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Returns the position of the waiter with `token`, if known.
-    pub(crate) fn position_of(&self, token: &str) -> Option<Position> {
+    pub(crate) fn position(&self, token: &str) -> Option<Position> {
         let shown = self.first.len();
         match self.first.iter().position(|entry| entry.token() == token) {
             Some(before) => Some(Position::Nth(before + 1)),
@@ -57,7 +57,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Returns the number of waiters as JSON.
-    pub(crate) fn waiting_in_json(&self) -> Value {
+    pub(crate) fn waiting_to_json(&self) -> Value {
         json!(self.waiting)
     }
 

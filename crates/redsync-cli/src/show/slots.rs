@@ -44,7 +44,7 @@ impl Slots {
             text.push_str(&format!("; {first} {does}"));
         }
 
-        let behind = Queue::of(entry_lock);
+        let behind = Queue::from_inspection(entry_lock);
         if !behind.is_empty() {
             text.push_str(&format!("; behind it, {behind}"));
         }
@@ -60,7 +60,7 @@ impl Slots {
     pub(crate) fn to_json(&self) -> Value {
         let slot = |(slot, lock): (usize, &Inspection)| {
             let mut object = json!({ "slot": slot });
-            holder::add_to(&mut object, lock.holder().as_ref());
+            holder::add_json_fields(&mut object, lock.holder().as_ref());
             object
         };
         self.inspection

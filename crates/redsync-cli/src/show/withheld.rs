@@ -32,7 +32,7 @@ pub(crate) enum Vote {
 
 impl<'a> Withheld<'a> {
     /// Returns the votes that the restart guard withholds from a lock with this expiry.
-    pub(crate) const fn of(inspection: &'a Inspection, expiry: Option<Duration>) -> Self {
+    pub(crate) const fn new(inspection: &'a Inspection, expiry: Option<Duration>) -> Self {
         Self {
             inspection,
             expiry,

@@ -15,7 +15,7 @@ use crate::text::variables;
 impl Settings {
     /// Returns the settings for `nodes`. Warns if they differ from what the file says about the
     /// same nodes.
-    pub(crate) fn of(given: &Global, nodes: &Nodes, report: &Report) -> Result<Self, Failure> {
+    pub(crate) fn resolve(given: &Global, nodes: &Nodes, report: &Report) -> Result<Self, Failure> {
         let own = Self::without_file(given)?;
         match nodes {
             Nodes::Urls(_, Source::File(file)) => {

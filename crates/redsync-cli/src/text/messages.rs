@@ -5,7 +5,7 @@
 pub(crate) fn shortened(message: &str) -> String {
     let mut text = String::new();
     for piece in pieces(message) {
-        text.push_str(&start_of(piece));
+        text.push_str(&abbreviate(piece));
         if piece.starts_with('"') && is_long(piece) {
             text.push('"');
         }
@@ -22,7 +22,7 @@ pub(crate) fn shortened(message: &str) -> String {
 }
 
 /// Returns `input`, or its start if it is long.
-pub(crate) fn start_of(input: &str) -> String {
+pub(crate) fn abbreviate(input: &str) -> String {
     if is_long(input) {
         input.chars().take(KEPT_CHARS).chain(['…']).collect()
     } else {

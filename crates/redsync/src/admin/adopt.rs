@@ -19,6 +19,6 @@ impl Redsync {
     ///
     /// As [`Mutex::adopt`](crate::Mutex::adopt).
     pub async fn adopt(&self, lease: &Lease) -> Result<Guard, Error> {
-        self.mutex_of(lease).adopt(lease).await
+        self.mutex_from_lease(lease).adopt(lease).await
     }
 }

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::lock::guard::Guard;
 use crate::lock::lease::Lease;
 use crate::lock::mutex::Mutex;
-use crate::lock::release_request::{REQUEST_EXPIRY, name_of_request};
+use crate::lock::release_request::{REQUEST_EXPIRY, request_name};
 use crate::node::{Claim, Holder, IfFree, TimeLeft};
 use crate::options::LockOptions;
 use crate::protocol::{Expiry, Fence, InvalidOption, Proposal, Token};
@@ -46,7 +46,7 @@ impl Mutex {
 
         let mut is_new = false;
         for holder in holders {
-            let name = name_of_request(&lock, holder.token())?;
+            let name = request_name(&lock, holder.token())?;
             let request = self.redsync.mutex(name);
             let mut options = LockOptions::new()
                 .expiry(REQUEST_EXPIRY)

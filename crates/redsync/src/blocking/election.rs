@@ -88,7 +88,7 @@ impl Election {
             let stop = stop.clone();
             let won = self
                 .thread
-                .wait_for(async move { election.campaign_unless(&stop).await })?;
+                .wait_for(async move { election.campaign_unless_stopped(&stop).await })?;
             let Some(won) = won else { return Ok(None) };
 
             if let Ok(output) = Leadership::new(won, &self.thread).serve(&mut work) {

@@ -186,7 +186,7 @@ impl<F> Guards<F> {
     ) -> Result<T, Error> {
         let output = self.run(work)?;
         if let Err(error) = self.unlock() {
-            crate::events::done_unreleased(&error);
+            crate::events::release_failed_after_work(&error);
         }
         Ok(output)
     }
@@ -233,7 +233,7 @@ impl<F> Guards<F> {
             .into_vec()
             .into_iter()
             .map(|guard| guard.guard.with_fence(()));
-        thread.wait_for(AsyncGuards::of(guards.collect()).unlock())
+        thread.wait_for(AsyncGuards::new(guards.collect()).unlock())
     }
 }
 

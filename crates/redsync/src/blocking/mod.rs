@@ -134,7 +134,7 @@ impl Redsync {
     /// Takes over a held lock; see [`redsync::Redsync::adopt`](crate::Redsync::adopt).
     pub fn adopt(&self, lease: &Lease) -> Result<Guard, Error> {
         Mutex {
-            mutex: self.redsync.mutex_of(lease),
+            mutex: self.redsync.mutex_from_lease(lease),
             thread: Arc::clone(&self.thread),
         }
         .adopt(lease)
@@ -364,7 +364,7 @@ impl<F> Guard<F> {
     /// Records the calling thread as the owner of `guard`, so that redsync detects it if this
     /// thread waits for the same lock again.
     fn new(guard: AsyncGuard<F>, thread: &Arc<RuntimeThread>) -> Self {
-        guard.state().belongs_to(Caller::this_thread());
+        guard.state().set_caller(Caller::this_thread());
         Self {
             guard,
             thread: Arc::clone(thread),
@@ -416,7 +416,7 @@ impl<F> Guard<F> {
     fn run_and_release<T>(self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Error> {
         let output = self.run(work)?;
         if let Err(error) = self.unlock() {
-            crate::events::done_unreleased(&error);
+            crate::events::release_failed_after_work(&error);
         }
         Ok(output)
     }

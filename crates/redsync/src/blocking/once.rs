@@ -149,7 +149,7 @@ impl Once {
             Ok(())
         });
         if let Err(error) = ended {
-            crate::events::done_unreleased(&error);
+            crate::events::release_failed_after_work(&error);
         }
         Ok(Some(output))
     }

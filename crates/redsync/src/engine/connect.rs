@@ -131,7 +131,7 @@ impl Engine {
     }
 
     /// Returns how long `limit` allows the attempt's next request to take.
-    pub(crate) fn time_for(&self, settings: &Settings, limit: TryLimit) -> Duration {
+    pub(crate) fn request_time_limit(&self, settings: &Settings, limit: TryLimit) -> Duration {
         let left = self.time_until(limit.end());
         if left < settings.timeout() {
             left.max(self.reply_timeout(settings, limit))

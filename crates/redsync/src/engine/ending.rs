@@ -137,7 +137,7 @@ impl EndOfRuntime {
 
 impl TokenState {
     /// Records whether the last `run` future was dropped before its work had ended.
-    pub(crate) fn set_cut_off(&self, is_cancelled: bool) {
+    pub(crate) fn set_cancelled(&self, is_cancelled: bool) {
         let at = is_cancelled.then(|| self.engine.clock.now());
         self.lock().cancelled_at = at;
         if let Some(at) = at {

@@ -76,7 +76,7 @@ impl TokenState {
             return Err(Error::Lost(self.lost()));
         }
 
-        let config = self.config.retimed(expiry)?;
+        let config = self.config.with_expiry(expiry)?;
         let extending = self.extend_with(config);
 
         // The request may shorten the leases, and the caller may drop this future before the

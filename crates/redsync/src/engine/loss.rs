@@ -32,7 +32,7 @@ impl TokenState {
                 let lost = self.lost();
                 events::lost(
                     lost.name(),
-                    self.reason_for(&lost),
+                    self.loss_reason(&lost),
                     lost.cause(),
                     self.held_for(),
                 );
@@ -49,7 +49,7 @@ impl TokenState {
     }
 
     /// Returns why the guard was lost, for logs and metrics.
-    pub(crate) fn reason_for(&self, lost: &Lost) -> LossReason {
+    pub(crate) fn loss_reason(&self, lost: &Lost) -> LossReason {
         let options = self.config.options();
         let inner = self.lock();
         let end = inner.leases.valid_until().unwrap_or_default();

@@ -162,7 +162,7 @@ impl Engine {
     }
 
     /// Returns the index of the node that `error` is about.
-    pub(crate) fn index_of(&self, error: &NodeError) -> Option<usize> {
+    pub(crate) fn node_index(&self, error: &NodeError) -> Option<usize> {
         self.nodes
             .iter()
             .position(|node| node.to_string() == error.node())

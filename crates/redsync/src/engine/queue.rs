@@ -60,12 +60,14 @@ impl Waiter {
             changed: Notify::new(),
         });
 
-        let entry =
-            queue
-                .timetable
-                .lock()
-                .join(handle, token, (ticket, drawn), state.refresh(), now);
-        queue.scheduler.wake_at(now + state.refresh());
+        let entry = queue.timetable.lock().join(
+            handle,
+            token,
+            (ticket, drawn),
+            state.refresh_interval(),
+            now,
+        );
+        queue.scheduler.wake_at(now + state.refresh_interval());
 
         Self {
             queue: Arc::clone(queue),
@@ -80,7 +82,7 @@ impl Waiter {
     pub(crate) fn record_refusal(&self, error: &Error, began: Instant) {
         let engine = &self.entry.waiter.state.engine;
         for error in error.nodes() {
-            let Some(index) = engine.index_of(error) else {
+            let Some(index) = engine.node_index(error) else {
                 continue;
             };
 
@@ -148,7 +150,7 @@ impl Waiter {
         if state.is_valid() {
             // A majority has granted, and only the reply to a yield is outstanding. It wakes the
             // caller.
-            return Ok(now + state.refresh());
+            return Ok(now + state.refresh_interval());
         }
 
         let outage = state.config.settings.outage;
@@ -172,8 +174,8 @@ impl Waiter {
             outage_began.filter(|_| state.config.settings.limit == WaitLimit::Unbounded);
         match outage_began.map(|outage_began| outage_began.max(began) + outage) {
             Some(end) if end < now => Err(self.error(began, now)),
-            Some(end) => Ok((end + CLOCK_MARGIN).min(now + state.refresh())),
-            None => Ok(now + state.refresh()),
+            Some(end) => Ok((end + CLOCK_MARGIN).min(now + state.refresh_interval())),
+            None => Ok(now + state.refresh_interval()),
         }
     }
 
@@ -774,7 +776,7 @@ impl TokenState {
     }
 
     /// Returns the interval at which a waiter renews its queue entries.
-    pub(crate) fn refresh(&self) -> Duration {
+    pub(crate) fn refresh_interval(&self) -> Duration {
         self.config.timing.expiry.as_duration() / 3
     }
 }

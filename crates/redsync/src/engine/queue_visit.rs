@@ -79,7 +79,7 @@ impl TokenState {
         let worked = now.saturating_since(visit.left);
         let mut is_missed = false;
         queue.record_load(now, |monitor| {
-            is_missed = monitor.record_cancelled_work(waited, worked, now)
+            is_missed = monitor.record_cancelled_work(waited, worked, now);
         });
         if is_missed {
             events::missed_hand_over();

@@ -38,7 +38,7 @@ impl TokenState {
         for state in guards {
             state.lock().renewal.jitter = Some(jitter);
             state.start_renewing();
-            state.belongs_to(caller);
+            state.set_caller(caller);
         }
 
         let first = guards
@@ -113,7 +113,7 @@ impl TokenState {
         }
 
         let expiry = Expiry::new(left).ok()?;
-        let end = now + self.config.retimed(expiry).ok()?.trusted();
+        let end = now + self.config.with_expiry(expiry).ok()?.trusted();
         // A shorter expiry has a smaller drift allowance, so each renewal near the cap would gain a
         // little. That is not worth a request.
         let is_worthwhile =
@@ -269,7 +269,7 @@ impl TokenState {
     }
 
     /// Records that `caller` holds the guard, in place of the task that acquired it.
-    pub(crate) fn belongs_to(&self, caller: Caller) {
+    pub(crate) fn set_caller(&self, caller: Caller) {
         self.lock().renewal.caller = caller;
     }
 
@@ -304,7 +304,7 @@ impl TokenState {
 pub(crate) struct BlockingWork(Arc<TokenState>);
 
 impl BlockingWork {
-    pub(crate) fn under(state: Arc<TokenState>) -> Self {
+    pub(crate) fn new(state: Arc<TokenState>) -> Self {
         state.lock().renewal.threads += 1;
         // The runtime may have ended since the lock was acquired.
         state.engine.ensure_renewing();
@@ -411,7 +411,7 @@ impl Renewal {
         let expiry = state.capped_expiry(&state.lock(), now);
         // The expiry itself is valid, but `max_hold` may have cut it too short for a request.
         if let Some(expiry) = expiry
-            && let Ok(config) = state.config.retimed(expiry)
+            && let Ok(config) = state.config.with_expiry(expiry)
         {
             self.result = Some(state.extend_with(config).await);
         }
@@ -470,7 +470,7 @@ impl Drop for Renewal {
             match &result {
                 Some(Ok(())) => events::renewed(name, left, was_failing),
                 Some(Err(error)) => {
-                    events::not_renewed(name, left, error, is_failing && !was_failing)
+                    events::not_renewed(name, left, error, is_failing && !was_failing);
                 }
                 None => {}
             }

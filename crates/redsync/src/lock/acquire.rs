@@ -222,7 +222,9 @@ impl Attempt {
 
     fn time_left(&self) -> Duration {
         let state = self.state();
-        state.engine.time_for(&state.config.settings, self.limit)
+        state
+            .engine
+            .request_time_limit(&state.config.settings, self.limit)
     }
 }
 
@@ -393,7 +395,7 @@ pub(crate) async fn wait_and_lock(
         guard
     });
     match end {
-        Some(_) => locked.map_err(|error| at_the_limit(engine, settings, error)),
+        Some(_) => locked.map_err(|error| correct_deadline_error(engine, settings, error)),
         None => locked,
     }
 }
@@ -603,7 +605,7 @@ impl<'a> QueueWait<'a> {
             let waited = now.saturating_since(self.began);
             self.waiters
                 .record_load(&self.settings.name, now, |monitor| {
-                    monitor.record_timeout(waited, now)
+                    monitor.record_timeout(waited, now);
                 });
         }
         self.is_waiting = false;
@@ -730,7 +732,7 @@ impl Drop for QueueWait<'_> {
             let waited = now.saturating_since(self.began);
             self.waiters
                 .record_load(&self.settings.name, now, |monitor| {
-                    monitor.record_cancellation(waited, now)
+                    monitor.record_cancellation(waited, now);
                 });
         }
     }
@@ -848,7 +850,11 @@ pub(crate) async fn poll(
 /// The limit may have cut the last request's timeout below a node's usual round trip. Such a node
 /// does not count as failed if it is connected and has replied before. Without these timeouts, "no
 /// quorum" may turn into "taken".
-pub(crate) fn at_the_limit(engine: &Engine, settings: &Arc<Settings>, error: Error) -> Error {
+pub(crate) fn correct_deadline_error(
+    engine: &Engine,
+    settings: &Arc<Settings>,
+    error: Error,
+) -> Error {
     let Error::NoQuorum {
         name: Some(name),
         operation,
@@ -863,7 +869,7 @@ pub(crate) fn at_the_limit(engine: &Engine, settings: &Arc<Settings>, error: Err
     let timeout = settings.timeout();
     let is_cut_short = |error: &NodeError| match error {
         NodeError::Timeout { after, .. } if *after < timeout => {
-            engine.index_of(error).is_some_and(|index| {
+            engine.node_index(error).is_some_and(|index| {
                 let latency = &engine.latencies[index];
                 let is_connected = engine.nodes[index].connecting(Some(&name)).is_none();
                 is_connected

@@ -163,13 +163,13 @@ impl<F> Guard<F> {
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
         let work = pin!(work);
         let running = pin!(unless_lost(self.lost(), LostSignal::check, work));
-        noting_cut_off(std::slice::from_ref(self), running).await
+        track_cancellation(std::slice::from_ref(self), running).await
     }
 
     pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {
         let output = self.run(work).await?;
         if let Err(error) = self.unlock().await {
-            events::done_unreleased(&error);
+            events::release_failed_after_work(&error);
         }
         Ok(output)
     }
@@ -200,7 +200,7 @@ impl<F> Guard<F> {
     {
         let (guard, output) = self.run_on_thread(work).await?;
         if let Err(error) = guard.unlock().await {
-            events::done_unreleased(&error);
+            events::release_failed_after_work(&error);
         }
         Ok(output)
     }
@@ -209,8 +209,8 @@ impl<F> Guard<F> {
     /// again, it is then not reported as waiting for itself.
     pub(crate) fn move_to_thread(&mut self) -> BlockingWork {
         self.on_drop.work_has_ended();
-        self.state.belongs_to(Caller::NONE);
-        BlockingWork::under(self.state())
+        self.state.set_caller(Caller::NONE);
+        BlockingWork::new(self.state())
     }
 
     /// Releases the lock. An error means that the lock had already ended, or that too few nodes
@@ -538,7 +538,7 @@ impl<F> fmt::Debug for Guard<F> {
 
 /// Polls `running`. If this future is dropped while `running` is pending, it marks the work under
 /// `guards` as cancelled. Work that panics counts as ended.
-pub(crate) fn noting_cut_off<'a, F, W: Future>(
+pub(crate) fn track_cancellation<'a, F, W: Future>(
     guards: &'a [Guard<F>],
     mut running: Pin<&'a mut W>,
 ) -> impl Future<Output = W::Output> {
@@ -547,7 +547,7 @@ pub(crate) fn noting_cut_off<'a, F, W: Future>(
     impl<F> Drop for Pending<'_, F> {
         fn drop(&mut self) {
             for guard in self.0 {
-                guard.state.set_cut_off(true);
+                guard.state.set_cancelled(true);
             }
         }
     }
@@ -563,7 +563,7 @@ pub(crate) fn noting_cut_off<'a, F, W: Future>(
             *cancelled_on_drop = guards;
         } else {
             for guard in guards {
-                guard.state.set_cut_off(false);
+                guard.state.set_cancelled(false);
             }
         }
         polled

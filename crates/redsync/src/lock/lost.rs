@@ -77,7 +77,7 @@ impl LostSignal {
     }
 
     pub(crate) fn blocking_work(&self) -> BlockingWork {
-        BlockingWork::under(Arc::clone(&self.state))
+        BlockingWork::new(Arc::clone(&self.state))
     }
 }
 

@@ -65,7 +65,7 @@ impl Redsync {
         }
     }
 
-    pub(crate) fn mutex_of(&self, lease: &Lease) -> Mutex {
+    pub(crate) fn mutex_from_lease(&self, lease: &Lease) -> Mutex {
         Mutex {
             is_shared: lease.token().is_shared(),
             ..self.mutex(lease.name()).expiry(lease.expiry())

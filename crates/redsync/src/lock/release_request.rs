@@ -40,7 +40,7 @@ pub(crate) const REQUEST_EXPIRY: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the name under which a request to the holder with `token` is stored.
-pub(crate) fn name_of_request(name: &LockName, token: &str) -> Result<LockName, InvalidOption> {
+pub(crate) fn request_name(name: &LockName, token: &str) -> Result<LockName, InvalidOption> {
     // A token may contain any text, and be too long for a name. FNV-1a is the same in all versions
     // of redsync.
     let hash = token.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -54,7 +54,7 @@ pub(crate) fn name_of_request(name: &LockName, token: &str) -> Result<LockName, 
 pub(crate) async fn release_requested(state: Arc<TokenState>) -> ReleaseRequest {
     let engine = &state.engine;
     let claim = &state.config.claim;
-    let Ok(name) = name_of_request(&claim.name, claim.token.as_str()) else {
+    let Ok(name) = request_name(&claim.name, claim.token.as_str()) else {
         // The name is too long, so no client can store a request either.
         return pending().await;
     };

@@ -35,7 +35,7 @@ const UNIDENTIFIED: u8 = 1;
 const DUPLICATE: u8 = 2;
 
 impl Identities {
-    pub(crate) fn of(nodes: &[Arc<dyn Node>]) -> Self {
+    pub(crate) fn new(nodes: &[Arc<dyn Node>]) -> Self {
         Self {
             names: nodes.iter().map(ToString::to_string).collect(),
             states: nodes.iter().map(|_| AtomicU8::new(VOTES)).collect(),

@@ -125,7 +125,7 @@ impl Entered {
         }
     }
 
-    pub(super) fn after<T: NodeToken<Holder = Holder>>(
+    pub(super) fn from_step<T: NodeToken<Holder = Holder>>(
         places: Vec<Placed>,
         step: &Step<'_, T, impl Queue<T>>,
     ) -> Self {
@@ -290,7 +290,7 @@ impl Look {
         }
     }
 
-    pub(super) fn of<T: NodeToken<Holder = Holder>>(
+    pub(super) fn from_lock<T: NodeToken<Holder = Holder>>(
         lock: &Lock<T>,
         queue: Vec<QueueEntry>,
         waiting: u64,

@@ -38,7 +38,7 @@ impl Prefix {
     }
 
     /// Returns the name under which nodes store the lock `name`.
-    pub(crate) fn key_of(&self, name: &LockName) -> Result<LockName, InvalidOption> {
+    pub(crate) fn key(&self, name: &LockName) -> Result<LockName, InvalidOption> {
         name.with_prefix(&self.0)
     }
 
@@ -92,9 +92,7 @@ impl Prefixed {
     }
 
     fn key(&self, name: &LockName) -> Result<LockName, NodeFault> {
-        self.prefix
-            .key_of(name)
-            .map_err(|invalid| refused(&invalid))
+        self.prefix.key(name).map_err(|invalid| refused(&invalid))
     }
 
     fn claim(&self, claim: &Claim) -> Result<Claim, NodeFault> {

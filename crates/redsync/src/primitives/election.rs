@@ -173,7 +173,7 @@ impl Election {
         let (stop, relay) = Stop::after(stop);
 
         let leading = async {
-            while let Some(leadership) = self.campaign_unless(&stop).await? {
+            while let Some(leadership) = self.campaign_unless_stopped(&stop).await? {
                 if let Ok(output) = leadership.serve(&mut work).await {
                     return Ok(Some(output));
                 }
@@ -212,7 +212,10 @@ impl Election {
 
     /// As [`campaign_through_outages`](Self::campaign_through_outages), but returns `None` if
     /// `stop` comes first.
-    pub(crate) async fn campaign_unless(&self, stop: &Stop) -> Result<Option<Leadership>, Error> {
+    pub(crate) async fn campaign_unless_stopped(
+        &self,
+        stop: &Stop,
+    ) -> Result<Option<Leadership>, Error> {
         let won = stop
             .unless_requested(self.campaign_through_outages())
             .await

@@ -19,7 +19,7 @@ use crate::error::{Error, Lost};
 use crate::events;
 use crate::lock::blocking_work::on_thread;
 use crate::lock::fenced::{MaybeFence, Sealed};
-use crate::lock::guard::{Guard, noting_cut_off};
+use crate::lock::guard::{Guard, track_cancellation};
 use crate::lock::lease::Lease;
 use crate::lock::lost::{LostSignal, unless_lost};
 use crate::lock::release_request::ReleaseRequest;
@@ -54,7 +54,7 @@ impl Guards {
 
     /// Removes and returns the locks from index `at` on.
     pub(crate) fn split_off(&mut self, at: usize) -> Self {
-        Self::of(self.guards.split_off(at))
+        Self::new(self.guards.split_off(at))
     }
 
     /// Releases all locks of a failed call, as [`Guard::undo_within`] does.
@@ -66,7 +66,7 @@ impl Guards {
     /// Converts the guards into fenced ones, if `F` is a fence.
     pub(crate) fn fenced<F: MaybeFence>(self) -> Result<Guards<F>, Error> {
         let guards: Result<_, Error> = self.into_vec().into_iter().map(Guard::fenced).collect();
-        guards.map(Guards::of)
+        guards.map(Guards::new)
     }
 
     /// Extends the locks periodically while the caller waits for further locks. Does nothing if
@@ -86,7 +86,9 @@ impl Guards {
 
         let clock = &first.engine.clock;
         loop {
-            clock.sleep_until(clock.now() + first.refresh()).await;
+            clock
+                .sleep_until(clock.now() + first.refresh_interval())
+                .await;
             // If extensions keep failing, the guards report the loss.
             let _ = self.extend().await;
         }
@@ -107,7 +109,7 @@ impl Guards {
 
 impl<F> Guards<F> {
     /// Wraps `guards`, which must be sorted by name.
-    pub(crate) const fn of(guards: Vec<Guard<F>>) -> Self {
+    pub(crate) const fn new(guards: Vec<Guard<F>>) -> Self {
         Self { guards }
     }
 
@@ -129,7 +131,7 @@ impl<F> Guards<F> {
     /// Dropping the future drops `work`. The guards stay valid.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
         let work = pin!(work);
-        noting_cut_off(
+        track_cancellation(
             &self.guards,
             pin!(unless_lost(self.lost(), LostSignals::check, work)),
         )
@@ -139,7 +141,7 @@ impl<F> Guards<F> {
     pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {
         let output = self.run(work).await?;
         if let Err(error) = self.unlock().await {
-            events::done_unreleased(&error);
+            events::release_failed_after_work(&error);
         }
         Ok(output)
     }
@@ -157,7 +159,7 @@ impl<F> Guards<F> {
             on_thread(self, |guards| (guards.lost().run(work), blocking_work).0).await?;
 
         if let Err(error) = guards.unlock().await {
-            events::done_unreleased(&error);
+            events::release_failed_after_work(&error);
         }
         Ok(output)
     }

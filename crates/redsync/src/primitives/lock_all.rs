@@ -334,7 +334,7 @@ impl OrderedAcquisition {
             call.attempt(settings).instrument(span)
         });
 
-        let mut granted = Guards::of(Vec::new());
+        let mut granted = Guards::new(Vec::new());
         let mut refused = Vec::new();
         for (at, answer) in join_all(attempts).await.into_iter().enumerate() {
             match answer {
@@ -464,7 +464,7 @@ impl OrderedAcquisition {
                 let guards: Result<_, Error> = guards
                     .map(|(guard, acquiring)| acquiring.end(Ok(guard)))
                     .collect();
-                guards.map(Guards::of)
+                guards.map(Guards::new)
             }
             Err(error) => {
                 for acquiring in acquiring {

@@ -809,7 +809,7 @@ impl Turn {
         };
 
         if let Err(error) = ended {
-            events::done_unreleased(&error);
+            events::release_failed_after_work(&error);
         }
     }
 }
@@ -908,7 +908,10 @@ impl PendingRecord {
     pub(crate) fn note_loss(&self, guard: &Guard, lost: &Lost) {
         let Some(log) = self.log.clone() else { return };
 
-        let reason = format!("its lock was lost: {}", guard.state.reason_for(lost).text());
+        let reason = format!(
+            "its lock was lost: {}",
+            guard.state.loss_reason(lost).text()
+        );
         self.records
             .engine
             .tasks

@@ -256,7 +256,11 @@ pub(crate) fn events(log: &[Event], what: EventKind) -> impl Iterator<Item = &Ev
 }
 
 /// Returns when a waiter reached this step.
-pub(crate) fn when(log: &[Event], what: EventKind, number: usize) -> Option<redsync::clock::Instant> {
+pub(crate) fn when(
+    log: &[Event],
+    what: EventKind,
+    number: usize,
+) -> Option<redsync::clock::Instant> {
     events(log, what)
         .find(|event| event.number == number)
         .map(|event| event.at)

@@ -31,7 +31,7 @@ impl Deployment {
         }
         match &mut me.predecessor {
             Some(same) if same.identity == marker.identity => {
-                same.observed.record_sight(ticks(named))
+                same.observed.record_sight(ticks(named));
             }
             other => {
                 let observed = FormerPrimary::seen(ticks(named));

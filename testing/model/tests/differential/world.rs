@@ -9,10 +9,12 @@ use redsync::clock::{Clock, DrivenClock};
 use super::library::Library;
 use super::modelled::Modelled;
 use super::operation::{
-    Advance, Requester, CLIENTS, NAMES, Operation, Proposed, READ, READERS, RETENTIONS, EntryRequest, FenceProposal,
-    LeaseRequest, client_of, is_shared,
+    Advance, CLIENTS, EntryRequest, FenceProposal, LeaseRequest, NAMES, Operation, Proposed, READ,
+    READERS, RETENTIONS, Requester, client_of, is_shared,
 };
-use super::terms::{Claim, Holder, Look, Outcome, Place, Placed, Reply, Request, Normalizer, name_of};
+use super::terms::{
+    Claim, Holder, Look, Normalizer, Outcome, Place, Placed, Reply, Request, name_of,
+};
 
 /// What the clock shows at first. Any time does that leaves room for clocks that are wrong.
 pub(crate) const BEGINNING: Duration = Duration::from_secs(1_700_000_000);
@@ -67,7 +69,11 @@ struct Sequence {
 pub(crate) struct Disagreement(pub(crate) Vec<String>);
 
 impl World {
-    pub(crate) fn new(grain: TimeResolution, clock: DrivenClock, kinds: Vec<(&'static str, Kind)>) -> Self {
+    pub(crate) fn new(
+        grain: TimeResolution,
+        clock: DrivenClock,
+        kinds: Vec<(&'static str, Kind)>,
+    ) -> Self {
         let (sights, sequence) = (BTreeMap::new(), Sequence::default());
         Self {
             clock,
@@ -166,7 +172,9 @@ impl World {
                 let ends: Vec<u64> = self.sequence.ends.range(now + 1..).copied().collect();
                 match (ends.is_empty(), self.grain) {
                     (true, _) => now,
-                    (false, TimeResolution::Micros) => ends[which % ends.len()].saturating_add_signed(from),
+                    (false, TimeResolution::Micros) => {
+                        ends[which % ends.len()].saturating_add_signed(from)
+                    }
                     (false, TimeResolution::Millis) => {
                         let end = ends[which % ends.len()] / 1_000;
                         end.saturating_add_signed(from / 1_000) * 1_000 + now % 1_000
@@ -177,7 +185,8 @@ impl World {
         // Redis has a key through the whole of the millisecond in which it expires; the others take
         // the moment itself for the end. In that millisecond they would rightly differ, so nobody
         // is asked in it.
-        while self.grain == TimeResolution::Millis && self.sequence.ending.contains(&(then / 1_000)) {
+        while self.grain == TimeResolution::Millis && self.sequence.ending.contains(&(then / 1_000))
+        {
             then += 1_000;
         }
         if then <= now {
@@ -469,8 +478,10 @@ impl World {
         Some(match operation {
             Operation::Acquire { wish, .. } => Request::Acquire(claim(wish, Requester::Named)),
             Operation::Enter { client, places, .. } => {
-                let mut places: Vec<Place> =
-                    places.iter().map(|stand| place(stand, Requester::Named)).collect();
+                let mut places: Vec<Place> = places
+                    .iter()
+                    .map(|stand| place(stand, Requester::Named))
+                    .collect();
                 // Nobody asks for a place that it has, while it holds the lease by other means. A
                 // file's node would take it for one that was granted, and tell it of nothing any
                 // more; the others would tell it if its lease ran out before its place, and it was

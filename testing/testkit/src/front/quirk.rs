@@ -60,7 +60,11 @@ pub(super) enum Interception {
 }
 
 impl Quirk {
-    pub(super) fn objection(self, command: &[Vec<u8>], has_subscribed: bool) -> Option<Interception> {
+    pub(super) fn objection(
+        self,
+        command: &[Vec<u8>],
+        has_subscribed: bool,
+    ) -> Option<Interception> {
         let is_any = |names: &[&str]| names.iter().any(|name| is(command, name));
         let error = match self {
             Self::ClosesAt(name) if is(command, name) => return Some(Interception::Close),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::hidden::HiddenCommands;
-use super::mode::{Direction, ChunkAction, Mode, Chunk};
+use super::mode::{Chunk, ChunkAction, Direction, Mode};
 
 /// Data that one side has sent and the other has not received yet, in order.
 #[derive(Debug)]

@@ -29,7 +29,9 @@ impl Mode {
                 Chunk::End | Chunk::Reset => ChunkAction::Kept,
             },
             (Self::ResetOnRequest, Direction::Requests, Chunk::Bytes(_)) => ChunkAction::Fatal,
-            (Self::SlowClose(late), _, Chunk::End | Chunk::Reset) => ChunkAction::DeliveredAfter(late),
+            (Self::SlowClose(late), _, Chunk::End | Chunk::Reset) => {
+                ChunkAction::DeliveredAfter(late)
+            }
             _ => ChunkAction::DeliveredAfter(Duration::ZERO),
         }
     }

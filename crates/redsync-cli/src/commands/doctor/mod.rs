@@ -31,7 +31,7 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
     } else {
         None
     };
-    let settings = Settings::of(given, &named, report)?;
+    let settings = Settings::resolve(given, &named, report)?;
     let targets = Target::all(&named, report)?;
 
     // The same defaults as for a lock.
@@ -170,11 +170,11 @@ fn verdict(nodes: &[Checkup]) -> (Exit, String) {
     // The votes of a majority count after the longest wait among its nodes.
     match waits.get(majority - 1).copied() {
         None if total == 1 => (
-            Exit::needing(remedy(nodes)),
+            Exit::from_remedy(remedy(nodes)),
             "no lock can be taken".to_owned(),
         ),
         None => (
-            Exit::needing(remedy(nodes)),
+            Exit::from_remedy(remedy(nodes)),
             format!("no lock can be taken: {count}"),
         ),
         Some(Duration::ZERO) => {

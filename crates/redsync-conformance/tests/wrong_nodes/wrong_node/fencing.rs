@@ -263,7 +263,7 @@ impl WrongNode {
         for (place, placed) in places.iter().zip(&mut entered.places) {
             match placed {
                 Placed::Granted(Some(fence)) => {
-                    *fence = self.misreport_fence(&place.claim.name, *fence)
+                    *fence = self.misreport_fence(&place.claim.name, *fence);
                 }
                 Placed::Granted(fence @ None)
                     if self.defect == Defect::HandsOverTheLastFenceAgain

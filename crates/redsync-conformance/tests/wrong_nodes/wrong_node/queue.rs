@@ -159,8 +159,9 @@ impl WrongNode {
         let release = || self.inner.release(name, token, succession);
         let silently_freed = || silently(self.inner.release(name, token, Succession::Barging));
         if is_holder {
-            let is_brief =
-                |noted: &&EntryRequests| noted.last.1.claim.expiry.as_duration() < Duration::from_secs(1);
+            let is_brief = |noted: &&EntryRequests| {
+                noted.last.1.claim.expiry.as_duration() < Duration::from_secs(1)
+            };
             let skipped = queue
                 .iter()
                 .filter(is_brief)
@@ -405,7 +406,7 @@ impl WrongNode {
                 Defect::KeepsTheFirstProposal => place.claim.fence = noted.first.1.claim.fence,
                 Defect::PushesTheFirstRound => place.round = noted.first.1.round,
                 Defect::KeepsRoundsIn16Bits => {
-                    place.round = Round::new(place.round.as_u32() & 0xffff)
+                    place.round = Round::new(place.round.as_u32() & 0xffff);
                 }
                 Defect::PushesToTheFirstClient => client = noted.first.0,
                 _ => {}
@@ -508,7 +509,7 @@ impl WrongNode {
                 entered.places.sort_by_key(|placed| match placed {
                     Placed::Granted(_) => 0,
                     Placed::Queued(position) => *position,
-                })
+                });
             }
             Defect::ReturnsGrantedToAllPlaces => {
                 let is_granted = |placed: &&Placed| matches!(placed, Placed::Granted(_));

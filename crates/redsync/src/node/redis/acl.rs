@@ -30,7 +30,7 @@ pub(super) fn key_pattern(key: &str) -> String {
 }
 
 /// Returns `user` as one word: as it is, or in the quotes of `redis-cli`.
-pub(super) fn word_of(user: &str) -> Cow<'_, str> {
+pub(super) fn quote_user(user: &str) -> Cow<'_, str> {
     if !user.is_empty() && user.chars().all(is_plain) {
         return user.into();
     }
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_user_is_one_word() {
-        assert_eq!(word_of("ann@shop"), "ann@shop");
-        assert_eq!(word_of("a ~*\n'"), r#""a\x20\x7e\x2a\x0a\x27""#);
+        assert_eq!(quote_user("ann@shop"), "ann@shop");
+        assert_eq!(quote_user("a ~*\n'"), r#""a\x20\x7e\x2a\x0a\x27""#);
     }
 }

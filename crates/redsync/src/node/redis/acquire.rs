@@ -112,7 +112,7 @@ impl RedisNode {
             && let Some(works) = works
         {
             self.capabilities(&claim.name, |capabilities| {
-                capabilities.set_get.settle(works)
+                capabilities.set_get.settle(works);
             });
         }
 
@@ -136,7 +136,7 @@ impl RedisNode {
     }
 
     async fn acquire_by_script(&self, claim: &Claim) -> Result<Acquired, NodeFault> {
-        let keys = [Keys::of(&claim.name).lease()];
+        let keys = [Keys::new(&claim.name).lease()];
         let reply = self.run_on_primary(&claim.name, &scripts::ACQUIRE, &keys, |command| {
             command
                 .arg(claim.token.as_str())
@@ -162,7 +162,7 @@ impl RedisNode {
         }
 
         let batch = self.batch(&claim.name, Effect::Grants, |keys, arguments| {
-            let lock_keys = Keys::of(&claim.name);
+            let lock_keys = Keys::new(&claim.name);
             let arguments = arguments
                 .arg("f")
                 .arg(claim.token.as_str())
@@ -191,7 +191,7 @@ impl RedisNode {
             return Ok(acquired);
         }
 
-        let keys = Keys::of(&claim.name);
+        let keys = Keys::new(&claim.name);
         let keys = [keys.lease(), keys.fence()];
         let reply = self.run_on_primary(&claim.name, &scripts::ACQUIRE_FENCED, &keys, |command| {
             command
@@ -215,7 +215,7 @@ impl RedisNode {
     }
 
     async fn acquire_shared(&self, claim: &Claim) -> Result<Acquired, NodeFault> {
-        let keys = Keys::of(&claim.name).all();
+        let keys = Keys::new(&claim.name).all();
         let (fence, retention) = numbers(claim.fence);
         let arguments = |command: Command| {
             command
@@ -265,7 +265,7 @@ impl RedisNode {
                 .number(retention)
         };
 
-        let keys = Keys::of(&claim.name);
+        let keys = Keys::new(&claim.name);
         let exclusive = [keys.lease(), keys.fence()];
         let shared = [keys.lease(), keys.readers(), keys.fence()];
         // Only the keys in use are declared: while a slot migrates, a cluster refuses a request if
@@ -304,7 +304,7 @@ impl RedisNode {
 
         let (fence, retention) = numbers(claim.fence);
         let batch = self.batch(&claim.name, Effect::Grants, |keys, arguments| {
-            let lock_keys = Keys::of(&claim.name);
+            let lock_keys = Keys::new(&claim.name);
             let keys = keys.joined(&lock_keys.lease());
             let kind = if fence > 0 { "x" } else { "e" };
             let arguments = arguments
@@ -351,7 +351,7 @@ fn set_command(claim: &Claim) -> Command {
 
 /// Returns the command that extends a lease, without a fence and on any connection.
 pub(super) fn plain_extension(claim: &Claim) -> Command {
-    let keys = Keys::of(&claim.name);
+    let keys = Keys::new(&claim.name);
     let script = if claim.token.is_shared() {
         scripts::EXTEND_SHARED.by_source(&[keys.lease(), keys.readers()])
     } else {

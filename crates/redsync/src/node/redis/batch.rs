@@ -33,11 +33,7 @@ impl RedisNode {
         let begin = |is_uncached| BATCH.head(is_uncached || live.capabilities.needs_sources);
         let reply = live.wire.send_in_batch(name.as_str(), begin, add)?;
 
-        Some(Executing::ReconnectingConnection(Exchange::sent(
-            &link.shared,
-            live,
-            reply,
-        )))
+        Some(Executing::Direct(Exchange::sent(&link.shared, live, reply)))
     }
 
     /// Returns the open connection, if a request with `effect` may be written to it directly.
@@ -47,7 +43,7 @@ impl RedisNode {
         &self,
         effect: Effect,
     ) -> Option<(&ReconnectingConnection, Arc<Connection>)> {
-        let Server::ReconnectingConnection(link) = &self.server else {
+        let Server::Single(link) = &self.server else {
             return None;
         };
 

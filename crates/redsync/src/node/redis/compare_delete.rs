@@ -68,7 +68,7 @@ impl RedisNode {
         // waiter finds the lock free.
         let commands = [
             &delete.arg(token.as_str()),
-            &Command::new("ZCARD").joined(&Keys::of(name).queue()),
+            &Command::new("ZCARD").joined(&Keys::new(name).queue()),
         ];
         let [deleted, waiting] = live.wire.send_all(commands);
         let deleted = Exchange::sent(&link.shared, Arc::clone(&live), deleted).await?;

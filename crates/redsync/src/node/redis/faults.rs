@@ -57,7 +57,7 @@ fn io_fault(what: &str, error: &io::Error, account: &Account) -> NodeFault {
     let cause = account.redact(&cause);
 
     #[cfg(feature = "tls")]
-    if let Some(failure) = super::connect::tls::Failure::of(error) {
+    if let Some(failure) = super::connect::tls::Failure::from_io_error(error) {
         use super::connect::tls::Failure;
         let (hint, remedy) = match failure {
             Failure::Distrusted(hint) => (hint, Remedy::Node),

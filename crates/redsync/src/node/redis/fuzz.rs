@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::client::{Messages, Reply};
 use super::connect::account::Account;
-use super::wire::{ErrorReply, Multiplexer, RequestError, Value, replies_in};
+use super::wire::{ErrorReply, Multiplexer, RequestError, Value, decode_replies};
 use super::*;
 use crate::node::Grant;
 use crate::protocol::{Expiry, Fence, Proposal, Round, Ticket};
@@ -119,7 +119,7 @@ fn send_every_request(replies: &VecDeque<Result<Reply, NodeFault>>) {
 #[test]
 fn replies() {
     fuzz("replies", include_str!("../../fuzz/replies.txt"), |input| {
-        let replies = replies_in(input).into_iter().take(9);
+        let replies = decode_replies(input).into_iter().take(9);
         let replies: VecDeque<_> = replies
             .map(|value| Reply::read(value, &Account::default()))
             .collect();
@@ -244,7 +244,7 @@ fn faults() {
         // lock.
         let said = line.trim_start_matches('-').trim_end();
         let quoting = format!("-ERR unknown {said}, with args beginning with: 'hunter2'\r\n");
-        let said = replies_in(quoting.as_bytes()).pop();
+        let said = decode_replies(quoting.as_bytes()).pop();
         let fault = said.and_then(|said| Reply::read(said, &account).err());
         assert!(
             fault.is_none_or(|fault| !fault.to_string().contains("hunter2")),

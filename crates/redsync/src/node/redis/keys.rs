@@ -19,7 +19,7 @@ pub(crate) struct Keys<'a> {
 pub(crate) type Key<'a> = [&'a str; 3];
 
 impl<'a> Keys<'a> {
-    pub(crate) fn of(name: &'a LockName) -> Self {
+    pub(crate) fn new(name: &'a LockName) -> Self {
         Self {
             name: name.as_str(),
             is_tagged: name.has_hash_tag(),
@@ -27,7 +27,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Returns the keys of the lock whose lease key is `name`.
-    pub(crate) fn of_lease(name: &'a str) -> Self {
+    pub(crate) fn from_lease_key(name: &'a str) -> Self {
         Self {
             name,
             is_tagged: hashed(name.as_bytes()).len() < name.len(),
@@ -83,7 +83,7 @@ impl<'a> Keys<'a> {
 
 /// Returns the key of the fence counter of the lock `name`, for messages.
 pub fn fence_key(name: &LockName) -> String {
-    Keys::of(name).fence().concat()
+    Keys::new(name).fence().concat()
 }
 
 /// Returns `count` keys of different slots that no lock uses. They begin as the lock `name` does,
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     fn queue(name: &str) -> String {
-        Keys::of(&LockName::new(name).unwrap()).queue().concat()
+        Keys::new(&LockName::new(name).unwrap()).queue().concat()
     }
 
     #[test]
@@ -158,7 +158,7 @@ mod tests {
             .chain(slots)
         {
             let named = LockName::new(name).unwrap();
-            let keys = Keys::of(&named);
+            let keys = Keys::new(&named);
             assert_eq!(keys.lease().concat(), name);
             for key in [keys.queue(), keys.fence(), keys.readers(), keys.none()] {
                 assert_eq!(
@@ -226,7 +226,7 @@ mod tests {
 
     /// The lock's other keys, and its channel.
     fn sibling(name: &LockName) -> [String; 4] {
-        let keys = Keys::of(name);
+        let keys = Keys::new(name);
         let channel = channel_in_slot(&ClientId::random(), slot_of(name.as_str().as_bytes()));
         [
             keys.queue().concat(),
@@ -256,19 +256,19 @@ mod tests {
         let plain = LockName::new("orders:42").unwrap();
         let tagged = LockName::new("{orders}:42").unwrap();
         assert_eq!(
-            Keys::of(&plain).queue().concat(),
+            Keys::new(&plain).queue().concat(),
             "{orders:42}:redsync:line"
         );
         assert_eq!(
-            Keys::of(&plain).fence().concat(),
+            Keys::new(&plain).fence().concat(),
             "{orders:42}:redsync:fence"
         );
         assert_eq!(
-            Keys::of(&plain).readers().concat(),
+            Keys::new(&plain).readers().concat(),
             "{orders:42}:redsync:readers"
         );
         assert_eq!(
-            Keys::of(&tagged).queue().concat(),
+            Keys::new(&tagged).queue().concat(),
             "{orders}:42:redsync:tagged:line"
         );
     }

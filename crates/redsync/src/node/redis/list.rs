@@ -26,7 +26,7 @@ impl RedisNode {
         for names in names.chunks(keys_per_call) {
             let keys: Vec<Key<'_>> = names
                 .iter()
-                .map(Keys::of)
+                .map(Keys::new)
                 .flat_map(|keys| [keys.lease(), keys.queue(), keys.fence()])
                 .collect();
             let reply = self.evaluate(&names[0], &scripts::LIST, &keys, |command: Command| {
@@ -61,7 +61,7 @@ impl RedisNode {
 
         // Not all compatible servers know TYPE. The script ignores keys of other types anyway.
         let is_genuine = match &self.server {
-            Server::ReconnectingConnection(link) => {
+            Server::Single(link) => {
                 link.capabilities(|capabilities| capabilities.is_genuine) == Some(true)
             }
             _ => false,

@@ -88,7 +88,7 @@ pub struct RedisNode {
 
 /// How the node reaches its server.
 enum Server {
-    ReconnectingConnection(ReconnectingConnection),
+    Single(ReconnectingConnection),
     Cluster(Arc<Cluster>),
     Client {
         client: Arc<dyn Client>,
@@ -187,10 +187,7 @@ impl RedisNode {
             None => {
                 let mut address = address::parse(url)?;
                 address.login.function = function(&address.label);
-                Server::ReconnectingConnection(ReconnectingConnection::new(
-                    address,
-                    Arc::clone(&pushes),
-                ))
+                Server::Single(ReconnectingConnection::new(address, Arc::clone(&pushes)))
             }
         };
 
@@ -225,7 +222,7 @@ impl RedisNode {
     /// has no open connection of its own, `read` gets the defaults, which promise nothing.
     pub(crate) fn capabilities<T>(&self, name: &LockName, read: impl Fn(&Capabilities) -> T) -> T {
         let found = match &self.server {
-            Server::ReconnectingConnection(link) => link.capabilities(&read),
+            Server::Single(link) => link.capabilities(&read),
             Server::Cluster(cluster) => cluster
                 .known_lock_link(name)
                 .and_then(|link| link.capabilities(&read)),
@@ -237,7 +234,7 @@ impl RedisNode {
     /// Sends `command` once.
     pub(crate) fn execute(&self, command: Command) -> Executing<'_> {
         match &self.server {
-            Server::ReconnectingConnection(link) => link.execute(command),
+            Server::Single(link) => link.execute(command),
             Server::Cluster(cluster) => Executing::Boxed(Box::pin(cluster.execute(command))),
             Server::Client { client, .. } => Executing::Boxed(client.execute(command)),
         }
@@ -246,7 +243,7 @@ impl RedisNode {
     /// Returns the server's INFO. `None` if the server refuses INFO.
     async fn server_info(&self) -> Result<Option<Arc<ServerInfo>>, NodeFault> {
         let (client, history) = match &self.server {
-            Server::ReconnectingConnection(link) => return link.server_info().await,
+            Server::Single(link) => return link.server_info().await,
             Server::Cluster(cluster) => return cluster.link(None).await?.1.server_info().await,
             Server::Client {
                 client, history, ..
@@ -262,7 +259,7 @@ impl RedisNode {
 
     fn known_uptime(&self, name: &LockName) -> Option<Uptime> {
         match &self.server {
-            Server::ReconnectingConnection(link) => link.known_uptime(),
+            Server::Single(link) => link.known_uptime(),
             Server::Cluster(cluster) => cluster.known_lock_link(name)?.known_uptime(),
             Server::Client { .. } => None,
         }
@@ -271,7 +268,7 @@ impl RedisNode {
     /// Returns true if leases count only once replicas have them.
     fn needs_replicas(&self) -> bool {
         match &self.server {
-            Server::ReconnectingConnection(link) => link.replicas.is_some(),
+            Server::Single(link) => link.replicas.is_some(),
             Server::Cluster(cluster) => cluster.needs_replicas(),
             Server::Client { .. } => false,
         }
@@ -284,7 +281,7 @@ impl RedisNode {
         }
 
         match &self.server {
-            Server::ReconnectingConnection(link) => link.confirm_replicas().await,
+            Server::Single(link) => link.confirm_replicas().await,
             Server::Cluster(cluster) => {
                 let link = cluster
                     .lock_link(name)
@@ -300,9 +297,7 @@ impl RedisNode {
     /// lock, but refuse to release it.
     async fn reject_split_name(&self, name: &LockName) -> Result<(), NodeFault> {
         let is_cluster = match &self.server {
-            Server::ReconnectingConnection(link) => {
-                link.connection().await?.capabilities.is_cluster
-            }
+            Server::Single(link) => link.connection().await?.capabilities.is_cluster,
             Server::Cluster(_) => true,
             Server::Client { .. } => self
                 .server_info()
@@ -324,7 +319,7 @@ impl RedisNode {
     async fn connect(&self, name: Option<&LockName>) -> Result<(), NodeFault> {
         let lookups = Lookups::default();
         match &self.server {
-            Server::ReconnectingConnection(link) => {
+            Server::Single(link) => {
                 link.wait_for_sentinels().await;
                 link.connect().await?;
             }
@@ -360,7 +355,7 @@ impl Node for RedisNode {
             if let Server::Cluster(cluster) = &self.server {
                 return cluster.identity().await;
             }
-            if let Server::ReconnectingConnection(link) = &self.server {
+            if let Server::Single(link) = &self.server {
                 // Connects first, so that a refused login is an error, and is not taken for a
                 // refusal of INFO.
                 link.connection().await?;
@@ -379,9 +374,7 @@ impl Node for RedisNode {
     fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
         let is_open = |link: &ReconnectingConnection| link.capabilities(|_| ()).is_some();
         let is_connected = match &self.server {
-            Server::ReconnectingConnection(link) => {
-                is_open(link) && !link.must_wait_for_sentinels()
-            }
+            Server::Single(link) => is_open(link) && !link.must_wait_for_sentinels(),
             Server::Cluster(cluster) => {
                 let slot = name.map(|name| slot_of(name.as_str().as_bytes()));
                 cluster
@@ -406,7 +399,7 @@ impl Node for RedisNode {
 
         Box::pin(async move {
             match &self.server {
-                Server::ReconnectingConnection(link) => link.uptime().await,
+                Server::Single(link) => link.uptime().await,
                 Server::Cluster(cluster) => cluster.lock_link(name).await?.uptime().await,
                 Server::Client { .. } => Ok(self
                     .server_info()
@@ -420,14 +413,14 @@ impl Node for RedisNode {
 
     fn may_fail_over(&self) -> bool {
         match &self.server {
-            Server::ReconnectingConnection(link) => link.may_fail_over(),
+            Server::Single(link) => link.may_fail_over(),
             Server::Cluster(cluster) => cluster.may_fail_over(),
             Server::Client { .. } => false,
         }
     }
 
     fn server_run(&self) -> Option<ServerRun> {
-        let Server::ReconnectingConnection(link) = &self.server else {
+        let Server::Single(link) = &self.server else {
             return None;
         };
         link.known_info()?.run(Instant::now())
@@ -519,7 +512,7 @@ impl Node for RedisNode {
 
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {
         Box::pin(async move {
-            let keys = Keys::of(name).all();
+            let keys = Keys::new(name).all();
             let reply = self.run(name, &scripts::INSPECT, &keys, |command| {
                 command.number(Look::SHOWN as u64)
             });
@@ -541,7 +534,7 @@ impl Node for RedisNode {
 impl fmt::Display for RedisNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.server {
-            Server::ReconnectingConnection(link) => link.fmt(f),
+            Server::Single(link) => link.fmt(f),
             Server::Cluster(cluster) => cluster.fmt(f),
             Server::Client { client, .. } => client.fmt(f),
         }

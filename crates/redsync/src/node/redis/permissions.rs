@@ -75,7 +75,7 @@ impl RedisNode {
 
     /// Returns the permissions for the lock `name` that the user lacks.
     pub(crate) async fn missing(&self, name: &LockName) -> Result<Vec<Permission>, NodeFault> {
-        let keys = Keys::of(name);
+        let keys = Keys::new(name);
         let link = match &self.server {
             Server::Cluster(cluster) => Some(cluster.lock_link(name).await?),
             _ => None,
@@ -138,7 +138,7 @@ impl RedisNode {
     /// Returns the fault that names the ACL rules to add.
     fn permission_fault(&self, name: &LockName, missing: &[Permission]) -> NodeFault {
         // One wildcard rule covers all of the lock's keys other than the lease.
-        let queue = Keys::of(name).queue().concat();
+        let queue = Keys::new(name).queue().concat();
         let shared_prefix = queue.strip_suffix("line").unwrap_or(&queue);
 
         let mut rules: Vec<String> = Vec::new();
@@ -168,7 +168,7 @@ impl RedisNode {
     pub(crate) fn account(&self) -> &Account {
         static ANONYMOUS: LazyLock<Account> = LazyLock::new(Account::default);
         match &self.server {
-            Server::ReconnectingConnection(link) => link.account(),
+            Server::Single(link) => link.account(),
             Server::Cluster(cluster) => cluster.account(),
             Server::Client { .. } => &ANONYMOUS,
         }

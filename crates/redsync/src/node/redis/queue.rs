@@ -39,7 +39,7 @@ impl RedisNode {
         self.recently_queued.insert(name);
         let channel = self.push_channel(client, name).await?;
 
-        let keys = &Keys::of(name).all();
+        let keys = &Keys::new(name).all();
         let arguments = |command: Command| {
             let command = command.arg(&channel).number(is_yielding.into());
             places.iter().fold(command, |command, place| {
@@ -98,7 +98,7 @@ impl RedisNode {
         name: &LockName,
     ) -> Result<String, NodeFault> {
         let (is_subscribed, kind, channel) = match &self.server {
-            Server::ReconnectingConnection(link) => {
+            Server::Single(link) => {
                 let is_cluster = link.connection().await?.capabilities.is_cluster;
                 let (kind, verb, channel) = if is_cluster {
                     let slot = slot_of(name.as_str().as_bytes());

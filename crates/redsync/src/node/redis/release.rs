@@ -35,7 +35,7 @@ impl RedisNode {
             Remaining::Everything => {
                 let add = |keys: Command, arguments: Command| {
                     (
-                        keys.arg(name.as_str()).joined(&Keys::of(name).queue()),
+                        keys.arg(name.as_str()).joined(&Keys::new(name).queue()),
                         arguments.arg("r").arg(token.as_str()),
                     )
                 };
@@ -58,7 +58,7 @@ impl RedisNode {
         token: &Token,
         succession: Succession,
     ) -> Result<Released, NodeFault> {
-        let keys = &Keys::of(name).all();
+        let keys = &Keys::new(name).all();
         let script = if token.is_shared() {
             &scripts::RELEASE_SHARED
         } else {

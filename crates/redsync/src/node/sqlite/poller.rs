@@ -127,7 +127,7 @@ impl Poller {
                 self.due = now + self.interval;
             }
             Ok(false) if now.saturating_since(self.moved) > IDLE_AFTER => {
-                self.interval = IDLE_INTERVAL
+                self.interval = IDLE_INTERVAL;
             }
             Ok(false) => self.interval = (self.interval * 2).min(MAX_INTERVAL),
             Err(_) => self.due = now + IDLE_INTERVAL,

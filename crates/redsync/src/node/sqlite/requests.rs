@@ -69,7 +69,7 @@ impl Store {
         self.reserve_space()?;
         self.step(name, about, |step| {
             let placed = step.enter(&client.to_string(), &places)?;
-            Ok(Entered::after(placed, step))
+            Ok(Entered::from_step(placed, step))
         })
     }
 
@@ -85,7 +85,7 @@ impl Store {
         self.reserve_space()?;
         self.step(name, about, |step| {
             let placed = step.yield_lease(&client.to_string(), &place)?;
-            Ok(Entered::after(placed, step))
+            Ok(Entered::from_step(placed, step))
         })
     }
 
@@ -132,7 +132,7 @@ impl Store {
             let queue = first_entries(&view, name.as_str())?;
             let waiting = length(&view, name.as_str())?;
 
-            Ok(Look::of(&lock, queue, waiting, now).at(clock.wall_micros()))
+            Ok(Look::from_lock(&lock, queue, waiting, now).at(clock.wall_micros()))
         })
     }
 

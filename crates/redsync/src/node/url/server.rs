@@ -68,10 +68,10 @@ impl<'a> ServerUrl<'a> {
         match fragment {
             Some(Fragment::Insecure) => {
                 url.settings
-                    .set(Setting::Verification, "#insecure", "false")?
+                    .set(Setting::Verification, "#insecure", "false")?;
             }
             Some(Fragment::Primary(name)) => {
-                url.settings.set(Setting::Primary, "its #NAME", name)?
+                url.settings.set(Setting::Primary, "its #NAME", name)?;
             }
             None => {}
         }

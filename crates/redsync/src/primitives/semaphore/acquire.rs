@@ -17,7 +17,7 @@ use crate::admin::inspect::LockState;
 use crate::engine::Engine;
 use crate::engine::caller::Caller;
 use crate::error::{Error, ErrorKind, Operation};
-use crate::lock::acquire::{Acquiring, SplitVote, at_the_limit, try_once, wait_in_queue};
+use crate::lock::acquire::{Acquiring, SplitVote, correct_deadline_error, try_once, wait_in_queue};
 use crate::lock::fenced::MaybeFence;
 use crate::lock::guard::Guard;
 use crate::lock::mutex::Mutex;
@@ -205,7 +205,7 @@ impl PermitAcquisition {
 
         let first = self.acquiring.end(Ok(guards.remove(0)))?;
         let others = guards.into_iter().map(Guard::announced);
-        Ok(Guards::of(std::iter::once(first).chain(others).collect()))
+        Ok(Guards::new(std::iter::once(first).chain(others).collect()))
     }
 
     /// Rewrites an error about one slot to name the semaphore.
@@ -423,7 +423,7 @@ impl PermitAcquisition {
         };
 
         let attempts = slots.into_iter().map(attempt);
-        let mut granted = Guards::of(Vec::new());
+        let mut granted = Guards::new(Vec::new());
         let mut failure = None;
         for answer in join_all(attempts).await {
             match answer {
@@ -449,7 +449,7 @@ impl PermitAcquisition {
         async move {
             let locked = wait_in_queue(&waiters, &settings, Some(ticket), began, end, &mut 0).await;
             locked.map_err(|error| match end {
-                Some(_) => at_the_limit(&waiters.engine, &settings, error),
+                Some(_) => correct_deadline_error(&waiters.engine, &settings, error),
                 None => error,
             })
         }

@@ -82,7 +82,7 @@ impl CapacityLease {
         let timeout = self
             .settings
             .timeout()
-            .min(engine.time_for(&self.settings, limit));
+            .min(engine.request_time_limit(&self.settings, limit));
 
         let shared = Arc::clone(engine);
         let on_reply = move |index: usize, returned| match returned? {

@@ -55,7 +55,7 @@ impl Account {
 
     /// Returns the user for messages, as one word of `ACL SETUSER`.
     pub(crate) fn acl_user(&self) -> Cow<'_, str> {
-        crate::node::redis::acl::word_of(self.user())
+        crate::node::redis::acl::quote_user(self.user())
     }
 
     /// True if the user is not `default`. Such a user may lack permissions.

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8};
 
 use crate::node::redis::servers::info::{DeleteIf, ServerInfo};
-use crate::node::redis::servers::slots::value_of;
+use crate::node::redis::servers::slots::field_value;
 use crate::node::redis::wire::Value;
 
 /// What one connection may use. The handshake decides most of it. The three [`ProbedCapability`]
@@ -53,7 +53,7 @@ impl Capabilities {
     pub(crate) fn from_replies(hello: Option<&Value>, server_info: Option<&ServerInfo>) -> Self {
         let field = |name| {
             hello
-                .and_then(|hello| value_of(hello, name))
+                .and_then(|hello| field_value(hello, name))
                 .map(Vec::as_slice)
         };
         let says_cluster = field("mode") == Some(b"cluster");

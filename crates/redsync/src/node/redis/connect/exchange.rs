@@ -19,7 +19,7 @@ use crate::{clock, protocol};
 pub(crate) enum Executing<'a> {
     /// On an open connection. The future is written by hand because it is on the hot path: each
     /// lock polls several of them.
-    ReconnectingConnection(Exchange<'a>),
+    Direct(Exchange<'a>),
     /// On a connection that has yet to be made, or by another client.
     Boxed(Answer<'a, Reply>),
 }
@@ -29,7 +29,7 @@ impl Future for Executing<'_> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match self.get_mut() {
-            Self::ReconnectingConnection(exchange) => {
+            Self::Direct(exchange) => {
                 let account = &exchange.shared.dialler.address.account;
                 Pin::new(exchange)
                     .poll(context)

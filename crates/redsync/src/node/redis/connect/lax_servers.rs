@@ -82,6 +82,6 @@ fn noop_write(command: &Command) -> Option<Command> {
 
     // The first key follows the script and the number of keys.
     let lease = parts.nth(2)?;
-    let keys = Keys::of_lease(std::str::from_utf8(lease).ok()?);
+    let keys = Keys::from_lease_key(std::str::from_utf8(lease).ok()?);
     Some(Command::new("SET").joined(&keys.none()).arg("").arg("XX"))
 }

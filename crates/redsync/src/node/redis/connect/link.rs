@@ -343,7 +343,7 @@ impl ReconnectingConnection {
             |live: &Connection| !live.checks_grants() && !live.capabilities.has_lax_scripts;
         match self.live() {
             Some(live) if command.effect() == Effect::None || is_plain(&live) => {
-                Executing::ReconnectingConnection(Exchange::begin(&self.shared, live, command))
+                Executing::Direct(Exchange::begin(&self.shared, live, command))
             }
             _ => Executing::Boxed(Box::pin(async move {
                 Reply::read(self.exchange(command).await?, self.account())

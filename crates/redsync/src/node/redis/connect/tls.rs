@@ -302,7 +302,7 @@ pub(crate) enum Failure {
 
 impl Failure {
     /// Finds the TLS failure in an I/O error, if it is one that a retry cannot fix.
-    pub(crate) fn of(error: &std::io::Error) -> Option<Self> {
+    pub(crate) fn from_io_error(error: &std::io::Error) -> Option<Self> {
         let error = error.get_ref()?.downcast_ref::<Error>()?;
         Some(match error {
             Error::InvalidCertificate(why) => Self::Distrusted(match why {

@@ -112,7 +112,7 @@ impl RedisNode {
                     self.is_under_sentinel(),
                 )),
             }
-            if let Server::ReconnectingConnection(link) = &self.server {
+            if let Server::Single(link) = &self.server {
                 let needed = link.replicas.as_ref().map_or(0, |replicas| replicas.needed);
                 findings.extend(unconfirmed(&info, needed));
             }
@@ -198,7 +198,7 @@ impl RedisNode {
     /// Finds a replica, or a member of a cluster that shares the locks with others.
     async fn wrong_role(&self, name: &LockName, info: &str) -> Result<Option<Finding>, NodeFault> {
         let link = match &self.server {
-            Server::ReconnectingConnection(link) => Some(link),
+            Server::Single(link) => Some(link),
             _ => None,
         };
 
@@ -254,7 +254,7 @@ impl RedisNode {
     /// Finds what keeps the server from granting, releasing or handing over locks.
     async fn obstacle(&self, name: &LockName, info: &str) -> Result<Option<Finding>, NodeFault> {
         let write = Command::new("SET")
-            .joined(&Keys::of(name).none())
+            .joined(&Keys::new(name).none())
             .arg("")
             .arg("XX");
         match self.execute(write).await {

@@ -13,7 +13,7 @@ use crate::node::redis::doctor::examine::text;
 use crate::node::redis::doctor::finding::{Finding, Severity};
 use crate::node::redis::servers::discovery::query_all;
 use crate::node::redis::servers::sentinel::SentinelPrimary;
-use crate::node::redis::servers::slots::value_of;
+use crate::node::redis::servers::slots::field_value;
 use crate::node::redis::wire::Value;
 use crate::node::redis::{RedisNode, Server};
 use crate::protocol::Expiry;
@@ -27,7 +27,7 @@ impl RedisNode {
         max_expiry: Expiry,
     ) -> Option<Finding> {
         let (detector, silence, live) = match &self.server {
-            Server::ReconnectingConnection(link) => match &link.shared.dialler.address.target {
+            Server::Single(link) => match &link.shared.dialler.address.target {
                 Target::SentinelPrimary(watched) => (
                     Detector::Sentinels,
                     query_down_after(watched).await?,
@@ -77,7 +77,7 @@ pub(crate) async fn query_down_after(watched: &SentinelPrimary) -> Option<Durati
 
 /// Reads the answer to `SENTINEL MASTER`.
 fn parse_down_after(answer: &Value) -> Option<u64> {
-    std::str::from_utf8(value_of(answer, Detector::Sentinels.setting())?)
+    std::str::from_utf8(field_value(answer, Detector::Sentinels.setting())?)
         .ok()?
         .parse()
         .ok()

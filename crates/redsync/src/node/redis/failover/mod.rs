@@ -202,7 +202,7 @@ impl RedisNode {
         };
 
         let script =
-            scripts::DISPLACE.by_source(&[Keys::of(&claim.name).lease(), [epoch.key(), "", ""]]);
+            scripts::DISPLACE.by_source(&[Keys::new(&claim.name).lease(), [epoch.key(), "", ""]]);
         let pause = u64::try_from(epoch.present().cut_off.as_micros()).unwrap_or_default();
         let reply = live
             .wire
@@ -390,7 +390,7 @@ impl RedisNode {
     }
 
     pub(super) fn sentinel_link(&self) -> Option<&ReconnectingConnection> {
-        let Server::ReconnectingConnection(link) = &self.server else {
+        let Server::Single(link) = &self.server else {
             return None;
         };
         let target = &link.shared.dialler.address.target;
@@ -401,7 +401,7 @@ impl RedisNode {
     /// gone, a new one is as good: a server that has taken over since has a new epoch.
     async fn lock_connection(&self, name: &LockName) -> Result<Arc<Connection>, NodeFault> {
         match &self.server {
-            Server::ReconnectingConnection(link) => link.connection().await,
+            Server::Single(link) => link.connection().await,
             Server::Cluster(cluster) => cluster.lock_link(name).await?.connection().await,
             Server::Client { .. } => Err(NodeFault::unreachable(
                 "the program's client has no failover guard",
@@ -413,7 +413,7 @@ impl RedisNode {
     /// are known.
     fn least_expiry(&self) -> Option<Duration> {
         let predecessors: &Predecessors = match &self.server {
-            Server::ReconnectingConnection(link) => &link.shared.dialler.predecessors,
+            Server::Single(link) => &link.shared.dialler.predecessors,
             Server::Cluster(cluster) => &cluster.predecessors,
             Server::Client { .. } => return None,
         };

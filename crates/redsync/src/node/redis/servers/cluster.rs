@@ -119,7 +119,7 @@ impl Cluster {
                         Redirected::To(owner) => self.record_move(slot, &owner),
                         // The redirection names no host, but the slot map does.
                         Redirected::Unnamed(_) => {
-                            self.apply_slots(self.fetch_slots(&address).await?)
+                            self.apply_slots(self.fetch_slots(&address).await?);
                         }
                     }
                     if command.effect() == Effect::Queues {

@@ -163,7 +163,7 @@ fn parse_member(value: &Value, asked: &str) -> Option<Member> {
 
     let host = match host {
         Value::Text(host) if host == UNNAMED.as_bytes() => {
-            more.get(1).and_then(|more| value_of(more, "ip"))
+            more.get(1).and_then(|more| field_value(more, "ip"))
         }
         Value::Text(host) => Some(host),
         _ => None,
@@ -184,7 +184,7 @@ fn parse_member(value: &Value, asked: &str) -> Option<Member> {
 }
 
 /// Returns the text that belongs to `name` in a reply of names and values.
-pub(crate) fn value_of<'a>(reply: &'a Value, name: &str) -> Option<&'a Vec<u8>> {
+pub(crate) fn field_value<'a>(reply: &'a Value, name: &str) -> Option<&'a Vec<u8>> {
     let Value::Array(parts) = reply else {
         return None;
     };

@@ -176,7 +176,7 @@ fn write_header(kind: u8, number: usize, bytes: &mut Vec<u8>) {
     match number {
         ..10 => bytes.extend_from_slice(&[kind, digit(number), b'\r', b'\n']),
         10..100 => {
-            bytes.extend_from_slice(&[kind, digit(number / 10), digit(number), b'\r', b'\n'])
+            bytes.extend_from_slice(&[kind, digit(number / 10), digit(number), b'\r', b'\n']);
         }
         _ => write_long_header(kind, number, bytes),
     }

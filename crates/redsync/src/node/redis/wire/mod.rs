@@ -489,7 +489,7 @@ const INPUT_BUFFER_SIZE: usize = 4096;
 
 /// Returns the replies that `bytes` consist of, up to the first error.
 #[cfg(test)]
-pub(crate) fn replies_in(mut bytes: &[u8]) -> Vec<Value> {
+pub(crate) fn decode_replies(mut bytes: &[u8]) -> Vec<Value> {
     let mut decoder = Decoder::default();
     let mut replies = Vec::new();
     while let Ok((used, Some(message))) = decoder.next(bytes) {

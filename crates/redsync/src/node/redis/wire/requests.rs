@@ -228,7 +228,7 @@ impl Requests {
             };
             match recipient {
                 Recipient::One(slot) | Recipient::Subscriber(slot) => {
-                    self.fill(slot, Err(broken), woken)
+                    self.fill(slot, Err(broken), woken);
                 }
                 Recipient::Batch(slots) => {
                     for slot in slots {
