@@ -114,7 +114,7 @@ impl Settings {
                 let token = draw(&self.owner, wall_micros / 1_000, self.options.renew);
                 match &self.payload {
                     Some(payload) => token.with_payload(payload),
-                    None => token.clone(),
+                    None => token,
                 }
             }
             Some(TokenFn(function)) => Token::from_text(function())?,

@@ -290,7 +290,7 @@ fn the_kit_reports_why_a_server_ended_at_once() {
             RedisServer::builder()
                 .config("no-such-directive", "1")
                 .start(),
-        )
+        );
     });
     assert!(message.contains("no-such-directive"), "{message}");
 }

@@ -296,7 +296,6 @@ impl Command {
     }
 
     /// Returns the names of the locks that the subcommand refers to, or the pattern of `ls`.
-
     pub(crate) fn names(&self) -> Vec<&str> {
         match self {
             Self::Run(run) => run.names(),

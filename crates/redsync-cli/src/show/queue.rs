@@ -162,10 +162,10 @@ mod tests {
     fn a_waiter_finds_its_position_by_its_token_if_nodes_list_it() {
         let entries = entries(100);
         let queue = Queue::behind(None, &entries, 100);
-        assert_eq!(queue.position_of("token7@web-7:20"), Some(Position::Nth(7)));
-        assert_eq!(queue.position_of("another@web-7:20"), None);
+        assert_eq!(queue.position("token7@web-7:20"), Some(Position::Nth(7)));
+        assert_eq!(queue.position("another@web-7:20"), None);
         let longer = Queue::behind(None, &entries, 101);
-        let beyond = longer.position_of("another@web-7:20").unwrap();
+        let beyond = longer.position("another@web-7:20").unwrap();
         assert_eq!(beyond.to_string(), "behind more than 100 others");
     }
 
@@ -196,9 +196,6 @@ mod tests {
         let holder = Holder::new(entries[0].token(), TimeLeft::Forever);
         let queue = Queue::behind(Some(&holder), &entries, 3);
         assert_eq!(queue.to_string(), "2 waiters: web-2:20, web-3:20");
-        assert_eq!(
-            queue.position_of(entries[1].token()),
-            Some(Position::Nth(1))
-        );
+        assert_eq!(queue.position(entries[1].token()), Some(Position::Nth(1)));
     }
 }

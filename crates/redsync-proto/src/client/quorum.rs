@@ -141,7 +141,7 @@ mod tests {
                         (None, Verdict::Open) => {}
                         (None, verdict) => decided = Some(verdict),
                         (Some(before), verdict) => {
-                            assert_eq!(before, verdict, "n={n} votes={votes:b}")
+                            assert_eq!(before, verdict, "n={n} votes={votes:b}");
                         }
                     }
                 }

@@ -50,7 +50,7 @@ fn extend(leases: &mut Leases, sent: u64, trusted: u64, may_retake: bool) -> Req
     nodes.for_each(|node| {
         leases
             .requests
-            .add(node, number, kind, at(sent), term(trusted).trusted)
+            .add(node, number, kind, at(sent), term(trusted).trusted);
     });
     number
 }

@@ -181,7 +181,7 @@ impl World {
                 self.monitor(number).record_timeout(waited, now);
             }
             (State::Waiting | State::Away, _) => {
-                self.monitor(number).record_cancellation(waited, now)
+                self.monitor(number).record_cancellation(waited, now);
             }
             (State::Working(since), Limit::CancelAll | Limit::CancelAllBeforeDeadline) => {
                 let worked = now.saturating_since(since);

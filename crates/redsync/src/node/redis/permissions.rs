@@ -103,7 +103,7 @@ impl RedisNode {
             let verb =
                 String::from_utf8_lossy(command.parts().next().unwrap_or_default()).to_lowercase();
             let reply = match &link {
-                Some(link) => link.execute(command.clone()),
+                Some(link) => link.execute(command),
                 None => self.execute(command),
             };
 
