@@ -10,7 +10,9 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::seed::seed;
-use crate::support::workers::{Entry, EventKind, Fleet, assert_exclusive, events, list_of, when};
+use crate::support::workers::{
+    Entry, EventKind, Fleet, assert_exclusive, events_of_kind, list_of, when,
+};
 use crate::support::{DEADLINE, connect, connect_to, wait_until_empty};
 use rand::RngExt;
 use redsync::Redsync;
@@ -123,9 +125,11 @@ async fn on_three_nodes_no_waiter_is_overtaken_by_one_that_came_50_ms_later() {
     workers.all_freed(WAITERS, 2 * DEADLINE);
     assert_exclusive(&workers.log);
     let mut worst = Duration::ZERO;
-    for early in events(&workers.log, EventKind::Entered) {
+    for early in events_of_kind(&workers.log, EventKind::Entered) {
         let held = when(&workers.log, EventKind::Held, early.number).unwrap();
-        for late in events(&workers.log, EventKind::Entered).filter(|late| late.at > early.at) {
+        for late in
+            events_of_kind(&workers.log, EventKind::Entered).filter(|late| late.at > early.at)
+        {
             if when(&workers.log, EventKind::Held, late.number).unwrap() < held {
                 worst = worst.max(late.at.saturating_since(early.at));
             }
@@ -154,7 +158,7 @@ async fn cost_of_each_waiter(waiters: usize) -> (usize, f64) {
         workers.start_wait(0, Entry::new(number, "name"));
     }
     workers.receive_until("every task waits", DEADLINE, |log| {
-        events(log, EventKind::Entered).count() == waiters
+        events_of_kind(log, EventKind::Entered).count() == waiters
     });
     redsync_testkit::wait_until("every waiter is in the queue", DEADLINE, || {
         server.waiting("name") == waiters

@@ -121,7 +121,7 @@ impl Fleet {
                 .push(Worker::start(&urls.join(" "), fleet.sender.clone()));
         }
         fleet.receive_until("all workers are connected", DEADLINE, |log| {
-            events(log, EventKind::Ready).count() == workers
+            events_of_kind(log, EventKind::Ready).count() == workers
         });
         fleet.log.clear();
         fleet
@@ -132,7 +132,7 @@ impl Fleet {
         self.start_wait(worker, entry);
         let what = format!("waiter {} has its ticket", entry.number);
         self.receive_until(&what, DEADLINE, |log| {
-            events(log, EventKind::Entered).any(|event| event.number == entry.number)
+            events_of_kind(log, EventKind::Entered).any(|event| event.number == entry.number)
         });
     }
 
@@ -200,13 +200,13 @@ impl Fleet {
     #[track_caller]
     pub(crate) fn all_freed(&mut self, waiters: usize, within: Duration) {
         self.receive_until("all waiters have released the lock", within, |log| {
-            events(log, EventKind::Freed).count() >= waiters
+            events_of_kind(log, EventKind::Freed).count() >= waiters
         });
     }
 
     /// Returns the waiters in the order of this step.
     pub(crate) fn order(&self, what: EventKind) -> Vec<usize> {
-        let mut events: Vec<&Event> = events(&self.log, what).collect();
+        let mut events: Vec<&Event> = events_of_kind(&self.log, what).collect();
         events.sort_by_key(|event| event.at);
         events.into_iter().map(|event| event.number).collect()
     }
@@ -251,7 +251,7 @@ impl Fleet {
 }
 
 /// Returns all events of one kind.
-pub(crate) fn events(log: &[Event], what: EventKind) -> impl Iterator<Item = &Event> {
+pub(crate) fn events_of_kind(log: &[Event], what: EventKind) -> impl Iterator<Item = &Event> {
     log.iter().filter(move |event| event.what == what)
 }
 
@@ -261,7 +261,7 @@ pub(crate) fn when(
     what: EventKind,
     number: usize,
 ) -> Option<redsync::clock::Instant> {
-    events(log, what)
+    events_of_kind(log, what)
         .find(|event| event.number == number)
         .map(|event| event.at)
 }
@@ -269,7 +269,7 @@ pub(crate) fn when(
 /// Fails if a waiter held the lock before the previous holder started to release it.
 #[track_caller]
 pub(crate) fn assert_exclusive(log: &[Event]) {
-    let mut held: Vec<&Event> = events(log, EventKind::Held).collect();
+    let mut held: Vec<&Event> = events_of_kind(log, EventKind::Held).collect();
     held.sort_by_key(|event| event.at);
     for pair in held.windows(2) {
         let freeing = when(log, EventKind::Freeing, pair[0].number);

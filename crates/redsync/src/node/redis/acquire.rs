@@ -359,7 +359,6 @@ pub(super) fn plain_extension(claim: &Claim) -> Command {
     };
 
     // The three zeros mean: do not retake a free lock, no fence, no retention.
-
     script
         .arg(claim.token.as_str())
         .number(claim.expiry.as_millis())
