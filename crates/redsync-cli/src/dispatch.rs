@@ -1,4 +1,4 @@
-//! The life of the process: parses the arguments, starts the runtime, opens the nodes, and runs the
+//! Parses the arguments, starts the runtime, opens the nodes, and runs the
 //! subcommand. At the end, it waits briefly for pending releases, and returns the exit code.
 
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! Exit codes. [`CODES`] explains them to users.
+//! Defines exit codes. [`CODES`] explains them to users.
 //!
 //! The numbers from 64 to 78 follow `sysexits.h`; 126 and 127 follow the shell. redsync exits with
 //! 73, 77 or 78 at once, because waiting does not help. It exits with 69 only at the end of the

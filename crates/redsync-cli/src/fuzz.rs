@@ -1,4 +1,4 @@
-//! Bounded random tests of the command's parsers. `scripts/fuzz` runs them for longer.
+//! Runs bounded random tests of the command's parsers. `scripts/fuzz` runs them for longer.
 
 use std::time::Duration;
 

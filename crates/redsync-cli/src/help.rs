@@ -1,5 +1,5 @@
-//! The tables and examples that the help and the manual page share. They are plain data, so that
-//! each can lay them out in its own way.
+//! Defines the tables and examples that the help and the manual page share. They are plain data, so
+//! that each can lay them out in its own way.
 
 /// Rows of a word and its meaning.
 pub(crate) type Table = &'static [(&'static str, &'static str)];

@@ -1,4 +1,4 @@
-//! The `redsync` command: `flock(1)` across machines.
+//! Implements the `redsync` command: `flock(1)` across machines.
 //!
 //! `cli` parses the command line, `store` opens the nodes, and `dispatch` calls the subcommand,
 //! which is a file in `commands`. `acquire` takes the lock, and `process` runs the user's program

@@ -1,4 +1,4 @@
-//! Output: results on stdout, errors and warnings on stderr, as text or as JSON. A subcommand
+//! Prints results on stdout, errors and warnings on stderr, as text or as JSON. A subcommand
 //! returns a [`Failure`], callers add context to it, and [`Report`] prints it once.
 
 use std::fmt::Display;

@@ -1,5 +1,5 @@
-//! The text of `--version`. It lists what a bug report needs: the version, the commit, the target
-//! and the built-in stores.
+//! Builds the text of `--version`. It lists what a bug report needs: the version, the commit, the
+//! target and the built-in stores.
 
 use std::sync::LazyLock;
 

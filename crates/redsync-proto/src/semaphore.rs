@@ -1,4 +1,4 @@
-//! A semaphore's slots: how many there are, and the names of their locks. The library's
+//! Defines a semaphore's slots: how many there are, and the names of their locks. The library's
 //! `primitives/semaphore/acquire.rs` chooses among them.
 //!
 //! Each of the k slots is an exclusive lock of its own. One more lease, the *capacity lease*,

@@ -1,4 +1,4 @@
-//! Formatting for messages: durations, and untrusted text such as a server's replies and other
+//! Formats values for messages: durations, and untrusted text such as a server's replies and other
 //! programs' tokens.
 //!
 //! Only this module escapes and shortens such text. The library's `NodeFault` passes every message

@@ -1,5 +1,5 @@
-//! Compile-time checks that the public types are `Send` and `Sync`, and that their futures are
-//! `Send`.
+//! Contains compile-time checks that the public types are `Send` and `Sync`, and that their futures
+//! are `Send`.
 
 use crate::{
     Builder, Error, Fence, FenceCheck, Guard, Guards, Lease, LockAll, LockOptions, Lost,

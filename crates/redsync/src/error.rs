@@ -1,5 +1,5 @@
-//! The library's errors. An [`Error`] describes a whole call, and holds a [`NodeError`] for each
-//! node that did not agree. [`Lost`] says why a guard is no longer exclusive.
+//! Defines the library's errors. An [`Error`] describes a whole call, and holds a [`NodeError`] for
+//! each node that did not agree. [`Lost`] says why a guard is no longer exclusive.
 
 use std::error::Error as StdError;
 use std::fmt;

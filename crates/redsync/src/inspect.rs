@@ -1,4 +1,4 @@
-//! Read-only views of locks, as returned by [`Redsync::inspect`](crate::Redsync::inspect),
+//! Defines read-only views of locks, as returned by [`Redsync::inspect`](crate::Redsync::inspect),
 //! [`Redsync::list`](crate::Redsync::list), [`Redsync::jobs`](crate::Redsync::jobs) and
 //! [`Redsync::health_warnings`](crate::Redsync::health_warnings).
 //!

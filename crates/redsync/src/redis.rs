@@ -1,4 +1,4 @@
-//! Nodes on Redis and Valkey servers.
+//! Provides nodes on Redis and Valkey servers.
 //!
 //! [`Redsync::connect`](crate::Redsync::connect) opens them by URL. Use [`RedisNode`] to give a
 //! node its own settings, or pass a Redis client that your program already uses to

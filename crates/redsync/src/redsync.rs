@@ -1,4 +1,4 @@
-//! The client and its builder.
+//! Defines the client and its builder.
 //!
 //! The builder opens the nodes and creates the `Engine`, which all clones, mutexes and guards
 //! share. The client's other methods, such as `mutex` and `inspect`, are defined next to the types

@@ -1,4 +1,4 @@
-//! A lock's validated options.
+//! Defines a lock's validated options.
 //!
 //! `Settings` combines a lock's options with the client's `Defaults`, once for each call.
 //! `AttemptConfig` adds the token and the proposed fence of one attempt.

@@ -1,4 +1,5 @@
-//! Concurrency within this process: a mutex that ignores poisoning, and `join_all`.
+//! Provides helpers for concurrency within this process: a mutex that ignores poisoning, and
+//! `join_all`.
 
 use std::future::poll_fn;
 pub(crate) use std::sync::MutexGuard;

@@ -1,4 +1,4 @@
-//! How long a caller waits for a lock, and whether it queues or polls.
+//! Defines how long a caller waits for a lock, and whether it queues or polls.
 //!
 //! `Wait` stores the caller's choice unchecked. `Wait::checked` splits it into a `WaitLimit` and a
 //! `WaitMode`, and `TryLimit` applies the limit to a single try.

@@ -1,4 +1,4 @@
-//! The command line: clap's definitions, the parser, and the checks that need no node.
+//! Defines the command line: clap's definitions, the parser, and the checks that need no node.
 //!
 //! The first line of the doc comment on a subcommand or an option is its help. Only the manual page
 //! shows the rest.

@@ -1,4 +1,4 @@
-//! The subcommands, one file each, except that `lease` has `lock`, `extend` and `unlock`.
+//! Contains the subcommands, one file each, except that `lease` has `lock`, `extend` and `unlock`.
 //! `dispatch` calls them with their parsed arguments, and each returns how redsync exits.
 
 pub(crate) mod ask;

@@ -52,7 +52,8 @@ pub(crate) async fn status(
     if let Some(store) = client.store() {
         text.push_str(&format!("\n  {store}"));
     } else if state == State::Free && client.size() == 1 {
-        // The lock may be held on other nodes. Several nodes have a line each.
+        // Name the node that was asked, because the lock may be held on nodes that this client does
+        // not use. With several nodes, the text already has a line for each.
         text.push_str(&format!("\n  {}", client.location()));
     }
 
@@ -143,8 +144,9 @@ impl State {
         }
     }
 
-    /// Returns the state of a semaphore with these slots. `self` is the state of the lock with its
-    /// name, which a waiter may hold.
+    /// Returns the state of a semaphore, given its `slots`. `self` is the state of the lock that
+    /// has the same name as the semaphore. A waiter may hold that lock, so a held lock does not
+    /// mean that the semaphore is full.
     fn with_slots(self, slots: &Slots) -> Self {
         match self {
             Self::Unknown => self,
@@ -221,6 +223,7 @@ fn to_text(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Stri
 fn vote_to_text(vote: Option<Vote>) -> String {
     match vote {
         None => String::new(),
+        // `For` means that the vote is withheld for this much longer. It is not a vote in favour.
         Some(Vote::For(time)) => {
             format!("; restarted, does not vote for another {}", in_words(time))
         }

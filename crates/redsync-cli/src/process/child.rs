@@ -67,7 +67,8 @@ impl Child {
             .map_or(NO_TOKEN, |first| random_digits(first.token()));
         let search = Search::before_command(token);
 
-        // redsync may have been stopped since it got the lock.
+        // redsync may have been suspended, for example by Ctrl-Z, since it acquired the lock, so
+        // the lock may have expired.
         if let Some(lost) = guards.iter().find(|guard| !guard.is_valid()) {
             let message = format!("lock {:?} was lost before the command started", lost.name());
             return Err(Failure::new(Exit::Lost, "lost", message));

@@ -1,4 +1,4 @@
-//! Programs within the command that pass signals on: an inner redsync, and timeout(1).
+//! Recognizes programs within the command that pass signals on: an inner redsync, and timeout(1).
 //!
 //! redsync signals only such a program, and not the processes below it. These would otherwise get
 //! SIGTERM twice, and the second one could abort their cleanup. Also, only an inner redsync knows

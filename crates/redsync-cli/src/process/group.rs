@@ -1,4 +1,4 @@
-//! The command's process group.
+//! Manages the command's process group.
 //!
 //! kill(2) succeeds as soon as one member gets the signal. It returns EPERM only if redsync may
 //! signal none of them. So members that run as another user (setuid, sudo) are found in the list of

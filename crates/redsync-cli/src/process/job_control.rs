@@ -1,4 +1,4 @@
-//! Job control: forwards signals to the command, and handles Ctrl-Z, `fg` and `bg`.
+//! Implements job control. It forwards signals to the command, and handles Ctrl-Z, `fg` and `bg`.
 //!
 //! The shell sees only redsync, while the command has a process group of its own. The two stop and
 //! continue together, because a stopped redsync does not renew the lock.

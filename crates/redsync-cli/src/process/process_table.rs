@@ -1,4 +1,4 @@
-//! Queries on the system's process table: children, descendants, and whether a process still runs.
+//! Queries the system's process table for children, descendants, and whether a process still runs.
 //! Pids are reused, so a process is identified by its pid and its start time.
 
 use std::collections::HashSet;

@@ -1,5 +1,6 @@
-//! The locks under which a command runs, and the times that follow from them: when the command gets
-//! SIGTERM and SIGKILL ([`Margins`]), when `--max-hold` ends, and which deadline the watchdog gets.
+//! Tracks the locks under which a command runs, and the times that follow from them: when the
+//! command gets SIGTERM and SIGKILL ([`Margins`]), when `--max-hold` ends, and which deadline the
+//! watchdog gets.
 
 use std::convert::Infallible;
 use std::fmt;

@@ -1,5 +1,5 @@
-//! The signals that redsync itself receives, as async events. [`Signals`] interrupt a wait or are
-//! forwarded to the command; [`JobSignals`] drive job control.
+//! Receives the signals that redsync itself receives, as async events. [`Signals`] interrupt a wait
+//! or are forwarded to the command; [`JobSignals`] drive job control.
 
 use std::convert::Infallible;
 use std::fs::File;

@@ -1,5 +1,5 @@
-//! The controlling terminal. redsync lends its foreground to the command's process group, and takes
-//! it back when the command stops or ends.
+//! Manages the controlling terminal. redsync lends its foreground to the command's process group,
+//! and takes it back when the command stops or ends.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal};

@@ -1,5 +1,5 @@
-//! The terminal signal listener: a process in the command's group that reports which signals the
-//! terminal has sent to that group.
+//! Implements the terminal signal listener: a process in the command's group that reports which
+//! signals the terminal has sent to that group.
 //!
 //! Ctrl-C goes to the foreground group, so redsync does not get it. A script may catch it and exit
 //! with any code, while its worker goes on. The listener blocks all signals, and wakes redsync with

@@ -1,4 +1,4 @@
-//! All running processes that the command started, in any process group or session.
+//! Tracks all running processes that the command started, in any process group or session.
 //!
 //! su(1), setsid(1), a shell with job control and an inner redsync start processes outside the
 //! command's group. On Linux, redsync becomes a subreaper before the command starts: a process that

@@ -1,5 +1,5 @@
-//! The watchdog: a second process that ends the command if redsync stalls or dies. No process of
-//! the command runs after the deadline, which is shortly before the lock expires.
+//! Implements the watchdog: a second process that ends the command if redsync stalls or dies. No
+//! process of the command runs after the deadline, which is shortly before the lock expires.
 //!
 //! `run` starts this program a second time, before the command. The watchdog reads from a pipe.
 //! redsync writes the lock's token and the first deadline, then the command's group, and a new

@@ -24,9 +24,10 @@ pub(crate) struct Withheld<'a> {
 /// A withheld vote.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Vote {
-    /// For this much longer.
+    /// The vote is withheld for this much longer. This is not a vote in favour.
     For(Duration),
-    /// As long as the node does not report its uptime, or refuses the write that records it.
+    /// The vote is withheld as long as the node does not report its uptime, or refuses the write
+    /// that records it.
     UnknownUptime,
 }
 

@@ -1,4 +1,4 @@
-//! The nodes that a command inherits from the `run` that it works under.
+//! Handles the nodes that a command inherits from the `run` that it works under.
 //!
 //! `run --node URL` sets REDSYNC_NODES for its command, and `run --machine` sets REDSYNC_MACHINE,
 //! unless the user has set one of them. REDSYNC_INHERITED records which variable redsync set, so

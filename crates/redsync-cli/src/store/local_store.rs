@@ -1,5 +1,5 @@
-//! The SQLite store that redsync uses without nodes: one for each user, or one for all users. This
-//! module finds its directory, creates it, and checks who owns it.
+//! Handles the SQLite store that redsync uses without nodes: one for each user, or one for all
+//! users. This module finds its directory, creates it, and checks who owns it.
 
 use std::env;
 use std::fmt;

@@ -1,5 +1,5 @@
-//! The nodes file, which names a machine's nodes for commands that have no environment, as under
-//! cron.
+//! Reads the nodes file, which names a machine's nodes for commands that have no environment, as
+//! under cron.
 //!
 //! Only the absence of the default file leads to the local store. Any other fault is an error,
 //! because a local lock would not exclude other machines.

@@ -1,4 +1,4 @@
-//! The origin of a lease: a tag in its token that identifies the nodes that granted it.
+//! Handles the origin of a lease: a tag in its token that identifies the nodes that granted it.
 //!
 //! The tag only serves to explain why a lease is not found; no decision depends on it. It is a
 //! 16-bit hash of the addresses. It replaces the token's last four random bytes, because earlier

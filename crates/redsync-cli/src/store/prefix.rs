@@ -1,7 +1,8 @@
-//! The prefix of all keys: from `--prefix`, else from REDSYNC_PREFIX.
+//! Determines the prefix of all keys: from `--prefix`, else from REDSYNC_PREFIX.
 //!
-//! `run --prefix` sets the variable for its command. As with the nodes, a variable that the user
-//! has set stays as it is. A second variable with the same value shows that redsync set the first.
+//! `run --prefix` passes the prefix to its child command in REDSYNC_PREFIX, unless the user has set
+//! that variable. The same rule applies to REDSYNC_NODES. `run` also sets REDSYNC_INHERITED_PREFIX
+//! to the same value, so a nested redsync can tell that the prefix came from `run`, not the user.
 
 use std::env;
 

@@ -1,5 +1,5 @@
-//! Warnings about lasting risks, such as a server's setting. With `--quiet`, each is printed only
-//! the first time, and again when it changes.
+//! Prints warnings about lasting risks, such as a server's setting. With `--quiet`, each is printed
+//! only the first time, and again when it changes.
 //!
 //! cron mails all output, and people ignore a warning that comes every minute. For each subject
 //! with a risk, a file beside the user's store holds the hashes of the warnings printed. If redsync

@@ -1,4 +1,4 @@
-//! The settings on which all clients of the same nodes must agree.
+//! Defines the settings on which all clients of the same nodes must agree.
 //!
 //! A setting has the same name and syntax as an environment variable and as a line in the nodes
 //! file. This module parses and merges the values; `settings_lookup` decides which source applies.

@@ -1,4 +1,4 @@
-//! The code that differs between systems. Both modules export the same items.
+//! Contains the code that differs between systems. Both modules export the same items.
 //!
 //! `linux` reads /proc, inherits orphans, and has the kernel signal the command at redsync's death.
 //! `portable` serves macOS and every other Unix, which offer none of that. `scripts/as-mac` tests

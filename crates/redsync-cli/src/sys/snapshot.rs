@@ -1,4 +1,4 @@
-//! The facts about a process that every system provides. `linux` reads them from /proc, and
+//! Defines the facts about a process that every system provides. `linux` reads them from /proc, and
 //! `portable` gets them from `sysinfo`.
 
 use rustix::process::Pid;

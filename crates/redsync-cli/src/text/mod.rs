@@ -1,5 +1,4 @@
-//! Text from and for people: tolerant parsers for what they type and paste, and the formatting of
-//! names and messages.
+//! Parses what people type and paste, tolerating common mistakes, and formats names and messages.
 
 pub(crate) mod duration;
 pub(crate) mod lease_text;

@@ -1,5 +1,5 @@
-//! The state machine of one attempt: from a token's first request until the client holds the lock
-//! or gives the token up.
+//! Defines the state machine of one attempt: from a token's first request until the client holds
+//! the lock or gives the token up.
 //!
 //! The client passes each reply to its [`Leases`], and then calls [`Course::step`] for its next
 //! action. The library and the model checker run the same loop. [`Setbacks`] computes the backoff

@@ -1,4 +1,4 @@
-//! Failovers: when a new primary's grants count, and when a holder may trust its lease through a
+//! Decides when a new primary's grants count, and when a holder may trust its lease through a
 //! takeover (protocol §10).
 //!
 //! A promoted replica may lack the latest leases, and the former primary may go on granting for a

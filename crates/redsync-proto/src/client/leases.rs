@@ -1,4 +1,4 @@
-//! One token's leases on all nodes, as its client knows them.
+//! Tracks one token's leases on all nodes, as its client knows them.
 //!
 //! The client registers each request before it sends it, and passes in each reply and each pushed
 //! grant, in whatever order they arrive. [`Leases`] then says whether the client holds the lock,

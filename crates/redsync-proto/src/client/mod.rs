@@ -1,5 +1,5 @@
-//! The client's side of the protocol: what it concludes from the replies of nodes, and which
-//! request it sends next.
+//! Implements the client's side of the protocol: what it concludes from the replies of nodes, and
+//! which request it sends next.
 
 pub mod course;
 pub mod failover;

@@ -1,5 +1,6 @@
-//! The restart guard. A node that has restarted may have forgotten leases, so the client ignores
-//! its grants until all such leases would have expired. That time is the node's *quarantine*.
+//! Implements the restart guard. A node that has restarted may have forgotten leases, so the client
+//! ignores its grants until all such leases would have expired. That time is the node's
+//! *quarantine*.
 
 use core::time::Duration;
 

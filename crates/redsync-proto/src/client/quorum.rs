@@ -1,5 +1,5 @@
-//! The majority rule. A tally counts one vote for each node, and has a verdict as soon as the
-//! missing votes cannot change it.
+//! Implements the majority rule. A tally counts one vote for each node, and has a verdict as soon
+//! as the missing votes cannot change it.
 
 use crate::InvalidOption;
 

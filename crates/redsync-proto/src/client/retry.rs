@@ -1,4 +1,4 @@
-//! Delays between the tries of a polling caller: random, fixed, or computed by a function.
+//! Computes delays between the tries of a polling caller: random, fixed, or computed by a function.
 
 use alloc::format;
 use alloc::string::String;

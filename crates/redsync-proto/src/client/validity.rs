@@ -1,5 +1,5 @@
-//! How long a client may trust its lock. It keeps a conservative end for its lease on each node,
-//! and the lock is valid while a majority of these ends lies in the future. The clock drift
+//! Computes how long a client may trust its lock. It keeps a conservative end for its lease on each
+//! node, and the lock is valid while a majority of these ends lies in the future. The clock drift
 //! allowance and the request timeout are here too, because both are fractions of the expiry.
 
 use alloc::boxed::Box;

@@ -1,5 +1,5 @@
-//! A node's state for one name: the lease and the fence counter. Readers share one lease. Each
-//! reader also has an end of its own, and the shared lease lasts until the latest of them.
+//! Defines a node's state for one name: the lease and the fence counter. Readers share one lease.
+//! Each reader also has an end of its own, and the shared lease lasts until the latest of them.
 
 use alloc::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! The rules by which a node handles requests for one name. The memory store, SQLite and the model
-//! checker run this code. Redis runs the same rules as Lua scripts.
+//! Defines the rules by which a node handles requests for one name. The memory store, SQLite and
+//! the model checker run this code. Redis runs the same rules as Lua scripts.
 //!
 //! A node loads the name's [`Lock`], and runs one request as a [`Step`]. Then it stores the lock
 //! and sends the step's pushes. A queue can be long, so it is not loaded: the step accesses it

@@ -1,5 +1,5 @@
-//! The queue for one name, in memory. A sorted set gives the order of the waiters, and a map finds
-//! the entry of a token.
+//! Implements the queue for one name, in memory. A sorted set gives the order of the waiters, and a
+//! map finds the entry of a token.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

@@ -1,4 +1,5 @@
-//! The five requests that change a name on a node: acquire, extend, enter, yield and release.
+//! Implements the five requests that change a name on a node: acquire, extend, enter, yield and
+//! release.
 //!
 //! Each is one atomic step on the lease and the queue. `enter`, yield and release end with a
 //! hand-over: if the name is free, the first live waiter gets the lease. The step collects the

@@ -210,7 +210,8 @@ impl Call {
     }
 }
 
-/// A job on one node, with callers that act as the command does. All times are since 1970.
+/// A job on one node, with callers that act as the `redsync` command does. All times are
+/// since 1970.
 struct Job {
     period: Period,
     /// When the node started.

@@ -1,4 +1,4 @@
-//! The rule for jobs, over two months of calls.
+//! Tests the rule for jobs, over two months of calls.
 
 use super::*;
 

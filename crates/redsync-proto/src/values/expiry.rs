@@ -1,4 +1,4 @@
-//! The TTL of a lease.
+//! Defines the TTL of a lease.
 
 use alloc::format;
 use alloc::string::String;

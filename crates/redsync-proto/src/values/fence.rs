@@ -1,4 +1,4 @@
-//! Fencing tokens: how nodes count, and which number a holder gets.
+//! Implements fencing tokens: how nodes count, and which number a holder gets.
 //!
 //! Each node keeps one counter for each lock. Only a grant or the holder raises it. A holder's
 //! fence is the number that a majority of the counters had while it held the lease there. Any two

@@ -1,4 +1,4 @@
-//! A point in time on one clock.
+//! Defines a point in time on one clock.
 
 use core::ops::{Add, Sub};
 use core::time::Duration;

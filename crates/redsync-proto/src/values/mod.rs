@@ -1,4 +1,4 @@
-//! Values whose constructors refuse invalid input.
+//! Defines values whose constructors refuse invalid input.
 
 pub(crate) mod expiry;
 pub(crate) mod fence;

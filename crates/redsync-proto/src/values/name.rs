@@ -1,5 +1,5 @@
-//! Lock names, and the names derived from them: the locks of a semaphore, and names with a client's
-//! prefix.
+//! Defines lock names, and the names derived from them: the locks of a semaphore, and names with a
+//! client's prefix.
 
 use alloc::format;
 use alloc::sync::Arc;

@@ -1,5 +1,5 @@
-//! Glob patterns for lock names, with the syntax of Redis. Matching works on bytes, and backtracks
-//! only to the last `*`.
+//! Implements glob patterns for lock names, with the syntax of Redis. Matching works on bytes, and
+//! backtracks only to the last `*`.
 
 use crate::{InvalidOption, LockName};
 use alloc::format;

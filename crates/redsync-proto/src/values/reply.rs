@@ -1,4 +1,4 @@
-//! A node's replies to acquire, extend and release, and the holder that a refusal names.
+//! Defines a node's replies to acquire, extend and release, and the holder that a refusal names.
 
 use alloc::string::String;
 use core::fmt;

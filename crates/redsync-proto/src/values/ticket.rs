@@ -1,5 +1,5 @@
-//! Tickets, which order the queue, and rounds, which link a pushed grant to the request that queued
-//! its waiter.
+//! Defines tickets, which order the queue, and rounds, which link a pushed grant to the request
+//! that queued its waiter.
 
 use core::fmt;
 

@@ -1,5 +1,5 @@
-//! Tokens, and the text that they carry: random digits, the time of the attempt, flags, the owner's
-//! label and a payload.
+//! Defines tokens, and the text that they carry: random digits, the time of the attempt, flags, the
+//! owner's label and a payload.
 
 use alloc::format;
 use alloc::string::String;

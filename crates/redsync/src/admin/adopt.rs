@@ -1,4 +1,4 @@
-//! Taking over a lock that another process has acquired, by its lease alone. `Mutex::adopt` does
+//! Takes over a lock that another process has acquired, by its lease alone. `Mutex::adopt` does
 //! the work.
 
 use crate::error::Error;

@@ -1,4 +1,5 @@
-//! An operator's actions on another client's lock: requesting its release, and forcing it.
+//! Implements an operator's actions on another client's lock: requesting its release, and forcing
+//! it.
 //!
 //! A forced unlock sends ordinary requests with the holder's own token, so nothing changes if that
 //! token has lost the lock. First an extension raises each node's fence counter. Then a release

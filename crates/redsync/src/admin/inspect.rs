@@ -1,4 +1,4 @@
-//! The state of one lock, and the health of the nodes.
+//! Reads the state of one lock, and the health of the nodes.
 //!
 //! `inspect` queries every node and keeps each reply. `Inspection` derives the holder, the readers
 //! and the fence from them by majority.
@@ -93,7 +93,7 @@ impl Redsync {
     }
 
     /// Returns the [`health_warnings`](Self::health_warnings), and whether all nodes have answered.
-    /// For the command.
+    /// The `redsync` command uses this.
     #[doc(hidden)]
     pub async fn health(&self) -> Result<(Vec<HealthWarning>, bool), Error> {
         self.engine.begin_call()?;

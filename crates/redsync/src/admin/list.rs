@@ -1,4 +1,4 @@
-//! Listing the locks that are held.
+//! Lists the locks that are held.
 //!
 //! The client scans all nodes concurrently, page by page, and merges the results by majority. Locks
 //! change hands during a scan. So if the nodes disagree on a holder, the client queries that lock

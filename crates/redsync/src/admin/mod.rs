@@ -1,5 +1,5 @@
-//! Operations on other clients' locks: inspecting one, listing all, taking one over, and requesting
-//! or forcing a release.
+//! Implements operations on other clients' locks: inspecting one, listing all, taking one over, and
+//! requesting or forcing a release.
 
 // The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting
 // them.

@@ -1,4 +1,4 @@
-//! An election, for programs without async.
+//! Provides an election, for programs without async.
 //!
 //! Redsync's thread runs the campaign. The leader's work runs on the caller's thread.
 

@@ -1,4 +1,4 @@
-//! Several locks at once, for programs without async.
+//! Acquires several locks at once, for programs without async.
 //!
 //! Each call runs the async `LockAll`'s method on redsync's thread, and wraps the resulting guards
 //! in blocking ones.

@@ -1,5 +1,5 @@
-//! The same interface for programs without async: [`Redsync`], [`Mutex`] and [`Guard`], [`LockAll`]
-//! and [`Guards`].
+//! Provides the same interface for programs without async: [`Redsync`], [`Mutex`] and [`Guard`],
+//! [`LockAll`] and [`Guards`].
 //!
 //! One thread runs the connections and the background work. A call sends its request to that thread
 //! and waits. Calls work anywhere. Inside an async runtime, they block the thread that calls them.

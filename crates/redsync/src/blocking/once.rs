@@ -1,4 +1,5 @@
-//! A job that runs once at each scheduled time or in each period, for programs without async.
+//! Provides a job that runs once at each scheduled time or in each period, for programs without
+//! async.
 //!
 //! Redsync's thread gets the turn and records the run. The work itself runs on the caller's thread.
 

@@ -1,4 +1,5 @@
-//! A lock for readers and writers, without async. Both use a blocking [`Mutex`] of the same name.
+//! Provides a lock for readers and writers, without async. Both use a blocking [`Mutex`] of the
+//! same name.
 
 use super::{Mutex, Redsync};
 

@@ -1,4 +1,4 @@
-//! A semaphore, for programs without async.
+//! Provides a semaphore, for programs without async.
 //!
 //! Each call runs the async semaphore's method on redsync's thread. A permit wraps the blocking
 //! guards of its slots.

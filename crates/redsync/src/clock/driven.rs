@@ -1,5 +1,5 @@
-//! A clock for tests that moves only when they advance it. Each advance wakes the sleepers whose
-//! deadline has passed.
+//! Implements a clock for tests that moves only when they advance it. Each advance wakes the
+//! sleepers whose deadline has passed.
 
 use std::future::Future;
 use std::pin::Pin;

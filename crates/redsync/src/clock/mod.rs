@@ -1,5 +1,5 @@
-//! Monotonic time that counts suspended time, and two clocks for tests: one that a test advances by
-//! hand, and one that follows tokio's.
+//! Provides monotonic time that counts suspended time, and two clocks for tests: one that a test
+//! advances by hand, and one that follows tokio's.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {

@@ -1,5 +1,5 @@
-//! A clock that follows tokio's, which tests can pause. It reads the system clocks once, and then
-//! adds the time that has elapsed on tokio's clock.
+//! Implements a clock that follows tokio's, which tests can pause. It reads the system clocks once,
+//! and then adds the time that has elapsed on tokio's clock.
 
 use std::time::Duration;
 

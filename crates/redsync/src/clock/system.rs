@@ -1,6 +1,6 @@
-//! The machine's clock, and the timer that wakes its sleepers. One thread waits on a system timer
-//! that counts suspended time. If the system refuses the timer or the thread, sleeps use tokio's
-//! timers.
+//! Implements the machine's clock, and the timer that wakes its sleepers. One thread waits on a
+//! system timer that counts suspended time. If the system refuses the timer or the thread, sleeps
+//! use tokio's timers.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! The async layer between the lock types and the nodes. The protocol crate decides what a reply
-//! means and what comes next; the engine sends the requests, runs the timers and wakes the callers.
-//! Everything known about a token is kept in one [`TokenState`](state::TokenState), which only the
-//! engine changes.
+//! Implements the async layer between the lock types and the nodes. The protocol crate decides what
+//! a reply means and what comes next; the engine sends the requests, runs the timers and wakes the
+//! callers. Everything known about a token is kept in one [`TokenState`](state::TokenState), which
+//! only the engine changes.
 //!
 //! # Lock
 //!

@@ -1,4 +1,4 @@
-//! The deadlines of all guards of a client, and the tasks that serve them (protocol §8).
+//! Tracks the deadlines of all guards of a client, and the tasks that serve them (protocol §8).
 //!
 //! The [`Renewer`] keeps all guards in one map, ordered by their next deadline: a renewal or the
 //! end of the validity. Each runtime that uses the client has one task that sleeps until the first

@@ -1,5 +1,5 @@
-//! The state of one token, from its first request to its last release. An attempt, the guard that
-//! it becomes and their background tasks share one [`TokenState`].
+//! Tracks the state of one token, from its first request to its last release. An attempt, the guard
+//! that it becomes and their background tasks share one [`TokenState`].
 //!
 //! Each request is registered with the protocol's [`Leases`] before it is sent, and each reply is
 //! recorded there. `Leases` then says whether the client holds the lock. The engine's other files

@@ -1,4 +1,5 @@
-//! Short random tests of everything that parses external text. `scripts/fuzz` runs them longer.
+//! Runs short random tests of everything that parses external text. `scripts/fuzz` runs them
+//! longer.
 //!
 //! The targets for server replies are in `node/redis/fuzz.rs`.
 

@@ -1,4 +1,4 @@
-//! Blocking work under a lock, on a thread of tokio's pool.
+//! Runs blocking work under a lock, on a thread of tokio's pool.
 //!
 //! Such a thread cannot be stopped. So it owns the guard, and the lock stays held if the caller
 //! drops its future.

@@ -1,5 +1,5 @@
-//! The resource's side of fencing, for a resource within one process. Two atomic counters keep the
-//! largest fences seen.
+//! Implements the resource's side of fencing, for a resource within one process. Two atomic
+//! counters keep the largest fences seen.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! The type parameter of `Mutex` and `Guard`, which says whether a lock has fences.
+//! Defines the type parameter of `Mutex` and `Guard`, which says whether a lock has fences.
 //!
 //! It is `()` or `Fence`. A sealed trait converts the fence that the nodes agreed on to that type.
 

@@ -1,4 +1,4 @@
-//! A held lock.
+//! Defines a held lock.
 //!
 //! A guard is a handle on the engine's `TokenState`, which does the renewal, extension and release.
 //! An attempt creates its guard before it holds the lock, so that a cancelled attempt also releases

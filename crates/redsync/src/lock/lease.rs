@@ -1,4 +1,4 @@
-//! A held lock as a value, and its one-line text form.
+//! Defines a held lock as a value, and its one-line text form.
 //!
 //! The format is `redsync:EXPIRY[+LOCK_DELAY][/PENDING_EXPIRY]:NAME:TOKEN[:FENCE]`. Times are in
 //! milliseconds, and name and token are percent-encoded.

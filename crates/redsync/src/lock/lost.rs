@@ -1,4 +1,4 @@
-//! Waiting for the loss of a guard, and for the warning before it.
+//! Waits for the loss of a guard, and for the warning before it.
 //!
 //! `Leases::standing` in `redsync-proto` decides whether a lock is lost. A signal checks it
 //! whenever the engine wakes the task, and whenever the signal's own timer fires.

@@ -1,4 +1,4 @@
-//! A single lock: `Mutex`, `Guard` and the types around them.
+//! Defines a single lock: `Mutex`, `Guard` and the types around them.
 //!
 //! `mutex` validates the options, and `acquire` gets the lock. `guard` is the caller's handle until
 //! the release. The engine does all background work.

@@ -1,4 +1,4 @@
-//! A lock by name, and the ways to acquire it.
+//! Defines a lock by name, and the ways to acquire it.
 //!
 //! Each method validates the options into `Settings`, and then calls `acquire.rs` or the engine. A
 //! `Mutex` keeps no state between calls.

@@ -1,4 +1,4 @@
-//! Requests that ask a holder to release its lock.
+//! Defines requests that ask a holder to release its lock.
 //!
 //! A request is stored as a lease whose name is derived from the holder's token, and the holder
 //! polls that name. So the request reaches only this holder, and expires by itself.

@@ -1,4 +1,4 @@
-//! A lock for readers and writers.
+//! Implements a lock for readers and writers.
 //!
 //! Both use a [`Mutex`] of the same name, and only their tokens differ. A node grants a name to any
 //! number of reader tokens at once.

@@ -1,4 +1,4 @@
-//! The error of one request to one node.
+//! Defines the error of one request to one node.
 //!
 //! The client needs two facts from it. [`Applied`] says whether the request may have to be undone.
 //! [`Remedy`] says that trying again is useless until a person changes something.

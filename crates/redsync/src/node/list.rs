@@ -1,5 +1,5 @@
-//! The request and the answer for listing the held locks of one node. A [`Search`] selects the
-//! locks, and the node returns them one [`Page`] at a time, with a cursor for the next page.
+//! Defines the request and the answer for listing the held locks of one node. A [`Search`] selects
+//! the locks, and the node returns them one [`Page`] at a time, with a cursor for the next page.
 
 use super::Holder;
 use crate::protocol::{Fence, InvalidOption, LockName, Pattern};

@@ -1,4 +1,4 @@
-//! The requests, answers and pushes of the [`Node`](super::Node) contract.
+//! Defines the requests, answers and pushes of the [`Node`](super::Node) contract.
 //!
 //! A [`Claim`] requests a lease, and a [`Place`] requests a queue entry. A node pushes a [`Grant`]
 //! to the client's [`Listener`] when it hands a lease over to a waiter.

@@ -1,4 +1,4 @@
-//! The contract for stores that grant leases, and the stores that need no server.
+//! Defines the contract for stores that grant leases, and the stores that need no server.
 //!
 //! A lock needs one node, or a majority of several. [`Redsync::connect`](crate::Redsync::connect)
 //! opens nodes by URL, so most programs never use this module. It provides:

@@ -1,4 +1,4 @@
-//! A wrapper around a node that applies the client's key prefix.
+//! Implements a wrapper around a node that applies the client's key prefix.
 //!
 //! It adds the prefix to the name in each request, and strips it from each name that the node
 //! returns or pushes. The rest of the client and its callers only see names without the prefix, so

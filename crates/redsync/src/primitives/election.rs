@@ -1,5 +1,5 @@
-//! Leader election on top of an exclusive lock. The holder is the leader, its fence is the term,
-//! and its owner label identifies it to others.
+//! Implements leader election on top of an exclusive lock. The holder is the leader, its fence is
+//! the term, and its owner label identifies it to others.
 //!
 //! So an election needs no keys or requests of its own. `observer` polls the lock to learn who
 //! leads.

@@ -1,5 +1,5 @@
-//! Several held locks that act as one. `lock_all` returns them, and a semaphore's permit wraps
-//! them.
+//! Groups several held locks so that they act as one. `lock_all` returns them, and a semaphore's
+//! permit wraps them.
 //!
 //! Each method applies the method of `Guard` to all locks and combines the results. Locks are
 //! released in reverse order.
@@ -182,8 +182,8 @@ impl<F> Guards<F> {
             .collect()
     }
 
-    /// As [`extend`](Self::extend), without waiting for servers that restart. The command needs
-    /// that time to end its process.
+    /// Works like [`extend`](Self::extend), but does not wait for servers that restart. The
+    /// `redsync` command uses this, because it needs that time to end its child process.
     #[doc(hidden)]
     pub async fn extend_without_retries(&self) -> Result<(), Error> {
         self.lost().check()?;

@@ -1,4 +1,4 @@
-//! Acquiring several locks, all or none.
+//! Acquires several locks, all or none.
 //!
 //! A call first attempts all locks concurrently. If one is taken, it keeps those with earlier
 //! names, and queues for the rest in the order of their names. All callers use that order, so they

@@ -1,5 +1,5 @@
-//! Primitives that are built from locks: `lock_all`, semaphores, elections, and jobs that run once
-//! in each period.
+//! Provides primitives that are built from locks: `lock_all`, semaphores, elections, and jobs that
+//! run once in each period.
 
 // The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting
 // them.

@@ -1,4 +1,4 @@
-//! The state of one call that acquires several locks, for `lock_all` and semaphores.
+//! Tracks the state of one call that acquires several locks, for `lock_all` and semaphores.
 //!
 //! All locks of the call share one deadline, one ticket and one `on_lost` callback. Once the caller
 //! holds them all, they are renewed together.

@@ -1,4 +1,5 @@
-//! A job that runs once at each time of a schedule, or in each period, across all machines.
+//! Implements a job that runs once at each time of a schedule, or in each period, across all
+//! machines.
 //!
 //! The job runs under the exclusive lock of its name. A caller reads the job's run records, takes
 //! the lock if the job is due, and reads them again under the lock. `run_records` reads and writes
@@ -607,7 +608,7 @@ impl Once {
     }
 
     /// Returns a copy of the job that is pinned to the scheduled time that a call belongs to now.
-    /// For the command.
+    /// The `redsync` command uses this.
     ///
     /// # Errors
     ///
@@ -792,7 +793,8 @@ impl Turn {
         released
     }
 
-    /// Leaves it to the caller to note the outcome. For the command, which knows the exit code.
+    /// Leaves it to the caller to note the outcome. The `redsync` command uses this, because it
+    /// knows the exit code.
     #[doc(hidden)]
     pub const fn take_log(&mut self) -> Option<AttemptLog> {
         self.record.log.take()

@@ -1,4 +1,5 @@
-//! The `run` methods of `LockAll` and `Semaphore`, which acquire, work and release in one call.
+//! Implements the `run` methods of `LockAll` and `Semaphore`, which acquire, work and release in
+//! one call.
 //!
 //! Each one acquires `Guards` and lets them run the work. The fenced forms also pass the fences to
 //! the work.

@@ -1,4 +1,4 @@
-//! A semaphore: up to k callers at a time.
+//! Implements a semaphore: up to k callers at a time.
 //!
 //! Each permit is a *slot*, an exclusive lock of its own. So ordinary guards handle renewal, loss
 //! and release.

@@ -1,4 +1,4 @@
-//! A program's stop signal, as a flag that a loop and its work can both wait for.
+//! Provides a program's stop signal, as a flag that a loop and its work can both wait for.
 //!
 //! The signal is a future, which only one task can await. A relay awaits it and sets a watch
 //! channel, which any number of clones can observe.

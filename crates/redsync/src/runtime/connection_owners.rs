@@ -1,4 +1,4 @@
-//! A process-wide registry of the connections in each tokio runtime.
+//! Keeps a process-wide registry of the connections in each tokio runtime.
 //!
 //! A runtime that shuts down drops its tasks one by one, in any order. Until a connection's task is
 //! dropped, the connection appears open but reads no replies. A release that outlives the runtime

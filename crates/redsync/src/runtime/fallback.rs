@@ -1,5 +1,5 @@
-//! A fallback tokio runtime on a thread of its own, for work that must outlive the program's
-//! runtime. It starts on first use, so most programs never start it.
+//! Provides a fallback tokio runtime on a thread of its own, for work that must outlive the
+//! program's runtime. It starts on first use, so most programs never start it.
 
 use std::future::pending;
 use std::sync::mpsc;

@@ -1,4 +1,5 @@
-//! FreeBSD. The kernel has an id for each boot, but no monotonic clock that counts suspended time.
+//! Supports FreeBSD. The kernel has an id for each boot, but no monotonic clock that counts
+//! suspended time.
 
 use rustix::time::ClockId;
 

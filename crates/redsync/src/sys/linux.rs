@@ -1,5 +1,5 @@
-//! Linux and Android. `CLOCK_BOOTTIME` and a timer descriptor on it count suspended time, and
-//! `/proc` shows boots and processes.
+//! Supports Linux and Android. `CLOCK_BOOTTIME` and a timer descriptor on it count suspended time,
+//! and `/proc` shows boots and processes.
 
 use std::fs::{File, Metadata};
 use std::io;

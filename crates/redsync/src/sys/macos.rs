@@ -1,4 +1,4 @@
-//! macOS. The kernel has a clock that counts sleep, and an id for each boot.
+//! Supports macOS. The kernel has a clock that counts sleep, and an id for each boot.
 
 use nix::time::ClockId;
 

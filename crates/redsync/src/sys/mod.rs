@@ -1,5 +1,5 @@
-//! Everything that differs between operating systems. No other module of the library checks which
-//! system it runs on.
+//! Contains everything that differs between operating systems. No other module of the library
+//! checks which system it runs on.
 //!
 //! Each system has a module that provides the items below. `unix` contains what all Unixes share,
 //! and `other` serves those without a module of their own.

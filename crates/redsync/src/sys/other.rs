@@ -1,5 +1,5 @@
-//! Any other Unix, using only what POSIX guarantees. Whether its clock counts suspended time
-//! depends on the system.
+//! Supports any other Unix, using only what POSIX guarantees. Whether its clock counts suspended
+//! time depends on the system.
 
 use rustix::time::ClockId;
 

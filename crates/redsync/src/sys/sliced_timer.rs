@@ -1,4 +1,4 @@
-//! A timer for systems whose timed waits may stop while the machine is suspended.
+//! Implements a timer for systems whose timed waits may stop while the machine is suspended.
 //!
 //! It waits in short slices, and reads the clock after each. So it fires at most one slice after a
 //! resume. Without a deadline, it never wakes.

@@ -1,5 +1,5 @@
-//! Windows. The performance counter is the clock, and a registry key that is recreated at each boot
-//! identifies the boot.
+//! Supports Windows. The performance counter is the clock, and a registry key that is recreated at
+//! each boot identifies the boot.
 //!
 //! Files have no modes here: they inherit the permissions of their directory.
 

@@ -1,5 +1,5 @@
-//! The checkup of one node for `doctor`. The library examines a server; a local store is tested by
-//! taking a lock in it.
+//! Implements the checkup of one node for `doctor`. The library examines a server; a local store is
+//! tested by taking a lock in it.
 
 use std::cmp::Reverse;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Linux: /proc, subreapers and the parent-death signal.
+//! Supports Linux, using /proc, subreapers and the parent-death signal.
 //!
 //! A process can request the parent-death signal only for itself. The request survives exec(2),
 //! unless the program is setuid or changes its user, group or capabilities. The watchdog signals

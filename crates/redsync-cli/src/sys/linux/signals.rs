@@ -1,4 +1,4 @@
-//! Which signals a process ignores, handles or has pending, from proc_pid_status(5).
+//! Reads which signals a process ignores, handles or has pending, from proc_pid_status(5).
 //!
 //! The listener leaves the terminal's signals pending, and /proc shows them as soon as they are
 //! sent.

@@ -1,4 +1,4 @@
-//! macOS, and every other Unix but Linux. Each item is documented in `linux`.
+//! Supports macOS and every other Unix but Linux. Each item is documented in `linux`.
 //!
 //! Here, init adopts orphans, so redsync has to scan for them (`descendants`). There is no
 //! parent-death signal, so the watchdog sends the command's SIGTERM.

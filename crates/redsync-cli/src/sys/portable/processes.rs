@@ -1,4 +1,4 @@
-//! The processes of this machine, from `sysinfo`.
+//! Reads the processes of this machine, from `sysinfo`.
 //!
 //! macOS lists no zombies. For another user's process, it shows only the name and the group. It
 //! also hides the environment of the system's programs. Start times are whole seconds.

@@ -1,4 +1,5 @@
-//! Which signals a process ignores or has received, as far as that can be known without /proc.
+//! Reports which signals a process ignores or has received, as far as that can be known without
+//! /proc.
 //!
 //! The listener takes a signal in a handler, and writes its number to stdout. It does not use
 //! sigwait(3): after Ctrl-Z and `fg`, macOS ends that wait with a false SIGHUP.

@@ -1,5 +1,5 @@
-//! Getting and keeping leases: requests to acquire, enter, yield and extend, and the effect of
-//! their replies and of pushed grants.
+//! Gets and keeps leases. It tracks requests to acquire, enter, yield and extend, and applies their
+//! replies and pushed grants.
 //!
 //! The client registers a request before it sends the first byte. The registering method returns
 //! the request's number, and the nodes to send it to unless the caller chooses them. A reply names

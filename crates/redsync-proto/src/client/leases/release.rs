@@ -1,4 +1,4 @@
-//! Releasing a token on all nodes.
+//! Releases a token on all nodes.
 //!
 //! One release is not always enough, because an unanswered request may reach the node after it and
 //! create a new lease. So a node stays *open* until its reply to a release rules that out. The

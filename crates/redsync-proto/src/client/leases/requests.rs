@@ -1,4 +1,4 @@
-//! The requests that nodes may still apply.
+//! Tracks the requests that nodes may still apply.
 //!
 //! A node may apply requests in another order than the client sent them, and a reply may be lost.
 //! So a request stays on this list until its reply arrives. We keep at most two lost requests for

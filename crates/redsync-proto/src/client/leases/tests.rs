@@ -1,4 +1,4 @@
-//! What follows from requests and replies, in whatever order they come.
+//! Tests what follows from requests and replies, in whatever order they come.
 
 mod fences;
 mod release;

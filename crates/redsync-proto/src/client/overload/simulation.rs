@@ -1,5 +1,5 @@
-//! The rule on a simulated lock: one node, several clients, and callers that arrive at random. Each
-//! run follows from its seed.
+//! Tests the overload rule on a simulated lock: one node, several clients, and callers that arrive
+//! at random. Each run follows from its seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

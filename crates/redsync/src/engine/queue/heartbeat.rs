@@ -1,5 +1,5 @@
-//! The task that sends a [`Queue`]'s requests. It renews the queue entries of all waiters in one
-//! batch for each node, sends their yields, and passes each reply back to the queue.
+//! Implements the task that sends a [`Queue`]'s requests. It renews the queue entries of all
+//! waiters in one batch for each node, sends their yields, and passes each reply back to the queue.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;

@@ -1,6 +1,6 @@
-//! Batches: on a busy connection, one call of `batch.lua` serves the requests of many callers. This
-//! file decides when a request may join a batch. `wire::requests` collects the batch, and
-//! distributes its replies.
+//! Batches requests. On a busy connection, one call of `batch.lua` serves the requests of many
+//! callers. This file decides when a request may join a batch. `wire::requests` collects the batch,
+//! and distributes its replies.
 //!
 //! SAFETY RULE (protocol §5): a proxy sends a script to the shard of its first key, and may forward
 //! HELLO and INFO unchanged. A batch would then grant locks that are held on another shard. So a

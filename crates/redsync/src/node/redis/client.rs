@@ -1,4 +1,4 @@
-//! The interface to a Redis client, for programs that already have one.
+//! Defines the interface to a Redis client, for programs that already have one.
 //!
 //! The node sends each [`Command`] through the program's [`Client`] and gets a [`Reply`]. The
 //! client passes Pub/Sub messages back through [`Messages`].

@@ -1,5 +1,5 @@
-//! A release without a script, by the server's own compare-and-delete command: `DELIFEQ` or
-//! `DELEX`.
+//! Implements a release without a script, by the server's own compare-and-delete command: `DELIFEQ`
+//! or `DELEX`.
 //!
 //! That command ignores the queue. So a `ZCARD` of the queue follows in the same write, and if
 //! there is a waiter, the release script hands the free lock over. A newcomer may take the lock in

@@ -1,5 +1,5 @@
-//! Random tests of everything that servers send: replies, INFO, errors, pushes. `scripts/fuzz` runs
-//! them for longer.
+//! Runs random tests of everything that servers send: replies, INFO, errors, pushes. `scripts/fuzz`
+//! runs them for longer.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The keys of a lock on a server. All of them are in one slot of a cluster.
+//! Defines the keys of a lock on a server. All of them are in one slot of a cluster.
 //!
 //! All keys but the lease contain a part that no lock's name may contain ([`LockName::RESERVED`]).
 //! So no lock's name is the key of another lock's queue or counter.

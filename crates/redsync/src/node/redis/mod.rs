@@ -1,5 +1,5 @@
-//! A node on a Redis or Valkey server. This file implements [`Node`], and routes each request to
-//! one server, a cluster, or the program's own client.
+//! Implements a node on a Redis or Valkey server. This file implements [`Node`], and routes each
+//! request to one server, a cluster, or the program's own client.
 //!
 //! * `acquire` (also extensions), `queue`, `release`, `list`: the requests. `batch` and
 //!   `compare_delete` are fast paths.
@@ -159,7 +159,7 @@ impl RedisNode {
         Self::open_with(url, None)
     }
 
-    /// Returns the password files that `url` names. Only the command needs this.
+    /// Returns the password files that `url` names. Only the `redsync` command uses this.
     #[doc(hidden)]
     #[must_use]
     pub fn password_files(url: &str) -> Vec<std::path::PathBuf> {

@@ -1,6 +1,6 @@
-//! Pushes: the Pub/Sub messages by which a script notifies a waiter of a grant, or of a free lock.
-//! Each client has its own channel. This file parses a message, and passes it to that client's
-//! listener.
+//! Handles pushes: the Pub/Sub messages by which a script notifies a waiter of a grant, or of a
+//! free lock. Each client has its own channel. This file parses a message, and passes it to that
+//! client's listener.
 
 use std::collections::HashMap;
 use std::future::Future;

@@ -1,4 +1,4 @@
-//! Connections of the redis crate, for programs that already have one.
+//! Adapts connections of the redis crate, for programs that already have one.
 //!
 //! [`RedisRs`] implements [`Client`] by converting commands and replies. [`RedisRsPushes`] forwards
 //! Pub/Sub messages and counts disconnections, so that the next command can restore the

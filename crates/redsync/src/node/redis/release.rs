@@ -25,6 +25,8 @@ impl RedisNode {
             return self.release_by_script(name, token, succession).await;
         }
 
+        // `Remaining` is the work left after the compare-and-delete fast path: nothing, only the
+        // hand-over to the first waiter, or the whole release.
         match self.compare_delete(name, token).await? {
             Remaining::Nothing => {}
             Remaining::HandOver => {
@@ -33,6 +35,8 @@ impl RedisNode {
                 _ = self.release_by_script(name, token, succession).await;
             }
             Remaining::Everything => {
+                // "r" tells `batch.lua` that this request is a release. The script replies 1 if it
+                // deleted the lease, which it does only if the token matches and nobody is waiting.
                 let add = |keys: Command, arguments: Command| {
                     (
                         keys.arg(name.as_str()).joined(&Keys::new(name).queue()),
@@ -73,8 +77,9 @@ impl RedisNode {
         };
 
         let mut reply = self.run_on_primary(name, script, keys, arguments).await?;
-        // One call drops a limited number of dead waiters. Only the first call's reply shows
-        // whether the token held the lease.
+        // One call removes a limited number of dead waiters. If more are left, the script adds
+        // `UNFINISHED` to its reply and must be called again. Only the first call's reply, minus
+        // `UNFINISHED`, shows whether the token held the lease.
         let mut first = None;
         let mut repeated_calls = RepeatedCalls::default();
         while let Reply::Int(unfinished @ UNFINISHED..) = reply {

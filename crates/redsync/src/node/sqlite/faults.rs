@@ -1,4 +1,4 @@
-//! Store faults that persist until a person changes something. All have the remedy
+//! Defines store faults that persist until a person changes something. All have the remedy
 //! [`Remedy::Store`].
 
 use std::io::{self, ErrorKind};

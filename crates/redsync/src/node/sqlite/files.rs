@@ -1,4 +1,4 @@
-//! The files of a store: their modes, and which files are refused.
+//! Manages the files of a store: their modes, and which files are refused.
 //!
 //! SQLite keeps three files: the database, `-wal` and `-shm`. It gives the other two the mode of
 //! the database. Mode 0600 is the default, because a user who may read one of them can block the

@@ -1,5 +1,5 @@
-//! The listeners of this process, by client. The map holds weak references, so it also shows which
-//! clients have been dropped.
+//! Tracks the listeners of this process, by client. The map holds weak references, so it also shows
+//! which clients have been dropped.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

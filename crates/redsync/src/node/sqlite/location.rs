@@ -1,4 +1,4 @@
-//! The path of a store and the mode of its files, and the `sqlite://` URL that gives both.
+//! Defines the path of a store and the mode of its files, and the `sqlite://` URL that gives both.
 
 use std::path::{Path, PathBuf};
 

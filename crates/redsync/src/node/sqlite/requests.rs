@@ -1,4 +1,4 @@
-//! The node's requests, run on the file. Each request that writes applies one step of the
+//! Runs the node's requests on the file. Each request that writes applies one step of the
 //! protocol's node rules in one transaction. The others only read, which blocks no other process.
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The file's tables, and the migrations from older formats.
+//! Defines the file's tables, and the migrations from older formats.
 //!
 //! # Changing them
 //!

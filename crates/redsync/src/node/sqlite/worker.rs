@@ -1,4 +1,4 @@
-//! The node's thread: it runs jobs one after the other, and polls the file in between.
+//! Implements the node's thread: it runs jobs one after the other, and polls the file in between.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};

@@ -1,4 +1,4 @@
-//! The parameters of a server's URL, under all the names that Redis clients use for them.
+//! Defines the parameters of a server's URL, under all the names that Redis clients use for them.
 //!
 //! One table serves all schemes, and connection strings. There are three kinds of parameters:
 //! settings, tuning options of other clients, and features that redsync lacks. Tuning options are

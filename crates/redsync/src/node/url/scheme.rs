@@ -1,4 +1,4 @@
-//! The schemes of node URLs. [`split`] separates a known scheme from the rest of a URL. A
+//! Defines the schemes of node URLs. [`split`] separates a known scheme from the rest of a URL. A
 //! [`Scheme`] says which kind of address follows, and whether the connection uses TLS.
 
 use std::fmt;

@@ -1,5 +1,5 @@
-//! Notes about a scheduled job for its operators: its plan, and its last start, success and failure
-//! (protocol §12).
+//! Manages notes about a scheduled job for its operators: its plan, and its last start, success and
+//! failure (protocol §12).
 //!
 //! Each kind of note is one lease, which a writer releases and acquires again. No note decides
 //! whether a job runs, so all writes are best effort. A note's name has the form of a run record,
@@ -18,7 +18,8 @@ use crate::protocol::{
     Expiry, Instant, InvalidOption, LockName, OwnerLabel, Payload, ScheduledTime, Token,
 };
 
-/// Writes the notes of one attempt to run a scheduled time. Public for the command.
+/// Writes the notes of one attempt to run a scheduled time. It is public because the `redsync`
+/// command uses it.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct AttemptLog {
@@ -271,7 +272,7 @@ impl NoteKind {
     }
 }
 
-/// Returns true if `name` belongs to a note about a job. For the command.
+/// Returns true if `name` belongs to a note about a job. The `redsync` command uses this.
 #[doc(hidden)]
 pub fn is_job_note(name: &LockName) -> bool {
     NoteKind::job_of(name) != ScheduledTime::job_of(name)

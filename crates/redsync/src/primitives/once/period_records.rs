@@ -1,4 +1,4 @@
-//! The records of a job that runs once in each period (protocol §12).
+//! Manages the records of a job that runs once in each period (protocol §12).
 //!
 //! A run record is a lease whose remaining time shows how long ago the run began. `redsync-proto`
 //! calls it a *mark*. Only the next run releases it.

@@ -1,4 +1,4 @@
-//! A job with a schedule, and the loop that calls it at each time.
+//! Implements a job with a schedule, and the loop that calls it at each time.
 //!
 //! The loop sleeps until the next time, and then calls the job as any other caller would. It logs
 //! failures and goes on. Only the stop signal, a shutdown or an invalid option ends it.
@@ -32,8 +32,9 @@ impl Redsync {
     /// front. Its time zone comes from a prefix such as `TZ=Europe/Berlin `, or else from the
     /// variable `TZ`, or else from the system.
     ///
-    /// A call belongs to the latest scheduled time. It belongs to the next one if it is early by at
-    /// most 30 s, or by a tenth of the gap between the two if that is less.
+    /// A call normally counts for the most recent scheduled time. If it comes just before the next
+    /// scheduled time, it counts for that one instead. The margin is 30 s or a tenth of the gap
+    /// between the two times, whichever is shorter.
     ///
     /// The job runs under the lock `name`. An invalid name or schedule is an error when the job
     /// first begins. Each attempt leaves its outcome on the nodes, where [`job`](Redsync::job)
@@ -56,7 +57,7 @@ impl Redsync {
 }
 
 /// Returns the first `count` times of `schedule` after `now`, each also formatted in the schedule's
-/// time zone. For the command.
+/// time zone. The `redsync` command uses this.
 ///
 /// # Errors
 ///
@@ -256,8 +257,9 @@ impl RepeatLoop {
         };
     }
 
-    /// Sleeps until the time after the last one. Returns the latest time, and true if the loop
-    /// starts with it.
+    /// Sleeps until the scheduled time that follows `self.last`, then returns the most recent
+    /// scheduled time. The flag is true if the loop is starting, or starting over because the clock
+    /// was set back. In both cases, it returns without waiting for that next time.
     async fn next_time(&self) -> Result<(ScheduledTime, bool), Error> {
         let clock = &self.job.mutex.redsync.engine.clock;
         let Some(mut last) = self.last else {
@@ -373,8 +375,9 @@ impl RepeatLoop {
         Ok(turn)
     }
 
-    /// Returns true if the loop must catch up on `time`, its first. It does not if the job or its
-    /// schedule is new.
+    /// Returns true if the job missed a run, so the loop must catch up by running it for `time`,
+    /// the scheduled time that the loop starts with. Returns false if the job or its schedule is
+    /// new.
     async fn was_missed(&self, job: &Once, time: ScheduledTime) -> Result<bool, Error> {
         let records = job.clone().run_if_unknown(true).records()?;
         if let JobStatus::Due(Due {
@@ -388,7 +391,8 @@ impl RepeatLoop {
 
         let known = job.mutex.redsync.job(&records.job).await.ok().flatten();
         match known {
-            // A new plan would hide a time that has been missed since the old one.
+            // The nodes already have this schedule. Writing another `Planned` note would hide any
+            // run that has been missed since the previous note.
             Some(known) if known.schedule.as_deref() == Some(&*job.schedule_text) => {
                 events::job_due(&self.labels, known.due.as_secs());
             }

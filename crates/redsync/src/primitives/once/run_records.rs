@@ -1,4 +1,4 @@
-//! Reading and writing the records of a job's runs on all nodes (protocol §12).
+//! Reads and writes the records of a job's runs on all nodes (protocol §12).
 //!
 //! Each node's records yield a vote, and `JobVote` decides from the votes whether the job is due.
 //! `period_records` and `schedule_records` implement the two kinds of record.

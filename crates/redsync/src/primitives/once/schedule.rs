@@ -1,4 +1,4 @@
-//! A cron expression in its time zone, and the search for its scheduled times.
+//! Finds the scheduled times of a cron expression in its time zone.
 //!
 //! When the clocks change, this behaves like Vixie cron. A fixed time that is skipped runs at the
 //! end of the gap, and one that is repeated runs only the first time. A schedule with `*` for its

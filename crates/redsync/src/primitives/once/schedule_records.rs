@@ -1,4 +1,4 @@
-//! The records of a job that runs once at each time of a schedule (protocol §12).
+//! Manages the records of a job that runs once at each time of a schedule (protocol §12).
 //!
 //! A run record is a lease whose token says which scheduled time has run. Each job has two record
 //! names, and a query reads both.

@@ -1,4 +1,4 @@
-//! Acquiring a semaphore's slots (protocol §15).
+//! Acquires a semaphore's slots (protocol §15).
 //!
 //! A caller first takes the *door*, the lock of the semaphore's own name. While it holds the door,
 //! it collects free slots, and then it releases the door. So callers get slots in the order of

@@ -1,4 +1,4 @@
-//! The lease that records how many slots a semaphore has.
+//! Defines the lease that records how many slots a semaphore has.
 //!
 //! Its token is made from that number alone. So all callers with the same number renew one lease,
 //! and the nodes refuse any other number. No caller releases it: it expires after the last permit

@@ -1,4 +1,4 @@
-//! The files of a store: their modes, names and identities.
+//! Manages the files of a store: their modes, names and identities.
 //!
 //! A new file gets its final mode before other users can find it. Files are identified by device
 //! and inode, without following links.

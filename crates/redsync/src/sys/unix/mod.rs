@@ -1,5 +1,5 @@
-//! The code that all Unixes share. Each system's module adds the rest of the contract, and two
-//! functions for `files`:
+//! Contains the code that all Unixes share. Each system's module adds the rest of the contract, and
+//! two functions for `files`:
 //!
 //! * `change_mode` changes the mode of a file that was found. It follows no link, and drops none of
 //!   SQLite's locks on the file.

@@ -1,4 +1,4 @@
-//! Substitutes for Linux's timer descriptors, `/proc` and `fallocate` on other Unixes.
+//! Provides substitutes for Linux's timer descriptors, `/proc` and `fallocate` on other Unixes.
 //!
 //! The timer waits in slices, and a process counts as ended only if its id is unused. No disk space
 //! is reserved.

@@ -1,4 +1,4 @@
-//! Which counters count for a fence, and which a restart may have reset.
+//! Tests which counters count for a fence, and which a restart may have reset.
 
 use super::*;
 

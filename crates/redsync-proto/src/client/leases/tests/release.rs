@@ -1,4 +1,4 @@
-//! Which nodes must get a release, and how often, until none has the token.
+//! Tests which nodes must get a release, and how often, until none has the token.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Authentication: builds `HELLO`, `AUTH` and `SELECT`, and chooses the credentials for them.
+//! Builds `HELLO`, `AUTH` and `SELECT`, and chooses the credentials for them.
 //!
 //! Credentials from a file or a function may change at any time. The node remembers those that a
 //! server last accepted, and falls back on them if the current ones are unavailable or refused.

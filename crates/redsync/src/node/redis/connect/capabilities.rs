@@ -1,4 +1,5 @@
-//! The capabilities of the server behind one connection: which fast paths the client may use there.
+//! Tracks the capabilities of the server behind one connection: which fast paths the client may use
+//! there.
 //!
 //! SAFETY RULE (protocol §5): the fast paths assume a direct connection to a genuine Redis or
 //! Valkey. A proxy may send a batch to the wrong shard, or report no receivers for a message that

@@ -1,5 +1,5 @@
-//! An open connection and its state: the server's capabilities, the subscriptions, and the epoch. A
-//! new connection starts without any of it.
+//! Holds an open connection and its state: the server's capabilities, the subscriptions, and the
+//! epoch. A new connection starts without any of it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

@@ -1,5 +1,5 @@
-//! Users and passwords that change while the program runs: from a file, or from a function of the
-//! program. `auth` decides when to read them again.
+//! Handles users and passwords that change while the program runs: from a file, or from a function
+//! of the program. `auth` decides when to read them again.
 
 use std::error::Error;
 use std::fmt;

@@ -1,5 +1,5 @@
-//! A server's endpoint: a TCP address, with or without TLS, or a unix socket. Servers that a
-//! cluster or a sentinel announces inherit the TLS settings of the URL's endpoint.
+//! Defines a server's endpoint: a TCP address, with or without TLS, or a unix socket. Servers that
+//! a cluster or a sentinel announces inherit the TLS settings of the URL's endpoint.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The future of one request on an open connection.
+//! Implements the future of one request on an open connection.
 //!
 //! It reports the outcome to the reconnecting connection: a reply, a broken connection, or a
 //! timeout if the caller drops it. These reports decide when the connection is replaced.

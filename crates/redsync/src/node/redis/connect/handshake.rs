@@ -1,5 +1,5 @@
-//! The handshake with a server, a sentinel or a member of a cluster: `HELLO` or `AUTH`, `SELECT`,
-//! and the caller's first commands.
+//! Implements the handshake with a server, a sentinel or a member of a cluster: `HELLO` or `AUTH`,
+//! `SELECT`, and the caller's first commands.
 //!
 //! The client requests RESP3 by `HELLO`, and continues in RESP2 if that is refused. Some proxies
 //! close the connection at a command that they do not know. The client then reconnects, and sends

@@ -1,4 +1,4 @@
-//! Servers that would grant a lease although they should refuse the write: a replica with
+//! Handles servers that would grant a lease although they should refuse the write: a replica with
 //! `replica-read-only no`, and an old Redis whose scripts ignore `min-replicas-to-write`. The
 //! client refuses in their place, with the error code that a stricter server sends.
 

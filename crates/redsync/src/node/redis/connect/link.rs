@@ -1,5 +1,5 @@
-//! A reconnecting connection to one server: it keeps one connection open, replaces it when
-//! necessary, and sends requests on it.
+//! Implements a reconnecting connection to one server: it keeps one connection open, replaces it
+//! when necessary, and sends requests on it.
 //!
 //! All requests share one multiplexed connection. One task connects at a time. Callers wait for it
 //! before their deadlines begin, and fail fast while the server is known to be down. A connection

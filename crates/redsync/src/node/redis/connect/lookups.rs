@@ -1,4 +1,4 @@
-//! Lookups that a connection waits for: the address of a host, or a password.
+//! Handles lookups that a connection waits for: the address of a host, or a password.
 //!
 //! They do not count against the timeout for connecting. A resolver whose first name server is
 //! down answers after 5 s, although the Redis server is healthy.

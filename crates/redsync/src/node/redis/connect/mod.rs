@@ -1,5 +1,5 @@
-//! Connections to one server. `address` reads the URL, `dial` opens a connection by way of `stream`
-//! and `handshake`, and `link` keeps it open and sends requests on it.
+//! Manages connections to one server. `address` reads the URL, `dial` opens a connection by way of
+//! `stream` and `handshake`, and `link` keeps it open and sends requests on it.
 
 pub(crate) mod account;
 pub(crate) mod address;

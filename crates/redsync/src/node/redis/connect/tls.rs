@@ -16,8 +16,8 @@ use rustls::{
 
 use crate::node::redis::connect::pem::Pem;
 
-/// Builds the settings for connections to a server. A server at an IP address may have the
-/// certificate of one of `hosts`.
+/// Builds the TLS settings for connections to a server. If the client connects to an IP address, it
+/// also accepts a certificate that was issued for one of the names in `hosts`.
 pub(crate) fn config(
     trust: &Trust,
     hosts: &[ServerName<'static>],
@@ -156,7 +156,8 @@ impl SignedOrPinned {
 
         let mut roots = RootCertStore::empty();
         let (added, _) = roots.add_parsable_certificates(trusted.iter().cloned());
-        // A certificate that cannot be an authority can still be the server's own.
+        // A certificate that cannot be an authority is skipped here, because it may be the server's
+        // own. The verifier still needs at least one authority, so a file with none is an error.
         if let Some(pem) = authorities
             && added == 0
         {
@@ -209,8 +210,9 @@ impl ServerCertVerifier for SignedOrPinned {
             }
         };
 
-        // A provider's servers announce IP addresses, and share the certificate of the endpoint. A
-        // server with that key could also answer for the URL's host, so accepting it adds no trust.
+        // The servers of a hosted Redis service announce IP addresses, but all present the
+        // certificate for the host name in the URL. A server with that certificate's key could
+        // already answer for that host, so accepting it does not trust anyone new.
         verify(server_name).or_else(|error| match server_name {
             ServerName::IpAddress(_) => self
                 .hosts

@@ -1,4 +1,4 @@
-//! The TLS settings of a node, which are reloaded when its certificate files change.
+//! Holds the TLS settings of a node, which are reloaded when its certificate files change.
 //!
 //! Each new connection reads the files, and the settings change if their content has. Programs
 //! replace such files one at a time, and not always atomically. So the last good authorities, and

@@ -1,4 +1,4 @@
-//! How long a failover takes, and which expiry outlasts it.
+//! Estimates how long a failover takes, and which expiry outlasts it.
 //!
 //! After a crash, a holder keeps its lock if it extends its lease on the new primary in time. It
 //! has half of the expiry for that: at worst, a third is over when the primary fails, and

@@ -1,4 +1,4 @@
-//! What an operator should know about a node.
+//! Defines what an operator should know about a node.
 //!
 //! Each check reports a [`Finding`] with a severity and, if one is known, a fix. Its texts are
 //! sanitized, because they may quote the server.

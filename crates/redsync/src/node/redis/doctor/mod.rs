@@ -1,4 +1,4 @@
-//! What `redsync doctor` checks on a server.
+//! Implements what `redsync doctor` checks on a server.
 //!
 //! `examine` runs the checks, and reports each problem as a `Finding`. `failover_time` estimates
 //! whether a lease outlasts a failover.

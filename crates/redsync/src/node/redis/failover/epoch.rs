@@ -1,5 +1,5 @@
-//! The epoch of a primary that may fail over: the period for which it has been the primary and has
-//! remembered every lease.
+//! Tracks the epoch of a primary that may fail over: the period for which it has been the primary
+//! and has remembered every lease.
 //!
 //! The *marker* key on the server names the primary, and holds the epoch's start (the *stamp* of
 //! protocol §10). It shares the fate of the leases: a promoted replica has its predecessor's

@@ -1,5 +1,5 @@
-//! The failover guard: detects that a new primary has taken over, and keeps leases through the
-//! change.
+//! Implements the failover guard: detects that a new primary has taken over, and keeps leases
+//! through the change.
 //!
 //! * `epoch` uses a marker key to find out how long the server has been the primary.
 //! * `predecessor` remembers the last primary, in case another server replaces it.

@@ -1,6 +1,6 @@
-//! The *predecessor*: the last uncontested primary of a node, which a client remembers in case
-//! another server takes over. The protocol's [`FormerPrimary`] defines the rules. This file keeps
-//! the ages of its observations in step with the system clock.
+//! Tracks the *predecessor*: the last uncontested primary of a node, which a client remembers in
+//! case another server takes over. The protocol's [`FormerPrimary`] defines the rules. This file
+//! keeps the ages of its observations in step with the system clock.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -17,8 +17,8 @@ use crate::sync::Mutex;
 pub(crate) struct Predecessors(Mutex<HashMap<String, Arc<Predecessor>>>);
 
 impl Predecessors {
-    /// Records that the primary at `endpoint`, whose marker `key` has this `text`, was not replaced
-    /// before `seen`.
+    /// Records that the server at `endpoint` was still the primary at the instant `seen`. `key` is
+    /// the key of its marker, and `text` is the marker's value, which identifies the primary.
     pub(crate) fn record_sight(
         &self,
         key: &str,
@@ -69,11 +69,13 @@ pub(crate) struct Predecessor {
     /// The text of its marker.
     pub(crate) marker: Vec<u8>,
     pub(crate) endpoint: Endpoint,
-    /// How long it may go on granting when it is cut off.
+    /// How long this primary may keep granting leases after a network partition cuts it off.
     pub(crate) cut_off: Duration,
-    /// How long it may be silent before the sentinels replace it, once they have said so.
+    /// How long this primary may be unresponsive before the sentinels replace it. It is unset until
+    /// the sentinels have reported that value.
     pub(crate) silence: OnceLock<Duration>,
-    /// The observations, and the instant at which they had these ages.
+    /// What the client has observed about this primary, and when that record was last updated. The
+    /// record stores how long ago each observation was made, measured from that instant.
     observed: Mutex<(FormerPrimary, Instant)>,
 }
 

@@ -1,6 +1,6 @@
-//! What a node remembers while a new primary takes over: the connection to the former primary, and
-//! whether each lease has reached the new one. The record is dropped once the cut-off time has
-//! passed and its leases have expired.
+//! Holds what a node remembers while a new primary takes over: the connection to the former
+//! primary, and whether each lease has reached the new one. The record is dropped once the cut-off
+//! time has passed and its leases have expired.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The Lua scripts that run on the server. Each `.lua` file has a header with its keys, arguments
-//! and reply.
+//! Contains the Lua scripts that run on the server. Each `.lua` file has a header with its keys,
+//! arguments and reply.
 //!
 //! Redis has no `require`, so shared code is in `lib/`, and a script names it in a line such as
 //! `--#include lib/fence.lua: counter_at, is_fence`. The client replaces that line with the file,

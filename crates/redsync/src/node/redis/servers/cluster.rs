@@ -1,4 +1,4 @@
-//! A Redis Cluster: each lock is on the primary that keeps its slot.
+//! Supports Redis Cluster, where each lock is on the primary that keeps its slot.
 //!
 //! The client gets the slot map from any member, by `CLUSTER SLOTS`. A member that no longer has a
 //! slot replies `MOVED` or `ASK` without applying the request, so the client follows the

@@ -1,4 +1,4 @@
-//! Discovery: sends one command to several sentinels or members of a cluster in parallel, to find a
+//! Sends one command to several sentinels or members of a cluster in parallel, to find a
 //! primary or the slot map. Each server gets a connection of its own, apart from those that carry
 //! locks.
 

@@ -1,4 +1,4 @@
-//! Which server is behind a node, and whether it may have lost leases.
+//! Determines which server is behind a node, and whether it may have lost leases.
 //!
 //! `info` detects restarts. `sentinel` and `cluster` find the primary through `discovery`, and
 //! `slots` maps keys to cluster members. `replicas` waits for replication. `shards` detects a proxy

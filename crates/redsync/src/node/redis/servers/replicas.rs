@@ -1,4 +1,4 @@
-//! Leases that count only once replicas have them: `?replicas=N`.
+//! Implements leases that count only once replicas have them: `?replicas=N`.
 //!
 //! `WAIT` reports how many replicas have received the last write of its own connection, and blocks
 //! that connection. So it has a connection of its own, which first writes a small key. Replication

@@ -1,4 +1,4 @@
-//! A server that Sentinel watches: the sentinels know which one is the primary.
+//! Supports a server that Sentinel watches. The sentinels know which one is the primary.
 //!
 //! Before each connection, the client queries all sentinels in parallel, and connects to the
 //! address that most of them name. A sentinel may be out of date, so the server itself has to say

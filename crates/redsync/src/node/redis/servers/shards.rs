@@ -25,8 +25,9 @@ pub(crate) enum Shards {
 
 /// Returns the scripts to send, in order. The first and the last use the marker as their key.
 ///
-/// A named user gets only keys that match the manual's ACL pattern, because each refusal fills the
-/// ACL log. Otherwise every other key has no such prefix, which a proxy might take for a hash tag.
+/// For a named ACL user, all keys have the prefix that the manual's ACL pattern allows, because
+/// each refused key adds an entry to the ACL log. For the `default` user, half of the random keys
+/// omit the prefix, because a proxy might treat it as a hash tag and send them all to one shard.
 pub(crate) fn probe_commands(account: &Account) -> impl Iterator<Item = Command> {
     let is_named = account.acl_user() != "default";
     let random = (0..KEYS).map(move |number| {

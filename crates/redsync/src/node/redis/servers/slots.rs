@@ -1,5 +1,6 @@
-//! The slots of a cluster, and which server keeps them. A key's slot is the CRC16 of its hash tag,
-//! or of the whole key, modulo 16,384. [`SlotMap`] is the parsed reply to `CLUSTER SLOTS`.
+//! Defines the slots of a cluster, and which server keeps them. A key's slot is the CRC16 of its
+//! hash tag, or of the whole key, modulo 16,384. [`SlotMap`] is the parsed reply to
+//! `CLUSTER SLOTS`.
 //!
 //! Source: Redis Cluster specification, "Key distribution model" and "Hash tags".
 

@@ -1,4 +1,4 @@
-//! The RESP2 and RESP3 decoder. It limits the memory that one message may take.
+//! Implements the RESP2 and RESP3 decoder. It limits the memory that one message may take.
 //!
 //! The decoder keeps the elements that are complete, so it never reads a byte twice, however the
 //! bytes arrive. An announced length or count is charged against the limit before any memory is

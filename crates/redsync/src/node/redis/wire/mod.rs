@@ -1,4 +1,4 @@
-//! One connection to a server: requests in, replies and messages out.
+//! Implements one connection to a server: requests in, replies and messages out.
 //!
 //! All callers share it. A caller appends its request to one buffer. If few requests are in flight,
 //! the caller writes the buffer at once. Otherwise the connection's driver writes for all callers

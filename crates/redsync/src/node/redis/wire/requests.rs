@@ -1,4 +1,4 @@
-//! The requests of one connection, from the first byte to the reply.
+//! Tracks the requests of one connection, from the first byte to the reply.
 //!
 //! Requests are written in the order in which callers make them, and the server replies in that
 //! order. So a queue identifies the recipient of the next reply. A batch is one call of a script

@@ -1,4 +1,4 @@
-//! The connection over a pipe in memory, with the test as the server.
+//! Tests the connection over a pipe in memory, with the test as the server.
 
 use std::sync::mpsc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The outcome of a request. A [`Value`] is a decoded reply, which may be an error reply. A
+//! Defines the outcome of a request. A [`Value`] is a decoded reply, which may be an error reply. A
 //! [`RequestError`] says why there is no reply, and whether the server may have received the
 //! request.
 

@@ -1,4 +1,4 @@
-//! What each form of a URL means, and why the others are refused. No test connects.
+//! Tests what each form of a URL means, and why the others are refused. No test connects.
 
 use super::*;
 use crate::node::url;
