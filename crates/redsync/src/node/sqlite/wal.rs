@@ -1,4 +1,4 @@
-//! SQLite's write-ahead log: the file `-wal`.
+//! Manages SQLite's write-ahead log: the file `-wal`.
 //!
 //! Before 3.51.3, SQLite can lose a committed change if one connection copies the log while another
 //! one writes: the "WAL-reset bug". A lost lease means two holders. A program's other dependencies
