@@ -11,9 +11,7 @@ use crate::support::scripted::{Kind, Scripted};
 use crate::support::timing::{RENEWED, await_renewals};
 use redsync::Redsync;
 use redsync::clock::DrivenClock;
-use redsync::node::MemoryNode;
 use redsync_testkit::{RedisServer, servers};
-use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
 
 const MILLIS: Duration = Duration::from_millis(1);

@@ -15,7 +15,7 @@ use redsync::clock::{Clock, SystemClock};
 use redsync::node::{MemoryNode, Node, Succession};
 use redsync::{Error, Guard, Redsync};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
 const MILLIS: Duration = Duration::from_millis(1);
