@@ -45,7 +45,7 @@ fn a_lock_makes_no_more_allocations_than_before() {
             .timeout_factor(0.5)
     });
     let pair = allocations(&runtime, async || {
-        mutex.lock().await.unwrap().unlock().await.unwrap()
+        mutex.lock().await.unwrap().unlock().await.unwrap();
     });
     let hand_over = allocations(&runtime, async || {
         let held = first.lock().await.unwrap();

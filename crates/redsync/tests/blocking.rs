@@ -348,7 +348,7 @@ fn lock_within_on_lost(redsync: &Redsync) -> Error {
     let mutex = mutex.on_lost(move |_| {
         sender
             .send(ours.mutex("within").lock().unwrap_err())
-            .unwrap()
+            .unwrap();
     });
     let _guard = mutex.lock().unwrap();
     error.recv_timeout(DEADLINE).expect("the call returns")

@@ -234,7 +234,7 @@ async fn a_request_outlasts_each_order_of_redirections() {
     let guard = patient(&redsync, "a").lock().await.unwrap();
     let moving = begin_move("a");
     through_move(&cluster, async move { guard.unlock().await }, || {
-        moving.finish()
+        moving.finish();
     })
     .await
     .unwrap();
@@ -244,7 +244,7 @@ async fn a_request_outlasts_each_order_of_redirections() {
     let moving = begin_move("b");
     moving.move_key("b");
     through_move(&cluster, async move { guard.unlock().await }, || {
-        moving.finish()
+        moving.finish();
     })
     .await
     .unwrap();
@@ -257,11 +257,11 @@ async fn a_request_outlasts_each_order_of_redirections() {
             cluster
                 .server(member)
                 .command(&["CLUSTER", "SETSLOT", &slot.to_string(), "STABLE"]),
-        )
+        );
     };
     cancel(another(owner));
     let tried = through_move(&cluster, async move { mutex.try_lock().await }, || {
-        cancel(owner)
+        cancel(owner);
     })
     .await;
     assert!(tried.unwrap().is_some());
@@ -338,7 +338,7 @@ async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
                         // Requests wait until the slot has moved, and a busy machine may take long
                         // for that.
                         Err(error) if matches!(error.nodes(), [NodeError::Timeout { .. }]) => {
-                            slow += 1
+                            slow += 1;
                         }
                         Err(error) => panic!("the lease did not move with the slot: {error}"),
                     }

@@ -183,7 +183,7 @@ fn check_row(
             // The exit waits for the release.
             Stage::Exit => assert!(is_free(), "{what}: the lock outlives the process"),
             _ if stage >= free_from => {
-                wait_until(&format!("{what}: free at {stage:?}"), DEADLINE, is_free)
+                wait_until(&format!("{what}: free at {stage:?}"), DEADLINE, is_free);
             }
             _ => {
                 // Time for a release that must not come.

@@ -940,7 +940,7 @@ fn a_recorder_installed_after_redsync_gets_all_metrics_at_the_first_use() {
                 .unwrap()
                 .unlock()
                 .await
-                .unwrap()
+                .unwrap();
         });
     });
 

@@ -43,7 +43,7 @@ async fn every_first_call_waits_for_its_connection() {
                     .await
                     .unwrap()
                     .is_some()
-            )
+            );
         },
         async {
             drop(
@@ -54,7 +54,7 @@ async fn every_first_call_waits_for_its_connection() {
                     .lock()
                     .await
                     .unwrap(),
-            )
+            );
         },
         async {
             drop(
@@ -74,7 +74,7 @@ async fn every_first_call_waits_for_its_connection() {
                     .lock()
                     .await
                     .unwrap(),
-            )
+            );
         },
         async {
             drop(
@@ -84,7 +84,7 @@ async fn every_first_call_waits_for_its_connection() {
                     .acquire()
                     .await
                     .unwrap(),
-            )
+            );
         },
         async {
             assert!(
@@ -93,14 +93,14 @@ async fn every_first_call_waits_for_its_connection() {
                     .is_done()
                     .await
                     .unwrap()
-            )
+            );
         },
         async {
             assert!(
                 client().inspect("free").await.unwrap().nodes()[0]
                     .answer
                     .is_ok()
-            )
+            );
         },
         async { drop(client().adopt(&lease).await.unwrap()) },
         async { client().check_nodes().await.unwrap() },
@@ -254,7 +254,7 @@ async fn a_wait_with_a_limit_outlasts_an_outage_that_is_longer_than_the_expiry()
                     .lock()
                     .await
                     .unwrap(),
-            )
+            );
         },
         async {
             drop(
@@ -265,7 +265,7 @@ async fn a_wait_with_a_limit_outlasts_an_outage_that_is_longer_than_the_expiry()
                     .acquire()
                     .await
                     .unwrap(),
-            )
+            );
         },
         async {
             let once = redsync

@@ -63,7 +63,7 @@ fn the_end_of_main_waits_no_longer_than_its_releases_take() {
                     .lock()
                     .await
                     .unwrap(),
-            )
+            );
         });
         let began = Stopwatch::start();
         drop(runtime);

@@ -173,7 +173,7 @@ async fn a_lock_is_handed_over_to_another_process_within_milliseconds() {
                     .unwrap()
                     .unlock()
                     .await
-                    .unwrap()
+                    .unwrap();
             })
             .await
             .0,

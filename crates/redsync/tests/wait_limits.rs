@@ -170,7 +170,7 @@ async fn each_kind_of_wait_ends_at_its_limit_on_silent_servers() {
     for servers in [servers(1), servers(3)] {
         let urls: Vec<_> = servers.iter().map(RedisServer::url).collect();
         assert_deadline_holds(&urls, || {
-            servers.iter().take(2).for_each(RedisServer::pause)
+            servers.iter().take(2).for_each(RedisServer::pause);
         })
         .await;
     }
@@ -180,7 +180,7 @@ async fn each_kind_of_wait_ends_at_its_limit_on_silent_servers() {
 async fn each_kind_of_wait_ends_at_its_limit_on_a_silent_cluster() {
     let server = cluster();
     assert_deadline_holds(&[format!("redis+cluster://{}", server.address())], || {
-        server.pause()
+        server.pause();
     })
     .await;
 }

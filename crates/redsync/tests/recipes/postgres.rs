@@ -62,7 +62,7 @@ impl Session for PsqlSession {
         for line in printed.lines() {
             match line.split(' ').collect::<Vec<_>>()[..] {
                 ["UPDATE", count] | ["INSERT", "0", count] => {
-                    outcome.changed = count.parse().unwrap()
+                    outcome.changed = count.parse().unwrap();
                 }
                 [number] => outcome.returned.extend(number.parse::<u64>()),
                 _ => {}
