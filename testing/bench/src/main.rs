@@ -59,7 +59,7 @@ enum Measurement {
     /// Instructions and allocations of a pair, counted by valgrind.
     Cost(cost::Options),
     #[command(hide = true)]
-    CountedRun(cost::CountedRun),
+    Counted(cost::CountedRun),
     #[command(hide = true)]
     Relay(relay::Options),
     /// Pairs with fences, beside pairs without.
@@ -171,7 +171,7 @@ async fn measure(measurement: &Measurement, report: &mut Report) -> Result<(), B
             pairs::measure(&pairs::Options::fenced(*rounds), report).await
         }
         Measurement::Cost(options) => cost::measure(options, report).await,
-        Measurement::CountedRun(counted) => counted.run().await,
+        Measurement::Counted(counted) => counted.run().await,
         Measurement::Relay(options) => relay::serve(options),
         Measurement::Faulty(options) => faulty::measure(options, report).await,
         Measurement::Scale(options) => scale::measure(options, report).await,
