@@ -111,7 +111,7 @@ async fn finish_record_removal(client: &Client, name: &str, holder: &Holder) -> 
     );
 
     let runs = ScheduledRun::all(client, job).await;
-    if let Some(later) = runs.last().filter(|last| last.time.time > time) {
+    if let Some(later) = runs.last().filter(|last| last.scheduled.time > time) {
         return Some(format!(
             "{removed}; the job is not due, because {:?} records a later run",
             later.name
@@ -119,7 +119,7 @@ async fn finish_record_removal(client: &Client, name: &str, holder: &Holder) -> 
     }
 
     // A node that has missed a run has this one under the other name.
-    for run in runs.iter().filter(|run| run.time.time == time) {
+    for run in runs.iter().filter(|run| run.scheduled.time == time) {
         let _ = client
             .mutex(run.name.as_str(), redsync::LockOptions::DEFAULT_EXPIRY)
             .force_unlock(&run.holder)

@@ -100,19 +100,19 @@ async fn job_history(
             let next = if is_healthy {
                 job.next.as_secs()
             } else {
-                run.time.until
+                run.scheduled.until
             };
             run.to_text(next) + &jobs::status_lines(&job)
         }
         (None, Some(Some(job))) => jobs::status_lines(&job),
-        (Some(run), None) => run.to_text(run.time.until),
+        (Some(run), None) => run.to_text(run.scheduled.until),
         (None, _) if is_for_script => String::new(),
         (None, _) => run_records::last_runs(client, &args.name).await,
         // The job was taken off the list, perhaps because it has moved to --every.
         (Some(run), Some(None)) => {
             let runs = run_records::last_runs(client, &args.name).await;
             if runs.is_empty() {
-                run.to_text(run.time.until)
+                run.to_text(run.scheduled.until)
             } else {
                 runs
             }

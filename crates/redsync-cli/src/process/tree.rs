@@ -262,10 +262,11 @@ impl Tree {
         children
     }
 
-    /// Returns `pids`. If there are none, but the group `is_match` and the system may hide its
-    /// members, returns its leader instead.
-    fn or_leader(&self, pids: Vec<Pid>, is_match: bool) -> Vec<Pid> {
-        if pids.is_empty() && is_match && !sys::shows_all_processes() {
+    /// Returns `pids`, the processes that a scan has found. Some systems hide processes from a
+    /// scan. If the scan found none although the kernel says that the group has some, this returns
+    /// the group's leader in their place.
+    fn or_leader(&self, pids: Vec<Pid>, group_has_some: bool) -> Vec<Pid> {
+        if pids.is_empty() && group_has_some && !sys::shows_all_processes() {
             vec![self.group.leader]
         } else {
             pids

@@ -21,7 +21,7 @@ use crate::text::names;
 pub(crate) struct ScheduledRun {
     pub(crate) name: LockName,
     pub(crate) holder: Holder,
-    pub(crate) time: ScheduledTime,
+    pub(crate) scheduled: ScheduledTime,
 }
 
 impl ScheduledRun {
@@ -39,23 +39,23 @@ impl ScheduledRun {
         for (inspection, name) in inspections.await {
             let nodes = inspection.iter().flat_map(Inspection::nodes);
             for holder in nodes.filter_map(|node| node.answer.as_ref().ok()?.as_ref()) {
-                if let Some(time) = holder.payload().and_then(ScheduledTime::in_payload) {
+                if let Some(scheduled) = holder.payload().and_then(ScheduledTime::in_payload) {
                     runs.push(Self {
                         name: name.clone(),
                         holder: holder.clone(),
-                        time,
+                        scheduled,
                     });
                 }
             }
         }
 
-        runs.sort_by_key(|run| run.time.time);
+        runs.sort_by_key(|run| run.scheduled.time);
         runs
     }
 
     /// Returns a line for `status`, which begins with a line break. `next` is the job's next time.
     pub(crate) fn to_text(&self, next: u64) -> String {
-        let [time, next] = [self.time.time, next].map(|time| time.saturating_mul(1_000));
+        let [time, next] = [self.scheduled.time, next].map(|time| time.saturating_mul(1_000));
         let when = match next.checked_sub(now_in_millis()) {
             Some(left) => format!(
                 "is {}, in {}",
@@ -73,7 +73,7 @@ impl ScheduledRun {
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        json!({ "scheduled": self.time.time, "next": self.time.until, "owner": self.holder.owner() })
+        json!({ "scheduled": self.scheduled.time, "next": self.scheduled.until, "owner": self.holder.owner() })
     }
 }
 

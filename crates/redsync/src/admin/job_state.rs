@@ -128,20 +128,21 @@ impl JobNotes {
         let open_failure = failure.filter(|failure| !self.has_succeeded_after(failure));
 
         let mut with_schedule = [&self.planned, &self.started].into_iter().flatten();
-        let with_schedule = with_schedule
-            .find(|note| note.time.schedule == plan.time.schedule && note.text().is_some());
+        let with_schedule = with_schedule.find(|note| {
+            note.scheduled.schedule == plan.scheduled.schedule && note.text().is_some()
+        });
 
         let mut job = Job {
             name: self.name.clone(),
             schedule: with_schedule.and_then(Note::text).map(str::to_owned),
-            next: Duration::from_secs(plan.time.until),
+            next: Duration::from_secs(plan.scheduled.until),
             due: Duration::from_secs(self.due(plan, open_failure)),
             running: self.holder.clone(),
             running_for: self.running_for(),
             last_success: success.map(|(note, outcome)| attempt(note, outcome)),
             last_failure: failure.map(|note| attempt(note, JobOutcome::Failed)),
             is_failing: open_failure.is_some(),
-            late_by: self.late_by(plan.time),
+            late_by: self.late_by(plan.scheduled),
         };
 
         if let Some(start) = self.crashed_start() {
@@ -184,7 +185,7 @@ impl JobNotes {
     /// Returns the time and the words for a `Planned` note that takes the job off the list until it
     /// next starts.
     pub(super) fn tombstone(&self) -> Option<(ScheduledTime, String)> {
-        let mut time = self.last_attempt().or(self.planned.as_ref())?.time;
+        let mut time = self.last_attempt().or(self.planned.as_ref())?.scheduled;
 
         // The note must outlast all others.
         let all = [
@@ -198,7 +199,7 @@ impl JobNotes {
         time.until = all
             .into_iter()
             .flatten()
-            .map(|note| note.time.until)
+            .map(|note| note.scheduled.until)
             .max()?;
 
         Some((time, format!("forgotten={}", self.last_attempt_id())))
@@ -212,7 +213,7 @@ impl JobNotes {
 
         if let Some(attempt_id) = planned.value::<u32>("forgotten") {
             let is_new = |last: &&Note| {
-                last.time.time > planned.time.time || self.last_attempt_id() != attempt_id
+                last.scheduled.time > planned.scheduled.time || self.last_attempt_id() != attempt_id
             };
             return self.last_attempt().filter(is_new);
         }
@@ -221,8 +222,8 @@ impl JobNotes {
             return Some(planned);
         };
 
-        let is_plan_newer = if planned.time.schedule == last.time.schedule {
-            planned.time.until > last.time.until
+        let is_plan_newer = if planned.scheduled.schedule == last.scheduled.schedule {
+            planned.scheduled.until > last.scheduled.until
         } else {
             planned.holder.since() > last.holder.since()
         };
@@ -236,7 +237,7 @@ impl JobNotes {
         notes
             .into_iter()
             .flatten()
-            .max_by_key(|note| note.time.time)
+            .max_by_key(|note| note.scheduled.time)
     }
 
     fn last_attempt_id(&self) -> u32 {
@@ -249,7 +250,7 @@ impl JobNotes {
     fn last_success(&self) -> Option<(&Note, JobOutcome)> {
         let noted = self.succeeded.as_ref();
         let is_later =
-            |record: &&Note| noted.is_none_or(|noted| record.time.time > noted.time.time);
+            |record: &&Note| noted.is_none_or(|noted| record.scheduled.time > noted.scheduled.time);
         let Some(record) = self.success_record().filter(is_later) else {
             return Some((noted?, JobOutcome::Succeeded));
         };
@@ -258,7 +259,7 @@ impl JobNotes {
         let has_start = self
             .started
             .as_ref()
-            .is_some_and(|start| start.time.time == record.time.time);
+            .is_some_and(|start| start.scheduled.time == record.scheduled.time);
         let outcome = if has_start {
             JobOutcome::Succeeded
         } else {
@@ -277,7 +278,7 @@ impl JobNotes {
 
         let mut notes = self.started.iter().chain(&self.failed);
         let is_early = notes.any(|note| {
-            note.time.time >= record.time.time && note.value("at_most_once") == Some(true)
+            note.scheduled.time >= record.scheduled.time && note.value("at_most_once") == Some(true)
         });
         (!is_early).then_some(record)
     }
@@ -287,15 +288,15 @@ impl JobNotes {
             return false;
         };
 
-        if success.time.time != failure.time.time {
-            return success.time.time > failure.time.time;
+        if success.scheduled.time != failure.scheduled.time {
+            return success.scheduled.time > failure.scheduled.time;
         }
 
         // Both were for the same time, so the later one decides. No attempt begins while a record
         // exists.
         if self
             .success_record()
-            .is_some_and(|record| record.time.time == success.time.time)
+            .is_some_and(|record| record.scheduled.time == success.scheduled.time)
         {
             return true;
         }
@@ -311,57 +312,61 @@ impl JobNotes {
     fn unfinished_start(&self) -> Option<&Note> {
         let start = self.started.as_ref()?;
         let mut outcomes = self.succeeded.iter().chain(&self.failed);
-        let has_outcome = outcomes
-            .any(|outcome| outcome.time.time > start.time.time || is_same_attempt(outcome, start));
+        let has_outcome = outcomes.any(|outcome| {
+            outcome.scheduled.time > start.scheduled.time || is_same_attempt(outcome, start)
+        });
         let is_recorded = self
             .success_record()
-            .is_some_and(|record| record.time.time >= start.time.time);
+            .is_some_and(|record| record.scheduled.time >= start.scheduled.time);
 
         (!has_outcome && !is_recorded).then_some(start)
     }
 
     /// Returns the first scheduled time since the last success.
     fn due(&self, plan: &Note, open_failure: Option<&Note>) -> u64 {
-        let success = self.last_success().map(|(note, _)| note.time);
+        let success = self.last_success().map(|(note, _)| note.scheduled);
 
         if let Some(failure) = open_failure {
             // This must not move while the job keeps failing, or an alert would never fire.
             return match success {
-                Some(success) if success.time == failure.time.time => success.time,
-                Some(success) if success.schedule == failure.time.schedule => success.until,
+                Some(success) if success.time == failure.scheduled.time => success.time,
+                Some(success) if success.schedule == failure.scheduled.schedule => success.until,
                 Some(success) => success.time,
                 None => 0,
             };
         }
 
         let Some(start) = self.unfinished_start() else {
-            return plan.time.until;
+            return plan.scheduled.until;
         };
 
         match success {
-            Some(success) if success.schedule == start.time.schedule => {
-                success.until.min(start.time.time)
+            Some(success) if success.schedule == start.scheduled.schedule => {
+                success.until.min(start.scheduled.time)
             }
-            _ => start.time.time,
+            _ => start.scheduled.time,
         }
     }
 
+    /// Returns how long ago the run that follows `plan` should have started, or zero if it is not
+    /// due yet.
     fn late_by(&self, plan: ScheduledTime) -> Duration {
         let late_by = self.now.saturating_sub(Duration::from_secs(plan.until));
 
-        // An older version does not note its start. If it has asked for the lock at the next time,
-        // that time has started, and the one after it is about a gap later.
+        // Older versions of redsync write no start note. If such a client holds the lock, and
+        // requested it when the next run was due, then that run has started. The job is only late
+        // for the run after it, which we assume follows after the same interval.
         let asked_at = self
             .holder
             .as_ref()
             .and_then(Holder::since)
             .map(Duration::from_millis);
-        if asked_at.is_some_and(|at| plan.is_early_for_next(at))
-            && self.unfinished_start().is_none()
-        {
-            let gap = Duration::from_secs(plan.until.saturating_sub(plan.time));
-            return late_by.saturating_sub(gap);
+        let is_held_for_next_run = asked_at.is_some_and(|at| plan.is_early_for_next(at));
+        if is_held_for_next_run && self.unfinished_start().is_none() {
+            let interval = Duration::from_secs(plan.until.saturating_sub(plan.time));
+            return late_by.saturating_sub(interval);
         }
+
         late_by
     }
 
@@ -380,16 +385,16 @@ impl JobNotes {
 
 /// Returns true if the note was written under a clock that was far ahead of `now`.
 pub(super) fn is_in_future(note: &Note, now: Duration) -> bool {
-    Duration::from_secs(note.time.time) > now + ScheduledTime::TOLERANCE
+    Duration::from_secs(note.scheduled.time) > now + ScheduledTime::TOLERANCE
 }
 
 fn is_same_attempt(one: &Note, other: &Note) -> bool {
-    one.time.time == other.time.time && one.attempt() == other.attempt()
+    one.scheduled.time == other.scheduled.time && one.attempt() == other.attempt()
 }
 
 fn attempt(note: &Note, outcome: JobOutcome) -> JobAttempt {
     JobAttempt {
-        scheduled: Duration::from_secs(note.time.time),
+        scheduled: Duration::from_secs(note.scheduled.time),
         holder: note.holder.clone(),
         outcome,
         took: note.value("took").map(Duration::from_millis),

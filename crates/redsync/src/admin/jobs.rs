@@ -209,7 +209,7 @@ impl Redsync {
         let record = first_record
             .into_iter()
             .chain(second_record)
-            .max_by_key(|record| record.time.time);
+            .max_by_key(|record| record.scheduled.time);
 
         Ok(JobNotes {
             name: job.clone(),
@@ -239,7 +239,7 @@ impl Redsync {
 
         let holders = self.read_holders(job, &name).await?;
         let notes = holders.into_iter().flatten().filter_map(Note::parse);
-        Ok(notes.max_by_key(|note| (note.time.time, note.holder.since())))
+        Ok(notes.max_by_key(|note| (note.scheduled.time, note.holder.since())))
     }
 
     /// Returns what the first majority of nodes to reply stores under `name`. A slow minority

@@ -205,15 +205,15 @@ async fn replace_note(node: &dyn Node, claim: &Claim) -> Result<(), NodeFault> {
 /// has only the first three words. Readers skip the keys that they do not know.
 #[derive(Clone, Debug)]
 pub(crate) struct Note {
-    pub(crate) time: ScheduledTime,
+    pub(crate) scheduled: ScheduledTime,
     /// Who wrote it, and when the attempt began.
     pub(crate) holder: Holder,
 }
 
 impl Note {
     pub(crate) fn parse(holder: Holder) -> Option<Self> {
-        let time = ScheduledTime::in_payload(holder.payload()?)?;
-        Some(Self { time, holder })
+        let scheduled = ScheduledTime::in_payload(holder.payload()?)?;
+        Some(Self { scheduled, holder })
     }
 
     pub(crate) fn value<T: FromStr>(&self, key: &str) -> Option<T> {

@@ -325,7 +325,7 @@ impl Dialler {
     /// connection.
     fn on_push(&self, capabilities: &Capabilities, gone: watch::Sender<bool>) -> OnPush {
         let counts_receivers = Arc::clone(&capabilities.counts_receivers);
-        let is_lax = capabilities.checks_each_grant;
+        let checks_each_grant = capabilities.checks_each_grant;
         let pushes = Arc::clone(&self.pushes);
 
         Box::new(move |push| match push {
@@ -334,7 +334,7 @@ impl Dialler {
                 Value::Text(channel),
                 Value::Text(payload),
             ] if matches!(&**kind, b"message" | b"smessage") => {
-                let is_trusted = counts_receivers.get() == Proof::Holds && !is_lax;
+                let is_trusted = counts_receivers.get() == Proof::Holds && !checks_each_grant;
                 pushes.message(&String::from_utf8_lossy(channel), payload, is_trusted);
             }
             // The client never unsubscribes. If the server does, the channel's slot has moved.
