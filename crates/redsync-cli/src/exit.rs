@@ -1,4 +1,4 @@
-//! Defines exit codes. [`CODES`] explains them to users.
+//! Defines exit codes. [`codes`] explains them to users.
 //!
 //! The numbers from 64 to 78 follow `sysexits.h`; 126 and 127 follow the shell. redsync exits with
 //! 73, 77 or 78 at once, because waiting does not help. It exits with 69 only at the end of the
@@ -11,62 +11,74 @@ use std::process::{ExitCode, ExitStatus};
 use redsync::{Error, ErrorKind, Operation, Remedy};
 use rustix::process::Signal;
 
-/// The table of exit codes in `--help` and the manual page.
-pub(crate) const CODES: &[(&str, &str)] = &[
-    (
-        "0",
-        "Success. For `run`: the command exited with 0. For `once`: it did, or it has already run and is not due again. For `status`: redsync printed an answer. For \
-         `doctor`: no errors or warnings.",
-    ),
-    (
+/// The exit codes as `--help` and the manual page explain them. Each must fit on one line.
+pub(crate) mod codes {
+    use crate::help::{Row, Table};
+
+    /// Every code, in numerical order. `help` lists the codes of each subcommand.
+    pub(crate) const ALL: Table = &[
+        SUCCESS,
+        (
+            "1",
+            "Another error occurred, or a check such as `jobs --check` failed.",
+        ),
+        USAGE,
+        NO_QUORUM,
+        ("71", "A check could not write its output or open files."),
+        NO_STORE,
+        LOST,
+        TAKEN,
+        NO_ACCESS,
+        WRONG_NODES,
+        NOT_EXECUTABLE,
+        NOT_FOUND,
+        SIGNAL,
+        COMMAND,
+    ];
+
+    pub(crate) const SUCCESS: Row = ("0", "Success.");
+    pub(crate) const FAILURE: Row = ("1", "An error occurred that has no code of its own.");
+    pub(crate) const USAGE: Row = (
         "64",
-        "Usage error: bad arguments, node URL, name or lease. Also a wait without limit that would deadlock, because an \
-         enclosing `run` holds the lock.",
-    ),
-    (
+        "An argument, a variable or the nodes file is invalid.",
+    );
+    pub(crate) const NO_QUORUM: Row = (
         "69",
-        "redsync could not reach a quorum of nodes, or too many nodes have restarted recently. For `once`: also if they may have forgotten a run.",
-    ),
-    (
-        "71",
-        "`status --exit-code` or `doctor` failed on this machine: it could not write its output or open files.",
-    ),
-    (
+        "Too few nodes responded, or too many recently restarted.",
+    );
+    pub(crate) const SYSTEM: Row = ("71", "redsync could not write its output or open files.");
+    pub(crate) const NO_STORE: Row = (
         "73",
-        "redsync cannot use the local store: no directory, no permission, a damaged file, or a full disk.",
-    ),
-    (
+        "The local lock file is inaccessible or damaged, or its disk is full.",
+    );
+    pub(crate) const LOST: Row = (
         "74",
-        "The lock was lost under `hold`, or while the command ran. redsync ended the command, unless --on-lost warn.",
-    ),
-    (
+        "The lock was lost during the work, or --max-hold ran out.",
+    );
+    pub(crate) const TAKEN: Row = (
         "75",
-        "The lock was still taken when the wait ended. -E sets another code.",
-    ),
-    (
+        "The lock was still held when the wait ended. -E changes this code.",
+    );
+    pub(crate) const NO_ACCESS: Row = (
         "77",
-        "Servers refuse this client: wrong password or user, or missing permissions.",
-    ),
-    (
+        "The user or password is wrong, or the user lacks permissions.",
+    );
+    pub(crate) const WRONG_NODES: Row = (
         "78",
-        "The nodes cannot hold locks: not Redis, a Sentinel, a cluster member, wrong TLS setting, no such database.",
-    ),
-    ("126", "redsync found the command but cannot execute it."),
-    ("127", "redsync did not find the command."),
-    (
+        "The nodes cannot store locks: wrong port, scheme, TLS or database.",
+    );
+    pub(crate) const NOT_EXECUTABLE: Row =
+        ("126", "The command was found, but could not be executed.");
+    pub(crate) const NOT_FOUND: Row = ("127", "The command was not found.");
+    pub(crate) const SIGNAL: Row = (
         "128+S",
-        "Signal S ended the command, or arrived while redsync waited. After Ctrl-C, redsync dies by SIGINT.",
-    ),
-    (
-        "1",
-        "Any other failure, such as `unlock` after the lease has expired. For `status --exit-code`: the lock is free. For \
-         `leader`: no candidate leads. For `doctor`: a majority of nodes can keep locks, but there are errors or warnings.",
-    ),
-    (
+        "Signal S ended the command, or the wait for the lock.",
+    );
+    pub(crate) const COMMAND: Row = (
         "other",
-        "For `run`: the command's own code. The command may also exit with a code of this table.",
-    ),
-];
+        "The command's own exit code, which can also be any of the above.",
+    );
+}
 
 /// How redsync ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

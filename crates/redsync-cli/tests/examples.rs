@@ -163,6 +163,17 @@ fn rustdoc_compiles_the_rust_examples_of_the_readme() {
     );
 }
 
+#[test]
+fn a_loopback_url_without_a_port_means_the_test_server() {
+    assert_eq!(
+        with_default_port(
+            "redis://127.0.0.1/2,redis://127.0.0.1:9 redis://127.0.0.1",
+            7
+        ),
+        "redis://127.0.0.1:7/2,redis://127.0.0.1:9 redis://127.0.0.1:7"
+    );
+}
+
 /// An example from the documentation.
 #[derive(Debug)]
 struct Example {
@@ -349,6 +360,22 @@ fn shortly(script: &str) -> String {
     words.join(" ")
 }
 
+/// Adds `port` to every `redis://127.0.0.1` that has none.
+fn with_default_port(script: &str, port: u16) -> String {
+    const URL: &str = "redis://127.0.0.1";
+
+    let mut parts = script.split(URL);
+    let mut result = parts.next().unwrap().to_owned();
+    for rest in parts {
+        if rest.starts_with(|c: char| c == ':' || c.is_ascii_digit()) {
+            write!(result, "{URL}{rest}").unwrap();
+        } else {
+            write!(result, "{URL}:{port}{rest}").unwrap();
+        }
+    }
+    result
+}
+
 /// The commands in the examples. A stub replaces each: it logs its name and exits with
 /// `$STUB_EXIT`.
 const STUBS: [&str; 5] = ["pg_dump", "make", "./deploy", "./smoke-test", "./backup.sh"];
@@ -415,7 +442,7 @@ impl Site {
     }
 
     fn shell(&self, script: &str) -> Command {
-        let mut script = script.to_owned();
+        let mut script = with_default_port(script, self.servers[0].port());
         for (number, server) in self.servers.iter().enumerate() {
             let port = server.port();
             script = script.replace(

@@ -52,6 +52,7 @@ fn the_manual_page_has_the_sections_that_operators_look_for() {
         "flock(1)",
         "locks.db",
         "1m30s",
+        "Attach a note of up to 256 bytes",
     ] {
         assert!(page.contains(part), "no {part:?} in {page}");
     }
@@ -128,7 +129,7 @@ fn the_help_fits_a_terminal_of_eighty_columns() {
 #[test]
 fn the_units_of_durations_are_in_the_help_of_each_command_that_takes_one() {
     let machine = Machine::new();
-    for command in ["", "run", "lock", "extend"] {
+    for command in ["run", "once", "lead", "hold", "lock", "extend", "jobs"] {
         for option in ["-h", "--help"] {
             let outcome = machine.redsync(
                 [command, option]
@@ -138,7 +139,7 @@ fn the_units_of_durations_are_in_the_help_of_each_command_that_takes_one() {
             assert!(
                 outcome
                     .stdout
-                    .contains("DUR is a number with its unit, ms, s, m or h"),
+                    .contains("DUR is a number with a unit (ms, s, m, h or d)"),
                 "{command}: {outcome}"
             );
         }
@@ -161,19 +162,14 @@ fn the_short_help_begins_with_once_and_leaves_out_what_few_need() {
 }
 
 #[test]
-fn the_help_of_run_has_the_usage_first_then_groups_and_both_traps() {
+fn the_help_of_run_warns_about_long_retries_and_cron() {
     let help = Machine::new().redsync(["run", "--help"]).stdout;
-    assert!(
-        help.starts_with("Usage: redsync run ") && help.lines().count() <= 65,
-        "{help}"
-    );
+    let text = help.split_whitespace().collect::<Vec<_>>().join(" ");
     for part in [
-        "\nWaiting:\n",
-        "\nHolding:\n",
-        "dead quorum for one expiry",
+        "keeps retrying for the length of --expiry",
         "cron does not pass",
     ] {
-        assert!(help.contains(part), "no {part:?} in {help}");
+        assert!(text.contains(part), "no {part:?} in {help}");
     }
 }
 

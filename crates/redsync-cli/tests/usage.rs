@@ -98,7 +98,7 @@ fn a_usage_error_exits_with_64_and_suggests_a_correction() {
         ("status --node 127.0.0.1:6379 backup", "it has no scheme"),
         (
             "status --node http://127.0.0.1 backup",
-            "http:// names no node; use redis://HOST, rediss://HOST, valkey://HOST, redis+unix:///PATH, \
+            "http:// is not a supported scheme; use redis://HOST, rediss://HOST, valkey://HOST, redis+unix:///PATH, \
              redis+sentinel://HOST,…/NAME, redis+cluster://HOST,… or sqlite:///PATH\n",
         ),
         (
@@ -145,7 +145,11 @@ fn redsync_prints_its_help_on_stdout_and_without_arguments_on_stderr() {
     let help = machine.redsync(["--help"]);
     assert_eq!((help.code, help.stderr.as_str()), (Some(0), ""), "{help}");
     assert_eq!(bare.stderr, machine.redsync(["-h"]).stdout);
-    for part in ["redsync run backup pg_dump", "Exit codes:", "Environment:"] {
+    for part in [
+        "redsync run backup -- pg_dump",
+        "Exit codes:",
+        "Environment:",
+    ] {
         assert!(help.stdout.contains(part), "no {part:?} in {help}");
     }
     let version = machine.redsync(["--version"]);

@@ -1,192 +1,222 @@
-//! The screens of `-h` and `--help`: the usage, a line for each option, and common pitfalls. `-h`
-//! leaves out the rare options.
+//! Builds the screens of `-h` and `--help`. clap lays out the description and the options, and this
+//! module appends the examples, variables and exit codes from `help`. It runs only when the user
+//! asks for help, so it adds nothing to a normal start.
 
 use std::ffi::OsString;
 use std::fmt::Write;
 
+use clap::builder::Styles;
 use clap::{Arg, Command, CommandFactory};
 
 use crate::cli::commands::Cli;
-use crate::exit;
-use crate::help::{DURATIONS, ENVIRONMENT, Example, LOCK, ONCE, RUN, Table};
+use crate::cli::options::CONNECTION;
+use crate::exit::codes;
+use crate::help::{
+    DURATIONS, Example, Group, MAIN_EXAMPLES, TOPICS, Table, Topic, VARIABLES_READ, VARIABLES_SET,
+};
 
 /// Returns a definition of the command line that prints the help that `words` ask for.
 pub(super) fn for_words(words: &[OsString]) -> Command {
-    let is_long = words.iter().any(|word| word == "--help" || word == "help");
-    let mut end = format!(
-        "Examples:\n{}{}\n{}",
-        example(&ONCE),
-        example(&RUN),
-        paragraph(NO_NODES, "")
-    );
-
-    if is_long {
-        let variables: Vec<&str> = ENVIRONMENT.iter().map(|(names, _)| *names).collect();
-        let codes = table(exit::CODES);
-        let variables = paragraph(&variables.join(", "), "  ");
-        let _ = write!(end, "\nExit codes:\n{codes}\nEnvironment:\n{variables}\n");
-    }
-
-    screen(Cli::command(), &end, is_long).mut_subcommands(|command| {
-        let pitfalls = paragraph(NO_NODES, "") + &paragraph(NO_QUORUM, "");
-        let end = match command.get_name() {
-            "run" | "once" => paragraph(UNDER_LOCK, "") + "\n" + &pitfalls,
-            "lead" => paragraph(NO_NODES, ""),
-            "hold" => paragraph(EVENTS, "") + "\n" + &pitfalls,
-            "lock" => format!("Examples:\n{}\n{pitfalls}", example(&LOCK)),
-            _ => String::new(),
-        };
-        let is_hidden = !is_long && command.get_name() == "ask";
-        screen(command, &end, is_long).hide(is_hidden)
-    })
-}
-
-/// Groups the options of `command`, shortens each to one line, and prints `end` below them.
-fn screen(mut command: Command, end: &str, is_long: bool) -> Command {
-    let grouped = GROUPS
-        .iter()
-        .flat_map(|(heading, ids)| ids.iter().map(move |id| (*heading, *id)));
-    for (order, (heading, id)) in grouped.enumerate() {
-        if command.get_arguments().any(|option| option.get_id() == id) {
-            command = command.mut_arg(id, |option| {
-                option.help_heading(heading).display_order(order)
-            });
-        }
-    }
-
-    let in_one_line = |option: Arg| {
-        let is_hidden =
-            option.is_hide_set() || !is_long && RARE.contains(&option.get_id().as_str());
-        // Values with a help of their own would make clap spread each option over several lines.
-        let has_long_values = option.get_id() == "on_lost";
-        let option = option.long_help(None).hide(is_hidden);
-        if has_long_values {
-            option.hide_possible_values(true)
-        } else {
-            option
-        }
+    let is_long = match words.iter().find(|word| *word == "-h" || *word == "--help") {
+        Some(flag) => flag == "--help",
+        None => words.iter().any(|word| word == "help"),
     };
 
-    let more = if is_long { "" } else { "More: --help. " };
-    command
-        .mut_args(in_one_line)
-        .long_about(None)
-        .help_template("{usage-heading} {usage}\n{about}\n\n{all-args}{after-help}")
-        .after_help(format!(
-            "{end}{DURATIONS}\n{more}Details: `man redsync`, or `redsync man | man -l -`."
-        ))
+    let mut cli = Cli::command();
+    let globals: Vec<Arg> = cli.get_arguments().cloned().collect();
+    for (position, topic) in TOPICS.iter().enumerate() {
+        cli = cli.mut_subcommand(topic.name, |command| {
+            let command = command
+                .display_order(position)
+                .args(globals.iter().map(|option| adapt_global(option, topic)));
+            if is_long {
+                long_help(command, topic)
+            } else {
+                short_help(command, topic)
+            }
+        });
+    }
+
+    if is_long {
+        main_long_help(cli)
+    } else {
+        main_short_help(cli)
+    }
 }
 
-fn example(example: &Example) -> String {
-    let lines = example.script.lines().map(|line| format!("  {line}\n"));
-    format!(
-        "{}{}",
-        paragraph(example.purpose, "  # "),
-        lines.collect::<String>()
-    )
+/// Returns a subcommand's own copy of a global option, which is shown only where it is useful.
+fn adapt_global(option: &Arg, topic: &Topic) -> Arg {
+    let option = option.clone();
+    let is_connection = option.get_help_heading() == Some(CONNECTION);
+
+    if topic.group == Group::Other || (is_connection && !topic.uses_nodes()) {
+        option.hide(true)
+    } else if topic.group == Group::Inspect && option.get_id() == "json" {
+        option.hide_short_help(false)
+    } else {
+        option
+    }
 }
 
-/// Puts the meanings into the second column. A long word gets a line of its own.
-fn table(rows: Table) -> String {
-    let mut text = String::new();
-    for (word, meaning) in rows {
-        let meaning = paragraph(meaning, MARGIN);
-        let meaning = match MARGIN.len().checked_sub(word.len() + 4) {
-            Some(gap) => format!("{:gap$}  {}", "", meaning.trim_start()),
-            None => format!("\n{meaning}"),
-        };
-        let _ = write!(text, "  {word}{meaning}");
+/// `redsync -h`
+fn main_short_help(cli: Command) -> Command {
+    let example = examples(&MAIN_EXAMPLES[..1], None);
+    without_headings(cli)
+        .disable_help_subcommand(true)
+        .after_help(format!("{example}\n{NO_NODES}\nSee `redsync --help` for all commands, or `redsync COMMAND -h` for one."))
+}
+
+/// `redsync --help`
+fn main_long_help(cli: Command) -> Command {
+    // clap cannot group subcommands, so the template contains the finished list.
+    let template = format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}\n{{all-args}}{{after-help}}",
+        grouped_subcommands(&cli)
+    );
+    let sections = [
+        format!("{DURATIONS}\n"),
+        examples(MAIN_EXAMPLES, None),
+        variables(READ_HEADING, VARIABLES_READ),
+        variables(SET_HEADING, VARIABLES_SET),
+        exit_codes(codes::ALL),
+        format!(
+            "See `redsync COMMAND --help` for a command's own options and exit codes.\n{MAN_PAGE}"
+        ),
+    ];
+
+    cli.mut_subcommands(|command| command.hide(true))
+        .override_usage("redsync [OPTIONS] <COMMAND>")
+        .help_template(template)
+        .after_long_help(sections.join("\n"))
+}
+
+/// `redsync COMMAND -h`
+fn short_help(command: Command, topic: &Topic) -> Command {
+    let mut parts = vec![examples(&topic.examples[..1], topic.situation)];
+    if topic.uses_nodes() {
+        parts.push(NO_NODES.to_owned());
+    }
+    if command
+        .get_arguments()
+        .any(|option| takes_duration(option) && !option.is_hide_short_help_set())
+    {
+        parts.push(DURATIONS.to_owned());
+    }
+    parts.push(format!(
+        "See `redsync {} --help` for all options and the exit codes.",
+        topic.name
+    ));
+
+    // `redsync -h` has no room for the subcommands that few people need.
+    let is_rare = topic.group == Group::Other || topic.name == "ask";
+    without_headings(command)
+        .hide(is_rare)
+        .after_help(parts.join("\n"))
+}
+
+/// `redsync COMMAND --help`
+fn long_help(command: Command, topic: &Topic) -> Command {
+    let mut sections = Vec::new();
+    if command.get_arguments().any(takes_duration) {
+        sections.push(format!("{DURATIONS}\n"));
+    }
+    sections.push(examples(topic.examples, topic.situation));
+    if !topic.reads.is_empty() {
+        sections.push(variables(READ_HEADING, topic.reads));
+    }
+    if !topic.sets.is_empty() {
+        sections.push(variables(SET_HEADING, topic.sets));
+    }
+    sections.push(exit_codes(topic.exit_codes));
+    sections.push(MAN_PAGE.to_owned());
+
+    command.after_long_help(sections.join("\n"))
+}
+
+/// Puts all options into one list, because headings would take up a third of a short screen.
+fn without_headings(command: Command) -> Command {
+    command.mut_args(|option| option.help_heading(None))
+}
+
+fn takes_duration(option: &Arg) -> bool {
+    !option.is_hide_set()
+        && option
+            .get_value_names()
+            .is_some_and(|names| names == ["DUR"])
+}
+
+fn grouped_subcommands(cli: &Command) -> String {
+    let bold = cli.get_styles().get_literal();
+
+    let mut text = heading("Commands");
+    for topics in TOPICS.chunk_by(|a, b| a.group == b.group) {
+        let _ = write!(text, " {}", heading(topics[0].group.title()));
+        for Topic { name, .. } in topics {
+            let about = cli
+                .find_subcommand(name)
+                .and_then(Command::get_about)
+                .unwrap_or_default();
+            let _ = writeln!(text, "  {bold}{name:<13}{bold:#}{about}");
+        }
+    }
+
+    // clap adds this subcommand only when it parses.
+    let _ = writeln!(
+        text,
+        "  {bold}{:<13}{bold:#}Print the help for a command",
+        "help"
+    );
+    text
+}
+
+fn examples(examples: &[Example], situation: Option<&str>) -> String {
+    let mut text = match situation {
+        Some(situation) => heading(&format!("Examples, {situation}")),
+        None => heading("Examples"),
+    };
+
+    for (index, example) in examples.iter().enumerate() {
+        if index > 0 {
+            text.push('\n');
+        }
+        for line in example.purpose.lines() {
+            let _ = writeln!(text, "  # {line}");
+        }
+        for line in example.script.lines() {
+            let _ = writeln!(text, "  {line}");
+        }
     }
     text
 }
 
-/// Wraps `text` for a terminal of 80 columns. Each line begins with `margin`.
-fn paragraph(text: &str, margin: &str) -> String {
-    let mut lines = String::new();
-
-    let mut line = margin.to_owned();
-    for word in text.split_whitespace() {
-        if line.len() > margin.len() && line.len() + 1 + word.len() > WIDTH {
-            let _ = writeln!(lines, "{line}");
-            margin.clone_into(&mut line);
-        }
-        if line.len() > margin.len() {
-            line.push(' ');
-        }
-        line.push_str(word);
+/// Indents the variables like options. clap keeps the indentation when it wraps a line.
+fn variables(title: &str, tables: &[Table]) -> String {
+    let mut text = heading(title);
+    for (names, meaning) in tables.concat() {
+        let _ = writeln!(text, "  {names}\n          {meaning}");
     }
-    lines + &line + "\n"
+    text
 }
 
-const WIDTH: usize = 79;
+fn exit_codes(codes: Table) -> String {
+    let mut text = heading("Exit codes");
+    for (code, meaning) in codes {
+        let _ = writeln!(text, "  {code:<7}{meaning}");
+    }
+    text
+}
 
-/// Where the second column of a table begins.
-const MARGIN: &str = "         ";
+/// Returns a line in the style of clap's headings. clap removes the style if there is no terminal.
+fn heading(title: &str) -> String {
+    let style = *Styles::default().get_header();
+    format!("{style}{title}:{style:#}\n")
+}
 
-/// Headings, and the options under them.
-const GROUPS: &[(&str, &[&str])] = &[
-    ("Waiting", &["no_wait", "wait", "conflict_exit_code"]),
-    (
-        "Kind of lock",
-        &["shared", "exclusive", "and", "slots", "permits"],
-    ),
-    (
-        "Holding",
-        &[
-            "expiry",
-            "max_hold",
-            "at_least",
-            "owner",
-            "payload",
-            "no_fence",
-            "barging",
-            "timeout_factor",
-        ],
-    ),
-    (
-        "Signals, and losing the lock",
-        &[
-            "signal_command_only",
-            "on_lost",
-            "warn_signal",
-            "ask_signal",
-            "lock_delay",
-        ],
-    ),
-    (
-        "Nodes and output",
-        &[
-            "nodes",
-            "machine",
-            "prefix",
-            "restart_guard",
-            "max_expiry",
-            "json",
-            "quiet",
-            "verbose",
-        ],
-    ),
-];
+const READ_HEADING: &str = "Environment";
 
-/// The options that `-h` leaves out.
-const RARE: &[&str] = &[
-    "exclusive",
-    "ask_signal",
-    "lock_delay",
-    "barging",
-    "timeout_factor",
-    "prefix",
-    "restart_guard",
-    "max_expiry",
-];
+const SET_HEADING: &str = "Variables set for the command";
 
-const NO_NODES: &str = "Without --node, REDSYNC_NODES or /etc/redsync/nodes, a lock covers this user on this machine only. cron \
-                        does not pass REDSYNC_NODES on: use the file.";
+const NO_NODES: &str = "Without --node, REDSYNC_NODES or /etc/redsync/nodes, locks apply only to \
+                        this user on this machine.";
 
-const NO_QUORUM: &str = "Without --wait or --try, redsync retries a dead quorum for one expiry: with --expiry 1h, for an hour.";
-
-const UNDER_LOCK: &str = "The command gets REDSYNC_FENCE. redsync renews the lock; if that fails, it ends the command and exits \
-                          with 74. A taken lock is 75, no quorum 69.";
-
-const EVENTS: &str = "Each line on stdout is JSON. Its `event` is held (with `fence` and `scope`), at_risk, renewed or lost. Work after held; \
-                      stop at lost, or when stdout ends.";
+const MAN_PAGE: &str = "For the full reference, run `man redsync` or `redsync man | man -l -`.";

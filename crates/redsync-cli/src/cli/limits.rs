@@ -29,7 +29,7 @@ pub(crate) fn check(command: &Command) -> Result<(), Failure> {
         }
         Command::Hold(hold) => check_max_hold(hold.max_hold, None, &hold.lock.acquire),
         Command::Ask(ask) if ask.reason.len() > Payload::MAX_BYTES => Err(Failure::usage(format!(
-            "invalid reason: it has {} bytes; the most is {}",
+            "invalid reason: it has {} bytes; shorten it to at most {}",
             ask.reason.len(),
             Payload::MAX_BYTES
         ))),
@@ -60,7 +60,8 @@ fn check_max_hold(
             "--max-hold {max_hold:?} is shorter than the expiry of {expiry:?}; set a shorter --expiry too"
         ))),
         (Some(max_hold), Some(at_least)) if max_hold < at_least => Err(Failure::usage(format!(
-            "--max-hold {max_hold:?} is shorter than --at-least {at_least:?}"
+            "--max-hold {max_hold:?} is shorter than --at-least {at_least:?}; raise --max-hold, \
+             or shorten --at-least"
         ))),
         _ => Ok(()),
     }

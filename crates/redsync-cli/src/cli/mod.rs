@@ -1,7 +1,7 @@
 //! Defines the command line: clap's definitions, the parser, and the checks that need no node.
 //!
-//! The first line of the doc comment on a subcommand or an option is its help. Only the manual page
-//! shows the rest.
+//! The doc comments on subcommands and options are their help. `-h` shows the first paragraph,
+//! which should fit on one line. `--help` and the manual page show all of it.
 
 mod commands;
 mod help_screens;

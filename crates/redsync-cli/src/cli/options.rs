@@ -17,41 +17,54 @@ use crate::text::{duration, messages};
 
 /// The options of all commands.
 #[derive(Debug, Args)]
+// The help lists them after a subcommand's own options.
+#[command(next_display_order = 100)]
 pub(crate) struct Global {
-    /// A node, such as redis://HOST; repeat it for each node
+    /// A server, such as redis://HOST; repeat for several
     ///
-    /// redis://HOST, rediss://HOST (TLS), valkey://HOST, redis+unix:///PATH,
-    /// redis+sentinel://HOST,HOST/NAME or sqlite:///PATH. Use the same nodes on all machines: 1, 3
-    /// or 5 as a rule, and 256 at most.
+    /// A node is a server or a file that stores locks. With several nodes, a majority must agree.
+    /// Use the same nodes on every machine: usually 1, 3 or 5, and at most 256.
     ///
-    /// A sqlite file belongs to its user. sqlite:///PATH?mode=0660 shares it with the file's group,
-    /// mode=0666 with all users. Its path stands as it is: write a blank, not %20.
+    /// URL is redis://HOST, rediss://HOST (TLS), valkey://HOST, redis+unix:///PATH,
+    /// redis+sentinel://HOST,HOST/NAME, redis+cluster://HOST,HOST or sqlite:///PATH.
     ///
-    /// Other users can see a password on the command line; /etc/redsync/nodes and REDSYNC_NODES
-    /// hide it. Percent-encode special characters in a password: a comma is %2C, an @ is %40.
+    /// Other users can see a password on the command line, so put such a URL in /etc/redsync/nodes
+    /// or REDSYNC_NODES. Percent-encode special characters in a password: a comma is %2C, and an @
+    /// is %40.
+    ///
+    /// An SQLite file is private to its owner. Add ?mode=0660 to share it with the file's group, or
+    /// ?mode=0666 to share it with all users. Do not percent-encode its path.
+    ///
+    /// [default: REDSYNC_NODES, then /etc/redsync/nodes, then a local file that only this user's
+    /// processes share]
     #[arg(long = "node", value_name = "URL", global = true)]
+    #[arg(help_heading = CONNECTION)]
     pub(crate) nodes: Vec<String>,
-    /// Lock for all users of this machine, without nodes
+    /// Share locks among all users of this machine, without a server
     ///
-    /// Without nodes and without --machine, a lock excludes only processes of the same user on this
-    /// machine. With --machine, the store is /run/lock/redsync (on macOS: /var/tmp/redsync), and
-    /// every user can take and release its locks. REDSYNC_MACHINE=1 does the same. --node and
-    /// --machine exclude each other. Both override the environment and /etc/redsync/nodes.
+    /// The locks are stored in /run/lock/redsync (on macOS, /var/tmp/redsync), where every user can
+    /// take and release them. You cannot combine --machine with --node. Either option overrides the
+    /// environment and /etc/redsync/nodes.
     #[arg(long, global = true)]
+    #[arg(help_heading = CONNECTION, hide_short_help = true)]
     pub(crate) machine: bool,
-    /// Begin the key of each lock with TEXT, such as lock:
+    /// Put TEXT in front of every key [default: no prefix]
     ///
-    /// The key is TEXT and then the name. Use it to keep locks apart from other data, or several
-    /// environments apart on one server. Names, patterns and leases are always without it, so pass
-    /// the same prefix to every command. `ls` shows only the locks within it.
+    /// With `--prefix lock:`, the lock "backup" has the key "lock:backup". Use a prefix to separate
+    /// locks from other data, or to share a server between environments. Names, patterns and leases
+    /// never include the prefix, so pass the same one to every subcommand. `ls` shows only the
+    /// locks that have it.
     #[arg(long, value_name = "TEXT", global = true)]
+    #[arg(help_heading = CONNECTION, hide_short_help = true)]
     pub(crate) prefix: Option<String>,
-    /// Ignore the votes of restarted nodes [default: on with several nodes]
+    /// Ignore the votes of nodes that recently restarted
     ///
-    /// A restarted node may have forgotten the holder. Its vote does not count until it has been up
-    /// for about a second longer than the lock's expiry, or than --at-least. After all nodes start
-    /// together, the first lock therefore takes as long. Use `off` only for servers that keep every
-    /// write through a restart (appendfsync always).
+    /// A restarted node may have forgotten who holds a lock. redsync therefore ignores it until it
+    /// has been up for about a second longer than --expiry (or --at-least, if that is longer). If
+    /// all nodes have just started, the first lock is delayed by that time. Turn this off only if
+    /// your servers keep every write across a restart (appendfsync always).
+    ///
+    /// [default: on with several nodes, or with one that can fail over]
     #[arg(
         long,
         value_name = "on|off",
@@ -59,25 +72,34 @@ pub(crate) struct Global {
         hide_possible_values = true,
         global = true
     )]
+    #[arg(help_heading = CONNECTION, hide_short_help = true)]
     pub(crate) restart_guard: Option<Switch>,
-    /// The longest expiry of any client [default: 10s with failovers]
+    /// The longest --expiry that any client may use
     ///
-    /// After a failover, the new server may have forgotten the holder. Its vote does not count for
-    /// this long. Set the same value on all machines. A longer --expiry is refused. Independent
-    /// servers have no such limit unless you set one.
+    /// After a failover, the new server may not know who holds a lock, so redsync ignores its vote
+    /// for this long. A longer --expiry is refused. Set the same value on every machine.
+    ///
+    /// [default: 10s if a node can fail over, otherwise no limit]
     #[arg(long, value_name = "DUR", value_parser = duration::parse, global = true)]
+    #[arg(help_heading = CONNECTION, hide_short_help = true)]
     pub(crate) max_expiry: Option<Duration>,
-    /// Print results on stdout and errors on stderr as JSON
-    #[arg(long, global = true)]
-    pub(crate) json: bool,
-    /// Print only errors and warnings
+    /// Print results and errors as JSON
     ///
-    /// A taken lock shows only in the exit code. redsync names a lasting risk, such as a server
-    /// that evicts keys, the first time, and again when it changes.
+    /// Results go to stdout, and errors go to stderr.
+    #[arg(long, global = true)]
+    #[arg(help_heading = OUTPUT, hide_short_help = true)]
+    pub(crate) json: bool,
+    /// Print no messages except errors and warnings
+    ///
+    /// If another client holds the lock, only the exit code reports it. A warning that would appear
+    /// on every run, such as for a server that evicts keys, is printed the first time and whenever
+    /// it changes.
     #[arg(long, short, global = true)]
+    #[arg(help_heading = OUTPUT)]
     pub(crate) quiet: bool,
-    /// Also print the nodes, and the holder during a wait
+    /// Also print which nodes are used, and who holds the lock during a wait
     #[arg(long, short, global = true)]
+    #[arg(help_heading = OUTPUT, hide_short_help = true)]
     pub(crate) verbose: bool,
 }
 
@@ -97,93 +119,102 @@ pub(crate) struct RunArgs {
     /// The variables by which the command uses the same nodes.
     #[arg(skip)]
     pub(crate) inherited: Vec<(&'static str, Option<String>)>,
-    /// The lock's name: any text up to 1 KiB
+    /// The name of the lock: any text up to 1 KiB
     pub(crate) name: String,
-    /// Hold the lock NAME too; repeat the option for each further lock
-    ///
-    /// The command starts when redsync has all locks, and loses all if it loses one. The order of
-    /// the names does not matter: commands that name their locks in this way never wait for each
-    /// other in a circle.
-    ///
-    /// Each lock has its own fence. REDSYNC_FENCE belongs to the first name, REDSYNC_FENCE_2 to the
-    /// first --and, REDSYNC_FENCE_3 to the second.
-    #[arg(long = "and", value_name = "NAME")]
-    pub(crate) and: Vec<String>,
-    /// Let up to K commands run at a time, instead of one: 1 to 256
-    ///
-    /// Each command has a slot, whose number from 0 on is in REDSYNC_SLOT. No two commands have the
-    /// same slot at a time: use it to choose a port or a directory. A command that finds all slots
-    /// taken waits, in the order of arrival.
-    ///
-    /// Pass the same K everywhere. The nodes keep it until the last command has ended, and for one
-    /// expiry more. Until then, redsync refuses any other K. But a command without --slots runs
-    /// beside those with it, and keeps waiters from free slots: all hosts must pass --slots.
-    /// REDSYNC_FENCE orders the commands of one slot only.
-    ///
-    /// Do not wait for a slot of NAME in a command that has one: several such commands can wait for
-    /// each other for ever.
-    #[arg(long, value_name = "K", conflicts_with_all = ["and", "shared"])]
-    pub(crate) slots: Option<u32>,
-    /// With --slots: take N slots for this command [default: 1]
-    ///
-    /// The command starts when it has all of them. Those that come later wait until then.
-    #[arg(long, value_name = "N", requires = "slots")]
-    pub(crate) permits: Option<u32>,
-    #[command(flatten)]
-    pub(crate) acquire: AcquireArgs,
-    /// If the lock is lost: terminate the command, or warn
-    #[arg(long, value_name = "WHAT", value_enum, default_value_t = OnLost::Terminate)]
-    pub(crate) on_lost: OnLost,
-    /// Signal the command, once, after `redsync ask`
-    ///
-    /// redsync then asks the nodes once a second, and prints who asks. The signals are those of
-    /// --warn-signal, and go to the same processes. Without this option, nobody hears of the
-    /// request.
-    #[arg(long, value_name = "SIG", value_parser = signal)]
-    pub(crate) ask_signal: Option<Signal>,
-    /// Signal the command, once, when its lock is at risk
-    ///
-    /// SIG is HUP, INT, QUIT, USR1, USR2, ALRM, TERM or WINCH.
-    ///
-    /// The lock is at risk when less than half of its expiry is left and renewal fails, or ends
-    /// because of --max-hold. The command can then save its state. SIGTERM follows when a sixth is
-    /// left, unless a later renewal succeeds. A lock can also be lost without this warning.
-    ///
-    /// TERM, INT, QUIT and HUP go to all processes of the command, unless --signal-command-only.
-    /// The others go to the command alone.
-    #[arg(long, value_name = "SIG", value_parser = signal)]
-    pub(crate) warn_signal: Option<Signal>,
-    /// Forward signals to the command alone, not to its children
-    ///
-    /// Use it for a service that manages its own workers, such as gunicorn or Celery. If a signal
-    /// ends the command, its remaining processes get SIGTERM. While redsync waits for the lock, it
-    /// ignores USR1 and USR2, and without a terminal also HUP.
-    #[arg(long)]
-    pub(crate) signal_command_only: bool,
     /// Run `sh -c TEXT` instead of COMMAND
     ///
-    /// No more words may follow, as with flock(1). But the shell is always sh, while flock uses
-    /// $SHELL.
+    /// TEXT must be the whole command, as with flock(1). Unlike flock, redsync always uses sh
+    /// rather than $SHELL.
     #[arg(short = 'c', long = "command", id = "TEXT", value_name = "TEXT")]
     shell: Option<OsString>,
-    /// The longest time to hold the lock [default: no limit]
+    #[command(flatten)]
+    pub(crate) acquire: AcquireArgs,
+    /// Also hold the lock NAME; repeat for more locks
     ///
-    /// It begins when redsync gets the lock, and is at least the expiry. Shortly before its end,
-    /// redsync ends the command as if the lock were lost, and exits with 74. Use it for a command
-    /// that may hang and keep its lock.
+    /// The command starts once redsync holds all the locks. Losing one of them counts as losing
+    /// all. You can list the names in any order without causing a deadlock.
+    ///
+    /// Each lock has its own fencing token: REDSYNC_FENCE for the first name, REDSYNC_FENCE_2 for
+    /// the first --and, and so on.
+    #[arg(long = "and", value_name = "NAME")]
+    #[arg(help_heading = KIND, hide_short_help = true)]
+    pub(crate) and: Vec<String>,
+    /// Let up to K commands run at the same time
+    ///
+    /// This makes NAME a semaphore with K slots, from 1 to 256. If all slots are in use, commands
+    /// wait in order of arrival. Each command finds its slot number, counted from 0, in
+    /// REDSYNC_SLOT, and can use it to choose a port or a directory. Fencing tokens are comparable
+    /// only within one slot.
+    ///
+    /// Pass the same K on every machine. redsync refuses a different K until one expiry after the
+    /// last command has ended. A command that omits --slots is not counted: it runs alongside the
+    /// others, and blocks waiters even if slots are free.
+    ///
+    /// A command that holds a slot must not wait for another slot of NAME, because several such
+    /// commands can deadlock.
+    ///
+    /// [default: an ordinary lock, with one holder]
+    #[arg(long, value_name = "K", conflicts_with_all = ["and", "shared"])]
+    #[arg(help_heading = KIND)]
+    pub(crate) slots: Option<u32>,
+    /// With --slots, take N slots for this command [default: 1]
+    ///
+    /// The command starts once it has all N slots. Commands that arrive later wait behind it.
+    #[arg(long, value_name = "N", requires = "slots")]
+    #[arg(help_heading = KIND, hide_short_help = true)]
+    pub(crate) permits: Option<u32>,
+    /// Stop the command after this long [default: no limit]
+    ///
+    /// Use this for a command that might hang while it holds the lock. The time starts when redsync
+    /// acquires the lock, and must be at least --expiry. Shortly before it runs out, redsync treats
+    /// the lock as lost.
     #[arg(long, value_name = "DUR", value_parser = duration::parse)]
+    #[arg(help_heading = HOLDING)]
     pub(crate) max_hold: Option<Duration>,
-    /// The shortest time to keep the lock closed
+    /// Keep the lock for at least this long [default: no minimum]
     ///
-    /// It begins when redsync gets the lock. If the command ends earlier, redsync exits at once,
-    /// and the nodes keep the lock closed for the rest. Use it for a short job that many machines
-    /// start at the same time: the others then give up (--try, --wait) instead of running it again.
-    /// `once` runs a job once in each period.
+    /// The time starts when redsync acquires the lock. If the command finishes earlier, redsync
+    /// exits immediately, but nobody can take the lock until the time is up. Use this with --try or
+    /// --wait for a short job that many machines start together, so that the others give up instead
+    /// of repeating it. For a job on a schedule, see `redsync once`.
     ///
-    /// A restarted node may have forgotten a closed lock, so its vote does not count for this time.
-    /// A command that uses the same lock without --at-least needs --max-expiry DUR instead.
+    /// A restarted node may have forgotten the lock, so its vote is ignored for this long. Clients
+    /// that take the same lock without --at-least must pass --max-expiry DUR instead.
     #[arg(long, value_name = "DUR", value_parser = duration::parse)]
+    #[arg(help_heading = HOLDING, hide_short_help = true)]
     pub(crate) at_least: Option<Duration>,
+    /// What to do with the command if the lock is lost
+    #[arg(long, value_name = "WHAT", value_enum, default_value_t = OnLost::Terminate)]
+    #[arg(help_heading = SIGNALS, hide_short_help = true)]
+    pub(crate) on_lost: OnLost,
+    /// Send SIG to the command when the lock is at risk [default: none]
+    ///
+    /// The lock is at risk when less than half of its expiry is left, because renewal is failing or
+    /// --max-hold is running out. redsync sends the signal once, so that the command can save its
+    /// state. Unless a later renewal succeeds, SIGTERM follows shortly before the lock expires. A
+    /// lock can also be lost without this warning.
+    ///
+    /// SIG is HUP, INT, QUIT, USR1, USR2, ALRM, TERM or WINCH. TERM, INT, QUIT and HUP also go to
+    /// the command's child processes, unless you pass --signal-command-only.
+    #[arg(long, value_name = "SIG", value_parser = signal)]
+    #[arg(help_heading = SIGNALS, hide_short_help = true)]
+    pub(crate) warn_signal: Option<Signal>,
+    /// Send SIG to the command after `redsync ask` [default: none]
+    ///
+    /// redsync checks for a request every second. When it finds one, it prints who asked and sends
+    /// the signal once, in the same way as --warn-signal. Without this option, requests are
+    /// ignored.
+    #[arg(long, value_name = "SIG", value_parser = signal)]
+    #[arg(help_heading = SIGNALS, hide_short_help = true)]
+    pub(crate) ask_signal: Option<Signal>,
+    /// Forward signals only to the command, not to its children
+    ///
+    /// Use this for a service that manages its own workers, such as gunicorn or Celery. If a signal
+    /// ends the command, its remaining processes get SIGTERM. While waiting for the lock, redsync
+    /// ignores USR1 and USR2, and also HUP if there is no terminal.
+    #[arg(long)]
+    #[arg(help_heading = SIGNALS, hide_short_help = true)]
+    pub(crate) signal_command_only: bool,
     /// The command and its arguments
     // Never empty after parsing, because `-c` becomes `sh -c TEXT`.
     #[arg(trailing_var_arg = true, value_name = "COMMAND")]
@@ -192,7 +223,10 @@ pub(crate) struct RunArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct LeadArgs {
-    /// Lead for a single term, and exit as `run` does
+    /// Lead for one term only, then exit as `run` does
+    ///
+    /// By default, redsync becomes a candidate again when the command ends or the leadership is
+    /// lost. Use this option if a supervisor such as systemd restarts the service.
     #[arg(long)]
     pub(crate) once: bool,
     #[command(flatten)]
@@ -202,37 +236,41 @@ pub(crate) struct LeadArgs {
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("when").args(["schedule", "every"]).required(true))]
 pub(crate) struct OnceArgs {
-    /// The times of the job, as in a crontab: '30 2 * * *' or @daily
+    /// When the job is due: '30 2 * * *' or @daily
     ///
-    /// Five fields, or six with seconds in front. The time zone is that of a prefix such as
-    /// 'TZ=Europe/Berlin ', else the variable TZ, else the system's.
+    /// CRON has five fields as in a crontab, or six with the seconds first. To set the time zone,
+    /// begin with a prefix such as 'TZ=Europe/Berlin '. Otherwise redsync uses the TZ variable, or
+    /// the system's time zone. Either --schedule or --every is required.
     #[arg(long, value_name = "CRON")]
     pub(crate) schedule: Option<String>,
-    /// Without a schedule: the shortest gap between two planned starts
+    /// Run once per period, instead of on a schedule
     ///
-    /// In whole seconds. It counts from the call that last ran the command. The command is also due
-    /// after more than two thirds of it, if no call was skipped lately. So a daily command runs
-    /// every day, even after random delays.
+    /// DUR must be a whole number of seconds. The period starts at the last call that ran the
+    /// command. If no call was skipped recently, the command is already due after two thirds of the
+    /// period, so that a daily job with a random delay still runs every day.
     #[arg(long, value_name = "DUR", value_parser = period)]
     pub(crate) every: Option<Duration>,
-    /// Record the run before the command starts, so that a failure does not repeat it
+    /// Do not retry a run that fails or crashes
     ///
-    /// By default, redsync records the run after it has succeeded. If redsync cannot write the
-    /// record, the command runs again. With this option, a command that fails or crashes does not
-    /// run again until it is due.
+    /// By default, redsync records a run after it succeeds, so the command can run again if it
+    /// fails or the record cannot be written. With this option, redsync records the run before the
+    /// command starts.
     #[arg(long)]
     pub(crate) at_most_once: bool,
-    /// Exit with CODE, from 0 to 255, if the command has already run [default: 0]
+    /// Exit with CODE (0 to 255) if the job has already run [default: 0]
     #[arg(long, value_name = "CODE")]
+    #[arg(hide_short_help = true)]
     pub(crate) skipped: Option<u8>,
-    /// Whether to run the command if restarted nodes may have forgotten its run
+    /// What to do if restarted nodes may have forgotten the last run
     ///
-    /// With --schedule, that is so if most nodes have started since five minutes before the
-    /// scheduled time. By default, the command then runs, or with --at-most-once, redsync exits
-    /// with 69. With --every, the default is 69, for up to two thirds of a period. redsync warns if
-    /// a run or a skip rests on a guess, also with --quiet.
+    /// With --schedule, this applies if most nodes started later than five minutes before the
+    /// scheduled time. With --every, it applies for up to two thirds of a period after they start.
+    /// redsync warns whenever it has to guess, even with --quiet.
+    ///
+    /// [default: run with --schedule; exit with 69 with --every or --at-most-once]
     #[arg(long, value_name = "run|skip", hide_possible_values = true,
           value_parser = PossibleValuesParser::new(["run", "skip"]).map(|what| what == "run"))]
+    #[arg(hide_short_help = true)]
     pub(crate) unknown: Option<bool>,
     #[command(flatten)]
     pub(crate) run: RunArgs,
@@ -240,20 +278,19 @@ pub(crate) struct OnceArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct LeaderArgs {
-    /// The name that the candidates use
+    /// The name that the candidates passed to `redsync lead`
     pub(crate) name: String,
-    /// Print a line for each change, until redsync is ended; an empty line means that no leader is
-    /// known
+    /// Keep running, and print a line when the leader changes
     ///
-    /// redsync asks the nodes every second. It may miss a leader for a shorter time, but never goes
-    /// back to an earlier one.
+    /// An empty line means that no leader is known. redsync checks every second, so it can miss a
+    /// leader that lasts less than that. It never goes back to an earlier leader.
     #[arg(long)]
     pub(crate) watch: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct LockArgs {
-    /// The lock's name: any text up to 1 KiB
+    /// The name of the lock: any text up to 1 KiB
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) acquire: AcquireArgs,
@@ -263,83 +300,102 @@ pub(crate) struct LockArgs {
 pub(crate) struct HoldArgs {
     #[command(flatten)]
     pub(crate) lock: LockArgs,
-    /// The longest time to hold the lock [default: no limit]
+    /// Give up the lock after this long [default: no limit]
     ///
-    /// It begins when redsync gets the lock, and is at least the expiry. Shortly before its end,
-    /// redsync reports the lock as lost, and exits with 74. Use it for a program that may hang and
-    /// keep its lock.
+    /// Use this for a program that might hang while it holds the lock. The time starts when redsync
+    /// acquires the lock, and must be at least --expiry. Shortly before it runs out, redsync
+    /// reports the lock as lost and exits with 74.
     #[arg(long, value_name = "DUR", value_parser = duration::parse)]
+    #[arg(help_heading = HOLDING)]
     pub(crate) max_hold: Option<Duration>,
 }
 
 /// Options of the commands that take a lock.
 #[derive(Debug, Args)]
 pub(crate) struct AcquireArgs {
-    /// How long the lock lasts without renewal [default: 8s]
-    #[arg(long, value_name = "DUR", value_parser = duration::parse)]
-    pub(crate) expiry: Option<Duration>,
-    /// How much longer the lock stays closed if its holder loses it [default: 0s]
+    /// Exit immediately if the lock is held
     ///
-    /// A holder loses the lock if it crashes, if its machine is suspended, or if renewal fails.
-    /// Requests that it has sent then have this time to arrive. Use it for mail, printers and other
-    /// services that cannot compare fences. A normal release opens the lock at once.
-    #[arg(long, value_name = "DUR", value_parser = duration::parse_or_zero)]
-    pub(crate) lock_delay: Option<Duration>,
-    /// A node's time to answer, as a share of the expiry [default: 0.05]
-    ///
-    /// F is between 0 and 1. The time is at least 50ms and at most 2s, and never longer than the
-    /// expiry. Use a larger share for short locks on slow networks or busy machines. If all nodes
-    /// are files on this machine, the default is 0.25.
-    #[arg(long, value_name = "F", value_parser = factor)]
-    pub(crate) timeout_factor: Option<f64>,
-    /// Wait at most this long; 0 means --try [default: no limit]
-    ///
-    /// A number without a unit means seconds. --timeout is the same, as in flock(1).
-    ///
-    /// Nodes serve waiters in the order of arrival. While too few nodes answer, redsync retries
-    /// until this limit, and then exits with 69. Without --wait, it retries for one expiry.
-    #[arg(short, long, alias = "timeout", value_name = "DUR", value_parser = duration::parse_wait, conflicts_with = "no_wait")]
-    pub(crate) wait: Option<Duration>,
-    /// Do not wait: exit at once if the lock is taken
-    ///
-    /// --nb and --nonblock are the same, as in flock(1).
+    /// By default, redsync waits for the lock. As in flock(1), you can also write --nb or
+    /// --nonblock.
     #[arg(short = 'n', long = "try", aliases = ["nb", "nonblock", "nonblocking"], id = "no_wait")]
+    #[arg(help_heading = WAITING)]
     no_wait: bool,
-    /// Take the lock as a reader, beside other readers only
+    /// Wait at most this long [default: no limit]
     ///
-    /// Use it for commands that only read, next to others that write without --shared. All wait in
-    /// one queue, so a stream of readers does not keep a writer out. A reader that crashes keeps
-    /// writers out until its own lease expires. To write, release the lock and take it again
-    /// without --shared.
-    #[arg(short, long, overrides_with = "exclusive")]
-    pub(crate) shared: bool,
-    /// Take the lock alone, which is the default
+    /// Waiters get the lock in order of arrival. A number without a unit means seconds, and 0 is
+    /// the same as --try. As in flock(1), you can also write --timeout.
     ///
-    /// -e is the same, as in flock(1). Of --shared and --exclusive, the last one counts.
-    #[arg(short = 'x', short_alias = 'e', long, overrides_with_all = ["shared", "exclusive"])]
-    exclusive: bool,
-    /// Exit with N, 0 to 255, if the lock stays taken [default: 75]
+    /// If too few nodes respond, redsync keeps retrying until this limit. Without --wait, it keeps
+    /// retrying for the length of --expiry.
+    #[arg(short, long, alias = "timeout", conflicts_with = "no_wait")]
+    #[arg(value_name = "DUR", value_parser = duration::parse_wait)]
+    #[arg(help_heading = WAITING)]
+    pub(crate) wait: Option<Duration>,
+    /// Exit with N (0 to 255) if the lock is still held when the wait ends [default: 75]
     #[arg(short = 'E', long, value_name = "N")]
+    #[arg(help_heading = WAITING, hide_short_help = true)]
     pub(crate) conflict_exit_code: Option<u8>,
-    /// This client's name in `status` [default: HOST:PID]
+    /// Take a read lock, which other readers can share
     ///
-    /// Blanks become `-`.
+    /// Readers pass --shared, and writers do not. They all wait in one queue, so readers cannot
+    /// starve a writer. If a reader crashes, writers wait until its lock expires. You cannot
+    /// upgrade a read lock: release it, then take it again without --shared.
+    #[arg(short, long, overrides_with = "exclusive")]
+    #[arg(help_heading = KIND)]
+    pub(crate) shared: bool,
+    /// Take an exclusive lock, which is the default
+    ///
+    /// If you pass both --shared and --exclusive, the last one wins. As in flock(1), you can also
+    /// write -e.
+    #[arg(short = 'x', short_alias = 'e', long, overrides_with_all = ["shared", "exclusive"])]
+    #[arg(help_heading = KIND, hide_short_help = true)]
+    exclusive: bool,
+    /// How long the lock lasts unless renewed [default: 8s]
+    ///
+    /// This is the lock's TTL: if the holder crashes, others wait up to this long. `run`, `once`,
+    /// `lead` and `hold` renew the lock automatically, so their work can take longer than this. It
+    /// must not exceed --max-expiry.
+    #[arg(long, value_name = "DUR", value_parser = duration::parse)]
+    #[arg(help_heading = HOLDING)]
+    pub(crate) expiry: Option<Duration>,
+    /// The name that others see [default: HOST:PID]
+    ///
+    /// It appears in `status`, `ls` and `leader`. Spaces are replaced with `-`.
     #[arg(long, value_name = "TEXT", value_parser = owner)]
+    #[arg(help_heading = HOLDING, hide_short_help = true)]
     pub(crate) owner: Option<String>,
-    /// A note for `status` and `ls`: up to 256 bytes
+    /// Attach a note of up to 256 bytes, which `status` and `ls` show [default: none]
     #[arg(long, value_name = "TEXT", value_parser = |text: &str| Payload::new(text))]
+    #[arg(help_heading = HOLDING, hide_short_help = true)]
     pub(crate) payload: Option<Payload>,
-    /// Take the lock without a fence
+    /// An extra delay before anyone can take a lost lock [default: 0s]
     ///
-    /// A fence is a number that grows with every holder of the lock. A resource can refuse a fence
-    /// smaller than the largest it has seen. It thereby rejects late writes from a command that was
-    /// paused while others held the lock.
+    /// A holder loses the lock if it crashes, its machine is suspended, or renewal fails. The delay
+    /// gives its outstanding requests time to finish. Use it for services that cannot check fencing
+    /// tokens, such as email. There is no delay after a normal release.
+    #[arg(long, value_name = "DUR", value_parser = duration::parse_or_zero)]
+    #[arg(help_heading = HOLDING, hide_short_help = true)]
+    pub(crate) lock_delay: Option<Duration>,
+    /// Take the lock without a fencing token (fence)
     ///
-    /// Each lock name costs every node one small key, kept for 30 days after its last use. Use
-    /// --no-fence if you use millions of names only once, or if a counter is broken and you need
-    /// the lock now.
+    /// A fence is a number that grows with each new holder of the lock. If your database rejects
+    /// any fence below the largest it has seen, a command that was paused and lost its lock cannot
+    /// overwrite newer data.
+    ///
+    /// For each lock name, the fence counter costs every node one small key, kept for 30 days after
+    /// its last use. Pass --no-fence if you use millions of names only once, or if a counter is
+    /// damaged and you need the lock now.
     #[arg(long)]
+    #[arg(help_heading = HOLDING, hide_short_help = true)]
     pub(crate) no_fence: bool,
+    /// The timeout for each node, as a fraction of --expiry [default: 0.05]
+    ///
+    /// F is between 0 and 1. The resulting timeout is kept between 50ms and 2s, and never exceeds
+    /// the expiry. Raise F if you use short expiries on a slow network or a busy machine. If all
+    /// nodes are local files, the default is 0.25.
+    #[arg(long, value_name = "F", value_parser = factor)]
+    #[arg(help_heading = HOLDING, hide_short_help = true)]
+    pub(crate) timeout_factor: Option<f64>,
     #[command(flatten)]
     pub(crate) release: ReleaseArgs,
 }
@@ -362,10 +418,11 @@ fn owner(text: &str) -> Result<String, InvalidOption> {
 pub(crate) struct ReleaseArgs {
     /// Release the lock without handing it to the next waiter
     ///
-    /// Programs that use other libraries poll. They may starve on a lock that redsync clients hand
-    /// over. If such programs share a busy lock with redsync, pass --barging to every `run`, `lock`
-    /// and `unlock` of it.
+    /// By default, redsync passes the lock directly to the next client in its queue. Other
+    /// libraries poll instead of queuing, so they may never get a busy lock. If you share a lock
+    /// with them, pass --barging to every `run`, `lock` and `unlock` for it.
     #[arg(long)]
+    #[arg(help_heading = HOLDING, hide_short_help = true)]
     pub(crate) barging: bool,
 }
 
@@ -373,20 +430,24 @@ pub(crate) struct ReleaseArgs {
 pub(crate) struct ExtendArgs {
     /// The line that `lock` printed, or `-` to read it from stdin
     pub(crate) lease: String,
-    /// A new expiry, counted from now [default: that of the lease]
+    /// The new expiry, from now [default: the lease's expiry]
     #[arg(long, value_name = "DUR", value_parser = duration::parse)]
     pub(crate) expiry: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct UnlockArgs {
-    /// The line that `lock` printed, or `-` to read it from stdin; with --force, the lock's name
+    /// The line that `lock` printed, or `-` to read it from stdin. With --force, the name of the
+    /// lock
     #[arg(value_name = "LEASE|NAME")]
     pub(crate) lease: String,
-    /// Take the lock NAME from its holder
+    /// Take the lock NAME away from its holder
+    ///
+    /// redsync shows the holder and asks you to confirm. Without a terminal it cannot ask, so it
+    /// exits with 64 unless you also pass --yes.
     #[arg(long)]
     pub(crate) force: bool,
-    /// With --force: do not ask for confirmation
+    /// With --force, do not ask for confirmation
     #[arg(long, requires = "force")]
     pub(crate) yes: bool,
     #[command(flatten)]
@@ -395,42 +456,55 @@ pub(crate) struct UnlockArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct AskArgs {
-    /// The lock's name
+    /// The name of the lock
     pub(crate) name: String,
-    /// Why, for the holder's log: up to 256 bytes
+    /// A reason for the holder's log, up to 256 bytes
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) reason: String,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct LsArgs {
-    /// The names to list [default: all]
+    /// List only the names that match [default: all]
+    ///
+    /// As in Redis, * matches any text, ? matches one byte, [ab] matches either byte, and \ escapes
+    /// the next character. Quote the pattern so that the shell does not expand it.
     pub(crate) pattern: Option<String>,
-    /// Also list keys that may be locks of other libraries, or other short values that expire
+    /// Also list keys that may be other libraries' locks
+    ///
+    /// By default, redsync recognises a lock by its value, its queue or its fence counter. This
+    /// option adds every key that has a TTL and a short value, which can include other data such as
+    /// sessions.
     #[arg(long)]
     pub(crate) all: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct JobsArgs {
-    /// The names to list [default: all]
+    /// List only the jobs that match [default: all]
+    ///
+    /// Patterns work as in `redsync ls`. A plain name does not require a scan of the keys, so it
+    /// also works behind a proxy.
     #[arg(value_name = "PATTERN")]
     pub(crate) patterns: Vec<String>,
-    /// Exit with 1 if a job is failed or overdue, or a pattern matches none
+    /// Exit with 1 if a job is failed, overdue or missing
     ///
-    /// Any other code but 0 means that there is no answer, such as 69 if too few nodes respond.
+    /// A job is missing if a pattern matches nothing. Any code other than 0 or 1 means that redsync
+    /// could not check.
     #[arg(long)]
     pub(crate) check: bool,
-    /// How late a job may start before it is overdue
+    /// How late a job may start
     ///
-    /// Runs never overlap, so this must be longer than the longest run, plus any random delay of
-    /// its start.
+    /// After this time, the job is overdue. Runs never overlap, so allow for the longest run, plus
+    /// any random delay before it starts.
     #[arg(long, value_name = "DUR", value_parser = duration::parse, default_value = "5m")]
     pub(crate) grace: Duration,
-    /// Print a gauge for each job, for a textfile collector of Prometheus
+    /// Print metrics for Prometheus's textfile collector
     #[arg(long, conflicts_with = "json")]
     pub(crate) prometheus: bool,
-    /// Take a retired job off the list, until it next starts
+    /// Remove a retired job from the list
+    ///
+    /// The job reappears if it starts again.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["patterns", "check", "prometheus"])]
     pub(crate) forget: Option<String>,
 }
@@ -440,21 +514,20 @@ pub(crate) struct ScheduleArgs {
     /// The schedule in quotes, as for `once --schedule`
     #[arg(value_name = "CRON")]
     pub(crate) schedule: String,
-    /// How many times to print
+    /// The number of scheduled times to print
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) count: u16,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
-    /// The lock's name
+    /// The name of the lock
     pub(crate) name: String,
-    /// Exit with 0 if the lock is held, 1 if it is free, 75 if it is contended or withheld
+    /// Exit with 0 if the lock is held, or 1 if it is free
     ///
-    /// With slots: 0 if all are taken, 1 if one is free.
-    ///
-    /// Any other code means that there is no answer: 69, 73, 77 and 78 as always, and 71 if redsync
-    /// cannot write its output or open files.
+    /// The code is 75 if the lock is contended or withheld. For a semaphore, it is 0 if all slots
+    /// are in use, or 1 if a slot is free. Any other code means that redsync could not determine
+    /// the state.
     #[arg(long)]
     pub(crate) exit_code: bool,
 }
@@ -462,9 +535,9 @@ pub(crate) struct StatusArgs {
 /// What happens to the command if the lock is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OnLost {
-    /// End it, if possible before the lock expires; exit with 74
+    /// Stop the command, before the lock expires if possible, and exit with 74
     Terminate,
-    /// Let it continue, after a warning; exit with 74 if it succeeds, else with its own code
+    /// Warn and let it continue. Exit with 74 if it succeeds, or with its own code if it fails
     Warn,
 }
 
@@ -566,7 +639,7 @@ impl RunArgs {
             }
             (Some(_), Some(word)) => {
                 return Err(format!(
-                    "{:?} follows the lock's name, but -c TEXT is the whole command; put all of it into TEXT",
+                    "{:?} follows the lock's name, but -c TEXT is the whole command; put the command and all its arguments in TEXT",
                     masked(word.to_string_lossy().into_owned())
                 ));
             }
@@ -616,3 +689,11 @@ fn signal(text: &str) -> Result<Signal, String> {
         _ => Err("it is none of HUP, INT, QUIT, USR1, USR2, ALRM, TERM and WINCH".into()),
     }
 }
+
+// The headings of `--help`. clap prints them in the order in which the fields first use them.
+const WAITING: &str = "Waiting";
+const KIND: &str = "Kind of lock";
+const HOLDING: &str = "Holding";
+const SIGNALS: &str = "Signals";
+pub(super) const CONNECTION: &str = "Connection";
+const OUTPUT: &str = "Output";

@@ -110,7 +110,7 @@ fn suggest_run(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
 
     // The message leaves out the other words, because they may contain a password.
     let message = format!(
-        "{shown:?} is no subcommand{}; to run a command under this lock, write `redsync run [OPTIONS] {name} COMMAND`",
+        "{shown:?} is not a subcommand{}; to run a command under this lock, write `redsync run [OPTIONS] {name} COMMAND`",
         similar.unwrap_or_default()
     );
     Some(cli.error(ErrorKind::InvalidSubcommand, message))
@@ -155,7 +155,7 @@ const FOREIGN_OPTIONS: &[(&[&str], &str)] = &[
     ),
     (
         &["-F", "--no-fork"],
-        "redsync has to stay beside the command to renew the lock; leave the option out",
+        "redsync must keep running to renew the lock; leave the option out",
     ),
     (
         &["-u", "--unlock"],
@@ -163,11 +163,11 @@ const FOREIGN_OPTIONS: &[(&[&str], &str)] = &[
     ),
     (
         &["--fcntl", "--start", "--length"],
-        "a lock is a name, and no part of a file; leave the option out",
+        "a lock is only a name, and covers no part of a file; leave the option out",
     ),
     (
         &["-V", "--version"],
-        "no subcommand takes it; write `redsync --version`",
+        "subcommands do not accept it; write `redsync --version`",
     ),
     (
         &["--ttl"],

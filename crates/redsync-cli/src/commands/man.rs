@@ -8,13 +8,17 @@ use clap::{Arg, Command, CommandFactory};
 use clap_mangen::Man;
 
 use crate::cli::Cli;
-use crate::exit::{self, Exit};
-use crate::help::{DURATIONS, ENVIRONMENT, EXAMPLES, FILES, SEE_ALSO, Table};
+use crate::exit::{Exit, codes};
+use crate::help::{
+    DURATIONS, Example, FILES, MORE_EXAMPLES, Row, SEE_ALSO, SUPERVISION, TOPICS, Topic,
+    VARIABLES_READ, VARIABLES_SET,
+};
 use crate::report::{Failure, print};
 
 /// Prints one page for all commands.
 pub(crate) fn man() -> Result<Exit, Failure> {
-    let page = render().map_err(|error| Failure::system("cannot make the manual page", &error))?;
+    let page =
+        render().map_err(|error| Failure::system("cannot generate the manual page", &error))?;
     print(&page)?;
     Ok(Exit::Success)
 }
@@ -24,15 +28,7 @@ fn render() -> io::Result<String> {
     let mut command = Cli::command().version(env!("CARGO_PKG_VERSION"));
     command.build();
 
-    let mut subcommands: Vec<Command> = command
-        .get_subcommands()
-        .filter(|command| command.get_name() != "help")
-        .cloned()
-        .collect();
-    // `run` comes first, because the others refer to it.
-    subcommands.sort_by_key(|command| command.get_name() != "run");
-
-    let main = Man::new(command);
+    let main = Man::new(command.clone().mut_args(for_manual));
     let mut page = Vec::new();
     main.render_title(&mut page)?;
     main.render_name_section(&mut page)?;
@@ -41,17 +37,39 @@ fn render() -> io::Result<String> {
     main.render_options_section(&mut page)?;
     let mut page = String::from_utf8_lossy(&page).into_owned();
 
+    // `run` comes first, because the others refer to it.
+    let mut topics: Vec<&Topic> = TOPICS.iter().collect();
+    topics.sort_by_key(|topic| topic.name != "run");
+
     let mut described = Vec::new();
     page.push_str(".SH COMMANDS\n");
-    for subcommand in subcommands {
-        page.push_str(&subsection(subcommand, &mut described)?);
+    for topic in &topics {
+        if let Some(subcommand) = command.find_subcommand(topic.name) {
+            page.push_str(&subsection(subcommand.clone(), &mut described)?);
+            page.push_str(&subsection_end(topic));
+        }
     }
-
+    page.push_str(".SS \"How run, once and lead supervise the command\"\n");
+    page.push_str(&table(SUPERVISION));
     let _ = write!(page, ".SS Durations\n{}\n", escaped(DURATIONS));
-    page.push_str(&table("EXIT STATUS", exit::CODES));
-    page.push_str(&table("ENVIRONMENT", ENVIRONMENT));
-    page.push_str(&table("FILES", FILES));
-    page.push_str(&examples());
+
+    page.push_str(".SH \"EXIT STATUS\"\n");
+    page.push_str(&table(codes::ALL));
+
+    page.push_str(".SH \"ENVIRONMENT\"\n");
+    page.push_str(&table(&VARIABLES_READ.concat()));
+    page.push_str(".SS \"Variables set for the command\"\n");
+    page.push_str(&table(&VARIABLES_SET.concat()));
+
+    page.push_str(".SH \"FILES\"\n");
+    page.push_str(&table(FILES));
+
+    page.push_str(".SH EXAMPLES\n");
+    for topic in topics.iter().filter(|topic| topic.situation.is_none()) {
+        page.push_str(&examples(topic.examples));
+    }
+    page.push_str(&examples(MORE_EXAMPLES));
+
     let _ = write!(page, ".SH \"SEE ALSO\"\n{}\n", escaped(SEE_ALSO));
     Ok(page)
 }
@@ -82,12 +100,15 @@ fn subsection(command: Command, described: &mut Vec<Arg>) -> io::Result<String> 
         }
 
         described.push(argument.clone());
-        argument
+        for_manual(argument)
     });
     let repeated = if repeated.is_empty() {
         String::new()
     } else {
-        format!(".PP\nAs for run: {}.\n", escaped(&repeated.join(", ")))
+        format!(
+            ".PP\nThese options work as they do for run: {}.\n",
+            escaped(&repeated.join(", "))
+        )
     };
 
     let has_options = own.get_arguments().any(|argument| !argument.is_hide_set());
@@ -114,8 +135,28 @@ fn subsection(command: Command, described: &mut Vec<Arg>) -> io::Result<String> 
     ))
 }
 
-fn table(title: &str, rows: Table) -> String {
-    let mut section = format!(".SH \"{title}\"\n");
+/// Removes the settings that are meant for the help screens. clap_mangen would turn each heading
+/// into a section, and omit the one-line description of an option that `-h` hides.
+fn for_manual(argument: Arg) -> Arg {
+    argument.help_heading(None).hide_short_help(false)
+}
+
+/// Renders the exit codes and examples of a subcommand that the general sections do not cover.
+fn subsection_end(topic: &Topic) -> String {
+    let mut own_codes = topic.exit_codes.to_vec();
+    own_codes.retain(|code| *code != codes::FAILURE && !codes::ALL.contains(code));
+
+    let mut text = ".PP\nExit codes, where they differ from EXIT STATUS below:\n".to_owned();
+    text.push_str(&table(&own_codes));
+    if let Some(situation) = topic.situation {
+        let _ = writeln!(text, ".PP\nExamples, {}:", escaped(situation));
+        text.push_str(&examples(topic.examples));
+    }
+    text
+}
+
+fn table(rows: &[Row]) -> String {
+    let mut section = String::new();
     for (word, meaning) in rows {
         let _ = write!(
             section,
@@ -127,9 +168,9 @@ fn table(title: &str, rows: Table) -> String {
     section
 }
 
-fn examples() -> String {
-    let mut section = ".SH EXAMPLES\n".to_owned();
-    for example in EXAMPLES {
+fn examples(examples: &[Example]) -> String {
+    let mut section = String::new();
+    for example in examples {
         let purpose = escaped(example.purpose);
         let _ = write!(
             section,
