@@ -205,9 +205,9 @@ fn explain_refusal(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure 
 
     if will_pass {
         let step = if args.gives_up_at_once() {
-            " (without --try, redsync waits)"
+            "; try again after that time, or omit --try to wait"
         } else {
-            "; wait for that long"
+            "; try again after that time"
         };
         return failure.with_advice(step);
     }
@@ -343,15 +343,15 @@ impl<'a> Waiting<'a> {
                 return Some(("--at-least", guard, "use `redsync once` for a periodic job"));
             }
             _ if lease <= Builder::DEFAULT_MAX_EXPIRY => return None,
-            Some(_) => ("--max-expiry", "set a shorter one on all machines"),
-            None if self.args.expiry() < lease / 2 => ("--lock-delay", "use a shorter one"),
+            Some(_) => ("--max-expiry", "set a shorter value on all machines"),
+            None if self.args.expiry() < lease / 2 => ("--lock-delay", "use a shorter value"),
             None if self.policy == HoldPolicy::UntilExpiry => (
                 "--expiry",
                 "use `redsync run`, which renews a short expiry, or a shorter --expiry and `redsync extend`",
             ),
             None => (
                 "--expiry",
-                "use a shorter one: redsync renews the lock, however long the work takes",
+                "use a shorter value, since redsync renews the lock for as long as the work takes",
             ),
         };
         Some((option, lease, remedy))

@@ -183,7 +183,7 @@ impl Failure {
         let mut failure = Self::new(
             Exit::Failure,
             "output",
-            "cannot write to stdout: its reader has ended",
+            "cannot write to stdout: the reader has closed the pipe",
         );
         if let Some(explanation) = &mut failure.explanation {
             explanation.is_broken_pipe = true;
@@ -273,7 +273,7 @@ impl From<Error> for Failure {
             exit: Exit::from_error(&error),
             explanation: Some(Explanation {
                 kind,
-                message: error.to_string(),
+                message: in_command_terms(&error),
                 nodes,
                 remedy,
                 facts: Vec::new(),
@@ -288,6 +288,26 @@ impl From<InvalidLease> for Failure {
     fn from(invalid: InvalidLease) -> Self {
         Self::usage(invalid.to_string())
     }
+}
+
+/// Returns the message of `error`, with the command's options instead of the library's.
+fn in_command_terms(error: &Error) -> String {
+    const OPTIONS: [(&str, &str); 4] = [
+        ("hold_at_least", "--at-least"),
+        ("lock_delay", "--lock-delay"),
+        ("max_expiry", "--max-expiry"),
+        ("max_hold", "--max-hold"),
+    ];
+
+    // Other errors may quote the user's text, such as a lock's name, which must not change.
+    let is_numeric = |option| option == "expiry" || OPTIONS.iter().any(|(name, _)| *name == option);
+    let mut message = error.to_string();
+    if matches!(error, Error::InvalidOption(invalid) if is_numeric(invalid.option())) {
+        for (library, command) in OPTIONS {
+            message = message.replace(library, command);
+        }
+    }
+    message
 }
 
 /// Returns `error` as the end of a warning, with the next step if the nodes gave no quorum.

@@ -85,7 +85,7 @@ fn ask_says_that_the_holder_was_asked_already() {
     );
     let again = machine.redsync(["ask", "index", "another deploy"]);
     assert_eq!(again.code, Some(0), "{again}");
-    assert!(again.stdout.contains(" was asked already "), "{again}");
+    assert!(again.stdout.contains(" has already been asked "), "{again}");
 }
 
 #[test]

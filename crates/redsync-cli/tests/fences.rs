@@ -289,8 +289,13 @@ fn run_names_the_node_and_the_key_of_a_broken_counter() {
                     "{outcome}"
                 );
                 assert_eq!(outcome.said().lines().count(), 1, "{outcome}");
+                // Either the server's script or the client finds the fault.
+                let causes = [
+                    " is no number, or at its end",
+                    " is not a number, or has reached its maximum",
+                ];
                 assert!(
-                    outcome.stderr.contains(" is no number, or at its end"),
+                    causes.iter().any(|cause| outcome.stderr.contains(cause)),
                     "{outcome}"
                 );
                 assert!(
@@ -299,7 +304,7 @@ fn run_names_the_node_and_the_key_of_a_broken_counter() {
                         .any(|server| outcome.stderr.contains(&server.url())),
                     "{outcome}"
                 );
-                let advice = format!("\n  delete the key '{counter}' if its value is junk");
+                let advice = format!("\n  delete the key '{counter}' if its value is damaged");
                 assert!(outcome.stderr.contains(&advice), "{outcome}");
                 assert!(outcome.net < SOON, "{outcome}");
             }

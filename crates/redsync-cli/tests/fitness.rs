@@ -26,14 +26,16 @@ fn try_exits_with_69_after_a_restart_and_names_the_nodes() {
         .count();
     assert!(named >= 2, "{outcome}");
     assert!(
-        outcome.stderr.contains(
-            "restarted or took over, and may have forgotten the holder; it votes again in "
-        ),
+        outcome
+            .stderr
+            .contains(") recently restarted or took over, and cannot vote for another "),
         "{outcome}"
     );
     let short = machine.run_sh("--try --expiry 10s backup", "echo in");
     assert!(
-        short.stderr.contains("without --try, redsync waits"),
+        short
+            .stderr
+            .contains("\n  try again after that time, or omit --try to wait"),
         "{short}"
     );
 

@@ -41,7 +41,7 @@ fn force_takes_a_lock_and_its_holder_notices_at_the_next_renewal() {
     assert!(
         forced
             .stdout
-            .contains("works on until its next renewal, for at most a third of its expiry\n"),
+            .contains("keeps working until its next renewal, for at most a third of its expiry\n"),
         "{forced}"
     );
     let stale_below = former + 1;
@@ -202,7 +202,7 @@ fn force_refuses_a_lease_and_tokens_that_it_cannot_send() {
     assert_eq!(long.code, Some(64), "{long}");
     assert!(
         long.stderr
-            .contains("invalid token: it has 513 bytes; the most is 512"),
+            .contains("invalid token: it has 513 bytes; the maximum is 512"),
         "{long}"
     );
     server.command(&[

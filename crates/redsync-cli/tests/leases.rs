@@ -130,7 +130,7 @@ fn a_second_unlock_reports_that_the_lease_is_not_there() {
     assert!(
         again
             .stderr
-            .starts_with("redsync: cannot release lock \"backup\": its lease is not there"),
+            .starts_with("redsync: cannot release lock \"backup\": its lease was not found"),
         "{again}"
     );
 }
@@ -355,7 +355,7 @@ fn a_closed_pipe_is_an_error_and_no_panic() {
         // The lease is lost with its reader, so that alone is worth a message.
         match command.starts_with("lock") {
             true => assert!(
-                said.contains("cannot write to stdout: its reader has ended"),
+                said.contains("cannot write to stdout: the reader has closed the pipe"),
                 "{said}"
             ),
             false => assert_eq!(said, "", "{command}"),

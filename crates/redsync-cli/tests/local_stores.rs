@@ -64,8 +64,9 @@ fn redsync_warns_of_a_store_on_a_network_file_system_and_uses_it() {
             machine.shell("exec unshare --user --map-root-user --mount sh -c \"$script\"");
         let outcome = finish(command.env("script", script).env("SYSTEM", system));
         assert!(outcome.stdout.starts_with("ran\nagain\n"), "{outcome}");
-        let warning =
-            format!("is on a network file system ({system}), where two machines can hold one lock");
+        let warning = format!(
+            "is on a network file system ({system}), where two machines could hold the same lock"
+        );
         let told =
             [&outcome.stderr, &outcome.stdout].map(|output| output.matches(&warning).count());
         // At the first use, and by `doctor`.
@@ -180,7 +181,7 @@ fn nodes_may_stand_in_quotes_and_after_a_byte_order_mark() {
     assert!(
         cut_off
             .stderr
-            .contains("REDSYNC_NODES: a quote in it has no end"),
+            .contains("REDSYNC_NODES: it has an unclosed quote"),
         "{cut_off}"
     );
 }
@@ -506,10 +507,10 @@ fn redsync_follows_no_link_that_another_user_puts_in_the_stores_place() {
     );
     assert_eq!(lines[8..], ["secret", "redsync", "secret"], "{outcome}");
     for said in [
-        "/run/lock/redsync is no directory; remove it as root",
+        "/run/lock/redsync is not a directory; remove it as root",
         "/run/lock/redsync/locks.db cannot be opened: it is a symbolic link",
         "/run/lock/redsync/locks.db-wal cannot be opened: it is a symbolic link",
-        "/run/lock/redsync may be changed by other users; correct that as root",
+        "/run/lock/redsync may be changed by other users; to correct that, run as root",
     ] {
         assert!(outcome.said().contains(said), "{said}: {outcome}");
     }

@@ -19,7 +19,7 @@ fn a_refusal_by_young_servers_names_the_option_that_prolongs_it() {
             "{outcome}"
         );
         assert!(
-            outcome.stderr.matches("forgotten").count() == 1 && !outcome.stderr.contains("doctor"),
+            outcome.stderr.matches("took over").count() == 1 && !outcome.stderr.contains("doctor"),
             "{outcome}"
         );
     }
@@ -136,7 +136,7 @@ fn each_variable_may_have_blanks_and_quotes_around_it() {
         }
         let outcome = finish(&mut command);
         assert!(
-            outcome.stderr.contains("named.db") && outcome.stderr.contains("max_expiry, 5s"),
+            outcome.stderr.contains("named.db") && outcome.stderr.contains("--max-expiry (5s)"),
             "{outcome}"
         );
     }
@@ -161,10 +161,10 @@ fn limits_are_checked_before_any_node_is_asked() {
         ),
         (
             &["run", "--slots", "3", &long, "true"],
-            "it has 1020 bytes; for a semaphore, the most is 1007",
+            "it has 1020 bytes; for a semaphore, the maximum is 1007",
         ),
         (&["ask", "a", &long], "invalid reason: it has 1020 bytes"),
-        (&many, "257 nodes, and the most is 256"),
+        (&many, "257 nodes, but the maximum is 256"),
     ] {
         let outcome = machine.redsync(words);
         assert!(

@@ -56,25 +56,29 @@ fn a_faulty_file_runs_no_command_and_shows_no_password() {
         (
             "\n'redis://:hunter2@127.0.0.1:1",
             "",
-            "nodes: line 2: a quote",
+            "nodes: line 2: it has an unclosed quote",
         ),
         ("redis://:hunter2@127.0.0.1:port", "", "nodes: line 1: "),
         ("hunter2", "", "nodes: line 1: "),
         ("REDSYNC_PREFIX=a:", "", "nodes: it names no node"),
         ("prefix=hunter2", "", "write REDSYNC_PREFIX=VALUE"),
         ("--max-expiry 30s", "", "write REDSYNC_MAX_EXPIRY=VALUE"),
-        ("REDSYNC_PREFIX='hunter2 #b'", "", "an open quote"),
+        ("REDSYNC_PREFIX='hunter2 #b'", "", "an unclosed quote"),
         (
             "REDSYNC_PREFIX=a redis://:hunter2@127.0.0.1:1",
             "",
-            "has a blank",
+            "has a space",
         ),
         (
             "REDSYNC_PREFIX=a\nREDSYNC_PREFIX=b",
             "",
             "line 2: an earlier line",
         ),
-        ("REDSYNC_PASSWORD=hunter2", "", "line 1: it is no setting"),
+        (
+            "REDSYNC_PASSWORD=hunter2",
+            "",
+            "line 1: it is not a setting",
+        ),
         ("REDSYNC_RESTART_GUARD=hunter2", "", "it must be on or off"),
         ("", "rm nodes;", "cannot read the nodes in nodes"),
         (
@@ -84,11 +88,11 @@ fn a_faulty_file_runs_no_command_and_shows_no_password() {
         ),
         ("", unreadable, "add this user to the file's group"),
         ("", "truncate -s 1M nodes;", "longer than 64 KiB"),
-        ("", "REDSYNC_NODES_FILE=", "names no readable file"),
+        ("", "REDSYNC_NODES_FILE=", "does not name a readable file"),
         (
             "",
             "REDSYNC_NODES_FILE=redis://:hunter2@127.0.0.1:1",
-            "names no readable file",
+            "does not name a readable file",
         ),
     ] {
         for command in ["run -q job echo ran", "doctor"] {

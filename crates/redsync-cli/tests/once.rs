@@ -249,7 +249,8 @@ fn a_waiter_leaves_when_its_period_is_over_unless_it_has_a_wait() {
 
     assert_eq!((left.code, left.stdout.as_str()), (Some(75), ""), "{left}");
     assert!(
-        left.stderr.contains("taken for a whole period of 1 s"),
+        left.stderr
+            .contains("held its lock for a whole period of 1 s"),
         "{left}"
     );
     assert_eq!(machine.redsync(["unlock", lease.trim()]).code, Some(0));
@@ -377,7 +378,7 @@ fn once_needs_a_period_in_whole_seconds() {
     assert!(
         outcome
             .stderr
-            .contains("invalid period: 1.5s is not in whole seconds"),
+            .contains("invalid period: 1.5s is not a whole number of seconds"),
         "{outcome}"
     );
     assert_eq!(machine.redsync(["once", "report", "true"]).code, Some(64));

@@ -260,7 +260,9 @@ fn the_watchdog_ends_an_orphan_of_a_redsync_that_stays_stopped() {
     running.signal(Signal::CONT);
     let outcome = running.outcome();
     assert!(
-        !outcome.stderr.contains("as far as this system shows"),
+        !outcome
+            .stderr
+            .contains("except for any processes that this system hides"),
         "{outcome}"
     );
 }

@@ -76,7 +76,7 @@ fn refuses_at_once_for_lack_of_scripts(machine: &Machine) {
         "{run}"
     );
     assert!(
-        doctor.code != Some(0) && doctor.stdout.contains("runs no scripts"),
+        doctor.code != Some(0) && doctor.stdout.contains("does not run scripts"),
         "{doctor}"
     );
 }

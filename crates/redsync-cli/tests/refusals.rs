@@ -98,7 +98,7 @@ fn run_exits_with_77_only_if_a_majority_refuses_the_password() {
     };
     let said = refused(&urls(2), 77);
     assert!(
-        said.contains("2 of 3 nodes failed, 2 must answer"),
+        said.contains("2 of 3 nodes failed, but 2 must answer"),
         "{said}"
     );
     let outcome = urls(1).run_sh("--try job", "exit 4");
@@ -144,7 +144,7 @@ fn a_url_to_another_kind_of_server_exits_with_78() {
         ),
         (
             format!("redis://127.0.0.1:{web}"),
-            "a web server answers there, not a Redis; name the host and port",
+            "a web server answers there, not a Redis server; name the host and port",
         ),
         (
             format!("redis://127.0.0.1:{odd}"),
@@ -254,7 +254,8 @@ fn run_refuses_a_url_with_a_hash_and_hides_its_password() {
         assert_eq!(
             outcome.said(),
             format!(
-                "redsync: invalid node URL \"{scheme}://…\": it holds a #; write %23 for one in a user, password or path\n"
+                "redsync: invalid node URL \"{scheme}://…\": it contains a #; write %23 for one in \
+                 a user, password or path\n"
             )
         );
     }
@@ -295,13 +296,13 @@ fn text_of_another_kind_gets_a_hint() {
     assert_eq!(two.code, Some(64), "{two}");
     assert!(
         two.said()
-            .contains("it holds more than one URL; name each node by itself"),
+            .contains("it contains more than one URL; name each node separately"),
         "{two}"
     );
     let name = machine.redsync(["unlock", "job"]);
     assert_eq!(name.code, Some(64), "{name}");
     assert!(
-        name.said().contains("write `redsync unlock --force NAME`"),
+        name.said().contains("run `redsync unlock --force NAME`"),
         "{name}"
     );
 }

@@ -75,7 +75,7 @@ fn a_wrong_schedule_is_a_usage_error_that_names_the_field() {
             "UTC",
             "the hour is \"24\"",
         ),
-        (&["--schedule", "0 0 30 2 *"], "UTC", "never comes"),
+        (&["--schedule", "0 0 30 2 *"], "UTC", "never matches"),
         (
             &["--schedule", "@daily"],
             "Europe/Berln",
@@ -128,7 +128,7 @@ fn a_doubt_refuses_a_payment_and_a_skip_on_a_guess_is_said_under_quiet() {
         assert!(
             skipped
                 .stderr
-                .contains("is skipped, because --unknown skip"),
+                .contains("is skipped, because you passed --unknown skip"),
             "{skipped}"
         );
     }

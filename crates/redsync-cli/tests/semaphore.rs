@@ -56,11 +56,13 @@ fn a_command_may_take_several_slots_and_others_give_up() {
     assert!(
         outcome
             .stderr
-            .contains("semaphore \"render\" has not enough free slots"),
+            .contains("semaphore \"render\" does not have enough free slots"),
         "{outcome}"
     );
     assert!(
-        outcome.stderr.contains("is in use with 3, not 4"),
+        outcome
+            .stderr
+            .contains("is in use with a slot count of 3, not 4"),
         "{outcome}"
     );
 }

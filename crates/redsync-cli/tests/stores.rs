@@ -215,7 +215,7 @@ fn a_lock_that_follows_the_run_around_it_to_other_nodes_says_so() {
     assert!(
         outcome
             .stderr
-            .contains("the `run` around it uses these nodes"),
+            .contains("the enclosing `redsync run` uses these nodes"),
         "{outcome}"
     );
     assert!(

@@ -197,7 +197,8 @@ fn a_command_that_cannot_start_says_what_is_missing() {
     for (command, cause) in [
         (
             "./windows",
-            "its lines end as on Windows (CR LF), so the system looks for the interpreter \"/bin/sh\\r\"",
+            "it has Windows line endings (CR LF), so the system looks for the interpreter \
+             \"/bin/sh\\r\"",
         ),
         (
             "./moved",

@@ -95,7 +95,7 @@ fn run_tolerates_an_unreachable_minority() {
     assert!(
         outcome
             .stderr
-            .contains("2 of 3 nodes failed, 2 must answer"),
+            .contains("2 of 3 nodes failed, but 2 must answer"),
         "{outcome}"
     );
 }

@@ -50,7 +50,8 @@ impl Period {
     pub fn new(length: Duration) -> Result<Self, InvalidOption> {
         let seconds = length.as_secs();
         if length.subsec_nanos() != 0 || !(1..=Self::MAX_SECONDS).contains(&seconds) {
-            let reason = format!("{length:?} is not in whole seconds from 1 s to 1,000 days");
+            let reason =
+                format!("{length:?} is not a whole number of seconds from 1 s to 1,000 days");
             return Err(InvalidOption::new("period", reason));
         }
 
@@ -264,9 +265,10 @@ impl Period {
 let bytes = name.as_str().len();
 let most = LockName::MAX_BYTES - suffix.len();
 let reason = if bytes > most {
-format!("it has {bytes} bytes; the most for a job with this period is {most}")
+format!("it has {bytes} bytes; the maximum for a job with this period is {most}")
 } else {
-"a job's name cannot have \":redsync\" at this place, because servers keep other keys there".into()
+"a job's name cannot have \":redsync\" in this position, because such names are reserved for \
+ redsync's own keys".into()
 };
             InvalidOption::new("name", reason)
         })

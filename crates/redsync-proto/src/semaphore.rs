@@ -31,11 +31,12 @@ impl Slots {
             1..=Self::MOST => Ok(Self(number)),
             0 => Err(InvalidOption::new(
                 "slots",
-                "0 slots would keep all callers out for ever",
+                "0 slots would keep all callers out forever",
             )),
             _ => {
                 let reason = format!(
-                    "{number} is more than {}: a caller that waits asks for each slot; divide the work among several semaphores",
+                    "{number} is more than {}, the maximum; divide the work among several \
+                     semaphores",
                     Self::MOST
                 );
                 Err(InvalidOption::new("slots", reason))

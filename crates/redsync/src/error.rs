@@ -375,7 +375,7 @@ impl fmt::Display for Error {
                 is_semaphore: true,
                 ..
             } => {
-                write!(f, "semaphore {name:?} has not enough free slots")
+                write!(f, "semaphore {name:?} does not have enough free slots")
             }
             Self::Taken {
                 name,
@@ -437,7 +437,11 @@ impl fmt::Display for Error {
                 is_about_record: false,
                 ..
             } if self.is_about_clock() => {
-                write!(f, "a clock keeps job {name:?} from running{}", Nodes(nodes))
+                write!(
+                    f,
+                    "a wrong clock keeps job {name:?} from running{}",
+                    Nodes(nodes)
+                )
             }
             Self::NoQuorum {
                 name,
@@ -462,21 +466,32 @@ impl fmt::Display for Error {
                     (1, _) if is_withheld => {}
                     (1, _) => f.write_str(": the only node failed")?,
                     (_, Operation::Lock) if is_withheld && self.remedy().is_none() => {
+                        if let Some(wait) = wait_if_all_restarted(nodes) {
+                            let names: Vec<_> = nodes.iter().map(NodeError::node).collect();
+                            return write!(
+                                f,
+                                ": {failed} of {total} nodes ({}) recently restarted or took over, \
+                                 and cannot vote for another {}",
+                                names.join(", "),
+                                words::in_words(wait)
+                            );
+                        }
                         write!(
                             f,
-                            ": {failed} of {total} nodes cannot vote yet, {needed} must"
+                            ": {failed} of {total} nodes cannot vote yet, but {needed} votes are \
+                             needed"
                         )?;
                     }
                     (_, Operation::Lock | Operation::Connect | Operation::Inspect) => {
                         write!(
                             f,
-                            ": {failed} of {total} nodes failed, {needed} must answer"
+                            ": {failed} of {total} nodes failed, but {needed} must answer"
                         )?;
                     }
                     (_, Operation::Extend | Operation::Unlock) => {
                         write!(
                             f,
-                            ": {needed} of {total} nodes must confirm, {} did not",
+                            ": {needed} of {total} nodes must confirm, but {} did not",
                             nodes.len()
                         )?;
                     }
@@ -487,7 +502,8 @@ impl fmt::Display for Error {
             Self::ValidityExhausted { name, took } => {
                 write!(
                     f,
-                    "lock {name:?} was granted too late: it took {took:.1?}, and nothing of its expiry is left"
+                    "lock {name:?} was granted too late: it took {took:.1?}, which used up its \
+                     expiry; check the network, or use a longer expiry"
                 )
             }
             Self::AlreadyExpired {
@@ -507,27 +523,35 @@ impl fmt::Display for Error {
             Self::WouldDeadlock { name } => {
                 write!(
                     f,
-                    "waiting for lock {name:?} would deadlock: the same task or thread holds it already"
+                    "waiting for lock {name:?} would deadlock: the same task or thread already \
+                     holds it"
                 )
             }
             Self::ShutDown => f.write_str("redsync was shut down"),
             Self::InvalidOption(invalid) => invalid.fmt(f),
             Self::InvalidUrl(invalid) => invalid.fmt(f),
             Self::DuplicateNode { first, second } if first == second => {
-                write!(
-                    f,
-                    "node {first} is listed twice; each node must be a server of its own"
-                )
+                write!(f, "node {first} is listed twice; list each server once")
             }
             Self::DuplicateNode { first, second } => {
                 write!(
                     f,
-                    "nodes {first} and {second} are the same server; each node must be one of its own"
+                    "nodes {first} and {second} are the same server; list each server once"
                 )
             }
             Self::Runtime { reason } => write!(f, "no runtime: {reason}"),
         }
     }
+}
+
+/// Returns the time until all of `nodes` vote again, or `None` if one failed for another reason.
+fn wait_if_all_restarted(nodes: &[NodeError]) -> Option<Duration> {
+    nodes
+        .iter()
+        .try_fold(Duration::ZERO, |longest, node| match node {
+            NodeError::Withheld { wait, .. } => wait.map(|wait| wait.max(longest)),
+            _ => None,
+        })
 }
 
 /// Returns the holder, if all nodes report the same one.

@@ -124,9 +124,9 @@ impl Settings {
         // must match the kind of lock.
         if token.is_shared() != self.is_shared {
             let reason = if self.is_shared {
-                "a reader's must be made by `node::drawn_reader_token`"
+                "a reader's token must be made by `node::drawn_reader_token`"
             } else {
-                "it is a reader's, and this lock is exclusive"
+                "it is a reader's token, but this lock is exclusive"
             };
             return Err(InvalidOption::new("token", reason).into());
         }
@@ -248,7 +248,10 @@ impl Timing {
     ) -> Result<Self, InvalidOption> {
         let lock_delay = options.lock_delay.unwrap_or_default();
         let lease = Expiry::new(expiry.as_duration().saturating_add(lock_delay)).map_err(|_| {
-            InvalidOption::new("lock_delay", "with the expiry, it is longer than 2^53 ms")
+            InvalidOption::new(
+                "lock_delay",
+                "together with the expiry, it is longer than 2^53 ms",
+            )
         })?;
 
         if let Some(most) = max_expiry.filter(|most| lease > *most) {
@@ -258,8 +261,8 @@ impl Timing {
                 " with lock_delay"
             };
             let reason = format!(
-                "{lease}{with_delay} is longer than max_expiry, {most}: after a failover, nodes wait only for that long; \
-                 renewed guards need no long expiry"
+                "{lease}{with_delay} is longer than max_expiry ({most}); shorten it, or raise \
+                 max_expiry on every client"
             );
             return Err(InvalidOption::new("expiry", reason));
         }
@@ -310,12 +313,15 @@ impl LockOptions {
             (Some(most), ..) if most < expiry.as_duration() => (
                 "max_hold",
                 format!(
-                    "{most:?} is shorter than the expiry, {expiry}; the first lease lasts as long as that"
+                    "{most:?} is shorter than the expiry ({expiry}); raise it, or shorten the \
+                     expiry"
                 ),
             ),
             (Some(most), Some(least), _) if least > most => (
                 "hold_at_least",
-                format!("{least:?} is longer than max_hold, {most:?}"),
+                format!(
+                    "{least:?} is longer than max_hold ({most:?}); shorten it, or raise max_hold"
+                ),
             ),
             (_, Some(least), _) if least > Expiry::MAX.as_duration() => (
                 "hold_at_least",
@@ -326,7 +332,9 @@ impl LockOptions {
             ),
             (.., Some(kept)) if kept < Self::MIN_RETENTION.max(expiry.as_duration()) => (
                 "fence_retention",
-                format!("{kept:?} is shorter than the expiry, {expiry}, or than 10 s"),
+                format!(
+                    "{kept:?} is too short; use at least the expiry ({expiry}), and at least 10 s"
+                ),
             ),
             _ => return Ok(()),
         };

@@ -188,12 +188,12 @@ impl Wait {
     pub(crate) fn checked(&self) -> Result<(WaitLimit, WaitMode), InvalidOption> {
         match self.limit {
             WaitLimit::Tries(0) => {
-                return Err(InvalidOption::new("tries", "it is zero; the least is 1"));
+                return Err(InvalidOption::new("tries", "it is zero; the minimum is 1"));
             }
             WaitLimit::UpTo(Duration::ZERO) => {
                 return Err(InvalidOption::new(
                     "wait",
-                    "it is zero; use try_lock to not wait at all",
+                    "it is zero; use try_lock if you do not want to wait",
                 ));
             }
             WaitLimit::Tries(_) | WaitLimit::UpTo(_) | WaitLimit::Unbounded => {}

@@ -146,7 +146,7 @@ async fn an_unusable_certificate_file_is_refused_with_the_cause() {
         (
             "ca.pem",
             OTHER_KEY,
-            "ca.pem holds no certificate in PEM form, but: private key",
+            "ca.pem holds no certificate in PEM form, only: private key",
         ),
         ("ca.pem", &own[..own.len() / 2], "ca.pem is cut off"),
         (
@@ -168,7 +168,7 @@ async fn an_unusable_certificate_file_is_refused_with_the_cause() {
         (
             "client.key",
             OTHER,
-            "client.key holds no private key in PEM form, but: certificate",
+            "client.key holds no private key in PEM form, only: certificate",
         ),
     ] {
         let error = case.connect(file, content).await.unwrap_err();

@@ -114,7 +114,7 @@ async fn insecure_tls_accepts_any_certificate_and_warns_each_time() {
         assert_contains(
             &format!("{warnings:?}"),
             &[
-                "an attacker on the way can pretend to be this server",
+                "an attacker on the network can pretend to be this server",
                 "ca=FILE",
             ],
         );
@@ -123,7 +123,7 @@ async fn insecure_tls_accepts_any_certificate_and_warns_each_time() {
     let both = format!("{url}&ca={}/ca.pem", server.dir().display());
     assert_contains(
         &Redsync::connect([both]).await.unwrap_err().to_string(),
-        &["ca=FILE has no use"],
+        &["ca=FILE has no effect; remove one of them"],
     );
     let other = url.replace("insecure", "lax");
     assert_contains(
@@ -402,7 +402,10 @@ async fn a_duplicate_server_that_answers_late_does_not_vote() {
 async fn an_empty_list_of_urls_is_refused() {
     let error = Redsync::connect([""; 0]).await.unwrap_err();
 
-    assert_contains(&error.to_string(), &["invalid nodes: there are none"]);
+    assert_contains(
+        &error.to_string(),
+        &["invalid nodes: the list is empty; name at least one node"],
+    );
 }
 
 const SECRET: &str = "hunter2";

@@ -85,7 +85,7 @@ async fn the_error_names_three_of_five_killed_nodes_with_their_causes() {
     let message = error.to_string();
     assert_contains(
         &message,
-        &["no quorum to take lock \"name\": 3 of 5 nodes failed, 3 must answer"],
+        &["no quorum to take lock \"name\": 3 of 5 nodes failed, but 3 must answer"],
     );
     for server in &servers[..3] {
         assert_contains(

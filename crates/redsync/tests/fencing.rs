@@ -451,7 +451,8 @@ async fn a_retention_shorter_than_the_expiry_is_refused() {
         .mutex("name")
         .fence_retention(Duration::from_secs(1));
     let error = mutex.fenced().lock().await.unwrap_err();
-    let message = "invalid fence_retention: 1s is shorter than the expiry, 8s, or than 10 s";
+    let message =
+        "invalid fence_retention: 1s is too short; use at least the expiry (8s), and at least 10 s";
     assert_eq!(error.to_string(), message);
 }
 

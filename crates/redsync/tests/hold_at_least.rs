@@ -247,7 +247,7 @@ async fn a_least_hold_beyond_the_longest_hold_is_refused() {
 
     assert_eq!(
         error.to_string(),
-        "invalid hold_at_least: 30s is longer than max_hold, 20s"
+        "invalid hold_at_least: 30s is longer than max_hold (20s); shorten it, or raise max_hold"
     );
 }
 

@@ -533,7 +533,7 @@ async fn the_loop_makes_up_for_the_latest_time_after_a_wrong_clock_is_corrected(
         clock.ahead_seconds.store(365 * 86_400, Ordering::Relaxed);
         let error = job.begin().await.unwrap_err().to_string();
         assert!(
-            error.starts_with("a clock keeps job \"job\" from running"),
+            error.starts_with("a wrong clock keeps job \"job\" from running"),
             "{error}"
         );
 

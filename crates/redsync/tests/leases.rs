@@ -99,7 +99,7 @@ async fn a_lease_of_another_lock_is_refused() {
         assert_eq!(error.kind(), ErrorKind::Invalid);
         assert_contains(
             &error.to_string(),
-            &["invalid lease: it is of lock \"name\", not \"another\""],
+            &["invalid lease: it belongs to lock \"name\", not \"another\""],
         );
     }
     assert!(guard.is_valid());

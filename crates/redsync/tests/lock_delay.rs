@@ -159,7 +159,7 @@ async fn the_longest_expiry_includes_the_delay() {
 
     crate::support::assert_contains(
         &error.to_string(),
-        &["11s with lock_delay is longer than max_expiry, 10s"],
+        &["11s with lock_delay is longer than max_expiry (10s)"],
     );
     drop(over(["memory:".to_owned()]));
 }

@@ -34,7 +34,7 @@ async fn invalid_options_are_refused_before_any_request() {
     let invalid: [(Options, &str); 20] = [
         (
             |m| m.expiry(Duration::ZERO),
-            "invalid expiry: it is zero; the least is 1ms",
+            "invalid expiry: it is zero; the minimum is 1ms",
         ),
         (
             |m| m.expiry(Duration::from_micros(999)),
@@ -82,7 +82,7 @@ async fn invalid_options_are_refused_before_any_request() {
         ),
         (
             |m| m.wait(Wait::tries(0)),
-            "invalid tries: it is zero; the least is 1",
+            "invalid tries: it is zero; the minimum is 1",
         ),
         (
             |m| m.wait(Duration::ZERO),
@@ -99,7 +99,7 @@ async fn invalid_options_are_refused_before_any_request() {
         (|m| m.owner(""), "invalid owner: it is empty"),
         (
             |m| m.owner("two words"),
-            "invalid owner: \"two words\" holds blanks",
+            "invalid owner: \"two words\" contains whitespace",
         ),
         (|m| m.token_fn(String::new), "invalid token: it is empty"),
         (
@@ -128,7 +128,7 @@ async fn an_invalid_name_is_refused_with_the_cause() {
         (String::new(), "invalid name: it is empty"),
         (
             "n".repeat(1025),
-            "invalid name: it has 1025 bytes; the most is 1024",
+            "invalid name: it has 1025 bytes; the maximum is 1024",
         ),
     ] {
         let locked = redsync.mutex(&name).lock().await.unwrap_err();

@@ -48,7 +48,7 @@ async fn a_server_without_scripts_grants_nothing_because_it_could_not_release() 
         .unwrap_err();
     let text = error.to_string();
     assert!(
-        text.contains("it runs no scripts, which locks need; load its Lua module"),
+        text.contains("it does not run scripts, which locks need; load its Lua module"),
         "{text}"
     );
     assert_eq!(

@@ -587,7 +587,7 @@ async fn wrong_periods_names_and_guards_are_refused() {
         .unwrap_err();
     assert_contains(
         &error.to_string(),
-        &["invalid period: 1.5s is not in whole seconds"],
+        &["invalid period: 1.5s is not a whole number of seconds"],
     );
     let error = redsync
         .once("n".repeat(1010), LONG)
@@ -596,7 +596,7 @@ async fn wrong_periods_names_and_guards_are_refused() {
         .unwrap_err();
     assert_contains(
         &error.to_string(),
-        &["invalid name: it has 1010 bytes; the most for a job"],
+        &["invalid name: it has 1010 bytes; the maximum for a job"],
     );
 
     let other = redsync.mutex("other").lock().await.unwrap();
@@ -608,7 +608,7 @@ async fn wrong_periods_names_and_guards_are_refused() {
 
     assert_contains(
         &error.to_string(),
-        &["invalid guard: it is of lock \"other\", not \"report\""],
+        &["invalid guard: it belongs to lock \"other\", not \"report\""],
     );
 }
 

@@ -353,7 +353,7 @@ async fn a_lease_and_its_mutex_must_both_share_or_neither() {
     let lock = redsync.rw_mutex("name");
     let lease = lock.read().lock().await.unwrap().into_lease();
     let refused = lock.write().adopt(&lease).await.unwrap_err();
-    assert_contains(&refused.to_string(), &["it is a reader's"]);
+    assert_contains(&refused.to_string(), &["it belongs to a reader"]);
     let other = lock.read().lock().await.unwrap();
     redsync.adopt(&lease).await.unwrap().unlock().await.unwrap();
     other.unlock().await.unwrap();

@@ -94,7 +94,7 @@ async fn a_multiplexed_connection_takes_locks_also_without_resp3() {
     assert!(
         error
             .to_string()
-            .contains("the server: the key of this name holds something other than a lock"),
+            .contains("the server: the key with this name holds something other than a lock"),
         "{error}"
     );
 }

@@ -455,7 +455,7 @@ async fn locking_fails_on_a_key_of_another_type_and_leaves_it() {
     assert_contains(
         &refusal(&error),
         &[
-            "the key of this name holds something other than a lock",
+            "the key with this name holds something other than a lock",
             "WRONGTYPE",
         ],
     );

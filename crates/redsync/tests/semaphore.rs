@@ -366,7 +366,7 @@ async fn a_caller_that_does_not_wait_gets_each_free_slot() {
         assert_eq!(error.kind(), ErrorKind::Taken);
         assert_contains(
             &error.to_string(),
-            &["semaphore \"render:", "has not enough free slots"],
+            &["semaphore \"render:", "does not have enough free slots"],
         );
     }
 }
@@ -486,7 +486,7 @@ async fn another_number_of_slots_is_refused_until_the_last_permit_has_expired() 
             assert_eq!(error.kind(), ErrorKind::Invalid);
             assert_contains(
                 &error.to_string(),
-                &["invalid slots: semaphore \"render\" is in use with 2, not 3"],
+                &["invalid slots: semaphore \"render\" is in use with a slot count of 2, not 3"],
             );
         }
         permit.release().await.unwrap();
@@ -540,7 +540,10 @@ async fn a_caller_without_a_majority_learns_of_the_other_number_from_a_single_no
 
     servers[1].resume();
     for error in [tried, waited] {
-        assert_contains(&error.to_string(), &["is in use with 5, not 2"]);
+        assert_contains(
+            &error.to_string(),
+            &["is in use with a slot count of 5, not 2"],
+        );
     }
 }
 
@@ -567,7 +570,10 @@ async fn another_number_of_slots_is_refused_while_a_released_slot_stays_closed()
 
         let error = semaphore(2).try_acquire().await.unwrap_err();
 
-        assert_contains(&error.to_string(), &["is in use with 1, not 2"]);
+        assert_contains(
+            &error.to_string(),
+            &["is in use with a slot count of 1, not 2"],
+        );
         assert!(semaphore(1).try_acquire().await.unwrap().is_none());
     }
 }
@@ -606,7 +612,10 @@ async fn a_waiting_caller_keeps_the_mark_and_notices_another_number() {
         .unwrap()
         .unwrap()
         .unwrap_err();
-    assert_contains(&error.to_string(), &["is in use with 5, not 2"]);
+    assert_contains(
+        &error.to_string(),
+        &["is in use with a slot count of 5, not 2"],
+    );
     assert_eq!(held.len(), 2);
 }
 

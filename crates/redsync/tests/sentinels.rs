@@ -642,7 +642,7 @@ async fn an_expiry_above_the_ceiling_is_refused() {
     assert!(
         error
             .to_string()
-            .contains("11s is longer than max_expiry, 10s"),
+            .contains("11s is longer than max_expiry (10s)"),
         "{error}"
     );
 }
@@ -652,7 +652,9 @@ async fn errors_about_sentinels_say_what_to_do() {
     let sentinels = Sentinels::start();
     let error = connect_error(&sentinels.url("other")).await.to_string();
     assert!(
-        error.contains("the sentinels watch no primary called \"other\"; `SENTINEL masters`"),
+        error.contains(
+            "the sentinels do not monitor a primary called \"other\"; `SENTINEL masters`"
+        ),
         "{error}"
     );
 

@@ -479,7 +479,10 @@ async fn each_lock_has_its_own_fence() {
 async fn wrong_names_are_errors_at_the_first_use() {
     let redsync = Redsync::new(MemoryNode::new()).unwrap();
     let none = redsync.lock_all([""; 0]).lock().await.unwrap_err();
-    assert_contains(&none.to_string(), &["invalid names: there are none"]);
+    assert_contains(
+        &none.to_string(),
+        &["invalid names: the list is empty; name at least one lock"],
+    );
     let empty = redsync.lock_all(["a", ""]).try_lock().await.unwrap_err();
     assert_eq!(empty.kind(), ErrorKind::Invalid);
 }

@@ -285,7 +285,7 @@ fn a_process_with_a_shifted_clock_is_refused_and_deletes_nothing() {
     assert!(!output.status.success(), "two holders");
     assert_contains(
         &String::from_utf8_lossy(&output.stderr),
-        &["is in a time namespace with another clock"],
+        &["is in a time namespace whose clock differs"],
     );
     assert!(!machine.takes("job"), "two holders");
 }

@@ -157,7 +157,7 @@ async fn a_store_is_not_created_beside_one_that_is_only_encoded_otherwise() {
         let name = first.file_name().unwrap().to_str().unwrap();
         assert_contains(
             &error.to_string(),
-            &[&format!("\"{name}\" exists already"), "write the same name"],
+            &[&format!("\"{name}\" already exists"), "write the same name"],
         );
         assert!(!second.exists());
     }
@@ -264,7 +264,7 @@ async fn a_store_refuses_other_kinds_of_files_at_once() {
             .unwrap()
             .success()
     );
-    assert_contains(&refusal(&path).await, &["it is no regular file"]);
+    assert_contains(&refusal(&path).await, &["it is not a regular file"]);
 }
 
 #[tokio::test]

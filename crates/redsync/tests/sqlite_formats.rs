@@ -127,7 +127,7 @@ async fn a_file_that_needs_a_later_version_is_refused() {
     ] {
         assert_contains(
             &needs(change).await,
-            &["made by a newer redsync (format 7); this one knows 4"],
+            &["made by a newer redsync (format 7), but this version supports formats up to 4"],
         );
     }
 }

@@ -278,7 +278,7 @@ async fn after_a_crash_the_loss_names_an_expiry_that_outlasts_the_failover() {
 
     let lost = timeout(2 * EXPIRY, guard.lost()).await.unwrap().to_string();
     let seconds = lost
-        .split_once("takes an expiry of at least ")
+        .split_once("needs an expiry of at least ")
         .unwrap_or_else(|| panic!("{lost}"))
         .1;
     // A cut-off primary may grant for 12 s, and only half of the expiry is available.

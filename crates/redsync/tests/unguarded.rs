@@ -166,7 +166,7 @@ async fn a_replica_that_takes_writes_grants_nothing_until_it_is_promoted() {
     for error in errors {
         assert_contains(
             &error.to_string(),
-            &["a replica that takes writes", "?failover=off"],
+            &["a replica that accepts writes", "?failover=off"],
         );
     }
     assert!(patient(&redsync).wait(EXPIRY / 4).lock().await.is_err());
@@ -185,7 +185,7 @@ async fn servers_that_may_grant_a_lock_twice_are_warned_of() {
     for (quirk, risk) in [
         (
             Quirk::InfoShows("role", "active-replica"),
-            "no independent nodes",
+            "not independent nodes",
         ),
         (
             Quirk::InfoAdds("garnet_version:1.0.80"),

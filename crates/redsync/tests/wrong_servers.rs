@@ -114,7 +114,7 @@ async fn the_error_names_the_kind_of_a_server_that_is_no_redis() {
         (
             "220 mail ESMTP \u{1b}[31m\r\n",
             GREETS,
-            r#"is not a Redis (it said "220 mail ESMTP \u{1b}[31m")"#,
+            r#"is not a Redis server (it said "220 mail ESMTP \u{1b}[31m")"#,
         ),
     ] {
         let server = OtherService::that_sends(text_sent, behaviour);
@@ -218,7 +218,7 @@ async fn a_wait_outlasts_a_server_without_free_connections() {
     assert_contains(
         &error.to_string(),
         &[
-            "no room for one more client",
+            "has reached its client limit",
             "maxclients",
             "(ERR max number of clients reached)",
         ],
@@ -379,7 +379,7 @@ async fn the_error_names_a_cluster_member_and_the_remedy() {
         &error.to_string(),
         &["member of a cluster", "MOVED", "redis+cluster://"],
     );
-    assert!(!error.to_string().contains("cannot vote yet"), "{error}");
+    assert!(!error.to_string().contains("cannot vote"), "{error}");
     assert_eq!(error.remedy(), Some(Remedy::Node));
 }
 

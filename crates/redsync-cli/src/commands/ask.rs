@@ -25,7 +25,8 @@ pub(crate) async fn ask(client: &Client, args: &AskArgs, report: &Report) -> Res
     } else {
         (
             format!(
-                "{holder} was asked already to release lock {name:?}; the first reason stays for a minute"
+                "{holder} has already been asked to release lock {name:?}; the first reason is \
+                 kept for a minute"
             ),
             "asked_already",
         )

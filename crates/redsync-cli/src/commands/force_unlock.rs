@@ -170,7 +170,8 @@ pub(crate) fn require_holder(
 fn notice_to_former_holder(holder: &Holder) -> &'static str {
     match holder.renews() {
         Some(true) => {
-            "the former holder works on until its next renewal, for at most a third of its expiry"
+            "the former holder keeps working until its next renewal, for at most a third of its \
+             expiry"
         }
         Some(false) => {
             "the former holder does not renew, so it does not notice: make sure that its work has ended"

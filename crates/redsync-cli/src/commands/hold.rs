@@ -47,7 +47,8 @@ pub(crate) async fn hold(
     let guard = tokio::select! {
         biased;
         _ = &mut closed => {
-            let message = format!("stdin closed, or said `release`, before redsync held lock {name:?}");
+            let message = format!("stdin was closed, or `release` was read from it, before redsync \
+                                   acquired lock {name:?}");
             return Err(Failure::new(Exit::Failure, "stdin_closed", message));
         }
         guard = acquire(client, name, &args.acquire, policy, signals, report) => guard?,
@@ -187,7 +188,7 @@ async fn signal_at_terminal(name: &str, signals: &mut Signals, report: &Report) 
         }
         report.note(
             "still_held",
-            &format!("got a signal, but holds lock {name:?} until stdin closes"),
+            &format!("received a signal, but still holds lock {name:?} until stdin closes"),
         );
     }
 }

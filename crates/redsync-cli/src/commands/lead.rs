@@ -155,30 +155,32 @@ impl LeadArgs {
     fn check(&self) -> Result<(), Failure> {
         if self.run.on_lost == OnLost::Warn {
             return Err(Failure::usage(
-                "--on-lost warn is for `run`: a former leader's command must end",
+                "--on-lost warn is for `run` only, because a former leader's command must end",
             ));
         }
         if self.run.acquire.no_fence {
             return Err(Failure::usage(
-                "--no-fence is for `run`: the fence is the leader's term",
+                "--no-fence is for `run` only, because the fence is the leader's term",
             ));
         }
         if self.run.acquire.shared {
-            return Err(Failure::usage("--shared is for `run`: there is one leader"));
+            return Err(Failure::usage(
+                "--shared is for `run` only, because there is just one leader",
+            ));
         }
         if !self.run.and.is_empty() {
             return Err(Failure::usage(
-                "--and is for `run`; a candidate campaigns for one leadership",
+                "--and is for `run` only, because `lead` takes part in just one election",
             ));
         }
         if self.run.slots.is_some() {
             return Err(Failure::usage(
-                "--slots is for `run`; a candidate campaigns for one leadership",
+                "--slots is for `run` only, because there is just one leader",
             ));
         }
         if self.run.at_least.is_some() {
             return Err(Failure::usage(
-                "--at-least is for `run`: the next candidate leads at once",
+                "--at-least is for `run` only, because the next candidate takes over immediately",
             ));
         }
         Ok(())

@@ -90,7 +90,7 @@ pub(crate) async fn unlock(
         if is_lease {
             failure
         } else {
-            failure.with("; to end a lock by its name, write `redsync unlock --force NAME`")
+            failure.with("; to release a lock by its name, run `redsync unlock --force NAME`")
         }
     })?;
 
@@ -175,16 +175,17 @@ fn explain_failure(error: Error, lease: &Lease, client: &Client) -> Failure {
         }
         // A lease does not contain its prefix.
         let message = format!(
-            "cannot {operation} lock {:?}: its lease is not there: it has expired, was released, or is from a \
-             `redsync lock` with another --prefix",
+            "cannot {operation} lock {:?}: its lease was not found, so it has expired, was \
+             released, or is from a `redsync lock` with another --prefix",
             lease.name()
         );
         return client.with_location(Failure::from(error).with_message(message));
     }
 
     let message = format!(
-        "cannot {operation} lock {:?}: its lease is not on {}; it is from other nodes, or these had other addresses then: use \
-         the --node, --machine or REDSYNC_NODES of its `redsync lock`",
+        "cannot {operation} lock {:?}: its lease is not on {}, because it is from other nodes or \
+         their addresses have changed; use the same --node, --machine or REDSYNC_NODES as for \
+         `redsync lock`",
         lease.name(),
         client.location()
     );

@@ -85,10 +85,10 @@ pub(crate) async fn once(
 
     if let Some(guess) = turn.guess() {
         let why = match guess {
-            Guess::RunIfUnknown => "--unknown run says so",
+            Guess::RunIfUnknown => "you passed --unknown run",
             Guess::Waited => "it is due again in any case",
-            Guess::Restarted => "only --at-most-once or --unknown skip prevents that",
-            _ => "a new period has begun since",
+            Guess::Restarted => "you passed neither --at-most-once nor --unknown skip",
+            _ => "a new period has begun since then",
         };
         let name = &run.name;
         let message = format!(
@@ -192,7 +192,7 @@ fn with_advice_to_wait(failure: Failure, client: &Client, args: &OnceArgs) -> Fa
 
     client
         .advise(failure)
-        .with(", and pass --wait so that a job outlasts an outage")
+        .with(", and pass --wait so that the job waits for an outage to end")
 }
 
 fn job(client: &Client, args: &OnceArgs) -> Once {
@@ -270,11 +270,11 @@ fn still_taken_failure(args: &OnceArgs) -> Failure {
         exit,
         "taken",
         format!(
-            "{:?} is not done, and its lock was taken {how_long}",
+            "{:?} has not completed, and another client held its lock {how_long}",
             args.run.name
         ),
     )
-    .with_advice(", so this call leaves the job to the next one; pass --wait to wait longer")
+    .with_advice(", so this call gives up; pass --wait to wait longer")
 }
 
 /// Explains `error`. The nodes that may have lost their data are summed up in one sentence.
@@ -320,8 +320,13 @@ fn explain_refusal(error: Error, client: &Client, args: &OnceArgs) -> Failure {
         "for this scheduled time".to_owned()
     };
     failure
-        .with_message(format!("{name:?} does not run {when}: {nodes} are new, restarted or took over"))
-        .with_advice(", so they may have forgotten that the command has run; pass --unknown run to run it now, or --unknown skip")
+        .with_message(format!(
+            "{name:?} does not run {when}: {nodes} are new, or recently restarted or took over"
+        ))
+        .with_advice(
+            ", so they may have forgotten that the command has run; pass --unknown run to run it \
+             now, or --unknown skip to skip it",
+        )
 }
 
 /// Says why the command does not run.
@@ -353,7 +358,8 @@ async fn skipped(
             )
         }
         None if is_guess => format!(
-            "{name:?} is skipped, because --unknown skip says so: the nodes may have forgotten that it has run"
+            "{name:?} is skipped, because you passed --unknown skip and the nodes may have \
+             forgotten that it has run"
         ),
         None => format!("{name:?} ran while this call waited; it is due again"),
     };

@@ -216,7 +216,8 @@ pub(crate) const LONGEST_TICK: Duration = Duration::from_millis(650);
 
 /// Returns why the lock was lost: the error of the last renewal, if there was one.
 pub(crate) fn cause(lost: &Lost) -> String {
-    const STALLED: &str = "it expired while redsync did not run, as under a tight CPU limit, an overload, a stop or a suspension";
+    const STALLED: &str = "it expired while redsync did not run, for example because of a tight \
+                           CPU limit, an overload, a stop signal or a suspended machine";
     lost.cause()
         .map_or_else(|| STALLED.to_owned(), with_next_step)
 }

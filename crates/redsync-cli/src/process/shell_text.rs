@@ -25,8 +25,8 @@ pub(crate) fn warn_of_background(command: &[OsString], report: &Report) {
         .is_some_and(|option| option.starts_with('-') && option.ends_with('c'));
 
     if takes_text && has_unquoted_redirection(&text) && is_dash() {
-        let message = "sh reads `&>` as `& >`, so that job goes on in the background, without the lock; \
-                       write `>FILE 2>&1`";
+        let message = "sh reads `&>` as `& >`, so that job keeps running in the background, \
+                       without the lock; write `>FILE 2>&1`";
         risks::report("background", &text, &[message.to_owned()], report);
     }
 }

@@ -158,8 +158,8 @@ impl Signals {
                 OnReload::Ignore if is_reload && !is_hang_up => {}
                 OnReload::EndAndReport if is_reload => {
                     let message = format!(
-                        "{} ends this standby, which has no command to forward it to; pass --signal-command-only \
-                         to let it wait on",
+                        "{} ends this standby, which has no command to forward it to; pass \
+                         --signal-command-only to keep it waiting",
                         name(signal)
                     );
                     return Err(Failure::new(Exit::Signal(signal), "signal", message));

@@ -94,8 +94,8 @@ fn describe_missing_interpreter(program: &OsStr) -> Option<String> {
     let interpreter = interpreter(program)?;
     Some(match interpreter.strip_suffix('\r') {
         Some(meant) => format!(
-            "its lines end as on Windows (CR LF), so the system looks for the interpreter {interpreter:?} in place of {meant:?}; \
-             convert the file, for example with dos2unix"
+            "it has Windows line endings (CR LF), so the system looks for the interpreter \
+             {interpreter:?} instead of {meant:?}; convert the file, for example with dos2unix"
         ),
         None => {
             format!("its first line names the interpreter {interpreter:?}, which does not exist")

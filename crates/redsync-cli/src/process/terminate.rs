@@ -224,7 +224,8 @@ impl Termination {
         let what = match &self.result {
             TerminationResult::AllEnded => "so redsync ended the command".to_owned(),
             TerminationResult::AllFoundEnded => {
-                "so redsync ended the command as far as this system shows its processes".to_owned()
+                "so redsync ended the command, except for any processes that this system hides"
+                    .to_owned()
             }
             TerminationResult::EndedByItself(pids) => {
                 format!(

@@ -69,7 +69,8 @@ impl Watchdog {
         let process = started.and_then(|program| Self::spawn(&program, expiry));
         if let Err(error) = &process {
             let message = format!(
-                "cannot start the watchdog ({error}): if redsync is stopped or killed, processes of the command may run on"
+                "cannot start the watchdog ({error}): if redsync is stopped or killed, processes \
+                 of the command may keep running"
             );
             report.note("not_watched", &message);
         }

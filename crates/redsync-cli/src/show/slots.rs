@@ -91,8 +91,8 @@ pub(crate) async fn refuse_semaphore(client: &Client, name: &str) -> Result<(), 
     };
 
     Err(Failure::usage(format!(
-        "{name:?} is a semaphore with {number} slots; name the lock of one: {} and so on \
-         (`redsync status` shows who has which)",
+        "{name:?} is a semaphore with {number} slots; name one of its slots, such as {} (`redsync \
+         status` shows who holds each)",
         names::for_shell(slot.as_str())
     )))
 }

@@ -41,7 +41,8 @@ pub(crate) fn remember(
                     scope: Scope::User, ..
                 }) => "is REDSYNC_NODES missing?",
                 _ => {
-                    "the `run` around it uses these nodes; to lock on this machine, unset REDSYNC_NODES and REDSYNC_MACHINE"
+                    "the enclosing `redsync run` uses these nodes; to lock on this machine, unset \
+                     REDSYNC_NODES and REDSYNC_MACHINE"
                 }
             };
             let location = client.location();
@@ -59,8 +60,8 @@ pub(crate) fn remember(
             &directory,
         ) {
             let message = format!(
-                "lock {name:?} has no prefix now, but had one when this user took it last: is REDSYNC_PREFIX missing? \
-                 The file of nodes can hold it"
+                "lock {name:?} has no prefix now, but had one when this user last took it: is \
+                 REDSYNC_PREFIX missing? You can also set the prefix in the nodes file"
             );
             report.warning("moved", &message);
         }

@@ -172,7 +172,7 @@ impl fmt::Display for LocalStore {
 
 /// Returns the part of the network file system warning that follows the store's name.
 pub(crate) fn on_a_network(system: &str) -> String {
-    format!("is on a network file system ({system}), where two machines can hold one lock")
+    format!("is on a network file system ({system}), where two machines could hold the same lock")
 }
 
 pub(crate) const ON_A_LOCAL_DISK: &str = "set XDG_STATE_HOME to a directory on a local disk, or use --node or REDSYNC_NODES for several machines";
@@ -204,7 +204,8 @@ fn state_home(me: Uid, report: &Report) -> Result<PathBuf, Failure> {
         (None, Some(home)) => ("HOME", StateHome::in_home(home)),
         (None, None) => {
             return Err(cannot_use(format!(
-                "no place for local locks: neither HOME nor XDG_STATE_HOME is an absolute path{INSTEAD}"
+                "there is no directory for local locks: neither HOME nor XDG_STATE_HOME is an \
+                 absolute path{INSTEAD}"
             )));
         }
     };

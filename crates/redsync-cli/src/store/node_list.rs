@@ -26,7 +26,7 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str>
             text = rest;
         } else if let Some(quote) = text.chars().next().filter(|c| is_quote(*c)) {
             if open.len() == MAX_OPEN_QUOTES {
-                return Err("it has too many quotes; put each URL into one pair at most");
+                return Err("it has too many quotes; put at most one pair around each URL");
             }
             open.push(quote);
             text = &text[quote.len_utf8()..];
@@ -39,7 +39,7 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str>
             return if open.is_empty() {
                 Ok(addresses)
             } else {
-                Err("a quote in it has no end: it may be cut off")
+                Err("it has an unclosed quote, so it may be cut off")
             };
         } else {
             let end = end_of_address(text);
@@ -79,7 +79,7 @@ pub(crate) fn parse_one(text: &str) -> Result<&str, &'static str> {
         [_] if has_scheme(url) && url.contains('?') => Ok(url),
         [address] => Ok(address),
         [] => Err("it names no node; write a URL, such as redis://HOST"),
-        _ => Err("it holds more than one URL; name each node by itself"),
+        _ => Err("it contains more than one URL; name each node separately"),
     }
 }
 

@@ -460,7 +460,7 @@ pub(crate) fn refuse_memory(url: &str) -> Result<(), Failure> {
 pub(crate) fn nodes(given: &Global) -> Result<Nodes, Failure> {
     match named_nodes(given)? {
         Nodes::Urls(urls, source) if urls.len() > MAX_NODES => Err(Failure::usage(format!(
-            "{source} names {} nodes, and the most is {MAX_NODES}; use three or five",
+            "{source} names {} nodes, but the maximum is {MAX_NODES}; use three or five",
             urls.len()
         ))),
         nodes => Ok(nodes),

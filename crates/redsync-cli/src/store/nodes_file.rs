@@ -135,7 +135,9 @@ impl NodesFile {
                 }
                 // The variable may hold an address by mistake, which may contain a password.
                 _ if path.is_empty() || path.contains([':', '=']) => {
-                    format!("{VARIABLE} names no readable file; set it to a path, or to none")
+                    format!(
+                        "{VARIABLE} does not name a readable file; set it to a path, or to none"
+                    )
                 }
                 _ => format!("cannot read the nodes in {path}: {error}"),
             }));
@@ -168,7 +170,7 @@ impl NodesFile {
     /// Describes a suspect line without quoting it, because it may contain a password.
     fn describe(&self, line: &SuspectLine) -> String {
         format!(
-            "{}: line {}: {}, so this machine may not exclude the others",
+            "{}: line {}: {}, so this machine and another may hold the same lock at once",
             self.path.display(),
             line.number,
             line.mistake.effect()
@@ -190,7 +192,7 @@ impl NodesFile {
             format!("all users can read the passwords in {path}"),
         );
         Some(finding.with_fix(format!(
-            "give it the group of the users that lock, and chmod 0640 {word}"
+            "set its group to that of the users who take locks, and run chmod 0640 {word}"
         )))
     }
 }
@@ -203,7 +205,7 @@ impl Contents {
             let merged = self.settings.clone().or(&setting);
             if merged != setting.or(&self.settings) {
                 return Err(
-                    "an earlier line has another value for this setting; keep one of them"
+                    "an earlier line has a different value for this setting; keep one of them"
                         .to_owned(),
                 );
             }
@@ -297,7 +299,7 @@ impl Mistake {
         match self {
             Self::Variable => "a variable in it is not expanded",
             Self::SecondSetting => {
-                "it seems to have a further setting, which counts as part of the value"
+                "it seems to contain a second setting, which counts as part of the value"
             }
             Self::AppendedUrl => {
                 "it seems to end in another node, which counts as part of the value"
@@ -309,12 +311,12 @@ impl Mistake {
 
     const fn remedy(self) -> &'static str {
         match self {
-            Self::Variable => "write the value itself, or put it into single quotes to keep it",
+            Self::Variable => "write the value itself, or put it in single quotes to keep it",
             Self::SecondSetting | Self::AppendedUrl => {
-                "give each a line of its own, or put the value into single quotes to keep it"
+                "put each on its own line, or put the value in single quotes to keep it"
             }
             Self::SemicolonInValue => {
-                "begin a comment with #, or put the value into single quotes to keep it"
+                "begin a comment with #, or put the value in single quotes to keep it"
             }
             Self::SemicolonBeforeNode => {
                 "begin a comment with #, or remove the semicolon to keep the node"
@@ -367,7 +369,7 @@ fn may_exist(path: &Path) -> bool {
 fn parse(bytes: &[u8]) -> Result<Contents, String> {
     if bytes.len() as u64 > MAX_BYTES {
         return Err(format!(
-            "it is longer than {} KiB, so it is no list of nodes",
+            "it is longer than {} KiB, which is too long for a nodes file",
             MAX_BYTES / 1024
         ));
     }
@@ -389,7 +391,8 @@ fn parse(bytes: &[u8]) -> Result<Contents, String> {
         });
         if is_ambiguous {
             return Err(format!(
-                "line {number}: its # may belong to a path or password; give a comment a line of its own"
+                "line {number}: its # may belong to a path or password; put each comment on its \
+                 own line"
             ));
         }
 
@@ -434,7 +437,7 @@ fn parse_setting(line: &str) -> Result<Option<Settings>, String> {
             meant.starts_with("REDSYNC_") && !meant.contains(',') && rest.starts_with('=');
         if is_variable && meant != node_list::NODES {
             return Err(format!(
-                "it is no setting of this file; use {}",
+                "it is not a setting of the nodes file; use {}",
                 settings::NAMES.join(", ")
             ));
         }
@@ -455,7 +458,8 @@ fn parse_setting(line: &str) -> Result<Option<Settings>, String> {
     let is_quoted = value.len() > 1 && value.starts_with(is_quote) && value.ends_with(is_quote);
     if !is_quoted && value.contains(|c: char| is_quote(c) || c.is_whitespace()) {
         return Err(format!(
-            "the value of {name} has a blank or an open quote; put it into quotes, with no blank before a #"
+            "the value of {name} has a space or an unclosed quote; put it in quotes, with no space \
+             before a #"
         ));
     }
 

@@ -97,7 +97,8 @@ impl Settings {
 
             let own = own.unwrap_or_else(|| "the default".to_owned());
             let message = format!(
-                "{path} has {name}={agreed}, but this call uses {own}, so it may hold a lock beside other callers{why}"
+                "{path} has {name}={agreed}, but this call uses {own}, so it may hold a lock at \
+                 the same time as other callers{why}"
             );
             risks::report(
                 "overridden",

@@ -81,7 +81,7 @@ fn end_of_quotation(text: &str) -> Option<usize> {
 const VERBS: &[&str] = &[
     "add", "ask", "check", "choose", "convert", "correct", "create", "delete", "divide", "give",
     "install", "list", "make", "name", "pass", "permit", "put", "raise", "release", "remove",
-    "repeat", "run", "set", "start", "to", "unset", "use", "wait", "write",
+    "repeat", "run", "set", "shorten", "start", "to", "try", "unset", "use", "wait", "write",
 ];
 
 /// The longest word or quotation, in characters.

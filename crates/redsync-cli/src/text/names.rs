@@ -74,12 +74,13 @@ pub(crate) fn warn_of_unusual(names: &[&str], report: &Report) {
         if let Ok(lease) = meant.parse::<Lease>() {
             let lock = lease.name();
             let message = format!(
-                "this lock's name is a lease of lock {lock:?}; only `extend` and `unlock` take a lease, others take the name"
+                "this lock's name is a lease of lock {lock:?}; only `extend` and `unlock` take a \
+                 lease, and the other subcommands take the lock's name"
             );
             report.note("lease_as_name", &message);
         } else if meant != *name && !meant.is_empty() {
             let message = format!(
-                "lock {name:?} is not lock {meant:?}: blanks and quotes are part of a name"
+                "lock {name:?} is not lock {meant:?}: spaces and quotes are part of a name"
             );
             report.if_interactive().note("unusual_name", &message);
         }

@@ -414,7 +414,7 @@ pub(crate) fn as_worded_here(message: &str) -> String {
     match cfg!(any(as_mac, not(target_os = "linux"))) {
         true => message.replace(
             "the command",
-            "the command as far as this system shows its processes",
+            "the command, except for any processes that this system hides",
         ),
         false => message.to_owned(),
     }

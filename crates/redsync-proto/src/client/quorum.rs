@@ -22,7 +22,7 @@ impl Quorum {
         match nodes {
             0 => Err(InvalidOption::new(
                 "nodes",
-                "there are none; a lock needs at least one",
+                "the list is empty; name at least one node",
             )),
             _ => Ok(Self { nodes }),
         }

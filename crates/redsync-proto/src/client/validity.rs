@@ -69,7 +69,8 @@ impl Drift {
         let drift = Duration::from_nanos(nanos).saturating_add(Self::FLOOR);
         if drift >= expiry.as_duration() {
             let reason = format!(
-                "{expiry} leaves no time to hold: {drift:?} of it are allowed for clock drift"
+                "{expiry} leaves no time to hold the lock, because {drift:?} is reserved for clock \
+                 drift; use a longer expiry"
             );
             return Err(InvalidOption::new("expiry", reason));
         }
@@ -263,7 +264,8 @@ mod tests {
             .to_string();
         assert_eq!(
             message,
-            "invalid expiry: 2ms leaves no time to hold: 2.02ms of it are allowed for clock drift"
+            "invalid expiry: 2ms leaves no time to hold the lock, because 2.02ms is reserved for \
+             clock drift; use a longer expiry"
         );
         assert!(Drift::of(expiry(3), DriftFactor::default()).is_ok());
     }

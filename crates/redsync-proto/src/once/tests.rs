@@ -272,7 +272,7 @@ fn a_name_that_leaves_no_room_for_a_mark_is_refused_in_its_own_terms() {
     };
     assert_eq!(
         refusal(&"n".repeat(1011)),
-        "invalid name: it has 1011 bytes; the most for a job with this period is 1006"
+        "invalid name: it has 1011 bytes; the maximum for a job with this period is 1006"
     );
     assert!(refusal("{a}:redsync").contains("a job's name cannot have"));
 }
@@ -326,7 +326,7 @@ fn a_period_is_in_whole_seconds() {
         Period::new(Duration::from_millis(1500))
             .unwrap_err()
             .to_string(),
-        "invalid period: 1.5s is not in whole seconds from 1 s to 1,000 days"
+        "invalid period: 1.5s is not a whole number of seconds from 1 s to 1,000 days"
     );
     assert!(Period::new(Duration::ZERO).is_err() && Period::new(Duration::MAX).is_err());
 }

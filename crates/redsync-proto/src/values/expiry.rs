@@ -30,10 +30,8 @@ impl Expiry {
     pub fn new(duration: Duration) -> Result<Self, InvalidOption> {
         let refuse = |reason: String| Err(InvalidOption::new("expiry", reason));
         match u64::try_from(duration.as_millis()) {
-            Ok(0) if duration.is_zero() => refuse("it is zero; the least is 1ms".into()),
-            Ok(0) => refuse(format!(
-                "{duration:?} is less than the 1ms that servers count in"
-            )),
+            Ok(0) if duration.is_zero() => refuse("it is zero; the minimum is 1ms".into()),
+            Ok(0) => refuse(format!("{duration:?} is less than the 1ms minimum")),
             Ok(millis) if millis <= Self::MAX.millis => Ok(Self { millis }),
             _ => refuse(format!(
                 "{} s is more than the longest expiry, 2^53 ms",
@@ -76,7 +74,7 @@ mod tests {
         let message = |duration| Expiry::new(duration).unwrap_err().to_string();
         assert_eq!(
             message(Duration::ZERO),
-            "invalid expiry: it is zero; the least is 1ms"
+            "invalid expiry: it is zero; the minimum is 1ms"
         );
         assert!(message(Duration::from_micros(999)).contains("999µs is less than the 1ms"));
         assert!(message(Duration::from_millis((1 << 53) + 1)).contains("longest expiry"));

@@ -34,7 +34,8 @@ impl LockName {
             && semaphore_suffix(name).is_none()
         {
             let reason = format!(
-                "it contains {part:?}; under such keys a server keeps the queue and the fence counter of another lock"
+                "it contains {part:?}, which is reserved for the keys of queues and fence \
+                 counters; choose another name"
             );
             return Err(InvalidOption::new("name", reason));
         }
@@ -43,7 +44,7 @@ impl LockName {
             0 => Err(InvalidOption::new("name", "it is empty")),
             bytes if bytes > Self::MAX_BYTES => Err(InvalidOption::new(
                 "name",
-                format!("it has {bytes} bytes; the most is {}", Self::MAX_BYTES),
+                format!("it has {bytes} bytes; the maximum is {}", Self::MAX_BYTES),
             )),
             _ => Ok(Self(name.into())),
         }
@@ -112,7 +113,7 @@ impl LockName {
         match text.as_ref().len().checked_sub(Self::MAX_BYTES) {
             Some(excess @ 1..) => {
                 let reason = format!(
-                    "it has {bytes} bytes; {purpose}, the most is {}",
+                    "it has {bytes} bytes; {purpose}, the maximum is {}",
                     bytes.saturating_sub(excess)
                 );
                 Err(InvalidOption::new("name", reason))
@@ -143,7 +144,7 @@ impl LockName {
         match semaphore_suffix(&key.0) {
             Some(_) => Err(InvalidOption::new(
                 "name",
-                "with this prefix, it is a lock of a semaphore",
+                "with this prefix, the name is reserved for a semaphore",
             )),
             None => Ok(key),
         }
@@ -274,7 +275,10 @@ mod tests {
             "invalid name: it is empty"
         );
         let message = LockName::new("n".repeat(1025)).unwrap_err().to_string();
-        assert_eq!(message, "invalid name: it has 1025 bytes; the most is 1024");
+        assert_eq!(
+            message,
+            "invalid name: it has 1025 bytes; the maximum is 1024"
+        );
         assert!(LockName::new("n".repeat(1024)).is_ok());
     }
 
@@ -288,7 +292,8 @@ mod tests {
         ] {
             let message = LockName::new(name).unwrap_err().to_string();
             let said = format!(
-                "invalid name: it contains {part:?}; under such keys a server keeps the queue and the fence counter of another lock"
+                "invalid name: it contains {part:?}, which is reserved for the keys of queues and \
+                 fence counters; choose another name"
             );
             assert_eq!(message, said, "{name}");
         }

@@ -36,7 +36,7 @@ impl Pattern {
             )),
             bytes if bytes > Self::MAX_BYTES => Err(InvalidOption::new(
                 "pattern",
-                format!("it has {bytes} bytes; the most is {}", Self::MAX_BYTES),
+                format!("it has {bytes} bytes; the maximum is {}", Self::MAX_BYTES),
             )),
             _ => Ok(Self(text)),
         }

@@ -54,15 +54,15 @@ impl Token {
         match text.len() {
             0 => Err(InvalidOption::new(
                 "token",
-                "it is empty, as a key that nobody owns would be",
+                "it is empty, so it cannot identify a holder",
             )),
             bytes if bytes > Self::MAX_BYTES => Err(InvalidOption::new(
                 "token",
-                format!("it has {bytes} bytes; the most is {}", Self::MAX_BYTES),
+                format!("it has {bytes} bytes; the maximum is {}", Self::MAX_BYTES),
             )),
             _ if text == Self::READERS => Err(InvalidOption::new(
                 "token",
-                "it stands for all readers of a lock; each reader has its own",
+                "it stands for all readers of a lock; use the token of a single reader",
             )),
             _ => Ok(Self(text.into())),
         }
@@ -289,11 +289,11 @@ impl Payload {
         match text.len() {
             0 => refuse("it is empty".into()),
             bytes if bytes > Self::MAX_BYTES => refuse(format!(
-                "it has {bytes} bytes; the most is {}",
+                "it has {bytes} bytes; the maximum is {}",
                 Self::MAX_BYTES
             )),
             _ if text.chars().any(char::is_control) => {
-                refuse(format!("{text:?} holds control characters"))
+                refuse(format!("{text:?} contains control characters"))
             }
             _ => Ok(Self(text.into())),
         }
@@ -322,14 +322,14 @@ impl OwnerLabel {
         }
         if text.len() > Self::MAX_BYTES {
             let reason = format!(
-                "it has {} bytes; the most is {}",
+                "it has {} bytes; the maximum is {}",
                 text.len(),
                 Self::MAX_BYTES
             );
             return Err(InvalidOption::new("owner", reason));
         }
         if text.chars().any(|c| c.is_control() || c.is_whitespace()) {
-            let reason = format!("{text:?} holds blanks or control characters");
+            let reason = format!("{text:?} contains whitespace or control characters");
             return Err(InvalidOption::new("owner", reason));
         }
 
@@ -511,7 +511,7 @@ mod tests {
         let message = OwnerLabel::new("two words").unwrap_err().to_string();
         assert_eq!(
             message,
-            "invalid owner: \"two words\" holds blanks or control characters"
+            "invalid owner: \"two words\" contains whitespace or control characters"
         );
     }
 

@@ -88,7 +88,7 @@ impl Redsync {
         }
         if listing.is_cut {
             let reason = format!(
-                "its jobs have more than {} keys; use a narrower one",
+                "the matching jobs have more than {} keys; use a narrower pattern",
                 Listing::MOST
             );
             return Err(InvalidOption::new("pattern", reason).into());

@@ -144,7 +144,7 @@ impl Redsync {
             if finished.contains(&index) {
                 continue;
             }
-            let source = NodeFault::nonsense("it gave no list, but panicked");
+            let source = NodeFault::nonsense("it panicked while listing its locks");
             let error = NodeError::Failed {
                 node: node.to_string(),
                 source,

@@ -127,8 +127,8 @@ impl TokenState {
             return (self.exhausted(), setback);
         }
 
-        let reason =
-            "it granted the lock without a fence: its fence counter is no number, or at its end";
+        let reason = "it granted the lock without a fence: its fence counter is not a number, or \
+                      has reached its maximum";
         let failed = |index| NodeError::Failed {
             node: self.node_name(index),
             source: NodeFault::refused("FENCE", reason),

@@ -194,7 +194,7 @@ impl FromStr for Lease {
             parts.next(),
         ) else {
             return Err(refuse(
-                "it does not have three parts or four after \"redsync:\"; was the line cut off?",
+                "it does not have three or four parts after \"redsync:\"; was the line cut off?",
             ));
         };
 

@@ -539,9 +539,9 @@ impl<F: MaybeFence> Mutex<F> {
 
         if lease.token().is_shared() != self.is_shared {
             let reason = if self.is_shared {
-                "its holder does not share the lock, and this is a reader's mutex"
+                "it belongs to an exclusive holder, but this mutex is shared"
             } else {
-                "it is a reader's; adopt it with `shared()`"
+                "it belongs to a reader; adopt it with `shared()`"
             };
             return Err(InvalidOption::new("lease", reason).into());
         }
@@ -630,7 +630,11 @@ impl<F: MaybeFence> Mutex<F> {
         let settings = Arc::new(self.checked(options)?);
 
         if settings.name != *lease.name() {
-            let reason = format!("it is of lock {:?}, not {:?}", lease.name(), settings.name);
+            let reason = format!(
+                "it belongs to lock {:?}, not {:?}",
+                lease.name(),
+                settings.name
+            );
             return Err(InvalidOption::new("lease", reason).into());
         }
         Ok(settings)

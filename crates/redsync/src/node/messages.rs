@@ -206,7 +206,7 @@ pub trait Listener: fmt::Debug + Send + Sync + 'static {
 
 /// The fault for an `enter` request with an empty list of waiters.
 pub(super) fn no_places() -> NodeFault {
-    NodeFault::refused("PLACES", "a request to wait needs at least one place")
+    NodeFault::refused("PLACES", "a request to wait needs at least one queue entry")
 }
 
 /// Converts the protocol's answer. An exhausted fence counter becomes a fault.
@@ -216,7 +216,7 @@ pub(super) fn acquired(answer: node::Acquired<Holder>) -> Result<Acquired, NodeF
         node::Acquired::Taken(holder) => Ok(Acquired::Taken(holder)),
         node::Acquired::Uncountable => Err(NodeFault::refused(
             "FENCE",
-            "the lock's fence counter is at its end: 2^53 - 1",
+            "the lock's fence counter has reached its maximum, 2^53 - 1",
         )),
     }
 }

@@ -31,15 +31,15 @@ pub(crate) fn open(url: &str, clock: &Arc<dyn Clock>) -> Result<Arc<dyn Node>, I
         )),
         Some(other) => Err(InvalidUrl::new(
             url,
-            format!("{other}:// names no node; {KINDS}"),
+            format!("{other}:// is not a supported scheme; {KINDS}"),
         )),
         None if url.contains("://") => Err(InvalidUrl::new(
             url,
-            format!("its scheme names no node; {KINDS}"),
+            format!("its scheme is not supported; {KINDS}"),
         )),
         None if url.starts_with("redis-cli ") || url.starts_with('-') => Err(InvalidUrl::new(
             url,
-            format!("it has options of redis-cli; {AS_URL}"),
+            format!("it looks like options for redis-cli; {AS_URL}"),
         )),
         None => Err(InvalidUrl::new(url, format!("it has no scheme; {KINDS}"))),
     }
@@ -115,7 +115,7 @@ mod tests {
             refused("x")
         );
         assert!(refused("").contains("it has no scheme"));
-        assert!(refused("http://db.example").contains("http:// names no node"));
+        assert!(refused("http://db.example").contains("http:// is not a supported scheme"));
         assert!(refused("memory://x").contains("without slashes"));
         assert!(refused("sqlite:relative.db").contains("absolute path"));
         assert!(refused("sqlite://relative.db").contains("absolute path"));

@@ -25,8 +25,8 @@ impl Prefix {
         let most = LockName::MAX_BYTES / 2;
 
         let reason = match LockName::RESERVED.iter().find(|part| text.contains(**part)) {
-            Some(part) => format!("it contains {part:?}, which no lock's name may contain"),
-            None if bytes > most => format!("it has {bytes} bytes; the most is {most}"),
+            Some(part) => format!("it contains {part:?}, which is not allowed in a lock's name"),
+            None if bytes > most => format!("it has {bytes} bytes; the maximum is {most}"),
             None => return Ok((bytes > 0).then(|| Self(text.into()))),
         };
         Err(InvalidOption::new("prefix", reason))

@@ -214,7 +214,9 @@ struct WantedLock {
 impl OrderedAcquisition {
     fn begin<F: MaybeFence>(locks: &LockAll<F>) -> Result<Self, Error> {
         let Some(first) = locks.mutexes.first() else {
-            return Err(InvalidOption::new("names", "there are none").into());
+            return Err(
+                InvalidOption::new("names", "the list is empty; name at least one lock").into(),
+            );
         };
 
         let mut options = locks.options.clone();

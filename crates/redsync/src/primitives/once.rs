@@ -518,7 +518,11 @@ impl Once {
         records.limit = limit;
 
         if *guard.name() != records.job {
-            let reason = format!("it is of lock {:?}, not {:?}", guard.name(), records.job);
+            let reason = format!(
+                "it belongs to lock {:?}, not {:?}",
+                guard.name(),
+                records.job
+            );
             return Err(InvalidOption::new("guard", reason).into());
         }
 

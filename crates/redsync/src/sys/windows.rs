@@ -221,7 +221,8 @@ pub(crate) fn ensure_machine_store(
 ) -> Result<(), NodeFault> {
     Err(unusable(
         "CANTOPEN",
-        "Windows has no store of all users; name a file in a directory whose files all of them may change",
+        "Windows has no store for all users; name a file in a directory where all users may change \
+         files",
     ))
 }
 

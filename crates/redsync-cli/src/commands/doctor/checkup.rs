@@ -104,8 +104,9 @@ impl Target {
                     Ok(Ok(examination)) => Checkup::from_server(node.to_string(), examination),
                     Ok(Err(fault)) => Checkup::failed(node.to_string(), fault.into()),
                     Err(_) => {
-                        let message =
-                            format!("it stopped answering, and was given {EXAMINE_TIMEOUT:?}");
+                        let message = format!(
+                            "it stopped answering: the check timed out after {EXAMINE_TIMEOUT:?}"
+                        );
                         Checkup::failed(
                             node.to_string(),
                             Finding::new(Severity::Error, "timeout", message),

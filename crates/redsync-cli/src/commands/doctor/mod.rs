@@ -259,11 +259,11 @@ fn compare_clocks(nodes: &mut [Checkup]) -> Option<Finding> {
             continue;
         };
         let (side, effect) = match ahead {
-            0.. => ("ahead", "last longer"),
+            0.. => ("ahead of", "last longer"),
             _ => ("behind", "end early"),
         };
         let message = format!(
-            "its clock is {} {side} of this machine's: when it is corrected, locks {effect}",
+            "its clock is {} {side} this machine's: when it is corrected, locks {effect}",
             difference(ahead)
         );
         node.add(Finding::new(Severity::Warning, "clock", message).with_fix(FIX));
@@ -315,7 +315,8 @@ fn fast_slewing(settings: &str) -> Option<Finding> {
     let rate: f64 = rates.next_back().unwrap_or(CHRONY_DEFAULT_PPM);
 
     let message = format!(
-        "chrony may correct its clock by {:.1} %, and locks allow for 1 %: a lock may end too late here",
+        "chrony may correct its clock by {:.1} %, but locks allow for only 1 %, so this machine \
+         may use a lock after it has expired",
         rate / 10_000.0
     );
     (rate > MAX_SAFE_PPM)

@@ -210,7 +210,7 @@ impl Request {
                 };
                 if entered.places.len() != places.len() {
                     return Err(NodeFault::nonsense(
-                        "the node answered for another number of places",
+                        "the node's reply has the wrong number of queue entries",
                     ));
                 }
 

@@ -18,7 +18,8 @@ pub(crate) fn connect_fault(
     account: &Account,
 ) -> NodeFault {
     if is_closed(broken) && first.is_empty() && !has_tls {
-        let hint = "the server closed the connection without an answer; it may expect TLS (rediss://), or not be a Redis";
+        let hint = "the server closed the connection without an answer; it may expect TLS \
+                    (rediss://), or not be a Redis server";
         return NodeFault::unreachable(format!("cannot connect: {hint}"));
     }
     socket_fault(&broken.cause, first, has_tls, account)
@@ -63,7 +64,7 @@ fn io_fault(what: &str, error: &io::Error, account: &Account) -> NodeFault {
             Failure::Distrusted(hint) => (hint, Remedy::Node),
             Failure::Refused(hint) => (hint, Remedy::Access),
             Failure::NoTls => (
-                "; it does not speak TLS: write redis://, or name its port for TLS",
+                "; it does not speak TLS: write redis://, or name its TLS port",
                 Remedy::Node,
             ),
         };
@@ -135,8 +136,8 @@ pub(crate) fn no_scripts(reply: &Value, account: &Account) -> Option<NodeFault> 
     let code = error.code();
     let said = clean(&account.redact(said), QUOTED);
     let message = format!(
-        "it runs no scripts, which locks need; load its Lua module, or start Garnet with both --lua \
-             and --lua-transaction-mode ({code} {said})"
+        "it does not run scripts, which locks need; load its Lua module, or start Garnet with both \
+         --lua and --lua-transaction-mode ({code} {said})"
     );
     Some(NodeFault::unreachable(message).with_remedy(Remedy::Node))
 }
@@ -210,14 +211,16 @@ fn describe_foreign_peer(first: &[u8], has_tls: bool, account: &Account) -> Opti
         [0x15 | 0x16, 0x03, ..] if has_tls => return None,
         [0x15 | 0x16, 0x03, ..] => SPEAKS_TLS.to_owned(),
         [b'+' | b'-', ..] if has_tls => {
-            "the server does not speak TLS: write redis://, or name its port for TLS".to_owned()
+            "the server does not speak TLS: write redis://, or name its TLS port".to_owned()
         }
         _ if begins("HTTP/") || begins("<") => {
-            format!("a web server answers there, not a Redis; {NO_REDIS}")
+            format!("a web server answers there, not a Redis server; {NO_REDIS}")
         }
-        _ if begins("SSH-") => format!("an SSH server answers there, not a Redis; {NO_REDIS}"),
+        _ if begins("SSH-") => {
+            format!("an SSH server answers there, not a Redis server; {NO_REDIS}")
+        }
         _ if begins("ERROR\r\n") => {
-            format!("the server there is not a Redis; it may be memcached; {NO_REDIS}")
+            format!("the server there is not a Redis server; it may be memcached; {NO_REDIS}")
         }
         // The first bytes of RESP2 and RESP3 replies.
         [
@@ -227,11 +230,11 @@ fn describe_foreign_peer(first: &[u8], has_tls: bool, account: &Account) -> Opti
         ] => {
             return None;
         }
-        _ if has_tls => "the server does not speak TLS, and is not a Redis".to_owned(),
+        _ if has_tls => "the server does not speak TLS, and is not a Redis server".to_owned(),
         _ => {
             let said = String::from_utf8_lossy(first);
             let said = clean(&account.redact(said.trim_end()), 40);
-            format!("the server there is not a Redis (it said \"{said}\"); {NO_REDIS}")
+            format!("the server there is not a Redis server (it said \"{said}\"); {NO_REDIS}")
         }
     })
 }
@@ -266,24 +269,40 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
     let is_unknown = detail.to_ascii_lowercase().starts_with("unknown command");
     let mut has_acl_command = false;
     let (message, remedy) = match code {
-        "WRONGTYPE" => ("the key of this name holds something other than a lock".to_owned(), None),
-        "READONLY" => ("this server is a read-only replica; name its primary instead".to_owned(), None),
+        "WRONGTYPE" => (
+            "the key with this name holds something other than a lock".to_owned(),
+            None,
+        ),
+        "READONLY" => (
+            "this server is a read-only replica; name its primary instead".to_owned(),
+            None,
+        ),
         "OOM" => ("the server is out of memory".to_owned(), None),
         "LOADING" => ("the server is still loading its data".to_owned(), None),
         "MISCONF" => ("the server cannot write to its disk".to_owned(), None),
-        "NOREPLICAS" => {
-            ("too few replicas follow the server, so it writes nothing; start one, or add one".to_owned(), None)
-        }
+        "NOREPLICAS" => (
+            "too few replicas follow the server, so it refuses writes; start or add a replica"
+                .to_owned(),
+            None,
+        ),
         "NOAUTH" => (
-            "the server requires a password; write it in the URL: redis://USER:PASSWORD@HOST".to_owned(),
+            "the server requires a password; write it in the URL: redis://USER:PASSWORD@HOST"
+                .to_owned(),
             Some(Remedy::Access),
         ),
         "WRONGPASS" => ("wrong user or password".to_owned(), Some(Remedy::Access)),
-        "ERR" if detail.starts_with("invalid password") => ("wrong password".to_owned(), Some(Remedy::Access)),
-        "BUSY" => ("the server is busy with another program's script".to_owned(), None),
+        "ERR" if detail.starts_with("invalid password") => {
+            ("wrong password".to_owned(), Some(Remedy::Access))
+        }
+        "BUSY" => (
+            "the server is busy with another program's script".to_owned(),
+            None,
+        ),
         KEYLESS => ("this proxy does not support the command".to_owned(), None),
         "DENIED" => (
-            "the server refuses other machines (protected mode); set a password on it, or turn protected-mode off".to_owned(),
+            "the server refuses other machines (protected mode); set a password on it, or turn \
+             protected-mode off"
+                .to_owned(),
             Some(Remedy::Access),
         ),
         _ if is_denial(code, detail) => {
@@ -291,30 +310,43 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
                 format!(" to run '{command}'; add it: ACL SETUSER {user} +{command}")
             });
             has_acl_command = !missing.is_empty();
-            (format!("user {user} lacks a permission{missing}"), Some(Remedy::Access))
+            (
+                format!("user {user} lacks a permission{missing}"),
+                Some(Remedy::Access),
+            )
         }
         "MOVED" => (
-            format!("this server is a member of a cluster, and another member keeps this name; {AS_CLUSTER}"),
+            format!(
+                "this server is a member of a cluster, and another member keeps this name; \
+                 {AS_CLUSTER}"
+            ),
             Some(Remedy::Node),
         ),
         // These are transient if a slot is moving or the cluster elects a primary. They last if no
         // cluster was ever set up.
-        "ASK" | "TRYAGAIN" | "CLUSTERDOWN" => {
-            (format!("this server is a member of a cluster that cannot serve this name now; {AS_CLUSTER}"), None)
-        }
-        "CROSSSLOT" => {
-            (format!("this server is a member of a cluster; {AS_CLUSTER}"), Some(Remedy::Node))
-        }
+        "ASK" | "TRYAGAIN" | "CLUSTERDOWN" => (
+            format!(
+                "this server is a member of a cluster that cannot serve this name now; {AS_CLUSTER}"
+            ),
+            None,
+        ),
+        "CROSSSLOT" => (
+            format!("this server is a member of a cluster; {AS_CLUSTER}"),
+            Some(Remedy::Node),
+        ),
         _ if detail.contains("max number of clients") => (
-            "the server has no room for one more client; raise its maxclients, or close connections".to_owned(),
+            "the server has reached its client limit; raise its maxclients, or close connections"
+                .to_owned(),
             None,
         ),
         _ if detail.contains("DB index") => (
-            "the server has no database with the number in the URL; use a smaller number, or none".to_owned(),
+            "the server has no database with the number in the URL; use a smaller number, or none"
+                .to_owned(),
             Some(Remedy::Node),
         ),
         _ if detail.starts_with("SELECT is not allowed") => (
-            "this server is a member of a cluster, which has only database 0; remove the number from the URL"
+            "this server is a member of a cluster, which has only database 0; remove the number \
+             from the URL"
                 .to_owned(),
             Some(Remedy::Node),
         ),
@@ -322,15 +354,19 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
         _ if is_unknown && detail.to_ascii_uppercase().contains("HELLO") => {
             ("Redis 6 or later is needed".to_owned(), Some(Remedy::Node))
         }
-        _ if detail.contains("cluster support disabled") => {
-            ("this server is in no cluster; write redis://HOST".to_owned(), Some(Remedy::Node))
-        }
-        _ if is_unknown && detail.to_ascii_uppercase().contains("SENTINEL") => {
-            ("this is no Sentinel; their usual port is 26379".to_owned(), Some(Remedy::Node))
-        }
-        _ if is_unknown => {
-            ("the server lacks a command that locks need; is it a Redis or Valkey?".to_owned(), Some(Remedy::Node))
-        }
+        _ if detail.contains("cluster support disabled") => (
+            "this server is not part of a cluster; write redis://HOST".to_owned(),
+            Some(Remedy::Node),
+        ),
+        _ if is_unknown && detail.to_ascii_uppercase().contains("SENTINEL") => (
+            "this is not a Sentinel; check the port, which is usually 26379".to_owned(),
+            Some(Remedy::Node),
+        ),
+        _ if is_unknown => (
+            "the server lacks a command that locks need; is it a Redis or Valkey server?"
+                .to_owned(),
+            Some(Remedy::Node),
+        ),
         _ => ("the server refused".to_owned(), None),
     };
 
@@ -345,7 +381,8 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
 /// How many characters of a server's error a message quotes.
 const QUOTED: usize = 200;
 
-pub(crate) const AS_CLUSTER: &str = "write redis+cluster:// in place of redis:// (rediss+cluster:// with TLS), and list the cluster once";
+pub(crate) const AS_CLUSTER: &str = "write redis+cluster:// in place of redis:// \
+                                     (rediss+cluster:// with TLS), and list the cluster once";
 
 /// Returns true if the user lacks a permission. Within scripts, some versions send no code for
 /// that.

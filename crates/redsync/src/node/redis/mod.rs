@@ -310,7 +310,7 @@ impl RedisNode {
         }
 
         let message = format!(
-            "a cluster cannot keep a lock of this name: put a hash tag into it, as in {{tag}}:{name}"
+            "a cluster cannot keep a lock with this name; add a hash tag, as in {{tag}}:{name}"
         );
         Err(NodeFault::refused("CROSSSLOT", message).with_remedy(Remedy::Node))
     }
@@ -328,8 +328,8 @@ impl RedisNode {
                 let found = lookups
                     .timeout(CONNECT_TIMEOUT, lookups.scope(cluster.link(slot)))
                     .await;
-                let (address, link) =
-                    found.ok_or_else(|| NodeFault::unreachable("no member answers"))??;
+                let (address, link) = found
+                    .ok_or_else(|| NodeFault::unreachable("no member of the cluster answers"))??;
                 cluster
                     .unless_replaced(slot, &address, link.connect())
                     .await?;

@@ -12,7 +12,7 @@ pub(crate) fn unusable(code: &str, message: impl Into<String>) -> NodeFault {
 
 pub(super) fn no_directory(directory: &Path) -> NodeFault {
     NodeFault::unreachable(format!(
-        "there is no directory {}; make it",
+        "there is no directory {}; create it",
         directory.display()
     ))
     .with_remedy(Remedy::Store)

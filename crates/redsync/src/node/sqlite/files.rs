@@ -54,7 +54,7 @@ pub(super) fn prepare(path: &Path, access: Access) -> Result<PathBuf, NodeFault>
     if path.parent().is_some_and(sys::is_too_full_to_map) {
         return Err(unusable(
             "FULL",
-            format!("the disk that {} is on is full", path.display()),
+            format!("the disk that holds {} is full", path.display()),
         ));
     }
 
@@ -125,8 +125,8 @@ fn create(path: &Path, access: Access) -> io::Result<()> {
 
     if let Some(other) = differently_encoded_name(path) {
         return Err(io::Error::other(format!(
-            "{other:?} exists already, and may be meant; a path is taken as it stands, and %20 is no blank in it: \
-             write the same name everywhere"
+            "{other:?} already exists, and may be the file that you meant, because %20 in a path \
+             is not decoded to a space; write the same name everywhere"
         )));
     }
 
@@ -166,7 +166,7 @@ fn require_regular_file(file: &Path, found: &Metadata) -> Result<(), NodeFault> 
     } else if kind.is_dir() {
         "it is a directory"
     } else if !kind.is_file() {
-        "it is no regular file"
+        "it is not a regular file"
     } else if let Some(command) = sys::other_names(file, found) {
         &format!(
             "it has several names (hard links), so it may be another program's file; `{command}` lists them; remove \

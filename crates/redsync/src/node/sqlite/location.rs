@@ -31,7 +31,7 @@ pub(super) fn parse_url(text: &str) -> Result<(PathBuf, Option<u32>), InvalidUrl
         ));
     };
     if has_password(path) && !Path::new(path).exists() {
-        return refuse("a file takes no password");
+        return refuse("sqlite:// does not take a password");
     }
 
     let Some(parameters) = parameters else {

@@ -76,7 +76,7 @@ impl Store {
         crate::sys::reserve(&log, super::wal::RESERVED_BYTES).map_err(|error| {
             super::faults::fault(error, |error| match error.kind() {
                 std::io::ErrorKind::StorageFull => {
-                    format!("the disk that {} is on is full", log.display())
+                    format!("the disk that holds {} is full", log.display())
                 }
                 _ => format!("{} cannot be extended: {error}", log.display()),
             })

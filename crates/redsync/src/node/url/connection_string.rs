@@ -35,7 +35,7 @@ pub(in crate::node) fn url(text: &str) -> Result<String, String> {
             .contains(";ssl=")
         {
             return Err(refuse(
-                "commas separate the options of a connection string, not semicolons",
+                "the options of a connection string must be separated by commas, not semicolons",
             ));
         }
 

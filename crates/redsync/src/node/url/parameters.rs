@@ -82,7 +82,10 @@ impl Setting {
     fn normalize(self, value: &str) -> Result<String, &'static str> {
         let word = value.to_ascii_lowercase();
         Ok(match (self, word.strip_prefix("cert_").unwrap_or(&word)) {
-            (Self::Database, _) => value.parse::<u32>().map_err(|_| "must be a database number")?.to_string(),
+            (Self::Database, _) => value
+                .parse::<u32>()
+                .map_err(|_| "must be a database number")?
+                .to_string(),
             (Self::Protocol, "2" | "resp2") => "2".to_owned(),
             (Self::Protocol, "3" | "resp3") => "3".to_owned(),
             (Self::Protocol, _) => return Err("must be 2 or 3"),
@@ -91,7 +94,8 @@ impl Setting {
             (Self::Verification, "none") => false.to_string(),
             (Self::Verification, _) => switch(value)
                 .ok_or(
-                    "must ask for the whole check of the certificate, or for none; remove it, or write tls=insecure",
+                    "must turn certificate verification fully on or fully off; remove it, or write \
+                     tls=insecure",
                 )?
                 .to_string(),
             (Self::Failover, _) => match switch(value) {
@@ -100,7 +104,14 @@ impl Setting {
                 None => value.to_owned(),
             },
             (Self::Tls | Self::NameCheck, _) => switch(value).ok_or(SWITCH)?.to_string(),
-            (Self::PasswordFile | Self::SentinelPasswordFile | Self::Authorities | Self::Certificate | Self::Key, "") => {
+            (
+                Self::PasswordFile
+                | Self::SentinelPasswordFile
+                | Self::Authorities
+                | Self::Certificate
+                | Self::Key,
+                "",
+            ) => {
                 return Err("must name a file");
             }
             _ => value.to_owned(),
@@ -244,11 +255,12 @@ const TABLE: &[(Meaning, &str)] = &[
         "ssl_password ssl[passphrase]",
     ),
     (
-        Meaning::Refused("write the host as its certificate has it: rediss://HOST"),
+        Meaning::Refused("write the host as it appears in the certificate: rediss://HOST"),
         "servername sni sslHost ssl[peer_name] tls_server_name",
     ),
     (
-        Meaning::Refused("remove it; rediss:// speaks TLS 1.2 or 1.3 from the first byte, and asks no OCSP server"),
+        Meaning::Refused("remove it; rediss:// speaks TLS 1.2 or 1.3 from the first byte, and does \
+                          not use OCSP"),
         "startTls ssl_min_version ssl_ciphers ssl_validate_ocsp ssl_validate_ocsp_stapled",
     ),
     (Meaning::Refused("for a password that changes, write password_file=PATH"), "credential_provider"),

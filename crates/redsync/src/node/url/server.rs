@@ -257,11 +257,11 @@ impl<'a> ServerUrl<'a> {
             Err(SEVERAL_URLS.to_owned())
         } else if hides_tls || hides_password || is_tuning && encoded.contains('=') {
             Err(format!(
-                "the value of {name} seems to go on with another parameter; write & between parameters"
+                "the value of {name} seems to include another parameter; write & between parameters"
             ))
         } else if is_tuning && encoded.contains('@') && !self.is_safe_to_show {
             Err(
-                "an @ follows its host; percent-encode a password that holds : / # ? or @"
+                "an @ follows its host; percent-encode a password that contains : / # ? or @"
                     .to_owned(),
             )
         } else {
@@ -368,8 +368,8 @@ impl<'a> ServerUrl<'a> {
             && settings.switch(NameCheck) != Some(is_verified)
         {
             return Err(format!(
-                "redsync checks a certificate together with its name, or not at all; remove {name}, and write tls=insecure \
-                 for no check"
+                "redsync checks a certificate together with its name, or not at all; remove \
+                 {name}, and write tls=insecure to skip both checks"
             ));
         }
         if let Some(name) = settings.source(&[Verification])
@@ -377,7 +377,8 @@ impl<'a> ServerUrl<'a> {
             && !is_verified
         {
             return Err(format!(
-                "with {name}, no certificate is checked, so ca=FILE has no use"
+                "with {name}, no certificate is checked, so ca=FILE has no effect; remove one of \
+                 them"
             ));
         }
 
@@ -441,7 +442,8 @@ impl Host {
             return Err("it names no host".to_owned());
         }
         let port = port.ok_or(
-            "its port is not a number from 0 to 65535 (percent-encode a password that holds : / # ? or @)",
+            "its port is not a number from 0 to 65535 (percent-encode a password that contains : / \
+             # ? or @)",
         )?;
 
         let name = match name
@@ -454,7 +456,7 @@ impl Host {
                 .map(|address| address.to_string()),
             None => Some(decoded(name)?).filter(|name| is_host_name(name)),
         };
-        let name = name.ok_or_else(|| format!("its host is not the name of one; {AS_URL}"))?;
+        let name = name.ok_or_else(|| format!("its host is not a valid host name; {AS_URL}"))?;
 
         Ok(Self {
             name,
@@ -546,8 +548,8 @@ fn decoded(text: &str) -> Result<String, String> {
         .map_err(|_| "a percent-encoded part of it is not UTF-8".to_owned())
 }
 
-const HASH: &str = "it holds a #; write %23 for one in a user, password or path";
-const SEVERAL_URLS: &str = "it holds more than one URL; name each node by itself";
+const HASH: &str = "it contains a #; write %23 for one in a user, password or path";
+const SEVERAL_URLS: &str = "it contains more than one URL; name each node separately";
 const AS_SOCKET: &str = "redis+unix:///run/redis.sock";
 const KNOWN: &str = "redsync takes db, user, password, password_file, protocol, failover, replicas, tls, ca, cert, key, \
                      sentinel_user, sentinel_password and sentinel_password_file";

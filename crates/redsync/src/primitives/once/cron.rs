@@ -28,8 +28,8 @@ impl Cron {
         let [second, minute, hour, day, month, weekday] = match *words {
             [word, ..] if word.eq_ignore_ascii_case("@every") => {
                 return Err(
-                    "@every names no fixed times; write them, as in '*/5 * * * *', or use --every \
-                            (`once` in Rust)"
+                    "@every does not give fixed times; write a cron expression, as in '*/5 * * * \
+                     *', or use --every (`once` in Rust)"
                         .to_owned(),
                 );
             }
@@ -38,9 +38,11 @@ impl Cron {
             }
             [minute, hour, day, month, weekday] => ["0", minute, hour, day, month, weekday],
             [_, hour, day, _, weekday, year] if is_in_aws_form(hour, day, weekday, year) => {
-                return Err("it seems to end with a year, as for AWS, but redsync reads six fields with the second in \
-                            front; leave out the year, and write weekdays as names"
-                    .to_owned());
+                return Err(
+                    "it seems to end with a year, as for AWS, but redsync reads the first of six \
+                     fields as seconds; leave out the year, and write weekdays as names"
+                        .to_owned(),
+                );
             }
             [second, minute, hour, day, month, weekday] => {
                 [second, minute, hour, day, month, weekday]
@@ -155,7 +157,8 @@ fn nickname(word: &str) -> Result<&'static str, String> {
         "@monthly" => Ok("0 0 1 * *"),
         "@yearly" | "@annually" => Ok("0 0 1 1 *"),
         _ => Err(format!(
-            "{word:?} names no times; write @hourly, @daily, @weekly, @monthly or @yearly"
+            "{word:?} is not a supported schedule; write @hourly, @daily, @weekly, @monthly or \
+             @yearly"
         )),
     }
 }
@@ -251,7 +254,7 @@ impl Field {
         let step = step
             .map_or(Some(1), |step| step.parse().ok())
             .filter(|step| *step > 0);
-        let step = step.ok_or("a step must be a number from 1 on")?;
+        let step = step.ok_or("a step must be a number of 1 or more")?;
 
         Ok((first..=last)
             .step_by(step)

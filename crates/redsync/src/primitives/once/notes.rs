@@ -196,7 +196,7 @@ async fn replace_note(node: &dyn Node, claim: &Claim) -> Result<(), NodeFault> {
         Acquired::Granted(_) => Ok(()),
         Acquired::Taken(_) => Err(NodeFault::refused(
             "NAME",
-            "another key has the name of the job's note",
+            "the key for the job's status is already used for other data",
         )),
     }
 }

@@ -192,9 +192,11 @@ pub(crate) struct RepeatLoop {
 impl RepeatLoop {
     pub(crate) fn new(job: &Once, stop: Stop) -> Result<Self, Error> {
         let Cadence::Schedule(schedule) = &job.cadence else {
-            return Err(
-                InvalidOption::new("schedule", "the job has none; make it with once_at").into(),
-            );
+            return Err(InvalidOption::new(
+                "schedule",
+                "the job has no schedule; create it with once_at",
+            )
+            .into());
         };
         let schedule = schedule.clone()?;
 

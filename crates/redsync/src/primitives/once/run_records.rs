@@ -364,7 +364,7 @@ impl RunRecords {
 pub(super) fn node_clock(snapshot: &Look) -> Result<u64, NodeFault> {
     snapshot
         .micros
-        .ok_or_else(|| NodeFault::refused("CLOCK", "it does not tell its clock"))
+        .ok_or_else(|| NodeFault::refused("CLOCK", "it does not report its time"))
 }
 
 /// Turns an invalid name, token or expiry for a record into a node fault.

@@ -200,7 +200,7 @@ fn invalid(reason: String) -> InvalidOption {
 }
 
 fn never() -> InvalidOption {
-    invalid("it never comes: no date has this day of month and month".to_owned())
+    invalid("it never matches, because no date has this combination of day and month".to_owned())
 }
 
 #[cfg(test)]
@@ -333,13 +333,13 @@ mod tests {
             ("0 0 * * mo", "the day of week is"),
             ("*/0 * * * * *", "the second is \"*/0\", but a step"),
             ("1,,2 * * * *", "the minute is"),
-            ("@reboot", "names no times"),
+            ("@reboot", "is not a supported schedule"),
             (
                 "TZ=Europe/Berln @daily",
                 "time zone \"Europe/Berln\" is unknown",
             ),
-            ("0 0 30 2 *", "never comes"),
-            ("TZ=Europe/Berlin * 2 25-31 3 */7", "never comes"),
+            ("0 0 30 2 *", "never matches"),
+            ("TZ=Europe/Berlin * 2 25-31 3 */7", "never matches"),
         ] {
             let error = Schedule::parse(text)
                 .and_then(|schedule| schedule.latest(Duration::from_secs(1 << 31)));

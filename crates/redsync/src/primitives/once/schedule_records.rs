@@ -294,7 +294,7 @@ pub(super) async fn write_record(
 
     Err(NodeFault::refused(
         "NAME",
-        "another key has the name of the job's record",
+        "the key for the job's run record is already used for other data",
     ))
 }
 
@@ -303,7 +303,8 @@ fn clock_behind_fault(time: ScheduledTime, clock: Duration) -> NodeFault {
     let time = format_utc(time.time);
     let clock = format_utc(clock.as_secs());
     let message = format!(
-        "its clock shows {clock}, but by this machine's it is time for {time}; correct the wrong clock"
+        "its clock shows {clock}, but this machine's clock says that the run for {time} is due; \
+         correct the wrong clock"
     );
     NodeFault::refused("CLOCK", message)
 }

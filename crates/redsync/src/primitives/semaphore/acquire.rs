@@ -121,8 +121,8 @@ impl PermitAcquisition {
                 return self.try_acquire().await;
             }
             WaitMode::Polling(_) => {
-                let reason =
-                    "callers of a semaphore wait in the queue; set a time, or use try_acquire";
+                let reason = "callers of a semaphore wait in the queue; set a time limit, or use \
+                              try_acquire";
                 return self.end(Err(InvalidOption::new("wait", reason).into()));
             }
         }

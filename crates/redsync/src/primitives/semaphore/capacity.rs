@@ -117,8 +117,8 @@ impl CapacityLease {
         let present = present.number();
 
         let reason = format!(
-            "semaphore {name:?} is in use with {present}, not {given}; give all callers the same number. A new number counts {:?} \
-             after the last permit has ended",
+            "semaphore {name:?} is in use with a slot count of {present}, not {given}; give all \
+             callers the same number, or wait until no permit has been held for {:?}",
             self.claim.expiry.as_duration()
         );
         InvalidOption::new("slots", reason)

@@ -113,7 +113,7 @@ fn check_base(base: &Path) -> Result<(), NodeFault> {
 /// takes over a directory of another user.
 fn check_directory(directory: &Path, found: &Metadata) -> Result<(), NodeFault> {
     if !found.is_dir() {
-        return Err(refused(directory, "is no directory; remove it as root"));
+        return Err(refused(directory, "is not a directory; remove it as root"));
     }
 
     let euid = rustix::process::geteuid();
@@ -132,7 +132,8 @@ fn check_directory(directory: &Path, found: &Metadata) -> Result<(), NodeFault> 
 
     Err(refused(
         directory,
-        "may be changed by other users; correct that as root: redsync status --machine NAME",
+        "may be changed by other users; to correct that, run as root: redsync status --machine \
+         NAME",
     ))
 }
 

@@ -154,7 +154,7 @@ fn quoted_forms(password: &str) -> [String; 5] {
 }
 
 const REDACTED: &str = "***";
-const WITHHELD: &str = "its words are withheld: they may hold the password";
+const WITHHELD: &str = "its message is hidden, because it may contain the password";
 
 /// Passwords shorter than this occur in ordinary words.
 const MIN_REDACTED_LEN: usize = 4;

@@ -229,7 +229,11 @@ fn failover(url: &ServerUrl<'_>) -> Result<(Failover, u32), &'static str> {
     let replicas = match url.settings.value(Setting::Replicas).map(str::parse::<u32>) {
         None => 0,
         Some(Ok(number @ 1..)) => number,
-        Some(_) => return Err("replicas must be how many replicas confirm a lease: 1 or more"),
+        Some(_) => {
+            return Err(
+                "replicas must be the number of replicas that have to confirm a lease: 1 or more",
+            );
+        }
     };
 
     let given = url.settings.value(Setting::Failover);
@@ -238,14 +242,18 @@ fn failover(url: &ServerUrl<'_>) -> Result<(Failover, u32), &'static str> {
     let failover = match (given, seconds) {
         (None, _) if replicas == 0 && is_one_server => Failover::Never,
         (Some("off"), _) if replicas > 0 => {
-            return Err("replicas=N is for failovers, so failover=off has no use");
+            return Err(
+                "replicas=N protects against failovers, so it cannot be used with failover=off; \
+                 remove one",
+            );
         }
         (Some("off"), _) => Failover::Off,
         (None | Some("on"), _) => Failover::Possible(None),
         (_, Some(seconds)) => Failover::Possible(Some(Duration::from_secs(seconds))),
         _ => {
             return Err(
-                "failover must be on, off, or how long a former primary may go on granting, such as 3s",
+                "failover must be on, off, or how long a former primary may keep granting locks, \
+                 such as 3s",
             );
         }
     };
@@ -284,7 +292,7 @@ fn tls_endpoints(url: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
         (None, None) => None,
         (Some(certificate), Some(key)) => Some((certificate, key)),
         (Some(both), None) if both.private_key().is_ok() => Some((both.clone(), both)),
-        _ => return Err("a client certificate needs both, cert=FILE and key=FILE".to_owned()),
+        _ => return Err("a client certificate needs both cert=FILE and key=FILE".to_owned()),
     };
 
     let names = url
@@ -293,7 +301,7 @@ fn tls_endpoints(url: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
         .map(|host| rustls::pki_types::ServerName::try_from(host.name.clone()));
     let names: Vec<_> = names
         .collect::<Result<_, _>>()
-        .map_err(|_| "a certificate cannot contain its host")?;
+        .map_err(|_| "its host is not a valid name for a TLS certificate")?;
 
     let verifies = url.settings.switch(Setting::Verification) != Some(false);
     let settings = Arc::new(TlsSettings::new(TlsOptions {

@@ -75,9 +75,8 @@ impl Login {
     /// URL.
     pub(crate) async fn fetch_credentials(&self) -> Result<Credentials, NodeFault> {
         if let Some((function, node)) = &self.function {
-            let failed = |error| {
-                NodeFault::unreachable(format!("the function for credentials failed: {error}"))
-            };
+            let failed =
+                |error| NodeFault::unreachable(format!("the credentials function failed: {error}"));
             return function.call(node).await.map_err(failed);
         }
 
@@ -99,7 +98,7 @@ impl Login {
                 "cannot read the password from the file that password_file= names: {error}"
             ))
             .with_remedy(Remedy::Access)),
-            Err(_) => Err(NodeFault::unreachable("the runtime is ending")),
+            Err(_) => Err(NodeFault::unreachable("the runtime is shutting down")),
         }
     }
 

@@ -105,7 +105,7 @@ fn parse_password(bytes: &[u8]) -> Result<String, &'static str> {
         // A password may contain any character, so a zero byte proves nothing.
         _ => String::from_utf8(bytes.to_vec()).ok(),
     };
-    let text = text.ok_or("it is no text")?;
+    let text = text.ok_or("it is not text")?;
 
     match text.trim_start_matches('\u{feff}').trim() {
         "" => Err("it is empty"),

@@ -116,7 +116,8 @@ impl Dialler {
                         Some(dialled) = dialling.join_next() => match dialled {
                             Ok(dialled) => return dialled,
                             Err(error) if error.is_cancelled() && attempts.len() == MAX_PARALLEL_DIALS => {}
-                            Err(_) => return Err(NodeFault::unreachable("the runtime is ending")),
+                            Err(_) => return Err(NodeFault::unreachable("the runtime is shutting \
+                                down")),
                         },
                         () = &mut again => {
                             if !self.lookups.is_pending() {
@@ -141,10 +142,13 @@ impl Dialler {
 
         let message = if self.is_connected.load(Ordering::Relaxed) {
             format!(
-                "it accepts connections but sends nothing within {CONNECT_TIMEOUT:?}; it may hang, or not be a Redis"
+                "it accepts connections but sends nothing within {CONNECT_TIMEOUT:?}; it may be \
+                 hung, or not be a Redis server"
             )
         } else if self.lookups.is_pending() {
-            format!("the look-up of its address or password did not end within {LOOKUP_TIMEOUT:?}")
+            format!(
+                "the lookup of its address or password did not finish within {LOOKUP_TIMEOUT:?}"
+            )
         } else {
             format!("no connection within {CONNECT_TIMEOUT:?}")
         };

@@ -37,8 +37,9 @@ impl ReconnectingConnection {
             live.capabilities.was_replica.store(false, Relaxed);
         } else if !info::is_read_only(&replication) {
             self.shared.refused_to_write(live);
-            let message = "this server is a replica that takes writes; name its primary instead; with \
-                           ?failover=off in the URL, it grants locks, but its primary grants the same ones";
+            let message = "this server is a replica that accepts writes; name its primary instead; \
+                           with ?failover=off in the URL, it grants locks, but its primary grants \
+                           the same ones";
             return Err(NodeFault::refused("READONLY", message));
         }
         Ok(())

@@ -276,7 +276,7 @@ impl ReconnectingConnection {
                     // tasks.
                     State::Connecting { .. } if has_tried => {
                         *state = State::Idle;
-                        return Err(NodeFault::unreachable("the runtime is ending"));
+                        return Err(NodeFault::unreachable("the runtime is shutting down"));
                     }
                     State::Idle | State::Down { .. } | State::Connecting { .. } => {
                         let (failed, failures) = match &*state {
@@ -612,7 +612,7 @@ impl ReconnectingConnection {
 
         if self.may_fail_over() {
             return Err(NodeFault::disconnected(
-                "it has not shown since when it is the primary",
+                "it has not reported how long it has been the primary",
             ));
         }
 
@@ -756,7 +756,7 @@ impl Shared {
                         self.replace(live, None);
                         return Err(NodeFault::refused(
                             LOGGED_OUT,
-                            "the server has ended the connection's login",
+                            "the server has logged this connection out",
                         ));
                     }
                     Value::Error(error) if is_for_subscriptions_only(error) => {
@@ -764,7 +764,8 @@ impl Shared {
                             .failed_subscriptions
                             .store(MAX_FAILED_SUBSCRIPTIONS, Ordering::Relaxed);
                         self.replace(live, None);
-                        let message = "it serves no locks on a connection with a subscription; waiters poll it from now on";
+                        let message = "it refuses lock commands on a connection with a \
+                                       subscription; waiters poll it from now on";
                         return Err(NodeFault::refused(SUBSCRIBED, message));
                     }
                     _ => {}

@@ -111,7 +111,7 @@ impl Pem {
         let path = &self.path;
         let kind = label.to_ascii_lowercase();
         if !section.has_end {
-            return Err(format!("{path} is cut off: a {kind} in it has no end"));
+            return Err(format!("{path} is cut off: a {kind} in it has no END line"));
         }
 
         let data = section.data();
@@ -136,7 +136,7 @@ impl Pem {
         match sections(&text).next() {
             Some(Section { label, .. }) => {
                 format!(
-                    "{path} holds no {wanted} in PEM form, but: {}",
+                    "{path} holds no {wanted} in PEM form, only: {}",
                     label.to_ascii_lowercase()
                 )
             }

@@ -313,7 +313,8 @@ impl Failure {
                 }
                 CertificateError::NotValidForName
                 | CertificateError::NotValidForNameContext { .. } => {
-                    "; write the host as its certificate has it, or make one with this name (subjectAltName)"
+                    "; write the host as it appears in the certificate, or issue a certificate for \
+                     this name (subjectAltName)"
                 }
                 _ if is_authority_as_server(error) => {
                     "; it is self-signed: if it is the right server, name its certificate itself: ca=FILE"
@@ -321,8 +322,8 @@ impl Failure {
                 CertificateError::Other(other)
                     if other.to_string().contains("UnsupportedCertVersion") =>
                 {
-                    "; the server's certificate is of version 1, which names no host: make one of version 3, with \
-                     subjectAltName"
+                    "; the server's certificate is X.509 version 1, which names no host: issue a \
+                     version 3 certificate with subjectAltName"
                 }
                 _ => "; check the server's certificate",
             }),

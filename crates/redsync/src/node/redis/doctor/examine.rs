@@ -387,7 +387,7 @@ impl RedisNode {
         };
 
         let Some((kind, channel)) = subscription.split_at_checked(1) else {
-            let message = "waiters cannot subscribe to its messages, and ask every 50 ms instead";
+            let message = "waiters cannot subscribe to its messages, and poll every 50 ms instead";
             let finding = Finding::new(Severity::Note, "no_subscription", message);
             return Ok(Some(with_rules(finding, "subscribe")));
         };
@@ -636,7 +636,8 @@ fn replicas(info: &str, needed: &str) -> Vec<Finding> {
         if state != "online" || lag.parse().is_ok_and(|lag: u64| lag > LAG) {
             let (ip, port) = (part("ip"), part("port"));
             let message = format!(
-                "its replica {ip}:{port} is behind ({state}, {lag} s): a failover to it loses locks"
+                "its replica {ip}:{port} is behind ({state}, {lag} s): a failover to it would lose \
+                 locks"
             );
             findings.push(Finding::new(Severity::Warning, "replica_behind", message));
         }
@@ -673,7 +674,10 @@ fn unconfirmed(info: &str, needed: u32) -> Option<Finding> {
     let message = format!(
         "only {count} of {needed} replicas follow it, so no lease counts (replicas={needed})"
     );
-    Some(Finding::new(Severity::Error, "too_few_replicas", message).with_fix("start the others"))
+    Some(
+        Finding::new(Severity::Error, "too_few_replicas", message)
+            .with_fix("start the other replicas"),
+    )
 }
 
 #[cfg(test)]
@@ -698,7 +702,7 @@ mod tests {
         assert_eq!(behind.severity, Severity::Warning);
         assert_eq!(
             behind.message,
-            "its replica 10.0.0.9:6379 is behind (online, 12 s): a failover to it loses locks"
+            "its replica 10.0.0.9:6379 is behind (online, 12 s): a failover to it would lose locks"
         );
         assert_eq!(replicas(&info("wait_bgsave", 0), "2").len(), 1);
         let fix = replicas(&info("online", 0), "0")[0].fix.clone();

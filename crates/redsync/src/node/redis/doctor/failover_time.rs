@@ -144,7 +144,7 @@ impl Detector {
             Self::Sentinels => (Duration::from_secs(3), " and min-replicas-max-lag 1"),
             Self::Cluster => (Duration::from_secs(2), ""),
             Self::Provider => {
-                let message = format!("{message} and twice the time of the takeover");
+                let message = format!("{message} plus twice the duration of the failover");
                 let fix = format!(
                     "use at least {}, or state when a cut-off primary stops: ?failover=3s",
                     option(least)

@@ -134,7 +134,7 @@ impl PrimaryEpoch {
         match Shards::from_replies(&replies) {
             // SAFETY RULE (protocol §10): the marker says nothing about other shards.
             Shards::Several => Err(unguarded(
-                "this is a proxy with several shards, of which the guard sees only one",
+                "this is a proxy with several shards, and the guard sees only one of them",
                 None,
             )),
             Shards::Unsettled => Err(shards::first_failure(replies)
@@ -301,7 +301,8 @@ impl PrimaryEpoch {
         let key = &self.key;
         let all = self.beside("*");
         let message = format!(
-            "user {user} may not use the key {key}, which shows failovers (NOPERM); add: ACL SETUSER {user} ~{all}"
+            "user {user} may not use the key {key}, which redsync needs to detect failovers \
+             (NOPERM); add: ACL SETUSER {user} ~{all}"
         );
         NodeFault::refused("NOPERM", message)
             .with_remedy(Remedy::Access)
@@ -488,8 +489,8 @@ fn parse_unguarded(error: &ErrorReply, account: &Account) -> NodeFault {
 /// Returns the fault of a server on which the failover guard cannot work.
 fn unguarded(reason: &str, remedy: Option<Remedy>) -> NodeFault {
     let message = format!(
-        "the failover guard cannot work here: {reason}; with ?failover=off in the URL, locks work, but two clients may \
-         hold one after a failover"
+        "the failover guard cannot work here: {reason}; with ?failover=off in the URL, locks work, \
+         but two clients may hold the same lock after a failover"
     );
     NodeFault::refused(UNGUARDED, message).with_remedy(remedy.unwrap_or(Remedy::Node))
 }

@@ -404,7 +404,7 @@ impl RedisNode {
             Server::Single(link) => link.connection().await,
             Server::Cluster(cluster) => cluster.lock_link(name).await?.connection().await,
             Server::Client { .. } => Err(NodeFault::unreachable(
-                "the program's client has no failover guard",
+                "a Redis client supplied by the program has no failover guard",
             )),
         }
     }
@@ -454,7 +454,7 @@ fn with_least_expiry(fault: NodeFault, claim: &Claim, least: Option<Duration>) -
         Some(least) => {
             let seconds = least.as_millis().div_ceil(1_000);
             fault.followed_by(&format!(
-                "; outlasting such a failover takes an expiry of at least {seconds}s"
+                "; to survive such a failover, a lock needs an expiry of at least {seconds}s"
             ))
         }
         None => fault,

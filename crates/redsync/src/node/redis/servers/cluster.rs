@@ -163,7 +163,7 @@ impl Cluster {
 
         Err(NodeFault::refused(
             "MOVED",
-            "the members of the cluster name each other for this lock, again and again",
+            "the members of the cluster keep redirecting this lock to each other",
         ))
     }
 

@@ -89,7 +89,8 @@ pub(crate) const CUT_OFF: Flaw = Flaw {
 const ACTIVE_REPLICA: Flaw = Flaw {
     kind: "active_replica",
     message: Cow::Borrowed(
-        "it is an active replica of KeyDB: its peers may grant the same lock, and are no independent nodes",
+        "it is an active replica of KeyDB: its peers may grant the same lock, and are not \
+         independent nodes",
     ),
     fix: "lock on servers without active-replica",
 };

@@ -271,8 +271,8 @@ impl DeleteIf {
     }
 }
 
-const UNVERIFIED: &str = "with tls=insecure, an attacker on the way can pretend to be this server and grant locks; name its certificate \
-                          instead: ca=FILE";
+const UNVERIFIED: &str = "with tls=insecure, an attacker on the network can pretend to be this \
+                          server and grant locks; name its certificate instead: ca=FILE";
 
 /// The history of a node's server.
 #[derive(Debug, Default)]

@@ -83,7 +83,8 @@ impl SentinelPrimary {
             Some((None, _)) => {
                 let name = &self.primary;
                 let message = format!(
-                    "the sentinels watch no primary called {name:?}; `SENTINEL masters` lists them"
+                    "the sentinels do not monitor a primary called {name:?}; `SENTINEL masters` \
+                     lists them"
                 );
                 Err(NodeFault::unreachable(message).with_remedy(Remedy::Node))
             }
@@ -326,7 +327,7 @@ impl Sentinels {
 
         if status.is_replaced {
             return Err(NodeFault::disconnected(
-                "the sentinels name another primary by now",
+                "the sentinels now name another primary",
             ));
         }
         Ok(())
@@ -402,7 +403,9 @@ fn no_answer_fault(answers: Replies) -> NodeFault {
     };
 
     let hint = match fault.remedy() {
-        Some(Remedy::Access) => "; their login is ?sentinel_user=USER&sentinel_password=PASSWORD",
+        Some(Remedy::Access) => {
+            "; set their login with ?sentinel_user=USER&sentinel_password=PASSWORD"
+        }
         _ => "",
     };
     let message = format!("no sentinel answers: {fault}{hint}");

@@ -38,7 +38,7 @@ impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::TooLarge => "the server sent a reply of more than 1 MiB, larger than any that redsync asks for; is it a Redis server?",
-            Self::Malformed => "the server sent something that is no Redis reply",
+            Self::Malformed => "the server sent something that is not a Redis reply",
         })
     }
 }

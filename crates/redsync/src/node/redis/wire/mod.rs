@@ -448,7 +448,9 @@ impl Driver {
                 }
                 Some(Message::Reply(value)) => {
                     if !state.requests.answer(value, &mut self.woken) {
-                        return Err(io::Error::other("the server sent a reply to no request"));
+                        return Err(io::Error::other(
+                            "the server sent a reply that matches no request",
+                        ));
                     }
                 }
                 Some(Message::Push(push)) => match push.first() {

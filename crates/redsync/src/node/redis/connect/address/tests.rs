@@ -217,7 +217,7 @@ fn a_refusal_names_the_cause_and_what_to_write() {
         ("unix:///s?ssl=true", "a unix socket has no TLS; remove ssl"),
         (
             "rediss://h?verifyPeer=CA",
-            "verifyPeer must ask for the whole check",
+            "verifyPeer must turn certificate verification fully on or fully off",
         ),
         (
             "rediss://h?ssl_check_hostname=false",
