@@ -1,4 +1,5 @@
-# Kubernetes may start two pods for one time, and each cluster starts its own. One of them makes the report.
+# Kubernetes may start two pods for the same scheduled time, and each cluster starts its own pod.
+# redsync lets only one of them make the report. First store the server's URL in a secret:
 #   kubectl create secret generic redsync --from-literal=nodes=redis://HOST
 apiVersion: batch/v1
 kind: CronJob
@@ -16,7 +17,8 @@ spec:
           restartPolicy: Never
           containers:
             - name: report
-              # Your image, with the static `redsync` on its path.
+              # Your image. Add redsync to it with this line, as the Dockerfile beside this file does:
+              #   COPY --from=redsync:0.1.4 /usr/local/bin/redsync /usr/local/bin/
               image: report:1
               command: ["redsync", "once", "--schedule", "TZ=UTC 0 * * * *", "--wait", "55m", "--max-hold", "50m", "report", "--"]
               args: ["echo", "makes the report"]

@@ -39,7 +39,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@stable
       - uses: Swatinem/rust-cache@v2
-      - run: brew install redis postgresql@17 groff coreutils util-linux
+      - run: brew install redis postgresql@17 groff prometheus coreutils util-linux
       - run: scripts/test
 
   windows:
@@ -94,7 +94,7 @@ jobs:
       - uses: EmbarkStudios/cargo-deny-action@v2
 
   package:
-    name: tarball and Debian package
+    name: packages and image
     runs-on: ubuntu-latest
     timeout-minutes: 30
     steps:
@@ -110,3 +110,12 @@ jobs:
         with:
           name: packages
           path: target/dist/redsync*
+
+  dockerfile:
+    name: the Dockerfile, from source
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v6
+      - run: docker build --tag redsync .
+      - run: docker run --rm --tmpfs /tmp redsync run --node sqlite:///tmp/locks.db hello -- redsync --version
