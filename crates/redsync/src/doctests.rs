@@ -6,15 +6,6 @@
 #[doc = include_str!("../../../README.md")]
 mod readme {}
 
-#[doc = include_str!("../../../docs/which-lock.md")]
-mod which_lock {}
-
-#[doc = include_str!("../../../docs/other-libraries.md")]
-mod other_libraries {}
-
-#[doc = include_str!("../../../docs/leader-election.md")]
-mod leader_election {}
-
 #[doc = include_str!("../../../docs/library.md")]
 mod library {}
 
@@ -24,5 +15,5 @@ mod in_a_service {}
 #[doc = include_str!("../../../docs/scheduled-jobs.md")]
 mod scheduled_jobs {}
 
-#[doc = include_str!("../../../docs/coming-from-go.md")]
-mod coming_from_go {}
+#[doc = include_str!("../../../docs/migrating.md")]
+mod migrating {}

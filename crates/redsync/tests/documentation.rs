@@ -27,26 +27,42 @@ fn every_test_that_the_safety_page_names_exists() {
 }
 
 #[test]
-fn every_file_that_a_page_names_exists() {
-    let front =
-        ["README.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| Path::new(ROOT).join(name));
-    for page in files(&Path::new(ROOT).join("docs"), "md")
-        .into_iter()
-        .chain(front)
-    {
-        let text = read(&page);
-        let links = text
-            .split("](")
-            .skip(1)
-            .filter_map(|rest| rest.split([')', '#']).next());
-        for name in links.filter(|link| !link.is_empty() && !link.contains("://")) {
-            let file = page.parent().expect("a page is in a directory").join(name);
-            assert!(
-                file.exists(),
-                "{} names a missing file: {name}",
-                page.display()
-            );
+fn every_link_of_a_page_leads_to_a_file_and_its_heading() {
+    let mut broken = Vec::new();
+    for page in pages() {
+        for rest in read(&page).split("](").skip(1) {
+            let (link, _) = rest.split_once(')').expect("a link has an end");
+            if !link.contains("://") && !resolves(link, &page) {
+                broken.push(format!("{}: {link}", page.display()));
+            }
         }
+    }
+
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn every_page_that_the_code_names_exists() {
+    let readme = Path::new(ROOT).join("README.md");
+    let ends_link = |letter: char| !letter.is_alphanumeric() && !"/-.#".contains(letter);
+
+    let mut broken = Vec::new();
+    for file in rust_files() {
+        for word in read(&file).split(ends_link) {
+            let link = word.trim_end_matches('.');
+            if link.starts_with("docs/") && !resolves(link, &readme) {
+                broken.push(format!("{}: {link}", file.display()));
+            }
+        }
+    }
+
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn every_file_of_tests_that_a_page_names_exists() {
+    for page in pages() {
+        let text = read(&page);
         for file in quoted(&text).filter_map(|text| text.strip_prefix("T/")) {
             let file = Path::new(ROOT).join("crates/redsync/tests").join(file);
             assert!(
@@ -148,6 +164,40 @@ fn every_test_that_reads_proc_is_marked_for_linux() {
     );
 }
 
+/// Returns true if the target of a link on `page` exists, including the heading after a `#`.
+fn resolves(link: &str, page: &Path) -> bool {
+    let (name, fragment) = link.split_once('#').unwrap_or((link, ""));
+    let target = if name.is_empty() {
+        page.to_owned()
+    } else {
+        page.with_file_name(name)
+    };
+
+    if fragment.is_empty() || !target.exists() {
+        return target.exists();
+    }
+
+    let text = read(target);
+    let mut headings = text.lines().filter(|line| line.starts_with('#'));
+    headings.any(|heading| anchor(heading) == fragment)
+}
+
+/// Returns the anchor that GitHub gives to a heading.
+fn anchor(heading: &str) -> String {
+    let mut anchor = heading.trim_start_matches(['#', ' ']).to_lowercase();
+    anchor.retain(|letter| letter.is_alphanumeric() || " -_".contains(letter));
+    anchor.replace(' ', "-")
+}
+
+/// The manual, and the pages in the repository's root.
+fn pages() -> Vec<PathBuf> {
+    let mut pages = files(&Path::new(ROOT).join("docs"), "md");
+    for name in ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"] {
+        pages.push(Path::new(ROOT).join(name));
+    }
+    pages
+}
+
 /// Returns the texts in backticks, without those that contain a line break.
 fn quoted(page: &str) -> impl Iterator<Item = &str> {
     page.lines()
@@ -163,7 +213,7 @@ fn is_test_name(text: &str) -> bool {
 
 /// The code of the published crates, and of those that test them.
 fn rust_files() -> Vec<PathBuf> {
-    let folders = ["crates", "testing"].map(|folder| Path::new(ROOT).join(folder));
+    let folders = ["crates", "recipes", "testing"].map(|folder| Path::new(ROOT).join(folder));
     folders
         .iter()
         .flat_map(|folder| files(folder, "rs"))

@@ -13,7 +13,7 @@
 //! run here: the tests of this crate compare real nodes with the model's.
 //!
 //! Smaller models cover one feature each. Some run real rules, and others only check a design.
-//! `docs/evidence.md` says which.
+//! `docs/internals/evidence.md` says which.
 //!
 //! The main model leaves out: adopting a lease, barging, corrected tickets, several callers in one
 //! process, and the retention of counters. It has no timers: a client may renew, yield or extend in
