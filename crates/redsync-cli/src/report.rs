@@ -306,6 +306,8 @@ fn in_command_terms(error: &Error) -> String {
         for (library, command) in OPTIONS {
             message = message.replace(library, command);
         }
+        // People search their logs for this phrase, which the troubleshooting page quotes.
+        message = message.replace("longer than --max-expiry", "longer than max_expiry");
     }
     message
 }

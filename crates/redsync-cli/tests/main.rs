@@ -14,6 +14,7 @@ mod fitness;
 mod flock;
 mod forcing;
 mod full_stderr;
+mod getting_started;
 mod help;
 mod hold;
 mod hung_nodes;

@@ -192,7 +192,12 @@ fn anchor(heading: &str) -> String {
 /// The manual, and the pages in the repository's root.
 fn pages() -> Vec<PathBuf> {
     let mut pages = files(&Path::new(ROOT).join("docs"), "md");
-    for name in ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"] {
+    for name in [
+        "README.md",
+        "CHANGELOG.md",
+        "CONTRIBUTING.md",
+        "SECURITY.md",
+    ] {
         pages.push(Path::new(ROOT).join(name));
     }
     pages
