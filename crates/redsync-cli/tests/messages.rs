@@ -7,6 +7,16 @@ use crate::support::{Machine, finish};
 use redsync_testkit::{RedisServer, servers};
 
 #[test]
+fn a_long_expiry_is_refused_with_the_documented_phrase_and_the_commands_option() {
+    let outcome = Machine::new().run_sh("--expiry 1h --max-expiry 10s backup", "true");
+
+    assert_eq!(outcome.code, Some(64), "{outcome}");
+    for phrase in ["longer than max_expiry", "raise --max-expiry"] {
+        assert!(outcome.stderr.contains(phrase), "{outcome}");
+    }
+}
+
+#[test]
 fn a_refusal_by_young_servers_names_the_option_that_prolongs_it() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();

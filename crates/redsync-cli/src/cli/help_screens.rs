@@ -63,7 +63,10 @@ fn main_short_help(cli: Command) -> Command {
     let example = examples(&MAIN_EXAMPLES[..1], None);
     without_headings(cli)
         .disable_help_subcommand(true)
-        .after_help(format!("{example}\n{NO_NODES}\nSee `redsync --help` for all commands, or `redsync COMMAND -h` for one."))
+        .after_help(format!(
+            "{example}\n{NO_NODES}\nSee `redsync --help` for all commands, or \
+             `redsync COMMAND -h` for one."
+        ))
 }
 
 /// `redsync --help`
