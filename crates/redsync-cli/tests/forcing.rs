@@ -117,7 +117,7 @@ fn force_needs_yes_without_a_terminal() {
         "{refused}"
     );
     assert!(
-        said.contains("to take the lock, add --yes or run this at a terminal"),
+        said.contains("to remove the lock, add --yes or run this at a terminal"),
         "{refused}"
     );
     assert_eq!(machine.redsync(["unlock", &lease]).code, Some(0));

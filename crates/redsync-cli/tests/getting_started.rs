@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
@@ -123,7 +123,7 @@ impl Drop for Shell {
 
 /// In this zone, the page's daily job cannot become due again during the test.
 fn zone_where_it_is_noon() -> String {
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
+    let now = UNIX_EPOCH.elapsed().unwrap();
     let utc_hour = (now.as_secs() / 3_600 % 24).cast_signed();
     format!("Etc/GMT{:+}", utc_hour - 12)
 }

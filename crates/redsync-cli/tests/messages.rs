@@ -8,7 +8,10 @@ use redsync_testkit::{RedisServer, servers};
 
 #[test]
 fn a_long_expiry_is_refused_with_the_documented_phrase_and_the_commands_option() {
-    let outcome = Machine::new().run_sh("--expiry 1h --max-expiry 10s backup", "true");
+    let outcome = Machine::new().run_sh(
+        "--restart-guard on --expiry 1h --max-expiry 10s backup",
+        "true",
+    );
 
     assert_eq!(outcome.code, Some(64), "{outcome}");
     for phrase in ["longer than max_expiry", "raise --max-expiry"] {
@@ -146,7 +149,7 @@ fn each_variable_may_have_blanks_and_quotes_around_it() {
         }
         let outcome = finish(&mut command);
         assert!(
-            outcome.stderr.contains("named.db") && outcome.stderr.contains("--max-expiry (5s)"),
+            outcome.stderr.contains("named.db") && outcome.stderr.contains("max_expiry (5s)"),
             "{outcome}"
         );
     }

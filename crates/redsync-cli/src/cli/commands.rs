@@ -41,12 +41,12 @@ pub(crate) enum Command {
     /// the next machine runs it. A command that exits with 0 counts as done, even after SIGTERM.
     ///
     /// Each call counts towards the most recent scheduled time, or the next one if that is at most
-    /// 30s away. If the job has already run for that time, redsync prints who ran it, unless you
-    /// pass --quiet.
+    /// 30s away (less for a job that runs more often than every five minutes). If the job has
+    /// already run for that time, redsync prints who ran it, unless you pass --quiet.
     ///
     /// The nodes keep a record of the last run, which `redsync jobs` shows. FLUSHDB or eviction
-    /// deletes that record without warning. To repeat a job by hand, use `redsync run NAME --
-    /// COMMAND`.
+    /// deletes that record without warning. To retry a failed run, repeat the `once` command. To
+    /// repeat a run that is already on record, use `redsync run NAME -- COMMAND`.
     #[command(
         override_usage = "redsync once [OPTIONS] --schedule CRON NAME [--] COMMAND [ARGS]...\n       \
                           redsync once [OPTIONS] --every DUR NAME [--] COMMAND [ARGS]...",
@@ -205,8 +205,8 @@ pub(crate) enum Command {
     /// contended (not free, but no client has a majority) or unknown.
     ///
     /// For a semaphore (`run --slots`), redsync shows the holder of each slot, and the waiters.
-    /// With --json, these are in `slots`, and `state` is held if all slots are in use. The first
-    /// waiter holds the lock NAME itself.
+    /// With --json, these are in `slots`, and `state` is held if all slots are in use. Waiters
+    /// queue on a lock called NAME, so the holder of that lock is still waiting for a slot.
     ///
     /// The latest fencing token is the holder's, unless the holder uses --no-fence or another
     /// library. If no majority of nodes agrees on it, redsync shows each node's counter. --json

@@ -29,8 +29,8 @@ pub(crate) struct Global {
     /// redis+sentinel://HOST,HOST/NAME, redis+cluster://HOST,HOST or sqlite:///PATH.
     ///
     /// Other users can see a password on the command line, so put such a URL in /etc/redsync/nodes
-    /// or REDSYNC_NODES. Percent-encode special characters in a password: a comma is %2C, and an @
-    /// is %40.
+    /// or REDSYNC_NODES. Percent-encode special characters in a password, such as / (%2F), @ (%40)
+    /// or a comma (%2C).
     ///
     /// An SQLite file is private to its owner. Add ?mode=0660 to share it with the file's group, or
     /// ?mode=0666 to share it with all users. Do not percent-encode its path.
@@ -77,7 +77,7 @@ pub(crate) struct Global {
     /// The longest --expiry that any client may use
     ///
     /// After a failover, the new server may not know who holds a lock, so redsync ignores its vote
-    /// for this long. A longer --expiry is refused. Set the same value on every machine.
+    /// for at least this long. A longer --expiry is refused. Set the same value on every machine.
     ///
     /// [default: 10s if a node can fail over, otherwise no limit]
     #[arg(long, value_name = "DUR", value_parser = duration::parse, global = true)]
@@ -239,8 +239,8 @@ pub(crate) struct OnceArgs {
     /// When the job is due: '30 2 * * *' or @daily
     ///
     /// CRON has five fields as in a crontab, or six with the seconds first. To set the time zone,
-    /// begin with a prefix such as 'TZ=Europe/Berlin '. Otherwise redsync uses the TZ variable, or
-    /// the system's time zone. Either --schedule or --every is required.
+    /// write it first, as in 'TZ=Europe/Berlin 30 2 * * *'. Otherwise redsync uses the TZ variable,
+    /// or the system's time zone. Either --schedule or --every is required.
     #[arg(long, value_name = "CRON")]
     pub(crate) schedule: Option<String>,
     /// Run once per period, instead of on a schedule
@@ -263,9 +263,9 @@ pub(crate) struct OnceArgs {
     pub(crate) skipped: Option<u8>,
     /// What to do if restarted nodes may have forgotten the last run
     ///
-    /// With --schedule, this applies if most nodes started later than five minutes before the
-    /// scheduled time. With --every, it applies for up to two thirds of a period after they start.
-    /// redsync warns whenever it has to guess, even with --quiet.
+    /// With --schedule, this applies if most nodes started after the scheduled time, or in the five
+    /// minutes before it. With --every, it applies for up to two thirds of a period after they
+    /// start, if --restart-guard is on. redsync warns whenever it has to guess, even with --quiet.
     ///
     /// [default: run with --schedule; exit with 69 with --every or --at-most-once]
     #[arg(long, value_name = "run|skip", hide_possible_values = true,

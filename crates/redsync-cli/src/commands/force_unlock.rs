@@ -184,7 +184,7 @@ fn notice_to_former_holder(holder: &Holder) -> &'static str {
 fn confirm(name: &str, who: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Err(Failure::usage(format!(
-            "{who}; to take the lock, add --yes or run this at a terminal"
+            "{who}; to remove the lock, add --yes or run this at a terminal"
         )));
     }
 

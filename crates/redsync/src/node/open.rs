@@ -136,6 +136,8 @@ mod tests {
             "{}",
             refused("redis://a,b")
         );
+        assert!(refused("redis://:p/ss@h").contains("percent-encode"));
+        assert!(refused("redis://:p?ss@h").contains("percent-encode"));
         assert!(refused("redis://::1:7801").contains("in brackets: redis://[::1]:7801"));
         assert!(refused("valkey://ann:p@fe80::1").contains("in brackets: valkey://[fe80::1]"));
         assert!(refused("redis://h:1,password=p").contains("redis://:PASSWORD@HOST:PORT"));

@@ -141,6 +141,10 @@ impl<'a> ServerUrl<'a> {
             Kind::Server if hosts.is_empty() && self.path.contains(".sock") => {
                 return Err(format!("it names no host; for a socket, write {AS_SOCKET}"));
             }
+            // As in `redis://:p/ss@HOST`, where the slash ends the part with the hosts.
+            _ if may_be_login && hosts.starts_with(':') && !hosts[1..].contains(':') => {
+                return Err(UNENCODED_PASSWORD.to_owned());
+            }
             _ => {}
         }
 
@@ -547,6 +551,9 @@ fn decoded(text: &str) -> Result<String, String> {
         .map(Into::into)
         .map_err(|_| "a percent-encoded part of it is not UTF-8".to_owned())
 }
+
+const UNENCODED_PASSWORD: &str =
+    "its password seems to contain a / or a ?; percent-encode them as %2F and %3F";
 
 const HASH: &str = "it contains a #; write %23 for one in a user, password or path";
 const SEVERAL_URLS: &str = "it contains more than one URL; name each node separately";
