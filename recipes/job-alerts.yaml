@@ -13,14 +13,14 @@ groups:
         annotations:
           summary: "{{ $labels.name }} has been due for over an hour, and has not succeeded"
 
-      # Needed for jobs that run at most once: the other replicas take a failed run for done.
+      # For Rust jobs that use at_most_once(). The other replicas count a failed run as done, so the first rule misses it.
       - alert: RedsyncJobFailed
         expr: sum by (prefix, name) (increase(redsync_job_runs_total{outcome="failed"}[15m])) > 0
         annotations:
           summary: "{{ $labels.name }} has failed"
 
-      # A job vanishes from the list if the servers lose their data. Write one such rule for each of your jobs, in
-      # each environment: with a prefix, write it in place of the empty one.
+      # A job vanishes from the list if the servers lose their data. Copy this rule for each job and environment.
+      # Set `name` to the job's name, and `prefix` to your prefix, if you use one.
       - alert: RedsyncJobVanished
         expr: absent(redsync_job_due_timestamp_seconds{name="dump", prefix=""})
         for: 15m
