@@ -29,7 +29,7 @@ jobs:
         with:
           init-shell: none
       # Some tests need root: they use a second user, PID namespaces and small file systems.
-      - run: sudo --preserve-env=PATH,HOME,CARGO_HOME,RUSTUP_HOME,CI bash .ci/run
+      - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run
 
   macos:
     name: tests on macOS
@@ -66,7 +66,7 @@ jobs:
           targets: x86_64-pc-windows-gnu, aarch64-unknown-linux-gnu, x86_64-unknown-linux-musl
       - uses: Swatinem/rust-cache@v2
       # As root, the script installs the compilers, the emulators and the server.
-      - run: sudo --preserve-env=PATH,HOME,CARGO_HOME,RUSTUP_HOME,CI bash scripts/platforms run windows arm64 musl
+      - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash scripts/platforms run windows arm64 musl
 
   msrv:
     name: the oldest Rust that Cargo.toml allows
@@ -105,7 +105,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: sudo apt-get update -q && sudo apt-get install -y -q groff-base musl-tools redis-server
       # One check changes the root directory, which Ubuntu allows only to root.
-      - run: sudo --preserve-env=PATH,HOME,CARGO_HOME,RUSTUP_HOME,CI bash scripts/test-package
+      - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash scripts/test-package
       - uses: actions/upload-artifact@v6
         with:
           name: packages
