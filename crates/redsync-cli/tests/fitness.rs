@@ -28,7 +28,7 @@ fn try_exits_with_69_after_a_restart_and_names_the_nodes() {
     assert!(
         outcome
             .stderr
-            .contains(") recently restarted or took over, and cannot vote for another "),
+            .contains(") recently restarted or took over, and cannot vote for up to "),
         "{outcome}"
     );
     let short = machine.run_sh("--try --expiry 10s backup", "echo in");

@@ -471,7 +471,7 @@ impl fmt::Display for Error {
                             return write!(
                                 f,
                                 ": {failed} of {total} nodes ({}) recently restarted or took over, \
-                                 and cannot vote for another {}",
+                                 and cannot vote for up to {}",
                                 names.join(", "),
                                 words::in_words(wait)
                             );

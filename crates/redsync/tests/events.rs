@@ -683,7 +683,7 @@ fn waiting_for_restarted_nodes_is_logged_once_for_each_call() {
         "{waits:?}"
     );
     assert!(
-        waits[0].fields["error"].contains("cannot vote for another"),
+        waits[0].fields["error"].contains("cannot vote for up to"),
         "{waits:?}"
     );
     let withheld = log.named("vote withheld");

@@ -168,7 +168,7 @@ async fn try_lock_on_newly_started_servers_fails_and_names_them_and_the_wait() {
         );
         assert_contains(
             &error.to_string(),
-            &[&server.url(), "restarted", "cannot vote for another"],
+            &[&server.url(), "restarted", "cannot vote for up to"],
         );
     }
 }

@@ -199,7 +199,7 @@ pub(crate) enum Command {
     ///
     /// The time shown is when the holder requested the lock, by its own clock, so it includes any
     /// time spent waiting. Other libraries do not record this time. For a `once` job, redsync also
-    /// shows the last run, except with --json or --exit-code.
+    /// shows the last run. With --json or --exit-code, it leaves out the runs of `once --every`.
     ///
     /// With --json, `state` is free, held, withheld (free, but restarted nodes cannot vote yet),
     /// contended (not free, but no client has a majority) or unknown.

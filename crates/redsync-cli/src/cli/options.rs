@@ -78,6 +78,7 @@ pub(crate) struct Global {
     ///
     /// After a failover, the new server may not know who holds a lock, so redsync ignores its vote
     /// for at least this long. A longer --expiry is refused. Set the same value on every machine.
+    /// This option has no effect while the restart guard is off.
     ///
     /// [default: 10s if a node can fail over, otherwise no limit]
     #[arg(long, value_name = "DUR", value_parser = duration::parse, global = true)]
@@ -326,7 +327,7 @@ pub(crate) struct AcquireArgs {
     /// the same as --try. As in flock(1), you can also write --timeout.
     ///
     /// If too few nodes respond, redsync keeps retrying until this limit. Without --wait, it keeps
-    /// retrying for the length of --expiry.
+    /// retrying for the length of --expiry. `lead` retries forever, unless you pass --once.
     #[arg(short, long, alias = "timeout", conflicts_with = "no_wait")]
     #[arg(value_name = "DUR", value_parser = duration::parse_wait)]
     #[arg(help_heading = WAITING)]
@@ -353,8 +354,8 @@ pub(crate) struct AcquireArgs {
     /// How long the lock lasts unless renewed [default: 8s]
     ///
     /// This is the lock's TTL: if the holder crashes, others wait up to this long. `run`, `once`,
-    /// `lead` and `hold` renew the lock automatically, so their work can take longer than this. It
-    /// must not exceed --max-expiry.
+    /// `lead` and `hold` renew the lock automatically, so their work can take longer than this. If
+    /// the restart guard is on, it must not exceed --max-expiry.
     #[arg(long, value_name = "DUR", value_parser = duration::parse)]
     #[arg(help_heading = HOLDING)]
     pub(crate) expiry: Option<Duration>,
