@@ -289,13 +289,10 @@ fn run_names_the_node_and_the_key_of_a_broken_counter() {
                     "{outcome}"
                 );
                 assert_eq!(outcome.said().lines().count(), 1, "{outcome}");
-                // Either the server's script or the client finds the fault.
-                let causes = [
-                    " is no number, or at its end",
-                    " is not a number, or has reached its maximum",
-                ];
                 assert!(
-                    causes.iter().any(|cause| outcome.stderr.contains(cause)),
+                    outcome
+                        .stderr
+                        .contains(" is not a number, or has reached its maximum"),
                     "{outcome}"
                 );
                 assert!(

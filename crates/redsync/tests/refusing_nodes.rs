@@ -612,7 +612,7 @@ fn assert_names_invalid_counters(error: &Error, servers: &[RedisServer]) {
         named >= servers.len().min(2),
         "the error names {named} servers: {text}"
     );
-    assert_contains(&text, &["fence", "counter", "no number"]);
+    assert_contains(&text, &["fence", "counter", "not a number"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -47,7 +47,7 @@ pub(crate) async fn hold(
     let guard = tokio::select! {
         biased;
         _ = &mut closed => {
-            let message = format!("stdin was closed, or `release` was read from it, before redsync \
+            let message = format!("stdin closed, or `release` was read from it, before redsync \
                                    acquired lock {name:?}");
             return Err(Failure::new(Exit::Failure, "stdin_closed", message));
         }

@@ -32,7 +32,7 @@ if not is_fence(fence) then
   if is_new then
     call('DEL', lease)
   end
-  return redis.error_reply('FENCE the counter in ' .. key .. ' cannot be raised: it is no number, or at its end')
+  return redis.error_reply('FENCE the counter in ' .. key .. ' cannot be raised: it is not a number, or has reached its maximum')
 end
 call('SET', key, text or string.format('%.0f', fence), 'PX', ARGV[4])
 -- A delayed request must not shorten a lease that was extended since.

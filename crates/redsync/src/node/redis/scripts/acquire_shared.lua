@@ -37,7 +37,7 @@ if ARGV[3] ~= '0' then
     fence = is_read and shared_fence() or next_fence(FENCE, ARGV[3], now)
   end
   if not is_fence(fence) then
-    return redis.error_reply('FENCE the counter in ' .. FENCE .. ' cannot be raised: it is no number, or at its end')
+    return redis.error_reply('FENCE the counter in ' .. FENCE .. ' cannot be raised: it is not a number, or has reached its maximum')
   end
   redis.call('SET', FENCE, string.format('%.0f', fence), 'PX', ARGV[4])
 end
