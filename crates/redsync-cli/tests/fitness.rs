@@ -324,6 +324,21 @@ fn object(text: &str) -> Value {
 }
 
 #[test]
+fn turning_the_restart_guard_off_removes_the_pause_after_a_failover() {
+    // A new server counts as one that has just taken over. Its pause outlasts this test.
+    let server = RedisServer::start();
+    let machine = Machine::with_urls(&format!("{}?failover=on", server.url()));
+    let options = "--try --max-expiry 1h --timeout-factor 0.25 backup";
+
+    let guarded = machine.run_sh(&format!("--restart-guard on {options}"), "true");
+    let unguarded = machine.run_sh(&format!("--restart-guard off {options}"), "true");
+
+    assert_eq!(guarded.code, Some(69), "{guarded}");
+    assert!(guarded.stderr.contains("took over"), "{guarded}");
+    assert_eq!(unguarded.code, Some(0), "{unguarded}");
+}
+
+#[test]
 fn the_command_locks_on_the_primary_that_sentinels_name() {
     let sentinels = Sentinels::builder().replicas(1).start();
     let url = format!("{}?failover=0s", sentinels.url("mymaster"));

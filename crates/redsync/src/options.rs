@@ -299,8 +299,11 @@ macro_rules! option_methods {
             ///
             /// The time depends on this client's options, unless
             /// [`Builder::max_expiry`](crate::Builder::max_expiry) is longer. So all clients of a
-            /// lock should use the same ones. Turn this off if the servers keep every write through
-            /// a restart (`appendfsync always`).
+            /// lock should use the same ones.
+            ///
+            /// Turn this off only if the servers keep every write through a restart
+            /// (`appendfsync always`) and cannot fail over. Turning it off also removes the pause
+            /// after a failover, so this client may acquire a lock that another one still holds.
             #[must_use]
             pub fn restart_guard(mut self, guard: bool) -> Self {
                 self $(.$options)* .restart_guard = Some(guard);

@@ -62,7 +62,8 @@ pub(crate) struct Global {
     /// A restarted node may have forgotten who holds a lock. redsync therefore ignores it until it
     /// has been up for about a second longer than --expiry (or --at-least, if that is longer). If
     /// all nodes have just started, the first lock is delayed by that time. Turn this off only if
-    /// your servers keep every write across a restart (appendfsync always).
+    /// your servers keep every write across a restart (appendfsync always) and cannot fail over.
+    /// Turning it off also removes the pause after a failover.
     ///
     /// [default: on with several nodes, or with one that can fail over]
     #[arg(
