@@ -42,6 +42,21 @@ fn url(server: &RedisServer, login: &str) -> String {
 }
 
 #[test]
+fn the_servers_own_words_come_before_the_advice() {
+    let server = RedisServer::builder().password("right").start();
+    let machine = Machine::with_urls(&format!("redis://{}", server.address()));
+
+    let said = refused(&machine, 77);
+
+    let (cause, advice) = said.split_once("; ").expect(&said);
+    assert!(cause.contains("requires a password (NOAUTH "), "{said}");
+    assert!(
+        advice.starts_with("write it in the URL: redis://USER:PASSWORD@HOST; "),
+        "{said}"
+    );
+}
+
+#[test]
 fn a_wrong_password_exits_with_77_at_once() {
     let server = RedisServer::builder().password("right").start();
     let machine = Machine::with_urls(&url(&server, ":wrong"));

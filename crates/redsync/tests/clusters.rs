@@ -510,7 +510,8 @@ async fn a_server_without_a_cluster_is_named_as_such() {
     let node = RedisNode::open(&url).unwrap();
     let fault = node.identity().await.unwrap_err().to_string();
     assert!(
-        fault.contains("this server is not part of a cluster; write redis://HOST"),
+        fault.starts_with("this server is not part of a cluster (")
+            && fault.ends_with("; write redis://HOST"),
         "{fault}"
     );
 }

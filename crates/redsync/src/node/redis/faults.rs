@@ -370,8 +370,14 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
         _ => ("the server refused".to_owned(), None),
     };
 
-    let fault =
-        NodeFault::refused(code, format!("{message} ({said})")).with_acl_command(has_acl_command);
+    // The server's words belong to the cause. After the advice, they would look like part of a URL
+    // or a command to copy.
+    let message = match message.split_once("; ") {
+        Some((cause, advice)) => format!("{cause} ({said}); {advice}"),
+        None => format!("{message} ({said})"),
+    };
+
+    let fault = NodeFault::refused(code, message).with_acl_command(has_acl_command);
     match remedy {
         Some(remedy) => fault.with_remedy(remedy),
         None => fault,
@@ -455,7 +461,7 @@ mod tests {
             "NOPERM",
             "User ann has no permissions to run the 'script|load' command",
         );
-        assert!(text.contains("ACL SETUSER ann +script|load ("), "{text}");
+        assert!(text.ends_with("ACL SETUSER ann +script|load"), "{text}");
         let text = said("NOPERM", "no permissions to run the 'x\u{1b}y' command");
         assert!(!text.contains("ACL SETUSER"), "{text}");
     }
