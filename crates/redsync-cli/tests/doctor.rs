@@ -325,6 +325,8 @@ fn a_wrong_password_exits_with_77_if_a_majority_refuses_it() {
         "{text}"
     );
     assert!(!text.contains("wrong@"), "{text}");
+    let fix = "\n    fix: correct the user and password in the URL";
+    assert_eq!(text.matches(fix).count(), 2, "{text}");
     let (code, text) = doctor(&urls(1));
     assert_eq!((code, text.matches(error).count()), (Some(1), 1), "{text}");
     assert_eq!(in_json(&urls(1)).1, ["error refused"]);

@@ -105,8 +105,20 @@ fn a_failure_shows_first_with_its_machine_and_exit_code_but_without_its_command(
         machine
             .redsync(["ls", "dump:redsync-*"])
             .stdout
-            .contains("is a note about a job")
+            .contains("stores the status of a job")
     );
+}
+
+#[test]
+fn a_wrong_password_says_that_the_jobs_cannot_be_listed() {
+    let server = RedisServer::builder().password("right").start();
+    let machine = Machine::with_urls(&format!("redis://:wrong@{}", server.address()));
+
+    let outcome = machine.redsync(["jobs"]);
+
+    assert_eq!(outcome.code, Some(77), "{outcome}");
+    let cause = "redsync: no quorum to list the jobs: ";
+    assert!(outcome.stderr.starts_with(cause), "{outcome}");
 }
 
 #[test]
@@ -117,7 +129,7 @@ fn the_reason_of_a_failure_says_what_ended_the_command() {
         (
             "--expiry 2s --max-hold 2s --timeout-factor 0.25",
             "sleep 60",
-            "--max-hold is over",
+            "it ran longer than --max-hold",
         ),
     ] {
         let machine = Machine::new();

@@ -456,6 +456,10 @@ impl fmt::Display for Error {
                         write!(f, "no quorum to record a run of job {name:?}")?;
                     }
                     Some(name) => write!(f, "no quorum to {operation} lock {name:?}")?,
+                    // Every other inspection is about one lock, and has a name.
+                    None if *operation == Operation::Inspect => {
+                        f.write_str("no quorum to list the jobs")?;
+                    }
                     None => write!(f, "no quorum to {operation}")?,
                 }
 

@@ -151,7 +151,7 @@ impl<'a> RunRecord<'a> {
     pub(crate) fn to_text(&self) -> String {
         let name = names::shown(self.name);
         if self.is_note {
-            format!("{name}  is a note about a job")
+            format!("{name}  stores the status of a job")
         } else if self.marks_run {
             format!("{name}  {}  marks a run of a job", self.run())
         } else {

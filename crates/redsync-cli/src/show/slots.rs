@@ -105,4 +105,4 @@ async fn slot_count(client: &Client, name: &LockName) -> Option<u32> {
 
 /// "Probably", because a waiter that was killed looks the same for 3 s.
 pub(crate) const HOLDS_THE_NAME: &str =
-    "holds the lock of this name, probably without --slots, and keeps waiters from them";
+    "holds the lock of this name, probably without --slots, and blocks the queue";

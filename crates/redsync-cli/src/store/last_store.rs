@@ -47,7 +47,8 @@ pub(crate) fn remember(
             };
             let location = client.location();
             let message = format!(
-                "lock {name:?} is now in {location}, but this user took it elsewhere last: {why}"
+                "lock {name:?} is now in {location}, but this user last took it somewhere else: \
+                 {why}"
             );
             report.warning("moved", &message);
         }

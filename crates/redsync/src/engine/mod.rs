@@ -117,7 +117,7 @@ impl Engine {
     /// now on, the caller's runtime takes part in renewing all guards.
     pub(crate) fn begin_call(&self) -> Result<Instant, Error> {
         let Ok(current) = Handle::try_current() else {
-            let reason = "redsync works inside a tokio runtime; without one, use redsync::blocking";
+            let reason = "this call needs a tokio runtime; use redsync::blocking if you have none";
             return Err(Error::Runtime {
                 reason: reason.into(),
             });

@@ -66,7 +66,14 @@ impl Finding {
 /// Reports a failed request as an error finding.
 impl From<NodeFault> for Finding {
     fn from(fault: NodeFault) -> Self {
-        let finding = Self::new(Severity::Error, fault.kind().label(), fault.to_string());
+        let mut finding = Self::new(Severity::Error, fault.kind().label(), fault.to_string());
+        if fault.code() == Some("WRONGPASS") {
+            finding = finding.with_fix(
+                "correct the user and password in the URL or the password file; in a URL, \
+                 percent-encode any / ? # % or @ in them",
+            );
+        }
+
         Self {
             remedy: fault.remedy(),
             ..finding
