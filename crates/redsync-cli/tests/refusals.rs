@@ -50,10 +50,8 @@ fn the_servers_own_words_come_before_the_advice() {
 
     let (cause, advice) = said.split_once("; ").expect(&said);
     assert!(cause.contains("requires a password (NOAUTH "), "{said}");
-    assert!(
-        advice.starts_with("write it in the URL: redis://USER:PASSWORD@HOST; "),
-        "{said}"
-    );
+    assert!(advice.starts_with("write it in the URL: "), "{said}");
+    assert!(!advice.contains("NOAUTH"), "{said}");
 }
 
 #[test]
@@ -63,7 +61,7 @@ fn a_wrong_password_exits_with_77_at_once() {
     assert_eq!(
         refused(&machine, 77),
         format!(
-            "redsync: no quorum to take lock \"job\": the only node failed: redis://{}: wrong user or password \
+            "redsync: no quorum to take lock \"job\": the only node denied access: redis://{}: wrong user or password \
              (WRONGPASS invalid username-password pair or user is disabled.); run `redsync doctor` with the same \
              REDSYNC_NODES\n",
             server.address()
@@ -129,7 +127,7 @@ fn run_names_a_missing_permission_and_takes_no_lease() {
     assert_eq!(
         refused(&machine, 77),
         format!(
-            "redsync: no quorum to take lock \"job\": the only node failed: redis://{}: user ann lacks permissions to \
+            "redsync: no quorum to take lock \"job\": the only node denied access: redis://{}: user ann lacks permissions to \
              take and release this lock (NOPERM); add: ACL SETUSER ann +del ~{{job}}:redsync:*\n",
             server.address()
         )

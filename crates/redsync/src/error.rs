@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::{Applied, Holder, InvalidUrl, NodeFault, Remedy};
+use crate::node::{Applied, FaultKind, Holder, InvalidUrl, NodeFault, Remedy};
 use crate::protocol::{InvalidOption, LockName, Quorum, words};
 
 /// Why a lock could not be acquired, extended, released or inspected.
@@ -356,6 +356,12 @@ impl NodeError {
         matches!(self, Self::Failed { source, .. } if source.applied() == Applied::No)
     }
 
+    /// Returns true if the server is up, and has rejected the login or the user's permissions.
+    fn has_denied_access(&self) -> bool {
+        matches!(self, Self::Failed { source, .. } if source.kind() == FaultKind::Refused)
+            && self.remedy() == Some(Remedy::Access)
+    }
+
     /// Returns true if the node agreed, but its vote does not count.
     pub(crate) const fn is_withheld(&self) -> bool {
         matches!(self, Self::Withheld { .. })
@@ -468,6 +474,9 @@ impl fmt::Display for Error {
                 let is_withheld = nodes.iter().any(NodeError::is_withheld);
                 match (total, operation) {
                     (1, _) if is_withheld => {}
+                    (1, _) if nodes.iter().any(NodeError::has_denied_access) => {
+                        f.write_str(": the only node denied access")?;
+                    }
                     (1, _) => f.write_str(": the only node failed")?,
                     (_, Operation::Lock) if is_withheld && self.remedy().is_none() => {
                         if let Some(wait) = wait_if_all_restarted(nodes) {

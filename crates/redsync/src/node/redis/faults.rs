@@ -286,7 +286,8 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             None,
         ),
         "NOAUTH" => (
-            "the server requires a password; write it in the URL: redis://USER:PASSWORD@HOST"
+            "the server requires a password; write it in the URL: redis://:PASSWORD@HOST, or \
+             redis://USER:PASSWORD@HOST"
                 .to_owned(),
             Some(Remedy::Access),
         ),
