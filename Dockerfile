@@ -16,7 +16,8 @@ COPY . .
 ARG GIT_COMMIT=""
 RUN cargo build --locked --profile dist -p redsync-cli \
     && mkdir /out \
-    && cp target/dist/redsync /etc/ssl/certs/ca-certificates.crt LICENSE /out/
+    && cp target/dist/redsync /etc/ssl/certs/ca-certificates.crt /out/ \
+    && scripts/licences >/out/LICENSE
 
 FROM scratch AS program-prebuilt
 ARG PREBUILT
