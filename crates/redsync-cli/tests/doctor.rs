@@ -200,6 +200,18 @@ fn a_replica_exits_with_69() {
 }
 
 #[test]
+fn persistence_is_not_suggested_in_place_of_the_guard_if_the_server_can_fail_over() {
+    let server = RedisServer::start();
+    let machine = Machine::with_urls(&format!("{}?failover=on", server.url()));
+
+    let (code, text) = doctor(&machine);
+
+    assert_eq!(code, Some(1), "{text}");
+    assert!(text.contains("fix: turn the restart guard on; "), "{text}");
+    assert!(!text.contains("appendfsync"), "{text}");
+}
+
+#[test]
 fn a_single_server_without_persistence_is_a_warning() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);

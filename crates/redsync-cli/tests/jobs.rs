@@ -129,7 +129,7 @@ fn the_reason_of_a_failure_says_what_ended_the_command() {
         (
             "--expiry 2s --max-hold 2s --timeout-factor 0.25",
             "sleep 60",
-            "it ran longer than --max-hold",
+            "it reached its --max-hold limit",
         ),
     ] {
         let machine = Machine::new();

@@ -42,7 +42,8 @@ fn a_time_runs_once_with_its_id_and_status_shows_it_without_a_scan() {
 
     server.command(&["ACL", "SETUSER", "default", "-scan"]);
     let status = machine.redsync(["status", "job"]).stdout;
-    let line = "last ran for 2004-02-29T00:00:00Z, on web-1; its next time is 2032-02-29T00:00:00Z";
+    let line = "last run was due at 2004-02-29T00:00:00Z, and ran on web-1; \
+                its next time is 2032-02-29T00:00:00Z";
     assert!(status.contains(line), "{status}");
     let status: Value =
         serde_json::from_str(&machine.redsync(["status", "--json", "job"]).stdout).unwrap();

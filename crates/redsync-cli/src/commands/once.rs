@@ -171,7 +171,7 @@ fn failure_details(ended: &Result<Ended, Failure>) -> Option<(Option<i32>, Strin
             None => format!("killed by signal {}", status.signal().unwrap_or_default()),
         },
         Ok(Ended::ByRedsync(termination)) if termination.max_hold.is_some() => {
-            "it ran longer than --max-hold".to_owned()
+            "it reached its --max-hold limit".to_owned()
         }
         Ok(Ended::ByRedsync(_)) => "its lock was lost".to_owned(),
         Err(_) => "its command did not start".to_owned(),

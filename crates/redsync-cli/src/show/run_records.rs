@@ -66,7 +66,7 @@ impl ScheduledRun {
         };
 
         format!(
-            "\n  the job last ran for {}, on {}; its next time {when}",
+            "\n  the job's last run was due at {}, and ran on {}; its next time {when}",
             utc(time),
             holder::who(&self.holder)
         )

@@ -47,8 +47,8 @@ pub(crate) fn remember(
             };
             let location = client.location();
             let message = format!(
-                "this call takes lock {name:?} in {location}, but this user's previous call used \
-                 different nodes: {why}"
+                "this call takes lock {name:?} in {location}, but this user's previous call for \
+                 this lock used different nodes: {why}"
             );
             report.warning("moved", &message);
         }

@@ -139,8 +139,15 @@ impl RedisNode {
                         findings.push(restarted(withheld));
                     }
                 }
-            } else {
-                findings.extend(persistence_risk(&info, &fsync));
+            } else if let Some(mut risk) = persistence_risk(&info, &fsync) {
+                // Persistence is no cure here, because a replica may never have received the lock.
+                if self.may_fail_over() {
+                    risk = risk.with_fix(
+                        "turn the restart guard on; without it, redsync does not wait after a \
+                         failover either",
+                    );
+                }
+                findings.push(risk);
             }
         }
         findings.sort_by_key(|finding| Reverse(finding.severity));
