@@ -132,6 +132,7 @@ impl Target {
     }
 }
 
+/// Takes and releases a test lock in a store, because the store may be read-only or full.
 async fn take_test_lock(redsync: &Redsync) -> Result<(), Error> {
     redsync.check_nodes().await?;
 
