@@ -233,6 +233,14 @@ async fn a_caller_that_has_seen_only_the_door_of_a_semaphore_does_not_start_besi
     let first = wait_for("one waits at the door", &|| server.waiting("pool") == 1);
     // It skips the attempt at a slot, because others of its client wait at the door.
     let last = wait_for("two wait at the door", &|| server.waiting("pool") == 2);
+    // The last caller learns of the door's holder only from the reply to its entry. That reply has
+    // arrived by the second renewal of the entries, which waits for the reply to the first.
+    for _ in 0..2 {
+        let entries = server.command_count("zadd");
+        wait_until("the callers renew their entries", DEADLINE, || {
+            server.command_count("zadd") > entries
+        });
+    }
 
     server.kill();
     at_the_slot.abort();

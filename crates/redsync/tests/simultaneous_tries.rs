@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use redsync::clock::TokioClock;
 use redsync::node::{MemoryNode, Node};
 use redsync::{ErrorKind, Redsync, Wait};
 use redsync_testkit::{RedisServer, servers};
@@ -150,10 +151,37 @@ async fn a_wait_of_one_try_has_one_winner() {
     .await;
 }
 
-#[tokio::test]
+/// Like [`clients`], but on tokio's paused clock. Each request takes up to 3 ms of that time.
+fn clients_on_paused_clock(nodes: usize, down: usize) -> Vec<Redsync> {
+    let clock = TokioClock::new();
+    let nodes: Vec<_> = (0..nodes)
+        .map(|_| Scripted::with_clock(clock.clone()))
+        .collect();
+    for node in &nodes {
+        node.applies_after(&[Kind::Acquire, Kind::Release], || {
+            sleep(Duration::from_millis(rand::random_range(1..4)))
+        });
+    }
+    for node in &nodes[..down] {
+        node.refuses_connection(Kind::ALL);
+    }
+
+    let client = |_| {
+        let builder = Redsync::builder().restart_guard(false).clock(clock.clone());
+        builder.nodes(nodes.clone()).build().unwrap()
+    };
+    (0..3).map(client).collect()
+}
+
+// A reader retries only against writers that began at most 50 ms before it. On the real clock, a
+// busy machine could put more time than that between the callers.
+#[tokio::test(start_paused = true)]
 async fn a_reader_or_a_writer_wins_a_free_lock() {
     for (nodes, down) in DEPLOYMENTS {
-        assert_one_winner(&clients(nodes, down), 100, async |client, number, name| {
+        let clients = clients_on_paused_clock(nodes, down);
+        assert_one_winner(&clients, 100, async |client, number, name| {
+            // The reader may begin before the writers, with them, or after them.
+            sleep(Duration::from_millis(rand::random_range(0..3))).await;
             let mutex = client.mutex(name).expiry(EXPIRY);
             if number == 2 { mutex.shared() } else { mutex }
                 .try_lock()
