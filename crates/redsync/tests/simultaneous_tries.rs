@@ -8,7 +8,7 @@ use redsync::clock::TokioClock;
 use redsync::node::{MemoryNode, Node};
 use redsync::{ErrorKind, Redsync, Wait};
 use redsync_testkit::{RedisServer, servers};
-use tokio::task::{JoinSet, yield_now};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::support::delayed_node::over_nodes;
@@ -29,19 +29,28 @@ fn held(guard: impl Send + 'static) -> Held {
 
 /// Three clients of the same `nodes`, of which `down` refuse connections. Requests arrive in a
 /// random order.
+///
+/// They follow tokio's paused clock. A try retries only for a limited time, which a busy machine
+/// could use up on the real clock.
 fn clients(nodes: usize, down: usize) -> Vec<Redsync> {
-    let nodes: Vec<_> = (0..nodes).map(|_| Scripted::new()).collect();
+    let clock = TokioClock::new();
+    let nodes: Vec<_> = (0..nodes)
+        .map(|_| Scripted::with_clock(clock.clone()))
+        .collect();
     for node in &nodes {
-        node.applies_after(&[Kind::Acquire, Kind::Release], || async {
-            for _ in 0..rand::random_range(0..4) {
-                yield_now().await;
-            }
+        node.applies_after(&[Kind::Acquire, Kind::Release], || {
+            sleep(Duration::from_millis(rand::random_range(1..4)))
         });
     }
-    nodes[..down]
-        .iter()
-        .for_each(|node| node.refuses_connection(Kind::ALL));
-    (0..3).map(|_| over_nodes(nodes.clone())).collect()
+    for node in &nodes[..down] {
+        node.refuses_connection(Kind::ALL);
+    }
+
+    let client = |_| {
+        let builder = Redsync::builder().restart_guard(false).clock(clock.clone());
+        builder.nodes(nodes.clone()).build().unwrap()
+    };
+    (0..3).map(client).collect()
 }
 
 /// Lets all `clients` try at once, `rounds` times. `try_it` gets a client, its number and a free
@@ -95,14 +104,14 @@ async fn try_set(client: Redsync, _: usize, name: String) -> Option<Held> {
         .map(held)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_free_lock_has_one_winner() {
     for (nodes, down) in DEPLOYMENTS {
         assert_one_winner(&clients(nodes, down), ROUNDS, try_mutex).await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_free_set_has_one_winner() {
     for (nodes, down) in [(1, 0), (3, 1)] {
         assert_one_winner(&clients(nodes, down), ROUNDS, try_set).await;
@@ -126,7 +135,7 @@ async fn a_free_lock_or_set_on_servers_has_one_winner() {
     assert_one_winner(&clients, 100, try_set).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_wait_of_one_try_has_one_winner() {
     assert_one_winner(&clients(3, 1), 100, async |client, _, name| {
         client
@@ -151,35 +160,10 @@ async fn a_wait_of_one_try_has_one_winner() {
     .await;
 }
 
-/// Like [`clients`], but on tokio's paused clock. Each request takes up to 3 ms of that time.
-fn clients_on_paused_clock(nodes: usize, down: usize) -> Vec<Redsync> {
-    let clock = TokioClock::new();
-    let nodes: Vec<_> = (0..nodes)
-        .map(|_| Scripted::with_clock(clock.clone()))
-        .collect();
-    for node in &nodes {
-        node.applies_after(&[Kind::Acquire, Kind::Release], || {
-            sleep(Duration::from_millis(rand::random_range(1..4)))
-        });
-    }
-    for node in &nodes[..down] {
-        node.refuses_connection(Kind::ALL);
-    }
-
-    let client = |_| {
-        let builder = Redsync::builder().restart_guard(false).clock(clock.clone());
-        builder.nodes(nodes.clone()).build().unwrap()
-    };
-    (0..3).map(client).collect()
-}
-
-// A reader retries only against writers that began at most 50 ms before it. On the real clock, a
-// busy machine could put more time than that between the callers.
 #[tokio::test(start_paused = true)]
 async fn a_reader_or_a_writer_wins_a_free_lock() {
     for (nodes, down) in DEPLOYMENTS {
-        let clients = clients_on_paused_clock(nodes, down);
-        assert_one_winner(&clients, 100, async |client, number, name| {
+        assert_one_winner(&clients(nodes, down), 100, async |client, number, name| {
             // The reader may begin before the writers, with them, or after them.
             sleep(Duration::from_millis(rand::random_range(0..3))).await;
             let mutex = client.mutex(name).expiry(EXPIRY);
@@ -193,7 +177,7 @@ async fn a_reader_or_a_writer_wins_a_free_lock() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn free_permits_have_a_winner() {
     for (slots, permits) in [(1, 1), (2, 2), (3, 2)] {
         for (nodes, down) in [(1, 0), (3, 1)] {
