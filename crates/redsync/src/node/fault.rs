@@ -88,6 +88,21 @@ impl Remedy {
     }
 }
 
+/// What a server's error reply means, where its code alone does not tell.
+#[cfg(feature = "redis")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    /// The user may not run the command, whatever its keys are.
+    CommandDenied,
+    /// The user may not use a key or a channel.
+    ArgumentDenied,
+    /// The server refuses all commands for a while.
+    Transient,
+    /// The server lacks the command.
+    Unsupported,
+    Other,
+}
+
 /// Why a request to a node failed. Says whether the node may have applied the request, and keeps
 /// the cause for [`source`](Error::source).
 ///
@@ -103,6 +118,8 @@ pub struct NodeFault {
     rivals_for: Option<u32>,
     #[cfg(feature = "redis")]
     is_reply_too_large: bool,
+    #[cfg(feature = "redis")]
+    refusal: Option<Refusal>,
     code: Option<Box<str>>,
     message: Box<str>,
     source: Option<Arc<dyn Error + Send + Sync>>,
@@ -150,6 +167,8 @@ impl NodeFault {
             message,
             #[cfg(feature = "redis")]
             is_reply_too_large: false,
+            #[cfg(feature = "redis")]
+            refusal: None,
             source: None,
         }
     }
@@ -210,6 +229,20 @@ impl NodeFault {
     #[cfg(feature = "redis")]
     pub(crate) const fn is_reply_too_large(&self) -> bool {
         self.is_reply_too_large
+    }
+
+    #[cfg(feature = "redis")]
+    pub(crate) fn with_refusal(self, refusal: Refusal) -> Self {
+        Self {
+            refusal: Some(refusal),
+            ..self
+        }
+    }
+
+    /// Returns what the server's error meant, if this library has read the reply itself.
+    #[cfg(feature = "redis")]
+    pub(crate) const fn refusal(&self) -> Option<Refusal> {
+        self.refusal
     }
 
     /// Returns the fault with `words` appended to its message.

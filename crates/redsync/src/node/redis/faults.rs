@@ -1,11 +1,12 @@
 //! Turns error replies and broken connections into faults, with messages for an operator. `refused`
-//! chooses the message and the remedy for each error code. The `is_…` functions classify errors, by
-//! their text where servers and proxies share no code.
+//! chooses the message and the remedy for each error code. It also classifies the error, by its
+//! text where servers and proxies share no code, before the password is redacted from that text.
 
 use std::io;
 
 use super::connect::account::Account;
 use super::wire::{ErrorReply, KEYLESS, RequestError, Value};
+use crate::node::fault::Refusal;
 use crate::node::{NodeFault, Remedy};
 use crate::protocol::words::clean;
 
@@ -173,21 +174,15 @@ pub(crate) fn is_transient(code: &str, detail: &str) -> bool {
 
 /// Returns true if the server lacks a command, or the user may not run it.
 pub(crate) fn is_lasting_refusal(fault: &NodeFault) -> bool {
-    is_command_refusal(fault)
-        && (is_denied(fault)
-            || fault.code() == Some(KEYLESS)
-            || says_unsupported(&fault.to_string()))
+    is_command_refusal(fault) && refusal(fault) != Refusal::Other
 }
 
 /// Returns true if the server has refused one command, and may serve others.
 pub(crate) fn is_command_refusal(fault: &NodeFault) -> bool {
     let is_login_fault = fault.code() == Some("NOAUTH")
         || (fault.remedy() == Some(Remedy::Access) && !is_denied(fault));
-    let Some(code) = fault.code() else {
-        return false;
-    };
 
-    !is_transient(code, &fault.to_string()) && !is_login_fault
+    fault.code().is_some() && refusal(fault) != Refusal::Transient && !is_login_fault
 }
 
 /// Returns true if the server refuses a command because its connection has subscribed to a channel.
@@ -262,6 +257,7 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
         .char_indices()
         .nth(1_000)
         .map_or(detail.len(), |(at, _)| at);
+    let refusal = classify(code, &detail[..end]);
     let said = format!("{code} {}", account.redact(&detail[..end]));
     let said = clean(said.trim(), QUOTED);
 
@@ -378,7 +374,9 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
         None => format!("{message} ({said})"),
     };
 
-    let fault = NodeFault::refused(code, message).with_acl_command(has_acl_command);
+    let fault = NodeFault::refused(code, message)
+        .with_refusal(refusal)
+        .with_acl_command(has_acl_command);
     match remedy {
         Some(remedy) => fault.with_remedy(remedy),
         None => fault,
@@ -417,13 +415,38 @@ pub(crate) fn disconnect_before_use(broken: &RequestError) -> NodeFault {
 
 /// Returns true if the user may not run the command, whatever its keys are.
 pub(crate) fn is_denied_command(fault: &NodeFault) -> bool {
-    // The code is NOPERM for a denied key too. Only the server's own words, which the fault quotes,
-    // tell the two apart.
-    is_denied(fault) && fault.to_string().contains("run th")
+    refusal(fault) == Refusal::CommandDenied
 }
 
 pub(crate) fn is_denied(fault: &NodeFault) -> bool {
-    is_denial(fault.code().unwrap_or_default(), &fault.to_string())
+    matches!(
+        refusal(fault),
+        Refusal::CommandDenied | Refusal::ArgumentDenied
+    )
+}
+
+/// Returns the class of `fault`. A fault from a program's own client has only its message to go by.
+fn refusal(fault: &NodeFault) -> Refusal {
+    fault
+        .refusal()
+        .unwrap_or_else(|| classify(fault.code().unwrap_or_default(), &fault.to_string()))
+}
+
+fn classify(code: &str, detail: &str) -> Refusal {
+    if is_denial(code, detail) {
+        // Both have the same code. Servers say "run the 'del' command" or "run this command".
+        if detail.contains("run th") {
+            Refusal::CommandDenied
+        } else {
+            Refusal::ArgumentDenied
+        }
+    } else if is_transient(code, detail) {
+        Refusal::Transient
+    } else if code == KEYLESS || says_unsupported(&format!("{code} {detail}")) {
+        Refusal::Unsupported
+    } else {
+        Refusal::Other
+    }
 }
 
 #[cfg(test)]
@@ -465,6 +488,34 @@ mod tests {
         assert!(text.ends_with("ACL SETUSER ann +script|load"), "{text}");
         let text = said("NOPERM", "no permissions to run the 'x\u{1b}y' command");
         assert!(!text.contains("ACL SETUSER"), "{text}");
+    }
+
+    #[test]
+    fn the_class_of_an_error_does_not_depend_on_the_password() {
+        for (code, detail, class) in [
+            (
+                "NOPERM",
+                "no permissions to run the 'del' command",
+                Refusal::CommandDenied,
+            ),
+            (
+                "ERR",
+                "The user executing the script can't access a key",
+                Refusal::ArgumentDenied,
+            ),
+            ("ERR", "max number of clients reached", Refusal::Transient),
+            ("ERR", "unknown command 'INFO'", Refusal::Unsupported),
+        ] {
+            for password in detail.split(' ') {
+                let account = Account::new(Some("ann"), Some(password), None);
+                assert_eq!(
+                    refusal(&refused(code, detail, &account)),
+                    class,
+                    "{password}"
+                );
+            }
+            assert_eq!(refusal(&NodeFault::refused(code, detail)), class);
+        }
     }
 
     #[test]
