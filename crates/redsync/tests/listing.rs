@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use crate::support::in_flight::counting_node;
 use crate::support::scripted::{Kind, Scripted};
 use redsync::inspect::{Holder, LockState, Search, TimeLeft};
-use redsync::node::{Listed, NodeFault};
+use redsync::node::{Listed, Node, NodeFault};
 use redsync::{ErrorKind, Fence, LockName, NodeError, Redsync, Token};
 use redsync_testkit::{RedisServer, servers};
 use tokio::time::timeout;
@@ -284,4 +285,25 @@ async fn force_unlock_refuses_an_invalid_token() {
             .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_listing_reads_its_keys_concurrently_up_to_a_limit() {
+    let server = RedisServer::start();
+    for number in 0..450 {
+        server.set(
+            &format!("name:{number}"),
+            "a token of another library",
+            Some(600_000),
+        );
+    }
+    let (node, in_flight) = counting_node(&server).await;
+
+    let page = node
+        .list(&Search::everything().and_others(), "")
+        .await
+        .unwrap();
+
+    assert_eq!(page.locks.len(), 450);
+    assert_eq!(in_flight.most(), 200);
 }

@@ -8,6 +8,7 @@ use super::replies::{holder_with_time, parse_fence, unexpected};
 use super::{RedisNode, Server, scripts};
 use crate::node::{Listed, NodeFault, Page, Search};
 use crate::protocol::{LockName, Token};
+use crate::sync::join_all;
 
 impl RedisNode {
     /// Takes one step of a `SCAN` and reads the keys. No step blocks the server for longer than
@@ -23,25 +24,37 @@ impl RedisNode {
             .is_some_and(|name| self.capabilities(name, Capabilities::has_all_keys));
         let keys_per_call = if has_all_keys { KEYS_PER_CALL } else { 1 };
 
-        for names in names.chunks(keys_per_call) {
-            let keys: Vec<Key<'_>> = names
-                .iter()
-                .map(Keys::new)
-                .flat_map(|keys| [keys.lease(), keys.queue(), keys.fence()])
-                .collect();
-            let reply = self.evaluate(&names[0], &scripts::LIST, &keys, |command: Command| {
-                command
-                    .number(Token::MAX_BYTES as u64)
-                    .number(search.others.into())
-            });
-            let reply = reply.await?;
-
-            let found = parse_listing(&reply, names)
-                .ok_or_else(|| unexpected("the list script", &reply))?;
-            page.locks.extend(found);
+        for names in names.chunks(KEYS_IN_FLIGHT) {
+            let calls = names
+                .chunks(keys_per_call)
+                .map(|names| self.read_locks(search, names));
+            for found in join_all(calls).await {
+                page.locks.extend(found?);
+            }
         }
 
         Ok(page)
+    }
+
+    /// Returns the locks among `names`, by one call of the script.
+    async fn read_locks(
+        &self,
+        search: &Search,
+        names: &[LockName],
+    ) -> Result<Vec<Listed>, NodeFault> {
+        let keys: Vec<Key<'_>> = names
+            .iter()
+            .map(Keys::new)
+            .flat_map(|keys| [keys.lease(), keys.queue(), keys.fence()])
+            .collect();
+        let reply = self.evaluate(&names[0], &scripts::LIST, &keys, |command: Command| {
+            command
+                .number(Token::MAX_BYTES as u64)
+                .number(search.others.into())
+        });
+
+        let reply = reply.await?;
+        parse_listing(&reply, names).ok_or_else(|| unexpected("the list script", &reply))
     }
 
     /// Takes one step of a `SCAN`. A cluster's servers are scanned one after the other, so there
@@ -157,6 +170,10 @@ const COUNT: u64 = 500;
 
 /// How many of the matching keys one script call reads.
 const KEYS_PER_CALL: usize = 100;
+
+/// How many keys are read concurrently. A page then takes few round trips even with one call per
+/// key, and a lock's request never queues behind more calls than this.
+const KEYS_IN_FLIGHT: usize = 200;
 
 #[cfg(test)]
 mod tests {
