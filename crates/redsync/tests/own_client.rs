@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use crate::support::in_flight::counting_node;
 use crate::support::own_client::PlainClient;
+use redsync::node::Node;
 use redsync::redis::RedisNode;
-use redsync::{ErrorKind, Redsync};
+use redsync::{ErrorKind, LockName, Redsync};
 use redsync_testkit::RedisServer;
 use tokio::time::timeout;
 
@@ -92,4 +94,15 @@ async fn a_custom_client_passes_on_server_errors() {
 
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
     assert!(error.to_string().contains("WRONGTYPE"), "{error}");
+}
+
+#[tokio::test]
+async fn a_custom_client_reads_the_uptime_in_one_round_trip() {
+    let server = RedisServer::start();
+    let (node, in_flight) = counting_node(&server).await;
+    let name = LockName::new("name").unwrap();
+
+    node.uptime(&name).await.unwrap();
+
+    assert_eq!(in_flight.most(), 3);
 }

@@ -56,12 +56,13 @@ use self::servers::cluster::Cluster;
 use self::servers::info;
 use self::servers::info::{ServerHistory, ServerInfo};
 use self::servers::slots::slot_of;
+use self::servers::uptime::UptimeReadings;
 use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, InvalidUrl, Listener, Look, Node,
     NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,
 };
 use crate::protocol::{LockName, ServerRun, Token};
-use crate::sync::Mutex;
+use crate::sync::{Mutex, join_all};
 
 /// A node on a Redis or Valkey server, version 6.0 or later.
 ///
@@ -94,6 +95,7 @@ enum Server {
         client: Arc<dyn Client>,
         /// The INFO of the present and the previous server.
         history: ServerHistory,
+        readings: UptimeReadings,
         /// The client's subscriptions.
         channels: Channels,
         /// SAFETY RULE (protocol §7): this random number is part of the names of this node's
@@ -199,6 +201,7 @@ impl RedisNode {
         let server = Server::Client {
             client: Arc::new(client),
             history: ServerHistory::default(),
+            readings: UptimeReadings::default(),
             channels: Channels::default(),
             number: rand::random(),
         };
@@ -251,8 +254,9 @@ impl RedisNode {
         };
 
         let mut answers = [const { String::new() }; 3];
-        for (answer, command) in answers.iter_mut().zip(ServerInfo::commands()) {
-            *answer = replies::text(client.execute(command).await)?;
+        let sent = join_all(ServerInfo::commands().map(|command| client.execute(command)));
+        for (answer, reply) in answers.iter_mut().zip(sent.await) {
+            *answer = replies::text(reply)?;
         }
         Ok(history.record(ServerInfo::read(&answers, Instant::now())))
     }
@@ -401,12 +405,13 @@ impl Node for RedisNode {
             match &self.server {
                 Server::Single(link) => link.uptime().await,
                 Server::Cluster(cluster) => cluster.lock_link(name).await?.uptime().await,
-                Server::Client { .. } => Ok(self
-                    .server_info()
-                    .await?
-                    .map_or(Uptime::Unknown, |server_info| {
-                        server_info.uptime(Instant::now())
-                    })),
+                Server::Client { readings, .. } => {
+                    let read = || async {
+                        let known = self.server_info().await?;
+                        Ok(known.map_or(Uptime::Unknown, |known| known.uptime(Instant::now())))
+                    };
+                    readings.share(read).await
+                }
             }
         })
     }

@@ -41,6 +41,7 @@ use crate::node::redis::servers::info::{ServerHistory, ServerInfo};
 use crate::node::redis::servers::replicas::Replicas;
 use crate::node::redis::servers::sentinel::{self, Sentinels};
 use crate::node::redis::servers::slots::has_moved;
+use crate::node::redis::servers::uptime::UptimeReadings;
 use crate::node::redis::wire::{ErrorReply, RequestError, Value};
 use crate::node::{Applied, NodeFault, Uptime};
 use crate::protocol::LockName;
@@ -117,6 +118,7 @@ pub(crate) struct Shared {
     state: Mutex<State>,
     /// The INFO of the current and the previous server. Updated before a connection is used.
     history: ServerHistory,
+    readings: UptimeReadings,
     /// When the rate limit for reconnects permits a full burst again.
     replaced: Mutex<Option<Instant>>,
     /// How many connections in a row were given up because their server refused to write.
@@ -190,6 +192,7 @@ impl ReconnectingConnection {
             history: ServerHistory::default(),
             replaced: Mutex::default(),
             demotions: AtomicU32::new(0),
+            readings: UptimeReadings::default(),
             was_genuine: AtomicBool::new(false),
             connected_in: Mutex::default(),
             latency: Mutex::default(),
@@ -605,6 +608,10 @@ impl ReconnectingConnection {
 
     /// As [`known_uptime`](Self::known_uptime), but connects or sends INFO if necessary.
     pub(crate) async fn uptime(&self) -> Result<Uptime, NodeFault> {
+        self.shared.readings.share(|| self.read_uptime()).await
+    }
+
+    async fn read_uptime(&self) -> Result<Uptime, NodeFault> {
         let live = self.connection().await?;
         if let Some(uptime) = self.known_uptime() {
             return Ok(uptime);

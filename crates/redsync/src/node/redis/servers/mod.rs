@@ -2,7 +2,8 @@
 //!
 //! `info` detects restarts. `sentinel` and `cluster` find the primary through `discovery`, and
 //! `slots` maps keys to cluster members. `replicas` waits for replication. `shards` detects a proxy
-//! that hides several servers. `flaws` finds settings that put locks at risk.
+//! that hides several servers. `flaws` finds settings that put locks at risk. `uptime` shares
+//! readings of the uptime.
 
 pub(crate) mod cluster;
 pub(crate) mod discovery;
@@ -12,3 +13,4 @@ pub(crate) mod replicas;
 pub(crate) mod sentinel;
 pub(crate) mod shards;
 pub(crate) mod slots;
+pub(crate) mod uptime;
