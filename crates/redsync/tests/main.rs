@@ -47,6 +47,7 @@ mod own_client;
 mod patience;
 mod paused_holder;
 mod paused_time;
+mod permission_checks;
 mod permissions;
 mod prefix;
 mod program_end;

@@ -12,6 +12,7 @@ use super::connect::capabilities::Proof;
 use super::keys::Keys;
 use super::queue::RepeatedCalls;
 use super::replies::{holder_with_time, millis, numbers, parse_fence, parse_holder, unexpected};
+use super::scripts::Script;
 use super::{RedisNode, scripts};
 use crate::node::{Acquired, Answer, Applied, Claim, Extended, IfFree, NodeFault, TimeLeft};
 use crate::protocol::Proposal;
@@ -19,7 +20,7 @@ use crate::protocol::Proposal;
 impl RedisNode {
     pub(crate) fn acquire_lease<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
         if claim.token.is_shared() {
-            return Box::pin(self.acquire_shared(claim));
+            return Box::pin(self.acquire_with_all_keys(claim, &scripts::ACQUIRE_SHARED));
         }
 
         if let Some(proposal) = claim.fence {
@@ -214,19 +215,40 @@ impl RedisNode {
         }
     }
 
-    async fn acquire_shared(&self, claim: &Claim) -> Result<Acquired, NodeFault> {
+    /// Acquires the lease by a script that first checks the user's permissions for this lock.
+    pub(crate) async fn acquire_checked(&self, claim: &Claim) -> Result<Acquired, NodeFault> {
+        let acquired = self
+            .acquire_with_all_keys(claim, &scripts::ACQUIRE_CHECKED)
+            .await?;
+
+        self.record_permitted(&claim.name);
+        if !claim.token.is_shared() {
+            self.record_attempt(&claim.name, matches!(acquired, Acquired::Granted(_)));
+        }
+        Ok(acquired)
+    }
+
+    async fn acquire_with_all_keys(
+        &self,
+        claim: &Claim,
+        script: &'static Script,
+    ) -> Result<Acquired, NodeFault> {
         let keys = Keys::new(&claim.name).all();
         let (fence, retention) = numbers(claim.fence);
         let arguments = |command: Command| {
-            command
+            let command = command
                 .arg(claim.token.as_str())
                 .number(claim.expiry.as_millis())
                 .number(fence)
-                .number(retention)
+                .number(retention);
+            if claim.token.is_shared() {
+                command
+            } else {
+                command.arg("exclusive")
+            }
         };
 
         // The reply 0 means that the script must be called again.
-        let script = &scripts::ACQUIRE_SHARED;
         let mut repeated_calls = RepeatedCalls::default();
         let mut reply = self
             .run_on_primary(&claim.name, script, &keys, arguments)
@@ -242,7 +264,10 @@ impl RedisNode {
             Reply::Nil => Ok(Acquired::Granted(None)),
             Reply::Int(counter) => Ok(Acquired::Granted(parse_fence(counter))),
             Reply::Array(holder) => Ok(Acquired::Taken(holder_with_time(&holder)?)),
-            reply => Err(unexpected("the shared acquire script", &reply)),
+            reply if claim.token.is_shared() => {
+                Err(unexpected("the shared acquire script", &reply))
+            }
+            reply => Err(unexpected("the acquire script", &reply)),
         }
     }
 

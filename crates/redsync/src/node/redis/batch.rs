@@ -55,20 +55,27 @@ impl RedisNode {
 
     /// Returns true if the server has proved that it stores all keys. Starts that proof when the
     /// connection is first busy enough for batches.
-    ///
-    /// One script sets keys in many slots, and one `DEL` per key deletes them. Behind a sharding
-    /// proxy, some of these `DEL`s go to another shard and find nothing.
     pub(crate) fn is_unsharded(&self, name: &LockName) -> bool {
         match self.capabilities(name, |capabilities| capabilities.unsharded.get()) {
             Proof::Open => {}
             proof => return proof == Proof::Holds,
         }
 
-        let Some((_, live)) = self.plain_connection(Effect::Grants) else {
-            return false;
-        };
-        if !live.wire.is_busy() || !live.capabilities.unsharded.begin() {
-            return false;
+        if let Some((_, live)) = self.plain_connection(Effect::Grants)
+            && live.wire.is_busy()
+        {
+            Self::prove_unsharded(&live, name);
+        }
+        false
+    }
+
+    /// Starts the proof that the server stores all keys, unless it has been started before.
+    ///
+    /// One script sets keys in many slots, and one `DEL` per key deletes them. Behind a sharding
+    /// proxy, some of these `DEL`s go to another shard and find nothing.
+    pub(crate) fn prove_unsharded(live: &Arc<Connection>, name: &LockName) {
+        if !live.capabilities.unsharded.begin() {
+            return;
         }
 
         let keys = keys::spread(name, KEYS);
@@ -79,7 +86,7 @@ impl RedisNode {
             .map(|key| live.wire.send(&Command::new("DEL").arg(key)))
             .collect();
 
-        let connection = Arc::downgrade(&live);
+        let connection = Arc::downgrade(live);
         live.runtime.spawn(async move {
             let mut has_all = true;
             for reply in deleted {
@@ -89,7 +96,6 @@ impl RedisNode {
                 live.capabilities.unsharded.settle(has_all);
             }
         });
-        false
     }
 }
 

@@ -150,8 +150,8 @@ impl RedisNode {
     /// unusable.
     ///
     /// If the URL names a user, the node checks that user's permissions before its first grant.
-    /// Otherwise it might grant a lease that it may not release. The check costs one round trip for
-    /// each prefix of lock names, up to the last colon.
+    /// Otherwise it might grant a lease that it may not release. The first check costs one round
+    /// trip. Later names usually cost none; see `docs/servers.md` in the repository.
     ///
     /// # Errors
     ///
@@ -466,14 +466,19 @@ impl Node for RedisNode {
         }
 
         Box::pin(async move {
-            if needs_permission_check {
+            let checks_in_grant = needs_permission_check && self.can_check_in_grant();
+            if needs_permission_check && !checks_in_grant {
                 self.check_permissions(&claim.name).await?;
             }
             if is_split {
                 self.reject_split_name(&claim.name).await?;
             }
 
-            let acquired = self.acquire_lease(claim).await?;
+            let acquired = if checks_in_grant {
+                self.acquire_checked(claim).await?
+            } else {
+                self.acquire_lease(claim).await?
+            };
             if matches!(acquired, Acquired::Granted(_)) {
                 self.confirm_replicas(&claim.name).await?;
             }

@@ -1,20 +1,26 @@
 //! Checks the user's permissions before a grant, so that the node can release the lease again.
 //!
-//! A user may be allowed to set a key and not to delete it. So before the first grant to a user
-//! that the URL names, the client tries all commands and keys that a lock needs. This costs one
-//! round trip for each prefix of lock names, such as `orders:` for `orders:42`, because key
-//! patterns usually end there. If the server denies something later, the same check finds the
-//! missing permissions.
+//! A user may be allowed to set a key and not to delete it. So for a user that the URL names,
+//! each prefix of lock names, such as `orders:` for `orders:42`, is checked in one of three ways:
+//!
+//! 1. The client tries all commands and keys that a lock needs, which costs a round trip. If the
+//!    server denies something later, the same check finds the missing permissions.
+//! 2. Once that has passed, the script that grants the lease checks a new name.
+//! 3. If new names keep coming, the client learns which patterns of names the server permits. A name
+//!    that matches one needs no check, and takes the default user's fast paths.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
-use super::client::Command;
+use super::client::{Command, Reply};
 use super::connect::account::Account;
+use super::connect::capabilities::Proof;
+use super::connect::connection::Connection;
 use super::faults::{is_denied, is_denied_command};
 use super::keys::Keys;
+use super::wire::Value;
 use super::{RedisNode, Server, acl, scripts};
 use crate::node::{Applied, NodeFault, Remedy};
-use crate::protocol::LockName;
+use crate::protocol::{LockName, Pattern};
 use crate::sync::join_all;
 
 /// Something that an ACL rule permits.
@@ -24,28 +30,138 @@ pub(crate) enum Permission {
     Key(String),
 }
 
+/// The patterns of lock names that one server permits, as far as the client has learned them.
+#[derive(Debug, Default)]
+pub(crate) struct PermittedNames {
+    /// For names without and with a hash tag, whose keys have different forms.
+    patterns: [Vec<Pattern>; 2],
+    /// How many names have needed a check.
+    checks: u64,
+    /// How often the client has asked for a pattern.
+    queries: u32,
+    is_querying: bool,
+}
+
 impl RedisNode {
-    /// Returns true if [`check_permissions`](Self::check_permissions) has to run before the grant.
+    /// Returns true if the user's permissions for `name` have to be checked before a grant.
     pub(crate) fn needs_permission_check(&self, name: &LockName) -> bool {
-        self.account().names_a_user() && !self.permitted.lock().contains(prefix(name))
+        self.account().names_a_user()
+            && !self.permitted.lock().contains(prefix(name))
+            && !self.matches_permitted_pattern(name)
+    }
+
+    fn matches_permitted_pattern(&self, name: &LockName) -> bool {
+        self.capabilities(name, |capabilities| {
+            let names = capabilities.permitted_names.lock();
+            let patterns = &names.patterns[usize::from(name.has_hash_tag())];
+            patterns
+                .iter()
+                .any(|pattern| pattern.matches(name.as_str()))
+        })
+    }
+
+    /// Returns true if the granting script can do the check. Before Redis 7 it checks only keys, so
+    /// the commands must have passed. A cluster would refuse its keys while their slot moves.
+    pub(crate) fn can_check_in_grant(&self) -> bool {
+        let Server::Single(link) = &self.server else {
+            return false;
+        };
+        link.capabilities(|capabilities| capabilities.is_cluster) == Some(false)
+            && !self.permitted.lock().is_empty()
     }
 
     /// Fails if the user lacks a permission that the lock needs.
     ///
     /// Cancel safe: it changes nothing on the server.
     pub(crate) async fn check_permissions(&self, name: &LockName) -> Result<(), NodeFault> {
-        let missing = self.missing(name).await?;
+        let missing = self.all_missing(name).await?;
         if !missing.is_empty() {
             return Err(self.permission_fault(name, &missing));
         }
 
+        self.record_permitted(name);
+        Ok(())
+    }
+
+    /// Records that `name` has passed a check.
+    pub(crate) fn record_permitted(&self, name: &LockName) {
+        if let Some(live) = self.open_connection(name)
+            && !self.matches_permitted_pattern(name)
+        {
+            Self::learn_pattern(&live, name);
+        }
+
         let mut permitted = self.permitted.lock();
-        // One program rarely uses this many prefixes.
         if permitted.len() >= MAX_PREFIXES {
             permitted.clear();
         }
         permitted.insert(prefix(name).to_owned());
-        Ok(())
+    }
+
+    /// Asks the server in the background for a pattern that covers `name`, if that is worthwhile.
+    fn learn_pattern(live: &Arc<Connection>, name: &LockName) {
+        let capabilities = &live.capabilities;
+        let is_tagged = name.has_hash_tag();
+        let enough = if capabilities.is_cluster {
+            CHECKS_IN_CLUSTER
+        } else {
+            CHECKS
+        };
+
+        let mut names = capabilities.permitted_names.lock();
+        names.checks += 1;
+        let is_due = names.checks >= enough && !names.is_querying && names.queries < MAX_QUERIES;
+        if !is_due || !capabilities.is_genuine {
+            return;
+        }
+
+        // Behind a proxy, another shard may have other rules.
+        if !capabilities.is_cluster && capabilities.unsharded.get() != Proof::Holds {
+            drop(names);
+            // The keys of the proof resemble only a name without a tag.
+            if !is_tagged {
+                Self::prove_unsharded(live, name);
+            }
+            return;
+        }
+        names.queries += 1;
+        names.is_querying = true;
+        drop(names);
+
+        let [lease, [opening, _, queue], [.., fence], [.., readers]] = Keys::new(name).all();
+        let query = scripts::PERMITTED_NAMES.by_source(&[lease]);
+        let reply = live
+            .wire
+            .send(&query.arg(opening).arg(queue).arg(fence).arg(readers));
+
+        let connection = Arc::downgrade(live);
+        live.runtime.spawn(async move {
+            let reply = reply.await;
+            let Some(live) = connection.upgrade() else {
+                return;
+            };
+
+            let mut names = live.capabilities.permitted_names.lock();
+            names.is_querying = false;
+            match reply {
+                Ok(Value::Text(text)) => {
+                    let pattern = String::from_utf8(text)
+                        .ok()
+                        .and_then(|text| Pattern::new(text).ok());
+                    names.patterns[usize::from(is_tagged)].extend(pattern);
+                }
+                Ok(Value::Nil) => names.queries = MAX_QUERIES,
+                _ => {}
+            }
+        });
+    }
+
+    fn open_connection(&self, name: &LockName) -> Option<Arc<Connection>> {
+        match &self.server {
+            Server::Single(link) => link.live(),
+            Server::Cluster(cluster) => cluster.known_lock_link(name)?.live(),
+            Server::Client { .. } => None,
+        }
     }
 
     /// Returns `fault`, or if the server denied something, a fault that names the missing
@@ -60,7 +176,13 @@ impl RedisNode {
         }
 
         self.permitted.lock().clear();
-        match self.missing(name).await {
+        if self.matches_permitted_pattern(name) {
+            self.capabilities(name, |capabilities| {
+                *capabilities.permitted_names.lock() = PermittedNames::default();
+            });
+        }
+
+        match self.all_missing(name).await {
             Ok(missing) if !missing.is_empty() => {
                 let denied = self.permission_fault(name, &missing);
                 if fault.applied() == Applied::Unknown {
@@ -74,6 +196,48 @@ impl RedisNode {
     }
 
     /// Returns the permissions for the lock `name` that the user lacks.
+    async fn all_missing(&self, name: &LockName) -> Result<Vec<Permission>, NodeFault> {
+        let (missing, by_key) = tokio::join!(biased; self.missing(name), self.missing_by_key(name));
+        // The first list is more precise: it tells a missing command from a missing key.
+        let missing = missing?;
+        if missing.is_empty() {
+            by_key
+        } else {
+            Ok(missing)
+        }
+    }
+
+    /// Returns the commands and keys that the user may not combine, because of selectors or
+    /// read-only key patterns.
+    async fn missing_by_key(&self, name: &LockName) -> Result<Vec<Permission>, NodeFault> {
+        let [lease, queue, fence, readers] = Keys::new(name).all();
+        let query = scripts::DENIALS.by_source(&[lease]);
+        let denials = match self
+            .execute(query.joined(&queue).joined(&fence).joined(&readers))
+            .await
+        {
+            Ok(Reply::Array(denials)) => denials,
+            Err(fault) if fault.code().is_none() => return Err(fault),
+            Err(fault) if is_denied(&fault) => {
+                return Ok(vec![
+                    Permission::Command("eval".to_owned()),
+                    Permission::Key(lease.concat()),
+                ]);
+            }
+            _ => Vec::new(),
+        };
+
+        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        let pairs = denials.chunks(2).filter_map(|denial| match denial {
+            [Reply::Text(verb), Reply::Text(key)] if verb.iter().all(u8::is_ascii_lowercase) => {
+                Some([Permission::Command(text(verb)), Permission::Key(text(key))])
+            }
+            _ => None,
+        });
+        Ok(pairs.flatten().collect())
+    }
+
+    /// Returns the commands, and the keys of the lock `name`, that the user may not use at all.
     pub(crate) async fn missing(&self, name: &LockName) -> Result<Vec<Permission>, NodeFault> {
         let keys = Keys::new(name);
         let link = match &self.server {
@@ -200,6 +364,16 @@ const PROBES: [(&str, &[&str]); 13] = [
 
 /// How many prefixes the node remembers.
 const MAX_PREFIXES: usize = 1_000;
+
+/// After how many checks a connection learns patterns. That costs the server about as much as these
+/// checks did, and a short-lived process never gets there.
+const CHECKS: u64 = 100;
+
+/// The same in a cluster, where each check costs a round trip.
+const CHECKS_IN_CLUSTER: u64 = 2;
+
+/// How often a connection asks for a pattern. The user's rules may have no wildcards.
+const MAX_QUERIES: u32 = 64;
 
 #[cfg(test)]
 mod tests {

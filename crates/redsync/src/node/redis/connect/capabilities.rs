@@ -10,9 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8};
 
+use crate::node::redis::permissions::PermittedNames;
 use crate::node::redis::servers::info::{DeleteIf, ServerInfo};
 use crate::node::redis::servers::slots::field_value;
 use crate::node::redis::wire::Value;
+use crate::sync::Mutex;
 
 /// What one connection may use. The handshake decides most of it. The three [`ProbedCapability`]
 /// fields are tested at their first use.
@@ -47,6 +49,8 @@ pub(crate) struct Capabilities {
     /// script may withdraw a grant that the waiter has already received. The first subscription
     /// tests it. In a cluster, the channel is in the lock's slot, so no test is needed.
     pub(crate) counts_receivers: Arc<ProbedCapability>,
+    /// The lock names that need no permission check on this server.
+    pub(crate) permitted_names: Mutex<PermittedNames>,
 }
 
 impl Capabilities {
@@ -71,6 +75,7 @@ impl Capabilities {
         let lax = server_info.filter(|it| it.is_complete() && it.has_lax_scripts);
         Self {
             counts_receivers,
+            permitted_names: Mutex::default(),
             is_genuine,
             is_cluster: server_info.map_or(says_cluster, |server_info| server_info.is_cluster),
             has_pushes: hello.is_some(),

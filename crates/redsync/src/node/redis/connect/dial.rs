@@ -175,7 +175,7 @@ impl Dialler {
         };
 
         let [server, replication, memory] = ServerInfo::commands();
-        let commands = &[
+        let mut commands = vec![
             server,
             replication,
             memory,
@@ -190,6 +190,9 @@ impl Dialler {
             // On a distant server, the first attempt has time for only a few round trips.
             scripts::ACQUIRE_FENCED.load(),
         ];
+        if account.names_a_user() {
+            commands.push(scripts::ACQUIRE_CHECKED.load());
+        }
         let probe = scripts::PROBE.by_source(&[["{}:redsync:none", "", ""]]);
 
         let on_connected = &|| self.is_connected.store(true, Ordering::Relaxed);
@@ -197,7 +200,7 @@ impl Dialler {
             endpoint,
             login,
             account,
-            commands,
+            commands: &commands,
             fallback: Some(&probe),
             on_connected,
         };

@@ -30,13 +30,13 @@ macro_rules! scripts {
         $(pub(crate) static $name: LazyLock<Script> =
             LazyLock::new(|| Script::new(Effect::$effect, include_str!($file)));)*
 
-        #[cfg(test)]
         const FILES: &[(&str, &str)] = &[$(($file, include_str!($file))),*];
     };
 }
 
 scripts! {
     ACQUIRE, Grants: "acquire.lua";
+    ACQUIRE_CHECKED, Grants: "acquire_checked.lua";
     ACQUIRE_FENCED, Grants: "acquire_fenced.lua";
     ACQUIRE_SHARED, Grants: "acquire_shared.lua";
     BATCH, Grants: "batch.lua";
@@ -51,14 +51,17 @@ scripts! {
     SPREAD, None: "spread.lua";
     ECHO, None: "echo.lua";
     PROBE, None: "probe.lua";
+    DENIALS, None: "denials.lua";
+    PERMITTED_NAMES, None: "permitted_names.lua";
     RUN_ID, None: "run_id.lua";
 }
 
-/// The files that an include line can name.
-const LIB: [(&str, &str); 7] = [
+/// The files that an include line can name, besides whole scripts.
+const LIB: [(&str, &str); 8] = [
     ("lib/clock.lua", include_str!("lib/clock.lua")),
     ("lib/fence.lua", include_str!("lib/fence.lua")),
     ("lib/hand_over.lua", include_str!("lib/hand_over.lua")),
+    ("lib/permissions.lua", include_str!("lib/permissions.lua")),
     ("lib/queue.lua", include_str!("lib/queue.lua")),
     ("lib/raise.lua", include_str!("lib/raise.lua")),
     ("lib/readers.lua", include_str!("lib/readers.lua")),
@@ -119,7 +122,7 @@ fn assemble(file: &str, source: &mut String) {
 fn parse_include(line: &str) -> Option<(&'static str, &str)> {
     let rest = line.strip_prefix("--#include ")?.trim_ascii_end();
     let (path, names) = rest.split_once(": ").unwrap_or((rest, ""));
-    let Some((_, included)) = LIB.iter().find(|(known, _)| *known == path) else {
+    let Some((_, included)) = LIB.iter().chain(FILES).find(|(known, _)| *known == path) else {
         unreachable!(
             "the scripts are constants, and a unit test resolves all their includes: {path}"
         );
