@@ -7,12 +7,15 @@
 //! In method names, `place` means a queue entry. To "ask" a node is to send it `enter`, which
 //! renews the entry and also returns a grant whose push was lost.
 
+mod polling;
+
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use self::polling::{MAX_INTERVAL_WITHOUT_PUSHES, Progress, QuickPolls};
 use crate::node::Placed;
 use crate::{Holder, Instant, Ticket, TimeLeft, Token};
 
@@ -81,6 +84,7 @@ impl<W: Clone> Timetable<W> {
             waiter,
             ticket,
             drawn,
+            joined: now,
             refresh,
             is_waiting: true,
             per_node,
@@ -118,6 +122,9 @@ impl<W: Clone> Timetable<W> {
 
         if self.order.is_empty() {
             self.empty_since = now;
+            for schedule in &mut self.nodes {
+                schedule.quick_polls.stop();
+            }
         }
     }
 
@@ -158,6 +165,14 @@ impl<W: Clone> Timetable<W> {
             return Vec::new();
         }
 
+        let is_renewal_due = schedule.due.keys().next().is_some_and(|(at, _)| *at <= now);
+        if schedule.quick_polls.next.take_if(|at| *at <= now).is_some() {
+            for token in self.next_in_turn() {
+                self.ask_by(&token, node, now);
+            }
+        }
+
+        let schedule = &mut self.nodes[node];
         let mut asked = Vec::new();
         let mut too_soon = Vec::new();
         let mut until = now;
@@ -168,8 +183,10 @@ impl<W: Clone> Timetable<W> {
             match entry.per_node[node].take(now, entry.refresh) {
                 Err(later) => too_soon.push((token, later)),
                 Ok(()) => {
-                    // Entries that are due soon join the batch.
-                    until = until.max(now + entry.refresh / 8);
+                    // Entries that are due soon join the batch, unless it is only a quick poll.
+                    if is_renewal_due {
+                        until = until.max(now + entry.refresh / 8);
+                    }
                     asked.push(entry.asked(token, now));
                 }
             }
@@ -182,6 +199,14 @@ impl<W: Clone> Timetable<W> {
         }
 
         asked
+    }
+
+    /// Returns the waiters that a hand-over to this client would serve: the first one, or the
+    /// readers up to the first writer.
+    fn next_in_turn(&self) -> Vec<Token> {
+        let tokens = self.order.iter().map(|(_, token)| token).take(MAX_BATCH);
+        let readers = tokens.clone().take_while(|token| token.is_shared()).count();
+        tokens.take(readers.max(1)).cloned().collect()
     }
 
     /// Takes the next waiter that is due to yield its leases.
@@ -208,6 +233,7 @@ impl<W: Clone> Timetable<W> {
                 let next = first(&schedule.due)
                     .into_iter()
                     .chain(schedule.poll_at)
+                    .chain(schedule.quick_polls.next)
                     .min()?;
                 Some(next.max(schedule.retry_at))
             });
@@ -249,6 +275,15 @@ impl<W: Clone> Timetable<W> {
         }
     }
 
+    /// Records that this client has released the lease on `node`. If that node cannot push, the
+    /// first waiter polls at once. Returns true if it does.
+    pub fn released(&mut self, node: usize, now: Instant) -> bool {
+        let schedule = &mut self.nodes[node];
+        let polls = schedule.lacks_pushes && !self.order.is_empty();
+        schedule.quick_polls.next = polls.then_some(now);
+        polls
+    }
+
     /// Records that the client may have missed replies or pushes of `node`. All waiters renew their
     /// entries there at once.
     pub fn interrupted(&mut self, node: usize, now: Instant) {
@@ -260,7 +295,7 @@ impl<W: Clone> Timetable<W> {
     }
 
     /// Records the reply of `node` to one waiter's `enter`, and schedules the next renewal. A node
-    /// that cannot push passes `ask_within`, the interval at which the first waiter polls it.
+    /// that cannot push passes `ask_within`, the longest interval at which the first waiter polls.
     pub fn placed(
         &mut self,
         node: usize,
@@ -274,13 +309,16 @@ impl<W: Clone> Timetable<W> {
         let renew_at = asked.sent + asked.refresh.mul_f64(1.0 - early);
         self.ask_by(&asked.token, node, renew_at);
 
+        self.nodes[node].lacks_pushes =
+            ask_within.is_some_and(|within| within <= MAX_INTERVAL_WITHOUT_PUSHES);
         let Placed::Queued(position) = placed else {
-            return;
+            return self.nodes[node].quick_polls.granted(now);
         };
-        if let Some(within) = ask_within {
-            // Waiters further back in the queue poll less often.
-            let poll_at = now + within * position.clamp(1, 20) as u32;
-            self.ask_by(&asked.token, node, poll_at);
+
+        // Waiters further back in the queue poll less often.
+        let regular = ask_within.map(|within| within * position.clamp(1, 20) as u32);
+        if let Some(regular) = regular {
+            self.ask_by(&asked.token, node, now + regular);
         }
 
         self.queued_at = now;
@@ -289,6 +327,22 @@ impl<W: Clone> Timetable<W> {
             .first()
             .is_some_and(|(_, first)| *first == asked.token);
         let schedule = &mut self.nodes[node];
+        if let Some(entry) = self.entries.get_mut(&asked.token) {
+            let furthest = &mut entry.per_node[node].furthest;
+            *furthest = position.max(*furthest);
+            if is_first {
+                let regular = regular.filter(|_| schedule.lacks_pushes);
+                schedule.quick_polls.progress = regular.map(|regular| Progress {
+                    ticket: entry.ticket,
+                    arrived: entry.drawn,
+                    joined: entry.joined,
+                    position,
+                    moves: *furthest - position,
+                    regular,
+                });
+            }
+        }
+
         if is_first || schedule.position == 0 || position < schedule.position {
             schedule.position = position;
         }
@@ -315,6 +369,7 @@ impl<W: Clone> Timetable<W> {
         };
         let foreign_poll = is_foreign.then(|| now + FOREIGN_POLL_INTERVAL + behind(1, 50));
         schedule.poll_at = end.into_iter().chain(foreign_poll).min();
+        schedule.quick_polls.plan(holder, now);
 
         schedule.failures = 0;
         schedule.retry_at = now;
@@ -438,6 +493,7 @@ struct KnownToken<W> {
     waiter: W,
     ticket: Ticket,
     drawn: Instant,
+    joined: Instant,
     refresh: Duration,
     is_waiting: bool,
     /// One for each node.
@@ -469,6 +525,8 @@ struct NodeSchedule {
     /// When that waiter polls: at the end of the holder's lease, or sooner if the holder uses
     /// another library.
     poll_at: Option<Instant>,
+    lacks_pushes: bool,
+    quick_polls: QuickPolls,
     is_in_flight: bool,
     failures: u32,
     retry_at: Instant,
@@ -480,6 +538,8 @@ struct EntrySchedule {
     due: Option<Due>,
     /// The state of the rate limit: when a full burst of renewals is allowed again.
     idle_at: Instant,
+    /// The furthest position that the waiter has had.
+    furthest: u64,
 }
 
 impl EntrySchedule {

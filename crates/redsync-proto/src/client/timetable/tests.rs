@@ -161,3 +161,43 @@ fn a_place_that_is_renewed_often_anyway_is_not_held_up() {
         assert!(schedule.take(now, refresh).is_ok());
     }
 }
+
+/// Returns the batches of two waiters in their first second, on a node that cannot push. The holder
+/// arrived `lead` before them, and stays.
+fn polls_behind_a_holder(lead: Duration) -> Vec<(Duration, usize)> {
+    let holder = holder(REFRESH);
+    let ticket = holder.since().unwrap() * 1_000 + lead.as_micros() as u64;
+    let (mut timetable, asked) = waiting([ticket, ticket + 1]);
+    let (mut batch, mut now, mut polls) = (asked.to_vec(), START, Vec::new());
+
+    while now < START + 1_000 * MS {
+        for asked in &batch {
+            let placed = Placed::Queued(asked.waiter - ticket + 1);
+            timetable.placed(0, asked, placed, Some(50 * MS), now);
+        }
+        timetable.answered(0, &holder, now);
+        timetable.reopen(0);
+
+        now = timetable.next_look(now).unwrap();
+        batch = timetable.due_places(0, now);
+        polls.push((now.saturating_since(START), batch.len()));
+    }
+    polls
+}
+
+#[test]
+fn behind_a_new_holder_only_the_first_waiter_polls_quickly_and_not_for_long() {
+    let polls = polls_behind_a_holder(Duration::ZERO);
+
+    assert_eq!(polls[..2], [(MS, 1), (2 * MS, 1)]);
+    let mut late = polls.windows(2).filter(|pair| pair[0].0 > 200 * MS);
+    assert!(
+        late.all(|pair| pair[1].0 - pair[0].0 == 50 * MS),
+        "{polls:?}"
+    );
+}
+
+#[test]
+fn behind_a_long_holder_there_are_only_the_regular_polls() {
+    assert_eq!(polls_behind_a_holder(200 * MS).len(), 20);
+}
