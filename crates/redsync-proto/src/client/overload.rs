@@ -33,6 +33,9 @@ pub struct LoadMonitor {
     give_ups: VecDeque<GiveUp>,
     /// The time that a caller needs for its work. Zero until a cancellation has interrupted work.
     service_time: Duration,
+    /// True from a short wait until the next missed hand-over.
+    is_queue_short: bool,
+    starvation: Starvation,
 }
 
 /// A caller in the queue.
@@ -76,6 +79,42 @@ struct GiveUp {
     is_cancellation: bool,
 }
 
+/// Lets the waiters of a client that is not served stay longer.
+///
+/// The lock goes to those who stay longest. So the client that keeps the most time for its work
+/// would never be served, and never learn that it needs less.
+#[derive(Debug, Default)]
+struct Starvation {
+    /// How many callers have given up since the last grant.
+    unserved: u32,
+    /// True if waiters stay longer, or did so until the last grant.
+    has_stayed_longer: bool,
+    /// How often such a waiter then lacked the time for its work. Each doubles the backoff.
+    failures: u32,
+}
+
+impl Starvation {
+    /// Returns by how much to divide the time for the work.
+    fn divisor(&self) -> u32 {
+        let period = GIVE_UPS_UNTIL_STARVED << self.failures.min(16);
+        1 << (self.unserved / period).min(16)
+    }
+
+    fn record_give_up(&mut self) {
+        self.unserved = self.unserved.saturating_add(1);
+        self.has_stayed_longer |= self.divisor() > 1;
+    }
+
+    fn record_grant(&mut self) {
+        self.has_stayed_longer = self.divisor() > 1;
+        self.unserved = 0;
+    }
+
+    fn record_cancelled_work(&mut self) {
+        self.failures += u32::from(core::mem::take(&mut self.has_stayed_longer));
+    }
+}
+
 impl LoadMonitor {
     /// Records that a caller has reached its deadline after it had `waited`.
     pub fn record_timeout(&mut self, waited: Duration, now: Instant) {
@@ -105,6 +144,7 @@ impl LoadMonitor {
         }
         self.missed_hand_overs += 1;
         self.last_miss = now;
+        self.is_queue_short = false;
 
         if self.missed_hand_overs >= MISSES_UNTIL_OVERLOAD && !self.give_ups.is_empty() {
             self.overloaded_since.get_or_insert(now);
@@ -124,16 +164,34 @@ impl LoadMonitor {
             return false;
         }
 
+        self.starvation.record_cancelled_work();
         self.record_cancellation(waited + worked, now);
         self.record_missed_hand_over(now);
 
         // The work takes longer than `worked`. As in a backoff, the estimate doubles until it is
-        // enough, and so all clients arrive at the same one.
-        self.service_time = self.service_time.max(round_up(worked));
+        // enough, and so all clients arrive at the same one. It grows no faster, because this
+        // work may have been unusually long.
+        let most = (self.service_time * 2).max(round_up((waited + worked) / 8));
+        self.service_time = round_up(worked).clamp(self.service_time, most);
         true
     }
 
-    /// Returns true while waiters leave on ticks.
+    /// Records that a caller got the lock after it had `waited`.
+    ///
+    /// Waiters that leave early give up, so they alone could keep an overload going. A wait that
+    /// is much shorter than theirs shows that the queue has emptied, and that they left in vain.
+    pub fn record_grant(&mut self, waited: Duration) {
+        let last = self.give_ups.back();
+        self.is_queue_short |= last.is_some_and(|last| waited < last.after / 8);
+        self.starvation.record_grant();
+    }
+
+    /// Returns true while waiters leave on ticks: under overload, unless the queue is short.
+    pub fn is_shedding(&self, now: Instant) -> bool {
+        !self.is_queue_short && self.is_overloaded(now)
+    }
+
+    /// Returns true from the detection of an overload until callers no longer give up.
     pub fn is_overloaded(&self, now: Instant) -> bool {
         self.overload_ends_at().is_some_and(|end| now < end)
     }
@@ -168,7 +226,7 @@ impl LoadMonitor {
         round_trip: Duration,
         now: Instant,
     ) -> Option<Departure> {
-        if !self.is_overloaded(now) {
+        if !self.is_shedding(now) {
             return None;
         }
 
@@ -187,7 +245,8 @@ impl LoadMonitor {
         // The patience is an estimate, so the caller stays away for a margin on both sides of it.
         // Its work must fit in before the cancellation too.
         let margin = round_trip.max(TIMER_JITTER);
-        let headroom = margin.max(self.service_time).min(patience / 2);
+        let for_work = self.service_time.min(patience / 2) / self.starvation.divisor();
+        let headroom = margin.min(patience / 2).max(for_work);
         let at = last_tick(caller, patience - headroom, round_trip);
         let returns_at = caller.arrived + patience + margin;
         if returns_at <= now {
@@ -209,6 +268,7 @@ impl LoadMonitor {
 
     fn record(&mut self, give_up: GiveUp) {
         self.expire(give_up.at);
+        self.starvation.record_give_up();
 
         if self.give_ups.len() == GIVE_UPS_KEPT {
             self.give_ups.pop_front();
@@ -288,6 +348,9 @@ fn micros(duration: Duration) -> u64 {
 
 /// How many missed hand-overs show an overload. One or two may be chance.
 const MISSES_UNTIL_OVERLOAD: u64 = 3;
+
+/// After so many give-ups without a grant, a client halves the time that it keeps for work.
+const GIVE_UPS_UNTIL_STARVED: u32 = 6;
 
 /// The overload ends when no caller has given up for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);

@@ -148,6 +148,8 @@ impl World {
             (Event::GiveUp, _) => self.give_up(number, now),
             (Event::ReceiveGrant, State::Waiting) => {
                 self.callers[number].1 = State::Working(now);
+                self.monitor(number)
+                    .record_grant(now.saturating_since(caller.arrived));
                 self.plan(now + self.scenario.work, Event::Finish, number);
             }
             (Event::Finish, State::Working(_)) => {

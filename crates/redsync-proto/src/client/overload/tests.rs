@@ -161,3 +161,41 @@ fn work_that_hangs_or_takes_seconds_is_no_missed_hand_over() {
 
     assert!(!monitor.is_overloaded(at(10_000)));
 }
+
+#[test]
+fn after_a_short_wait_nobody_leaves_early_until_a_hand_over_is_missed() {
+    let mut monitor = overloaded();
+    let leaves = |monitor: &LoadMonitor| {
+        monitor
+            .departure(&caller(10_000, Some(300)), ROUND_TRIP, at(10_000))
+            .is_some()
+    };
+
+    monitor.record_grant(millis(100));
+    assert!(leaves(&monitor));
+    monitor.record_grant(millis(20));
+    assert!(!leaves(&monitor) && monitor.is_overloaded(at(10_000)));
+    monitor.record_missed_hand_over(at(10_000));
+    assert!(leaves(&monitor));
+}
+
+#[test]
+fn the_waiters_of_an_unserved_client_stay_longer_unless_that_has_cut_off_their_work() {
+    let now = at(10_000);
+    let mut monitor = overloaded();
+    let mut departures = || {
+        monitor.record_grant(millis(880));
+        monitor.record_cancelled_work(millis(880), millis(120), now);
+        [0, GIVE_UPS_UNTIL_STARVED].map(|give_ups| {
+            (0..give_ups).for_each(|_| monitor.record_cancellation(millis(1_000), now));
+            monitor
+                .departure(&caller(10_000, None), millis(1), now)
+                .unwrap()
+                .at
+        })
+    };
+
+    let [usual, unserved] = departures();
+    assert!(unserved > usual + millis(40));
+    assert_eq!(departures(), [usual, usual]);
+}
