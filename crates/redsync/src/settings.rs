@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::engine::unfinished_call::UnfinishedCall;
 use crate::error::Error;
 use crate::node::Claim;
 use crate::node::prefixed::Prefix;
@@ -30,6 +31,8 @@ pub(crate) struct Settings {
     /// Replies for it are ignored.
     pub(crate) companion: Option<Claim>,
     pub(crate) queue_role: QueueRole,
+    /// Present if the lock is one of several that a call collects.
+    pub(crate) call: Option<Arc<UnfinishedCall>>,
     /// How long a waiter without a deadline keeps trying while no quorum is reachable.
     pub(crate) outage: Duration,
     pub(crate) limit: WaitLimit,
@@ -69,6 +72,7 @@ impl Settings {
             is_shared: false,
             companion: None,
             queue_role: QueueRole::Last,
+            call: None,
             outage: timing.expiry.as_duration(),
             limit,
             wait_mode,

@@ -95,6 +95,7 @@ mod takeovers;
 mod tokio_drop_order;
 mod unconfirmed_grants;
 mod unguarded;
+mod unpolled_calls;
 mod urls;
 mod wait_limits;
 mod wrong_servers;

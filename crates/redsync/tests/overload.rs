@@ -207,3 +207,27 @@ async fn a_shutdown_also_ends_the_calls_that_have_left_the_queue() {
         assert!(call.returned <= shutdown + ROUND_TRIP, "{call:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn bursts_that_only_just_fit_are_all_served_again_after_slow_work() {
+    for (primitive, callers, work) in [
+        (Primitive::Mutex, 6, 110),
+        (Primitive::LockAll, 6, 80),
+        (Primitive::Semaphore, 6, 270),
+    ] {
+        let redsync = &distant_clients(1, 1)[0];
+        let mut served = Vec::new();
+        for second in 0..20 {
+            let work = Duration::from_millis(if second < 5 { work * 5 / 3 } else { work });
+            let call = |number| call(redsync.clone(), number, primitive, Ending::Timeout, work);
+            let burst: JoinSet<_> = (0..callers).map(call).collect();
+            sleep(Duration::from_millis(990)).await;
+
+            let calls = burst.join_all().await;
+            served.push(calls.iter().filter(|call| call.result.is_ok()).count());
+        }
+
+        assert!(served[4] < callers, "{primitive:?}: {served:?}");
+        assert_eq!(served[8..], [callers; 12], "{primitive:?}");
+    }
+}

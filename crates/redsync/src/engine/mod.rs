@@ -64,6 +64,7 @@ pub(crate) mod renew;
 pub(crate) mod renewer;
 pub(crate) mod rescue;
 pub(crate) mod state;
+pub(crate) mod unfinished_call;
 pub(crate) mod waiters;
 
 use std::ops::Range;

@@ -43,12 +43,14 @@ impl Load {
     }
 
     /// Lets `record` change the monitor, and reports the end and the beginning of an overload.
-    /// Returns true if one has begun.
+    /// Returns true if waiters must begin to leave early.
     pub(super) fn update(&self, now: Instant, record: impl FnOnce(&mut LoadMonitor)) -> bool {
         let mut monitor = self.monitor.lock();
         let ended = monitor.expire(now);
         let was_overloaded = monitor.is_overloaded(now);
+        let was_shedding = monitor.is_shedding(now);
         record(&mut monitor);
+        let begins_to_shed = !was_shedding && monitor.is_shedding(now);
         let has_begun = !was_overloaded && monitor.is_overloaded(now);
         drop(monitor);
 
@@ -58,6 +60,6 @@ impl Load {
         if has_begun {
             events::overload_began(&self.name);
         }
-        has_begun
+        begins_to_shed
     }
 }

@@ -400,8 +400,8 @@ impl Queue {
         true
     }
 
-    /// Records a sign of load. If this starts an overload, wakes the waiters to decide when they
-    /// leave, and the heartbeat task to schedule the report of its end.
+    /// Records a sign of load. If waiters must now leave early, wakes them to decide when, and the
+    /// heartbeat task to schedule the report of the overload's end.
     pub(super) fn record_load(&self, now: Instant, record: impl FnOnce(&mut LoadMonitor)) {
         if self.load.update(now, record) {
             self.wake_all();
@@ -413,6 +413,14 @@ impl Queue {
     pub(super) fn freed(&self, index: usize, now: Instant) {
         self.timetable.lock().freed(index, now);
         self.scheduler.wake_at(now);
+    }
+
+    /// Handles a release by this client on node `index`, which may have handed the lock to another
+    /// of its waiters.
+    pub(super) fn released(&self, index: usize, now: Instant) {
+        if self.timetable.lock().released(index, now) {
+            self.scheduler.wake_at(now);
+        }
     }
 
     /// Handles a broken connection to node `index`. The waiters renew their entries at once. They

@@ -240,12 +240,16 @@ impl Release {
         let mut inner = self.state.lock();
         inner.leases.released(index, &released);
         let has_queued = inner.queue_visit.is_some();
+        let waiters = inner.waiters.clone();
         drop(inner);
 
         match released {
             Released::Released => {
                 if has_queued {
                     self.state.record_released_lease();
+                }
+                if let Some(waiters) = waiters {
+                    waiters.released(&self.state.config.claim.name, index);
                 }
                 Ok(())
             }

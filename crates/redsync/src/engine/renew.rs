@@ -174,10 +174,11 @@ impl TokenState {
         renewal.run()
     }
 
-    /// Extends the leases of a guard that comes from the queue, in two cases. If some grants are
-    /// unconfirmed, the extension makes them count. If the guard is not renewed and has used up a
-    /// tenth of its time in the queue, a background extension restores its full expiry. A failure
-    /// is not returned; it shows in the guard's validity.
+    /// Extends the leases of a guard that comes from the queue, in three cases. If some grants are
+    /// unconfirmed, the extension makes them count. If the call was polled so late that the leases
+    /// are about to end, the caller must not get them as they are. If the guard is not renewed and
+    /// has used up a tenth of its time in the queue, a background extension restores its full
+    /// expiry. A failure is not returned; it shows in the guard's validity.
     pub(crate) async fn extend_after_wait(self: &Arc<Self>) {
         let expiry = self.config.timing.expiry;
         let has_unconfirmed = self.lock().leases.has_unconfirmed();
@@ -185,7 +186,8 @@ impl TokenState {
         // If nodes must confirm pushed grants, they are doing so already.
         let is_confirming =
             || (0..self.engine.quorum.nodes()).any(|index| self.must_confirm_grants(index));
-        if has_unconfirmed && !is_confirming() {
+        let is_about_to_end = self.remaining() < self.config.trusted() / 8;
+        if is_about_to_end || (has_unconfirmed && !is_confirming()) {
             let _ = self.extend(expiry).await;
         } else if !self.config.options().renew
             && self.remaining() < self.config.trusted().mul_f64(0.9)
@@ -408,6 +410,13 @@ impl Renewal {
         }
 
         let now = state.engine.clock.now();
+        let settings = &state.config.settings;
+        if let Some(call) = &settings.call
+            && !call.responds(settings.expiry() / 4, now)
+        {
+            return;
+        }
+
         let expiry = state.capped_expiry(&state.lock(), now);
         // The expiry itself is valid, but `max_hold` may have cut it too short for a request.
         if let Some(expiry) = expiry

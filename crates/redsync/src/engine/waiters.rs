@@ -144,6 +144,22 @@ impl Waiters {
         }
     }
 
+    /// Records that a caller, whose call began at `began`, has got the lock `name`.
+    pub(crate) fn record_grant(&self, name: &LockName, began: Instant) {
+        if self.has_queues.load(Ordering::Relaxed) {
+            let now = self.engine.clock.now();
+            let waited = now.saturating_since(began);
+            self.record_load(name, now, |monitor| monitor.record_grant(waited));
+        }
+    }
+
+    /// Records that this client has released the lease for `name` on node `index`.
+    pub(super) fn released(&self, name: &LockName, index: usize) {
+        if let Some(queue) = self.queue(name) {
+            queue.released(index, self.engine.clock.now());
+        }
+    }
+
     /// Sleeps until `end`, for a caller that has left an overloaded queue. Fails if the client
     /// shuts down.
     pub(crate) async fn stay_away_until(&self, end: Instant) -> Result<(), Error> {

@@ -448,6 +448,7 @@ pub(crate) async fn wait_in_queue(
         let (error, setback) = match finished {
             Ok(guard) => {
                 wait.is_waiting = false;
+                waiters.record_grant(&settings.name, began);
                 return Ok(guard);
             }
             Err(failed) => failed,
@@ -614,21 +615,27 @@ impl<'a> QueueWait<'a> {
     /// Waits in the queue until `attempt` acquires the lock or fails.
     async fn run(&mut self, mut attempt: Attempt) -> Result<Guard, Failed> {
         attempt.limit = TryLimit::later(self.end);
-        let step = match self.wait_for_step(&mut attempt).await {
+        let mut step = match self.wait_for_step(&mut attempt).await {
             Ok(step) => step,
             // Dropping the attempt releases it in the background, if that is still possible.
             Err(error @ (Error::ShutDown | Error::Runtime { .. })) => return Err((error, None)),
             Err(error) => return Err((attempt.give_up(error).await, None)),
         };
 
-        let guard = attempt.finish(step).await?;
-        timeout_at(
-            &*self.waiters.engine.clock,
-            self.end,
-            guard.state.extend_after_wait(),
-        )
-        .await;
-        Ok(guard)
+        if let Step::Raise(_) = step {
+            step = Box::pin(attempt.agree_on_fence()).await;
+        }
+
+        // Renewal starts after the last await, because the program may stop polling at any await.
+        if let Step::Hold(fence) = step {
+            let state = attempt.state();
+            state.keep_fence(fence);
+            timeout_at(&*state.engine.clock, self.end, state.extend_after_wait()).await;
+            if !state.is_valid() {
+                step = Step::GiveUp(Setback::Expired);
+            }
+        }
+        attempt.finish(step).await
     }
 
     /// Enters the queue, and waits until the attempt's next step is no longer [`Step::Wait`].

@@ -57,6 +57,14 @@ impl Guards {
         Self::new(self.guards.split_off(at))
     }
 
+    /// Returns the guards, unless one has lapsed while the call collected the others.
+    pub(crate) fn unless_lapsed(self) -> Result<Self, Error> {
+        match self.iter().find(|guard| !guard.is_valid()) {
+            Some(lapsed) => Err(lapsed.state.exhausted()),
+            None => Ok(self),
+        }
+    }
+
     /// Releases all locks of a failed call, as [`Guard::undo_within`] does.
     pub(crate) async fn undo_within(self, at_most: Duration) {
         let guards = self.into_vec().into_iter().rev();

@@ -14,8 +14,9 @@ use tracing::Instrument;
 
 use crate::engine::caller::Caller;
 use crate::error::Error;
-use crate::lock::acquire::{Acquiring, SplitVote, wait_and_lock};
+use crate::lock::acquire::{Acquiring, SplitVote, correct_deadline_error, wait_and_lock};
 use crate::lock::fenced::MaybeFence;
+use crate::lock::guard::Guard;
 use crate::lock::mutex::Mutex;
 use crate::options::{LockOptions, option_methods};
 use crate::primitives::guards::{Guards, join_all};
@@ -95,9 +96,13 @@ impl<F: MaybeFence> LockAll<F> {
     ///
     /// May be dropped at any point. A background task then leaves the queue, and releases what the
     /// nodes have granted.
+    ///
+    /// If the future is kept but no longer polled, the locks that it has so far lapse within two
+    /// expiries. When it is polled again, it takes them again, if its limit allows.
     pub async fn lock(&self) -> Result<Guards<F>, Error> {
         let mut call = OrderedAcquisition::begin(self)?;
-        let locked = Box::pin(call.lock()).await;
+        let unfinished = Arc::clone(&call.call.unfinished);
+        let locked = unfinished.run(Box::pin(call.lock())).await;
         call.end(locked)?.fenced()
     }
 
@@ -133,7 +138,8 @@ impl<F: MaybeFence> LockAll<F> {
         let mut call = OrderedAcquisition::begin(self)?;
         call.call.limit = TryLimit::None;
 
-        let tried = call.try_once().await;
+        let unfinished = Arc::clone(&call.call.unfinished);
+        let tried = unfinished.run(Box::pin(call.try_once())).await;
         match call.end(tried) {
             Ok(guards) => guards.fenced().map(Some),
             Err(Error::Taken { .. }) => Ok(None),
@@ -211,6 +217,12 @@ struct WantedLock {
     acquiring: Acquiring,
 }
 
+impl WantedLock {
+    fn span(&self) -> tracing::Span {
+        tracing::debug_span!("lock", lock = %crate::events::EscapedName(&self.settings.name))
+    }
+}
+
 impl OrderedAcquisition {
     fn begin<F: MaybeFence>(locks: &LockAll<F>) -> Result<Self, Error> {
         let Some(first) = locks.mutexes.first() else {
@@ -237,6 +249,7 @@ impl OrderedAcquisition {
         let wanted = settings.into_iter().map(|mut settings| {
             settings.is_fenced = F::IS_FENCED;
             settings.witness = witness.clone();
+            settings.call = Some(Arc::clone(&call.unfinished));
             let acquiring = Acquiring::begin(&call.engine, &settings.name, call.began);
             WantedLock {
                 settings: Arc::new(settings),
@@ -263,7 +276,7 @@ impl OrderedAcquisition {
                 .map(|(_, error)| split_vote.outlook(error))
                 .collect();
             let Some((_, error)) = refused.into_iter().next() else {
-                return Ok(granted);
+                return granted.unless_lapsed();
             };
 
             // A later caller may hold one of the names but have failed on another. It then releases
@@ -302,7 +315,7 @@ impl OrderedAcquisition {
             drop(held.split_off(at));
         }
 
-        if held.iter().len() == self.wanted.len() {
+        if held.iter().len() == self.wanted.len() && held.is_valid() {
             return Ok(held);
         }
 
@@ -325,15 +338,8 @@ impl OrderedAcquisition {
     async fn attempt_first(&mut self, number: usize) -> (Guards, Vec<(usize, Error)>) {
         let call = &self.call;
         let attempts = self.wanted[..number].iter_mut().map(|wanted| {
-            let WantedLock {
-                settings,
-                acquiring,
-            } = wanted;
-            acquiring.tries = 1;
-
-            let span =
-                tracing::debug_span!("lock", lock = %crate::events::EscapedName(&settings.name));
-            call.attempt(settings).instrument(span)
+            wanted.acquiring.tries = 1;
+            call.attempt(&wanted.settings).instrument(wanted.span())
         });
 
         let mut granted = Guards::new(Vec::new());
@@ -351,33 +357,31 @@ impl OrderedAcquisition {
     /// Waits for each lock that is not in `held`, in the order of the names.
     async fn wait_for_remaining(&mut self, held: &mut Guards) -> Result<(), Error> {
         let mut may_have_lost = true;
+        // How many locks the next step attempts together. With zero, it waits for one.
+        let mut batch = 0;
         loop {
+            let has_all = held.iter().len() == self.wanted.len();
+            if has_all {
+                self.call.extend_after_wait(held).await;
+            }
+
             // After a loss, release the later locks and acquire again in order. Otherwise callers
             // could deadlock.
-            if (take(&mut may_have_lost) || held.iter().len() == self.wanted.len())
-                && let Some(lost) = held.iter().position(|guard| !guard.is_valid())
+            if (take(&mut may_have_lost) || has_all)
+                && let Some((at, lost)) = held.iter().enumerate().find(|(_, it)| !it.is_valid())
             {
-                drop(held.split_off(lost));
+                if self.call.time_left().is_zero() {
+                    return Err(lost.state.exhausted());
+                }
+                drop(held.split_off(at));
             }
 
             let kept = held.iter().len();
-            let Some(WantedLock {
-                settings,
-                acquiring,
-            }) = self.wanted.get_mut(kept)
-            else {
-                break;
-            };
+            let missing = &mut self.wanted[kept..];
+            if missing.is_empty() {
+                return Ok(());
+            }
 
-            let span =
-                tracing::debug_span!("lock", lock = %crate::events::EscapedName(&settings.name));
-            let waiting = wait_and_lock(
-                &self.call.waiters,
-                settings,
-                Some(self.call.ticket),
-                acquiring,
-            )
-            .instrument(span);
             let lost = async {
                 // Watching for a loss costs time for each held lock. With many locks it starts
                 // after a delay, so short waits skip it.
@@ -395,14 +399,55 @@ impl OrderedAcquisition {
                     may_have_lost = true;
                     continue;
                 }
-                locked = waiting => locked?,
+                locked = Self::take_next(&self.call, missing, &mut batch) => locked?,
                 never = held.extend_while_waiting() => match never {},
             };
-            held.push(locked);
+            for guard in locked {
+                held.push(guard);
+            }
+        }
+    }
+
+    /// Takes some locks from the start of `missing`, and sets the `batch` for the next step.
+    ///
+    /// After a wait, the former holder has probably released the next locks too, so they are
+    /// attempted together. The batch starts small and doubles. Otherwise the wasted attempts could
+    /// grow with the square of the number of names.
+    async fn take_next(
+        call: &MultiLockCall,
+        missing: &mut [WantedLock],
+        batch: &mut usize,
+    ) -> Result<Vec<Guard>, Error> {
+        let size = take(batch).min(missing.len());
+        let first = &mut missing[0];
+        if size < 2 || matches!(first.settings.limit, WaitLimit::Tries(_)) {
+            let (span, ticket) = (first.span(), Some(call.ticket));
+            let waiting =
+                wait_and_lock(&call.waiters, &first.settings, ticket, &mut first.acquiring);
+            let guard = waiting.instrument(span).await?;
+            *batch = FIRST_BATCH;
+            return Ok(vec![guard]);
         }
 
-        self.call.extend_after_wait(held).await;
-        Ok(())
+        let attempts = missing[..size].iter().map(|wanted| {
+            call.attempt_later(&wanted.settings)
+                .instrument(wanted.span())
+        });
+
+        // SAFETY RULE (protocol §13): the locks after the first refused one are released.
+        let mut granted = Vec::new();
+        for answer in join_all(attempts).await {
+            match answer {
+                Ok(guard) => granted.push(guard),
+                Err(error) if call.time_left().is_zero() => {
+                    let settings = &missing[granted.len()].settings;
+                    return Err(correct_deadline_error(&call.engine, settings, error));
+                }
+                Err(_) => return Ok(granted),
+            }
+        }
+        *batch = size * 2;
+        Ok(granted)
     }
 
     /// Counts the first attempt against the limit of tries, and fails if waiting cannot help. The
@@ -481,6 +526,9 @@ impl OrderedAcquisition {
         self.wanted[0].settings.limit
     }
 }
+
+/// How many locks a caller attempts together after a wait.
+const FIRST_BATCH: usize = 16;
 
 /// With up to this many held locks, a caller watches for their loss as soon as it waits for the
 /// next one.

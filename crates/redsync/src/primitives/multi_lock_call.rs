@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::clock::timeout_at;
 use crate::engine::Engine;
 use crate::engine::caller::Caller;
+use crate::engine::unfinished_call::UnfinishedCall;
 use crate::engine::waiters::Waiters;
 use crate::error::Error;
 use crate::lock::acquire::attempt;
@@ -30,6 +31,8 @@ pub(crate) struct MultiLockCall {
     pub(crate) limit: TryLimit,
     /// Orders this call in the queues of all its locks.
     pub(crate) ticket: Ticket,
+    /// Must run the call, and be in the settings of all its locks.
+    pub(crate) unfinished: Arc<UnfinishedCall>,
     /// True once the caller holds all locks.
     is_complete: Arc<AtomicBool>,
 }
@@ -63,13 +66,25 @@ impl MultiLockCall {
             end,
             limit,
             ticket,
+            unfinished: Arc::default(),
             is_complete,
         })
     }
 
     /// Makes one attempt at one lock, without queueing.
     pub(crate) async fn attempt(&self, settings: &Arc<Settings>) -> Result<Guard, Error> {
-        attempt(&self.engine, settings, || self.ticket, self.limit).await
+        let guard = attempt(&self.engine, settings, || self.ticket, self.limit).await?;
+        self.waiters.record_grant(&settings.name, self.began);
+        Ok(guard)
+    }
+
+    /// Makes such an attempt after a wait. It proposes the current time as the fence, because a
+    /// node may have lost its counter since the ticket was drawn.
+    pub(crate) async fn attempt_later(&self, settings: &Arc<Settings>) -> Result<Guard, Error> {
+        let engine = &self.engine;
+        let now = || engine.node_clocks.draw(&engine.clock, engine.clock.now());
+        let fence = || now().max(self.ticket);
+        attempt(engine, settings, fence, TryLimit::later(self.end)).await
     }
 
     /// Returns true if the call should queue without an attempt first, because other callers in

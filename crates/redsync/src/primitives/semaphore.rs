@@ -102,6 +102,9 @@ impl<F: MaybeFence> Semaphore<F> {
     ///
     /// May be dropped at any point. A background task then leaves the queues, and releases what the
     /// nodes have granted.
+    ///
+    /// If the future is kept but no longer polled, the slots that it has so far lapse within two
+    /// expiries. When it is polled again, it takes them again, if its limit allows.
     pub async fn acquire(&self) -> Result<Permit<F>, Error> {
         self.acquire_many(1).await
     }

@@ -93,6 +93,8 @@ impl PermitAcquisition {
         door.witness.clone_from(&slot.witness);
         door.queue_role = QueueRole::BeforeAnotherLock;
         slot.queue_role = QueueRole::Slot;
+        slot.call = Some(Arc::clone(&call.unfinished));
+        door.call.clone_from(&slot.call);
 
         let capacity = CapacityLease::new(&slot, slots)?;
         slot.companion = Some(capacity.claim());
@@ -127,10 +129,14 @@ impl PermitAcquisition {
             }
         }
 
-        let collected = self
-            .with_capacity_lease(self.collect(), self.call.end)
-            .await;
-        self.end(collected)
+        loop {
+            let collecting = self.with_capacity_lease(self.collect(), self.call.end);
+            match collecting.await {
+                // A slot has lapsed while the call was not polled.
+                Ok(held) if !held.is_valid() && !self.call.time_left().is_zero() => {}
+                collected => return self.end(collected),
+            }
+        }
     }
 
     /// Takes free slots, without waiting. This needs no door: while others wait for slots, none is
@@ -154,13 +160,18 @@ impl PermitAcquisition {
     ) -> Result<Guards, Error> {
         let span = tracing::debug_span!("acquire", semaphore = %crate::events::EscapedName(&self.slot.name));
         let both = async {
+            let engine = &self.call.engine;
+            let renewing = self.capacity.renew(engine, until, self.call.limit);
             tokio::select! {
-                            biased;
-            both = Self::join_with_lease(collecting, self.capacity.renew(&self.call.engine, until, self.call.limit)) => both,
-                            error = self.capacity.keep_alive(&self.call.engine) => Err(error),
-                        }
+                biased;
+                both = Self::join_with_lease(collecting, renewing) => both,
+                error = self.capacity.keep_alive(engine) => Err(error),
+            }
         };
-        Box::pin(both.instrument(span)).await
+        self.call
+            .unfinished
+            .run(Box::pin(both.instrument(span)))
+            .await
     }
 
     /// Waits for both the slots and the capacity lease.
@@ -192,7 +203,7 @@ impl PermitAcquisition {
     /// Hands the result to the caller, and reports it.
     fn end(mut self, collected: Result<Guards, Error>) -> Result<Guards, Error> {
         self.acquiring.tries = 1;
-        let held = match collected {
+        let held = match collected.and_then(Guards::unless_lapsed) {
             Ok(held) => held,
             Err(error) => {
                 let error = self.to_semaphore_error(error);
@@ -283,11 +294,15 @@ impl PermitAcquisition {
             }
         }
 
+        let start_again = || match self.call.time_left() {
+            Duration::ZERO => Err(self.taken()),
+            _ => Ok(None),
+        };
         while held.iter().len() < self.permits {
             let ended = tokio::select! {
                 biased;
-                _ = door.lost() => return Ok(None),
-                _ = held.lost() => return Ok(None),
+                _ = door.lost() => return start_again(),
+                _ = held.lost() => return start_again(),
                 ended = waits.join_next() => ended,
                 never = held.extend_while_waiting() => match never {},
             };

@@ -1,0 +1,56 @@
+//! Detects a call for several locks that the program keeps, but no longer polls (protocol §8).
+//!
+//! Such a call would hold the locks that it has collected forever. So each of their renewals wakes
+//! the call, and they stop if it does not respond. That needs no timer, and a process that has
+//! stalled as a whole is not mistaken for such a call.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Waker;
+use std::time::Duration;
+
+use crate::protocol::Instant;
+use crate::sync::Mutex;
+
+/// Shared by a call and the locks that it collects.
+#[derive(Debug, Default)]
+pub(crate) struct UnfinishedCall(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// Present while the call is pending, until a renewal wakes it.
+    waker: Option<Waker>,
+    /// When that was, until the call is polled.
+    woken_at: Option<Instant>,
+}
+
+impl UnfinishedCall {
+    /// Runs `call`, and records each poll.
+    pub(crate) async fn run<W: Future>(&self, mut call: Pin<Box<W>>) -> W::Output {
+        poll_fn(|context| {
+            let polled = call.as_mut().poll(context);
+            let state = State {
+                waker: polled.is_pending().then(|| context.waker().clone()),
+                woken_at: None,
+            };
+            // The old waker is dropped after unlocking.
+            let _former = std::mem::replace(&mut *self.0.lock(), state);
+            polled
+        })
+        .await
+    }
+
+    /// Wakes the call. Returns false if it has ignored an earlier wakeup for longer than `timeout`.
+    /// Always true once the call has returned.
+    pub(super) fn responds(&self, timeout: Duration, now: Instant) -> bool {
+        let mut state = self.0.lock();
+        let Some(waker) = state.waker.take() else {
+            return state.woken_at.is_none_or(|at| now <= at + timeout);
+        };
+
+        state.woken_at = Some(now);
+        drop(state);
+        waker.wake();
+        true
+    }
+}
