@@ -15,7 +15,7 @@ use redsync_testkit::{RedisServer, servers};
 use rslock::LockManager;
 use serde_json::json;
 
-use crate::contestant::{EXPIRY, rslock_manager};
+use crate::contestant::{EXPIRY, named_user, rslock_manager};
 use crate::floor::{Floor, publish_to_push};
 use crate::relay::Relay;
 use crate::report::Report;
@@ -54,6 +54,8 @@ pub(crate) struct Options {
 enum Contestant {
     /// redsync's default: callers wait in the queue
     Queue,
+    /// The queue for a user without channel rights, whom the servers cannot notify
+    NoPushes,
     /// redsync with polling, like Go's redsync
     Polling,
     /// The crate rslock
@@ -138,6 +140,7 @@ fn print(
 ) -> Result<(), Box<dyn Error>> {
     let contestant = match row.contestant {
         Contestant::Queue => "queue",
+        Contestant::NoPushes => "no-pushes",
         Contestant::Polling => "polling",
         Contestant::Rslock => "rslock",
     };
@@ -183,6 +186,10 @@ async fn contend(
         row.waiters as u64,
         (rounds * row.waiters) as u64,
     ));
+    let urls = match row.contestant {
+        Contestant::NoPushes => &named_user(servers, urls, "resetchannels"),
+        _ => urls,
+    };
     let mut redsyncs = Vec::new();
     for _ in 0..clients {
         // Without the restart guard, because the servers have just started.
@@ -204,7 +211,7 @@ async fn contend(
             let contestant = row.contestant;
             tokio::spawn(async move {
                 match contestant {
-                    Contestant::Queue => {
+                    Contestant::Queue | Contestant::NoPushes => {
                         let mutex = redsync.mutex("contended");
                         run(
                             &course,

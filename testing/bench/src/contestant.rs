@@ -1,10 +1,12 @@
 //! The lock libraries that the benchmark measures, and the baseline.
 
 use std::error::Error;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use redsync::Redsync;
+use redsync_testkit::RedisServer;
 use rslock::LockManager;
 
 use crate::bare::Bare;
@@ -23,6 +25,7 @@ enum Client {
     Run(Redsync),
     Dropped(Redsync),
     Fenced(Redsync),
+    NewNames(Redsync),
     Rslock(LockManager),
     Bare(Bare),
     Driver(Driver),
@@ -57,6 +60,14 @@ impl Contestant {
         Self {
             name: name.into(),
             client: Client::Fenced(redsync.clone()),
+        }
+    }
+
+    /// redsync with a new name for each pair. No two names are equal up to their last colon.
+    pub(crate) fn new_names(name: &str, redsync: &Redsync) -> Self {
+        Self {
+            name: name.into(),
+            client: Client::NewNames(redsync.clone()),
         }
     }
 
@@ -167,6 +178,11 @@ impl Client {
             Self::Run(redsync) => redsync.mutex(name).run(async {}).await?,
             Self::Dropped(redsync) => drop(redsync.mutex(name).lock().await?),
             Self::Fenced(redsync) => redsync.mutex(name).fenced().lock().await?.unlock().await?,
+            Self::NewNames(redsync) => {
+                static NEXT: AtomicU64 = AtomicU64::new(0);
+                let name = format!("user:{}:cart", NEXT.fetch_add(1, Ordering::Relaxed));
+                redsync.mutex(name).lock().await?.unlock().await?;
+            }
             Self::Rslock(manager) => {
                 let lock = manager.acquire_no_guard(name.as_bytes(), EXPIRY).await?;
                 manager.unlock(&lock).await;
@@ -176,6 +192,19 @@ impl Client {
         }
         Ok(())
     }
+}
+
+/// Creates a user with all keys and commands, and the ACL rule `channels`. Returns `urls` with its
+/// login.
+pub(crate) fn named_user(servers: &[RedisServer], urls: &[String], channels: &str) -> Vec<String> {
+    for server in servers {
+        server.command(&[
+            "ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", channels,
+        ]);
+    }
+    urls.iter()
+        .map(|url| url.replace("://", "://app:secret@"))
+        .collect()
 }
 
 /// A manager for one client, like `Redsync`.

@@ -11,7 +11,7 @@ use redsync_testkit::{Client, RedisServer, servers};
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use crate::contestant::Contestant;
+use crate::contestant::{Contestant, named_user};
 use crate::relay::Relay;
 use crate::report::Report;
 use crate::rounds::{Contest, Rounds, median};
@@ -48,6 +48,8 @@ enum Baseline {
     Unconfirmed,
     /// Locks by the cautious path, which proxies and compatible servers get, beside the fast path
     Fast,
+    /// A named ACL user beside rslock and the default user. Both users lock each name only once
+    DefaultUser,
 }
 
 impl Options {
@@ -73,6 +75,10 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         Baseline::Unfenced => ("fenced", "pairs with fences, beside pairs without"),
         Baseline::Independent => ("failover", "pairs with ?failover=0s, beside pairs without"),
         Baseline::Unconfirmed => ("replicas", "pairs with ?replicas=1, beside pairs without"),
+        Baseline::DefaultUser => (
+            "named-user",
+            "pairs of a named user on new names, beside rslock and the default user",
+        ),
         Baseline::Fast => (
             "cautious",
             "pairs with ?protocol=2, which leaves the server unproved, beside pairs without",
@@ -124,6 +130,14 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
                 Contestant::redsync("replicas", &with("?failover=0s&replicas=1", urls)?),
                 Contestant::redsync("redsync", &plain),
             ],
+            Baseline::DefaultUser => {
+                let named = Redsync::connect(named_user(servers, urls, "allchannels")).await?;
+                vec![
+                    Contestant::new_names("named user", &named),
+                    Contestant::rslock(urls),
+                    Contestant::new_names("default user", &plain),
+                ]
+            }
             Baseline::Fast => vec![
                 Contestant::redsync("cautious", &with("?protocol=2", urls)?),
                 Contestant::redsync("redsync", &plain),
