@@ -66,6 +66,7 @@ mod renewing;
 mod replicas;
 mod restarted_nodes;
 mod restarted_single_server;
+mod round_trips;
 mod running;
 mod runtime_shutdown;
 mod safety_rules;
