@@ -98,7 +98,8 @@ impl<F: MaybeFence> LockAll<F> {
     /// nodes have granted.
     ///
     /// If the future is kept but no longer polled, the locks that it has so far lapse within two
-    /// expiries. When it is polled again, it takes them again, if its limit allows.
+    /// expiries. When it is polled again, it takes them again. If its limit has passed, it fails
+    /// with [`Error::ValidityExhausted`], as a mutex does.
     pub async fn lock(&self) -> Result<Guards<F>, Error> {
         let mut call = OrderedAcquisition::begin(self)?;
         let unfinished = Arc::clone(&call.call.unfinished);

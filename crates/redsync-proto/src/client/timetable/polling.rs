@@ -72,10 +72,12 @@ impl QuickPolls {
 }
 
 impl Progress {
-    /// Returns how long before this waiter `holder` arrived, if its token says so.
+    /// Returns how long before this waiter `holder` arrived, if its token says so. Otherwise it
+    /// counts as a long holder.
     fn lead_of(&self, holder: &Holder) -> Duration {
         let arrived = self.ticket.as_micros() / 1_000;
-        Duration::from_millis(arrived.saturating_sub(holder.since().unwrap_or(arrived)))
+        let lead = |since| Duration::from_millis(arrived.saturating_sub(since));
+        holder.since().map_or(self.regular * 4, lead)
     }
 }
 

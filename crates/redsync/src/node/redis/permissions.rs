@@ -9,6 +9,7 @@
 //! 3. If new names keep coming, the client learns which patterns of names the server permits. A name
 //!    that matches one needs no check, and takes the default user's fast paths.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use super::client::{Command, Reply};
@@ -18,7 +19,7 @@ use super::connect::connection::Connection;
 use super::faults::{is_denied, is_denied_command};
 use super::keys::Keys;
 use super::wire::Value;
-use super::{RedisNode, Server, acl, scripts};
+use super::{RedisNode, Server, acl, batch, scripts};
 use crate::node::{Applied, NodeFault, Remedy};
 use crate::protocol::{LockName, Pattern};
 use crate::sync::join_all;
@@ -40,6 +41,7 @@ pub(crate) struct PermittedNames {
     /// How often the client has asked for a pattern.
     queries: u32,
     is_querying: bool,
+    proof_keys: BTreeSet<String>,
 }
 
 impl RedisNode {
@@ -60,8 +62,8 @@ impl RedisNode {
         })
     }
 
-    /// Returns true if the granting script can do the check. Before Redis 7 it checks only keys, so
-    /// the commands must have passed. A cluster would refuse its keys while their slot moves.
+    /// Returns true if the granting script can do the check. It covers only the release, so a full
+    /// check must have passed. A cluster would refuse its keys while their slot moves.
     pub(crate) fn can_check_in_grant(&self) -> bool {
         let Server::Single(link) = &self.server else {
             return false;
@@ -111,16 +113,21 @@ impl RedisNode {
         let mut names = capabilities.permitted_names.lock();
         names.checks += 1;
         let is_due = names.checks >= enough && !names.is_querying && names.queries < MAX_QUERIES;
-        if !is_due || !capabilities.is_genuine {
+        if !is_due || !capabilities.is_genuine || name.as_str().len() > MAX_LEARNED_BYTES {
             return;
         }
 
         // Behind a proxy, another shard may have other rules.
         if !capabilities.is_cluster && capabilities.unsharded.get() != Proof::Holds {
-            drop(names);
-            // The keys of the proof resemble only a name without a tag.
-            if !is_tagged {
-                Self::prove_unsharded(live, name);
+            // The keys of the proof belong to checked names, so the user may write them. Names with
+            // a hash tag might all be on one shard.
+            if !name.as_str().contains('}') && names.proof_keys.len() < batch::KEYS {
+                names.proof_keys.insert(Keys::new(name).none().concat());
+                if names.proof_keys.len() == batch::KEYS {
+                    let own = rand::random::<u64>();
+                    let keys = names.proof_keys.iter().map(|key| format!("{key}:{own:x}"));
+                    Self::prove_unsharded(live, &keys.collect::<Vec<_>>());
+                }
             }
             return;
         }
@@ -365,12 +372,15 @@ const PROBES: [(&str, &[&str]); 13] = [
 /// How many prefixes the node remembers.
 const MAX_PREFIXES: usize = 1_000;
 
-/// After how many checks a connection learns patterns. That costs the server about as much as these
+/// After how many checks a connection starts to learn patterns. That costs the server about as much as these
 /// checks did, and a short-lived process never gets there.
-const CHECKS: u64 = 100;
+const CHECKS: u64 = 68;
 
 /// The same in a cluster, where each check costs a round trip.
 const CHECKS_IN_CLUSTER: u64 = 2;
+
+/// Finding the pattern for a longer name would block the server for too long.
+const MAX_LEARNED_BYTES: usize = 128;
 
 /// How often a connection asks for a pattern. The user's rules may have no wildcards.
 const MAX_QUERIES: u32 = 64;

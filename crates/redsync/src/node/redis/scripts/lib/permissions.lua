@@ -37,12 +37,10 @@ local function denials(lease, queue, fence, readers)
   need('get', fence)
   need('set', fence, '')
 
-  need('zadd', readers, '0', '')
+  -- A mutex needs no other writes here, and a reader's own grant fails without them.
   need('zscore', readers, '')
   need('zrange', readers, '0', '0')
   need('zrangebyscore', readers, '0', '0')
   need('zrem', readers, '')
-  need('zremrangebyrank', readers, '0', '0')
-  need('pexpire', readers, '1')
   return denied
 end
