@@ -181,6 +181,10 @@ rules! {
         "a caller keeps the door until it has its slots", "it leaves the door when it begins to wait for them";
     LostDoorsEndTheWait, "lost-door-ignored", in "semaphore-both",
         "a caller that loses the door gives its slots back", "it goes on with what it has";
+    ReservationsAreNoPermits, "reservation-is-permit", in "semaphore-offers",
+        "a caller acquires its reserved slot on a majority", "it works as soon as one node has reserved the slot";
+    ReservationsAreSingle, "reservation-for-several", in "semaphore-offers-both",
+        "only a caller of one permit gets a reservation", "a caller of several leaves the door with one, and waits for the others";
     // What keeps a job from running twice in a period.
     DenialsNeedAMajority, "one-node-denies", in "once",
         "a job runs if it is due on a majority", "it runs if it is due on one node";

@@ -7,6 +7,10 @@
 //!
 //! The door is a lock with a queue by tickets: the other models check that. A client may lose it
 //! while it waits for slots.
+//!
+//! A node may also reserve a slot that it sees as free for a waiting caller of one permit, who then
+//! leaves the door. Any node may do so for any such caller here, because clients may disagree on
+//! the dispatcher, and its view may be wrong.
 
 use std::array::from_fn;
 
@@ -32,16 +36,19 @@ pub(crate) struct Semaphore {
     pub(crate) is_quick: bool,
     /// The slots that each caller asks for first. It needs as many, and takes any.
     first: [&'static [usize]; CALLERS],
+    /// How many reservations there are in all. With any, the callers begin in the door's queue.
+    reservations: u8,
     broken: Option<Rule>,
 }
 
 /// All worlds of this kind.
-pub(crate) const ALL: [Semaphore; 2] = [
+pub(crate) const ALL: [Semaphore; 4] = [
     Semaphore {
         name: "semaphore",
         words: "three callers that want one of two slots on three nodes",
         is_quick: true,
         first: [&[0], &[0], &[1]],
+        reservations: 0,
         broken: None,
     },
     Semaphore {
@@ -49,6 +56,23 @@ pub(crate) const ALL: [Semaphore; 2] = [
         words: "the same, but two of them want both slots",
         is_quick: false,
         first: [&[0], &[0, 1], &[0, 1]],
+        reservations: 0,
+        broken: None,
+    },
+    Semaphore {
+        name: "semaphore-offers-both",
+        words: "nodes reserve a slot for a caller of one permit, beside two callers of both",
+        is_quick: true,
+        first: [&[0, 1], &[0], &[0, 1]],
+        reservations: 1,
+        broken: None,
+    },
+    Semaphore {
+        name: "semaphore-offers",
+        words: "nodes reserve slots for two callers of one permit, beside a caller of both",
+        is_quick: true,
+        first: [&[0], &[0, 1], &[0]],
+        reservations: 2,
         broken: None,
     },
 ];
@@ -70,6 +94,7 @@ pub(crate) struct State {
     /// The caller with the lower number has the lower ticket.
     callers: [Caller; CALLERS],
     losses: u8,
+    reservations: u8,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -95,6 +120,10 @@ enum Stage {
     Waits,
     /// It waits for slots.
     Collects,
+    /// It waits for the slot that was reserved for it, without the door.
+    Follows(usize),
+    /// A rival has that slot, so it waits for any, without the door.
+    Widens,
     Works,
     #[default]
     Done,
@@ -116,6 +145,11 @@ pub(crate) enum Step {
     Yield(usize),
     Finish(usize),
     LoseDoor(usize),
+    /// A node reserves a slot for a caller.
+    Reserve(usize, usize, usize),
+    Widen(usize),
+    /// Each node has granted this slot to another caller. They yield it to the lowest ticket.
+    Converge(usize),
 }
 
 impl Semaphore {
@@ -230,7 +264,11 @@ impl Model for Semaphore {
 
     fn init_states(&self) -> Vec<State> {
         let caller = Caller {
-            stage: Stage::Asks([false; NODES + 1]),
+            stage: if self.reservations == 0 {
+                Stage::Asks([false; NODES + 1])
+            } else {
+                Stage::Waits
+            },
             rounds: 0,
         };
         vec![State {
@@ -249,18 +287,40 @@ impl Model for Semaphore {
                 .filter(|_| state.door.is_none())
                 .map(Step::Enter),
         );
+        let free = || {
+            let all = (0..NODES).flat_map(|node| (0..SLOTS).map(move |slot| (node, slot)));
+            all.filter(|(node, slot)| state.nodes[*node][*slot].holder.is_none())
+        };
         for (number, caller) in state.callers.iter().enumerate() {
+            let grant = |(node, slot)| Step::Grant(number, node, slot);
+            if matches!(caller.stage, Stage::Waits | Stage::Collects)
+                && state.reservations < self.reservations
+                && (self.first[number].len() == 1 || !self.keeps(Rule::ReservationsAreSingle))
+            {
+                steps.extend(free().map(|(node, slot)| Step::Reserve(number, node, slot)));
+            }
             match caller.stage {
+                Stage::Follows(reserved) => {
+                    steps.extend(free().filter(|(_, slot)| *slot == reserved).map(grant));
+                    let is_held_by = |rival: usize| {
+                        let nodes = state
+                            .nodes
+                            .iter()
+                            .filter(|node| node[reserved].is_of(rival));
+                        rival != number && nodes.count() >= MAJORITY
+                    };
+                    if (0..CALLERS).any(is_held_by) || self.first[number].len() > 1 {
+                        steps.push(Step::Widen(number));
+                    }
+                }
+                Stage::Widens => steps.extend(free().map(grant)),
                 Stage::Asks(answered) => {
                     let open = (0..NODES).filter(|node| !answered[*node]);
                     steps.extend(open.map(|node| Step::Ask(number, node)));
                     steps.extend((!answered[NODES]).then_some(Step::AskForDoor(number)));
                 }
                 Stage::Collects => {
-                    for (node, slots) in state.nodes.iter().enumerate() {
-                        let free = (0..SLOTS).filter(|slot| slots[*slot].holder.is_none());
-                        steps.extend(free.map(|slot| Step::Grant(number, node, slot)));
-                    }
+                    steps.extend(free().map(grant));
                     if state.door == Some(number) && state.losses < LOSSES {
                         steps.push(Step::LoseDoor(number));
                     }
@@ -271,6 +331,12 @@ impl Model for Semaphore {
                 Stage::Works => steps.push(Step::Finish(number)),
                 Stage::Waits | Stage::Done => {}
             }
+        }
+        let is_split = |slot: &usize| {
+            (0..CALLERS).all(|caller| state.nodes.iter().any(|node| node[*slot].is_of(caller)))
+        };
+        if state.reservations > 0 {
+            steps.extend((0..SLOTS).filter(is_split).map(Step::Converge));
         }
         for (node, slots) in state.nodes.iter().enumerate() {
             let returned = (0..SLOTS).filter(|slot| slots[*slot].is_returned);
@@ -299,6 +365,29 @@ impl Model for Semaphore {
                 state.take(caller, node, slot);
                 self.go_on(&mut state, caller);
             }
+            Step::Reserve(caller, node, slot) => {
+                state.reservations += 1;
+                state.leave_door(caller);
+                (0..SLOTS).for_each(|slot| state.give_back(caller, slot));
+                if self.keeps(Rule::ReservationsAreNoPermits) {
+                    // It ends at any time, and the caller then competes for the lease.
+                    state.nodes[node][slot] = Lease {
+                        holder: Some(caller),
+                        is_returned: true,
+                    };
+                    state.callers[caller].stage = Stage::Follows(slot);
+                } else {
+                    state.take(caller, node, slot);
+                    state.callers[caller].stage = Stage::Works;
+                }
+            }
+            Step::Converge(slot) => {
+                for node in &mut state.nodes {
+                    node[slot].holder = Some(0);
+                }
+                self.go_on(&mut state, 0);
+            }
+            Step::Widen(caller) => state.callers[caller].stage = Stage::Widens,
             Step::Release(node, slot) => state.nodes[node][slot] = Lease::default(),
             Step::Yield(caller) => {
                 let count = |slot: &usize| {
@@ -349,7 +438,9 @@ impl Model for Semaphore {
                 |world: &Self, state: &State| {
                     let mut steps = Vec::new();
                     world.actions(state, &mut steps);
-                    steps.iter().any(|step| !matches!(step, Step::LoseDoor(..)))
+                    steps
+                        .iter()
+                        .any(|step| !matches!(step, Step::LoseDoor(..) | Step::Reserve(..)))
                         || state
                             .callers
                             .iter()
@@ -367,7 +458,7 @@ impl Model for Semaphore {
                 },
             ),
             Property::sometimes(
-                "gets its slots with the first requests",
+                "gets its slots without waiting for all",
                 |_, state: &State| {
                     state
                         .callers
@@ -424,6 +515,16 @@ pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
                 "{} has done its work, and releases its slots",
                 caller(number)
             ),
+            Step::Reserve(number, node, slot) => {
+                format!(
+                    "node {} reserves slot {} for {}",
+                    node + 1,
+                    slot + 1,
+                    caller(number)
+                )
+            }
+            Step::Converge(slot) => format!("the callers yield slot {} to A", slot + 1),
+            Step::Widen(number) => format!("{} waits for any slot", caller(number)),
             Step::LoseDoor(number) => format!("{} loses the door", caller(number)),
         };
         let holders: [String; NODES] = from_fn(|node| {
