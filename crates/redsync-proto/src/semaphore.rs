@@ -10,15 +10,15 @@
 
 use alloc::format;
 
-use super::{InvalidOption, OwnerLabel, Token, owner_in};
+use super::{InvalidOption, OwnerLabel, Token, facts_in, owner_in};
 
 /// How many slots a semaphore has: 1 to 256.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Slots(u32);
 
 impl Slots {
-    /// The largest number of slots. It is limited because a waiter has an entry in the queue of
-    /// every slot.
+    /// The largest number of slots. It is limited because a waiter may have an entry in the queue
+    /// of every slot.
     pub const MOST: u32 = 256;
 
     /// Returns a semaphore with `number` slots.
@@ -66,6 +66,32 @@ impl Slots {
         Self::new(number).ok()
     }
 }
+
+/// A caller at a semaphore's door accepts offers if its token begins with its address: `0ffe`, 16
+/// hexadecimal digits for its client, and 8 for its number in that client.
+impl Token {
+    /// Returns this token with the address of a caller that accepts offers. `None` unless the token
+    /// has redsync's form, and `client` is the id of a client.
+    pub fn with_recipient(&self, client: &str, number: u32) -> Option<Self> {
+        facts_in(self.as_str())?;
+        let address = format!("{ACCEPTS_OFFERS}{client}{number:08x}");
+        let rest = self.as_str().get(address.len()..)?;
+
+        let token = Self::from_text(address + rest).ok()?;
+        (token.recipient() == Some((client, number))).then_some(token)
+    }
+
+    /// Returns the client's id and the caller's number, if this token accepts offers.
+    pub fn recipient(&self) -> Option<(&str, u32)> {
+        let address = self.as_str().strip_prefix(ACCEPTS_OFFERS)?;
+        facts_in(self.as_str())?;
+        let number = u32::from_str_radix(&address[16..24], 16).ok()?;
+        Some((&address[..16], number))
+    }
+}
+
+/// A random token may begin like this too. It then names a client that no push reaches.
+const ACCEPTS_OFFERS: &str = "0ffe";
 
 const LABEL: &str = "-slots";
 

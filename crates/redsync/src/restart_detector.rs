@@ -6,7 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use crate::node::{Holder, Node, Uptime};
-use crate::protocol::Witness;
+use crate::protocol::{Token, Witness};
 use crate::sync::Mutex;
 
 /// The restart detector of one call. All the call's tokens share it, and so do its clones, such as
@@ -21,6 +21,14 @@ impl RestartDetector {
     pub(crate) fn saw(&self, holder: &Holder, node: &dyn Node) {
         if let Some(run) = node.server_run() {
             self.shared().lock().saw(holder.token(), run);
+        }
+    }
+
+    /// Records that `node` has some holder, unless the call has seen one already.
+    pub(crate) fn saw_anybody(&self, node: &dyn Node) {
+        let mut witness = self.shared().lock();
+        if let Some(run) = node.server_run().filter(|_| *witness == Witness::default()) {
+            witness.saw(Token::READERS, run);
         }
     }
 

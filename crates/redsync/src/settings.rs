@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::engine::offers::Offers;
+use crate::engine::reservation::Inbox;
 use crate::engine::unfinished_call::UnfinishedCall;
 use crate::error::Error;
 use crate::node::Claim;
@@ -30,6 +32,10 @@ pub(crate) struct Settings {
     /// A second lease that is extended together with the lock: a semaphore's capacity lease.
     /// Replies for it are ignored.
     pub(crate) companion: Option<Claim>,
+    /// For a semaphore's slot, which is offered to the next caller when it is released.
+    pub(crate) offers: Option<Arc<Offers>>,
+    /// For a semaphore's door, if the caller accepts offers.
+    pub(crate) inbox: Option<Arc<Inbox>>,
     pub(crate) queue_role: QueueRole,
     /// Present if the lock is one of several that a call collects.
     pub(crate) call: Option<Arc<UnfinishedCall>>,
@@ -73,6 +79,8 @@ impl Settings {
             companion: None,
             queue_role: QueueRole::Last,
             call: None,
+            offers: None,
+            inbox: None,
             outage: timing.expiry.as_duration(),
             limit,
             wait_mode,
@@ -135,6 +143,10 @@ impl Settings {
             return Err(InvalidOption::new("token", reason).into());
         }
 
+        let token = match &self.inbox {
+            Some(inbox) => inbox.address(token),
+            None => token,
+        };
         let fence = self.is_fenced.then(|| ticket().into());
         Ok(self.config_for(token, fence))
     }
@@ -163,6 +175,11 @@ impl Settings {
         }
     }
 
+    /// Returns true if this is a semaphore's door, and its caller has got a slot or a reservation.
+    pub(crate) fn is_passed_door(&self) -> bool {
+        self.inbox.as_ref().is_some_and(|inbox| inbox.is_served())
+    }
+
     pub(crate) const fn expiry(&self) -> Duration {
         self.timing.expiry.as_duration()
     }
@@ -181,7 +198,7 @@ pub(crate) enum QueueRole {
     /// The caller needs time for another lock afterwards: a semaphore's door, or an early lock of
     /// `lock_all`.
     BeforeAnotherLock,
-    /// A semaphore's slot. Only the door's holder waits for it, so its queue is never overloaded.
+    /// A semaphore's slot. Callers wait at the door instead, so its queue is never overloaded.
     Slot,
 }
 

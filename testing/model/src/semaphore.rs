@@ -70,7 +70,7 @@ pub(crate) const ALL: [Semaphore; 4] = [
     Semaphore {
         name: "semaphore-offers",
         words: "nodes reserve slots for two callers of one permit, beside a caller of both",
-        is_quick: true,
+        is_quick: false,
         first: [&[0], &[0, 1], &[0]],
         reservations: 2,
         broken: None,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use redsync::inspect::Search;
 use redsync::node::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, Grant, IfFree, Listener, Look,
-    MemoryNode, Node, NodeFault, Page, Place, Released, Succession, Uptime,
+    MemoryNode, Node, NodeFault, Offer, Offered, Page, Place, Released, Succession, Uptime,
 };
 use redsync::{LockName, Token};
 use tokio::sync::{mpsc, oneshot};
@@ -120,6 +120,17 @@ impl Node for Connection {
     ) -> Answer<'a, Released> {
         let (name, token) = (name.clone(), token.clone());
         self.request(|node| async move { node.release(&name, &token, succession).await })
+    }
+
+    fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {
+        let (client, offer) = (client.to_owned(), offer.clone());
+        self.play.workload.has_pushes.then(|| {
+            self.request(|node| async move {
+                node.offer(&client, &offer)
+                    .expect("a memory node takes offers")
+                    .await
+            })
+        })
     }
 
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {

@@ -147,6 +147,17 @@ pub enum Placed {
     Queued(u64),
 }
 
+/// The result of [`Step::reserve`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reserved<T, C> {
+    /// This token has the slot's lease. The node must push that to this contact.
+    For(T, C),
+    /// The slot is not free.
+    Taken,
+    /// The door has no holder that accepts offers and that a push can reach.
+    Unwanted,
+}
+
 /// What a release does with the lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Succession {

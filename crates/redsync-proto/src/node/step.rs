@@ -1,5 +1,5 @@
-//! Implements the five requests that change a name on a node: acquire, extend, enter, yield and
-//! release.
+//! Implements the requests that change a name on a node: acquire, extend, enter, yield, release,
+//! and the reservation of a semaphore's slot.
 //!
 //! Each is one atomic step on the lease and the queue. `enter`, yield and release end with a
 //! hand-over: if the name is free, the first live waiter gets the lease. The step collects the
@@ -7,7 +7,9 @@
 
 use alloc::vec::Vec;
 
-use super::{Acquired, Claim, Entry, Lock, NodeToken, Place, Placed, Push, Queue, Succession};
+use super::{
+    Acquired, Claim, Entry, Lock, NodeToken, Place, Placed, Push, Queue, Reserved, Succession,
+};
 use crate::{Extended, Fence, IfFree, Instant, Proposal, QueuedWaiter, Released};
 
 /// One request on one name. It runs alone and at one instant, and fails only if the [`Queue`] does.
@@ -184,6 +186,33 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
         }
 
         Ok(released)
+    }
+
+    /// Exchanges this lock, a semaphore's door, for `slot` if that is free: the door's holder gets
+    /// the slot for the rest of its lease, and the next waiter gets the door. `contact_of` returns
+    /// the contact in a token that accepts offers.
+    pub fn reserve(
+        &mut self,
+        slot: &mut Lock<T>,
+        contact_of: impl Fn(&T) -> Option<Q::Contact>,
+    ) -> Result<Reserved<T, Q::Contact>, Q::Error> {
+        slot.expire(self.now);
+        if slot.lease.is_some() {
+            return Ok(Reserved::Taken);
+        }
+
+        let holder = self.lock.lease.clone().and_then(|lease| lease.token);
+        let contact = holder
+            .as_ref()
+            .and_then(contact_of)
+            .filter(self.is_reachable);
+        let Some((token, contact)) = holder.zip(contact) else {
+            return Ok(Reserved::Unwanted);
+        };
+
+        slot.lease.clone_from(&self.lock.lease);
+        self.release(&token, Succession::HandOver)?;
+        Ok(Reserved::For(token, contact))
     }
 
     /// Grants a free lease to the first live waiters: to one writer, or to all readers before the

@@ -641,6 +641,13 @@ impl Queue {
         self.timetable.lock().is_contended(now)
     }
 
+    pub(super) fn is_waiting(&self, token: &Token) -> bool {
+        let timetable = self.timetable.lock();
+        timetable
+            .get(token)
+            .is_some_and(|(handle, _)| !handle.state.is_valid())
+    }
+
     pub(super) fn has_task(&self) -> bool {
         self.scheduler.has_task()
     }

@@ -46,6 +46,10 @@ impl TokenState {
     /// Records that a release has found the lease on one more node. If a majority had granted it to
     /// a waiter that has left, that was a missed hand-over.
     pub(super) fn record_released_lease(&self) {
+        if self.config.settings.is_passed_door() {
+            return;
+        }
+
         let mut inner = self.lock();
         let Some(visit) = inner.queue_visit.as_mut().filter(|visit| !visit.is_served) else {
             return;

@@ -19,7 +19,7 @@ use crate::engine::broadcast::{Answers, NodeResult, OnReply, QuorumCall};
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, LossReason, RequestKind};
-use crate::node::{Extended, IfFree, Released};
+use crate::node::{Extended, IfFree, Released, Succession};
 use crate::protocol::leases::Standing;
 use crate::protocol::{Expiry, Instant, LockName};
 use crate::sync::Mutex;
@@ -112,16 +112,36 @@ impl TokenState {
         self: &Arc<Self>,
         nodes: impl IntoIterator<Item = usize>,
     ) -> Answers<Released> {
+        // The dispatcher, if this frees a semaphore's slot there.
+        let offers = self.config.settings.offers.as_ref();
+        let dispatcher = offers
+            .and_then(|offers| offers.dispatcher())
+            .filter(|(index, _)| self.is_granted_on(*index))
+            .map(|(index, _)| &self.engine.nodes[index]);
+
         self.engine.broadcast(
             RequestKind::Release,
             nodes,
             self.config.timing.timeout,
             |node| {
                 let state = Arc::clone(self);
+                let is_dispatcher = dispatcher.is_some_and(|it| Arc::ptr_eq(it, &node));
                 async move {
                     let claim = &state.config.claim;
-                    node.release(&claim.name, &claim.token, state.config.options().succession)
-                        .await
+                    let succession = state.config.options().succession;
+                    let mut release = node.release(&claim.name, &claim.token, succession);
+                    let offers = state.config.settings.offers.as_ref();
+                    let mut offers =
+                        offers.filter(|_| is_dispatcher && succession == Succession::HandOver);
+
+                    poll_fn(|context| {
+                        let released = release.as_mut().poll(context);
+                        if let Some(offers) = offers.take() {
+                            offers.offer_released(claim.name.slot_number());
+                        }
+                        released
+                    })
+                    .await
                 }
             },
         )

@@ -255,6 +255,14 @@ impl TokenState {
         }
     }
 
+    /// Makes the call's restart detector distrust any later run of the server, as if the call had
+    /// seen a holder whose name proves nothing.
+    pub(crate) fn distrust_restarts(&self) {
+        if let Some(witness) = &self.config.settings.witness {
+            witness.saw_anybody(&*self.engine.nodes[0]);
+        }
+    }
+
     /// Records that request `number` to node `index` failed.
     pub(crate) fn failed(&self, index: usize, number: RequestNumber, error: &NodeError) {
         if error.is_certainly_unapplied() {

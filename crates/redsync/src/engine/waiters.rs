@@ -12,12 +12,14 @@ use tokio::sync::Notify;
 
 use crate::clock::timeout_at;
 use crate::engine::Engine;
+use crate::engine::offers::Offers;
 use crate::engine::queue::{Queue, Waiter};
+use crate::engine::reservation::Inbox;
 use crate::engine::state::TokenState;
 use crate::error::Error;
 use crate::node::{Grant, Listener, Node, Succession};
 use crate::protocol::overload::LoadMonitor;
-use crate::protocol::{Instant, LockName, Ticket, Token};
+use crate::protocol::{Instant, LockName, Slots, Ticket, Token};
 use crate::sync::Mutex;
 
 /// The waiters of one [`Redsync`](crate::Redsync), by lock.
@@ -32,6 +34,10 @@ pub(crate) struct Waiters {
     /// Wakes the callers that are in no queue: those that have left an overloaded one, and the
     /// loops of jobs.
     shutdown: Notify,
+    /// The semaphores in use.
+    pub(super) offers: Mutex<HashMap<(LockName, Slots), Weak<Offers>>>,
+    /// Their callers that accept offers.
+    pub(super) inboxes: Mutex<HashMap<u32, Weak<Inbox>>>,
 }
 
 impl Waiters {
@@ -43,6 +49,8 @@ impl Waiters {
             listeners: OnceLock::new(),
             handed_on: Mutex::default(),
             shutdown: Notify::new(),
+            offers: Mutex::default(),
+            inboxes: Mutex::default(),
         })
     }
 
@@ -187,7 +195,29 @@ impl Waiters {
         }
     }
 
-    fn queue(&self, name: &LockName) -> Option<Arc<Queue>> {
+    /// Returns true if a caller in this process still waits for `name` with `token`.
+    pub(crate) fn is_waiting(&self, name: &LockName, token: &str) -> bool {
+        let queue = self.queue(name).zip(Token::from_text(token).ok());
+        queue.is_some_and(|(queue, token)| queue.is_waiting(&token))
+    }
+
+    /// Releases a lease that node `index` has pushed and that no guard owns. That hands it to the
+    /// next waiter.
+    pub(super) fn release_grant(
+        &self,
+        index: usize,
+        grant: Grant,
+    ) -> impl Future<Output = ()> + use<> {
+        let node: Arc<dyn Node> = Arc::clone(&self.engine.nodes[index]);
+        let clock = Arc::clone(&self.engine.clock);
+        let deadline = clock.now() + RELEASE_TIMEOUT;
+        async move {
+            let release = node.release(&grant.name, &grant.token, Succession::HandOver);
+            timeout_at(&*clock, Some(deadline), release).await;
+        }
+    }
+
+    pub(super) fn queue(&self, name: &LockName) -> Option<Arc<Queue>> {
         self.queues.lock().get(name).cloned()
     }
 }
@@ -223,14 +253,11 @@ impl Listener for GrantListener {
             return;
         }
 
-        // No caller wants it any more. The release hands it to the next waiter.
-        let node: Arc<dyn Node> = Arc::clone(&engine.nodes[self.index]);
-        let clock = Arc::clone(&engine.clock);
-        let deadline = engine.clock.now() + RELEASE_TIMEOUT;
-        engine.tasks.run(async move {
-            let release = node.release(&grant.name, &grant.token, Succession::HandOver);
-            timeout_at(&*clock, Some(deadline), release).await;
-        });
+        match Inbox::of(&waiters, &grant) {
+            Some(inbox) => inbox.deliver(self.index, grant),
+            // No caller wants it any more.
+            None => engine.tasks.run(waiters.release_grant(self.index, grant)),
+        }
     }
 
     fn freed(&self, name: LockName) {

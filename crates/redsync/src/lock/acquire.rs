@@ -734,7 +734,7 @@ impl<'a> QueueWait<'a> {
 
 impl Drop for QueueWait<'_> {
     fn drop(&mut self) {
-        if self.is_waiting {
+        if self.is_waiting && !self.settings.is_passed_door() {
             let now = self.waiters.engine.clock.now();
             let waited = now.saturating_since(self.began);
             self.waiters

@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 use crate::events;
 use crate::node::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, FaultKind, IfFree, Listener, Look, Node,
-    NodeFault, Page, Place, Released, Search, Succession, Uptime,
+    NodeFault, Offer, Offered, Page, Place, Released, Search, Succession, Uptime,
 };
 use crate::protocol::{LockName, Token};
 use crate::sync::Mutex;
@@ -223,6 +223,10 @@ impl Node for Voter {
         succession: Succession,
     ) -> Answer<'a, Released> {
         self.node.release(name, token, succession)
+    }
+
+    fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {
+        self.node.offer(client, offer)
     }
 
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {

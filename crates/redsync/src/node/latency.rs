@@ -89,7 +89,11 @@ impl LatencyEstimate {
     /// Returns how long a healthy node may take for its next answer: a few round trips. Zero if it
     /// has never answered.
     pub(crate) fn reply_timeout(&self) -> Duration {
-        Duration::from_micros(self.round_trip.load(Relaxed)) * ROUND_TRIPS
+        self.round_trip() * ROUND_TRIPS
+    }
+
+    pub(crate) fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.round_trip.load(Relaxed))
     }
 
     /// Returns how long ago the node completed a step of connecting.

@@ -13,7 +13,9 @@ use rand::Rng;
 use super::{Acquired, Holder, NodeFault, TimeLeft};
 use crate::protocol::node::{self, Lock, NodeToken, Queue, Step};
 pub use crate::protocol::node::{Placed, Succession};
-use crate::protocol::{Expiry, Fence, Instant, LockName, Proposal, Round, Ticket, Token};
+use crate::protocol::{
+    Expiry, Fence, Instant, InvalidOption, LockName, Proposal, Round, Ticket, Token,
+};
 
 /// A request for a lease: this name, for this token, for this long.
 #[derive(Clone, Debug, Eq)]
@@ -147,6 +149,57 @@ impl Entered {
     }
 }
 
+/// A request to reserve free slots of a semaphore for its next callers; see
+/// [`Node::offer`](super::Node::offer).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Offer {
+    /// The lock of the semaphore's own name, at which its callers queue.
+    pub door: LockName,
+    /// The lease that records the number of slots.
+    pub capacity: LockName,
+    /// The fence counter of that lease, as the client last saw it on this node. Another value shows
+    /// that the node has lost its data since.
+    pub epoch: Fence,
+    /// The slots that may be free.
+    pub slots: Vec<LockName>,
+}
+
+impl Offer {
+    /// Creates an offer of the `slots` with these numbers, for the semaphore `door`.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidOption`] if the name is too long for a semaphore.
+    pub fn new(
+        door: LockName,
+        epoch: Fence,
+        slots: impl IntoIterator<Item = u32>,
+    ) -> Result<Self, InvalidOption> {
+        let slots = slots.into_iter().map(|number| door.slot(number));
+        Ok(Self {
+            slots: slots.collect::<Result<_, _>>()?,
+            capacity: door.slots_mark()?,
+            door,
+            epoch,
+        })
+    }
+}
+
+/// The answer to an [`Offer`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Offered {
+    /// The node has looked at the slots.
+    Reserved {
+        /// How many of them it has reserved.
+        slots: usize,
+        /// True if it has run out of slots, and the door's holder names a client.
+        wants_more: bool,
+    },
+    /// The node has changed nothing, because the epoch differs or it cannot push.
+    Declined,
+}
+
 /// A lease that a node handed over to a waiter.
 #[derive(Clone, Debug, Eq)]
 #[non_exhaustive]
@@ -223,7 +276,7 @@ pub(super) fn acquired(answer: node::Acquired<Holder>) -> Result<Acquired, NodeF
 
 /// Identifies one [`Redsync`](crate::Redsync) to the nodes, which address its pushes with this id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClientId(Arc<str>);
+pub struct ClientId(pub(super) Arc<str>);
 
 impl ClientId {
     /// Returns a new random id of 16 hexadecimal digits.

@@ -38,7 +38,7 @@ pub use self::into::{IntoNodes, IntoUrls};
 pub use self::list::{Listed, Page};
 pub use self::memory::MemoryNode;
 pub use self::messages::{
-    Claim, ClientId, Entered, Grant, Listener, Look, Place, Placed, Succession,
+    Claim, ClientId, Entered, Grant, Listener, Look, Offer, Offered, Place, Placed, Succession,
 };
 #[cfg(feature = "sqlite")]
 pub use self::sqlite::{Sharing, SqliteNode};
@@ -76,8 +76,8 @@ pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, NodeFault>> + Sen
 
 /// One independent store that grants leases.
 ///
-/// All methods but [`connecting`](Node::connecting) and [`may_fail_over`](Node::may_fail_over) are
-/// required. These rules hold for all requests:
+/// All methods but [`connecting`](Node::connecting), [`may_fail_over`](Node::may_fail_over) and
+/// [`offer`](Node::offer) are required. These rules hold for all requests:
 ///
 /// * A node applies a request at most once. It never repeats one. After an error, the [`NodeFault`]
 ///   says whether the node may have applied the request.
@@ -195,6 +195,23 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
         token: &'a Token,
         succession: Succession,
     ) -> Answer<'a, Released>;
+
+    /// Offers a semaphore's slots to the callers that wait at its door. Returns `None` if the node
+    /// takes no offers from `client`, which is the default. Semaphores then admit one caller at a
+    /// time. Their limit never depends on this method.
+    ///
+    /// The node declines unless the fence counter of [`Offer::capacity`] equals [`Offer::epoch`].
+    /// Otherwise it does the following for each free slot, in order and in one step:
+    ///
+    /// 1. It stops unless the token that holds the door [names a client](Token::recipient) which a
+    ///    push can reach.
+    /// 2. It grants the slot to that token until the door's lease would end, and pushes this
+    ///    [`Grant`], with round 0 and without a fence.
+    /// 3. It [releases](Node::release) the door for that token, which hands it to the next waiter.
+    fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {
+        let _ = (client, offer);
+        None
+    }
 
     /// Returns the holder, its remaining time and the waiters, and the node's clock. Changes
     /// nothing.

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 
 use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, Grant, IfFree, Listed, Listener, Look,
-    Node, NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,
+    Node, NodeFault, Offer, Offered, Page, Place, Released, Remedy, Search, Succession, Uptime,
 };
 use crate::protocol::{InvalidOption, LockName, Pattern, ServerRun, Token};
 use crate::sync::Mutex;
@@ -216,6 +216,20 @@ impl Node for Prefixed {
         succession: Succession,
     ) -> Answer<'a, Released> {
         Box::pin(async move { self.node.release(&self.key(name)?, token, succession).await })
+    }
+
+    fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {
+        let slots = offer.slots.iter().filter_map(LockName::slot_number);
+        let offer = Offer::new(self.key(&offer.door).ok()?, offer.epoch, slots).ok()?;
+
+        // An answer borrows its offer, so the future asks again.
+        drop(self.node.offer(client, &offer)?);
+        Some(Box::pin(async move {
+            match self.node.offer(client, &offer) {
+                Some(answer) => answer.await,
+                None => Ok(Offered::Declined),
+            }
+        }))
     }
 
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {

@@ -22,6 +22,7 @@ mod faults;
 mod fuzz;
 pub(crate) mod keys;
 mod list;
+mod offer;
 mod permissions;
 mod pushes;
 mod queue;
@@ -59,7 +60,7 @@ use self::servers::slots::slot_of;
 use self::servers::uptime::UptimeReadings;
 use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, InvalidUrl, Listener, Look, Node,
-    NodeFault, Page, Place, Released, Remedy, Search, Succession, Uptime,
+    NodeFault, Offer, Offered, Page, Place, Released, Remedy, Search, Succession, Uptime,
 };
 use crate::protocol::{LockName, ServerRun, Token};
 use crate::sync::{Mutex, join_all};
@@ -518,6 +519,10 @@ impl Node for RedisNode {
             return Box::pin(self.release_guarded(name, token, succession));
         }
         Box::pin(self.release_lease(name, token, succession))
+    }
+
+    fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {
+        self.begin_offer(client, offer)
     }
 
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {

@@ -163,7 +163,7 @@ impl RedisNode {
         });
     }
 
-    fn open_connection(&self, name: &LockName) -> Option<Arc<Connection>> {
+    pub(super) fn open_connection(&self, name: &LockName) -> Option<Arc<Connection>> {
         match &self.server {
             Server::Single(link) => link.live(),
             Server::Cluster(cluster) => cluster.known_lock_link(name)?.live(),

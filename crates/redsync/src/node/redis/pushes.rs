@@ -89,6 +89,11 @@ fn parse(text: &str) -> Option<Notice> {
 pub(crate) struct Channels(Mutex<HashMap<Box<str>, Arc<OnceCell<bool>>>>);
 
 impl Channels {
+    /// Returns the result of the subscription to `channel`, if there has been one.
+    pub(crate) fn is_subscribed(&self, channel: &str) -> Option<bool> {
+        self.0.lock().get(channel)?.get().copied()
+    }
+
     /// Subscribes once. Returns false if the server or the client refuses subscriptions.
     pub(crate) async fn subscribe<F: Future<Output = Result<bool, NodeFault>>>(
         &self,

@@ -83,7 +83,7 @@ impl RedisNode {
     }
 
     /// Returns true if the subscription may be on another shard than the lock.
-    fn may_lose_pushes(&self, name: &LockName) -> bool {
+    pub(super) fn may_lose_pushes(&self, name: &LockName) -> bool {
         !matches!(self.server, Server::Client { .. })
             && self.capabilities(name, |capabilities| {
                 capabilities.counts_receivers.get() != Proof::Holds

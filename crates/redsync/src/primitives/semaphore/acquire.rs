@@ -3,6 +3,10 @@
 //! A caller first takes the *door*, the lock of the semaphore's own name. While it holds the door,
 //! it collects free slots, and then it releases the door. So callers get slots in the order of
 //! arrival, and two callers never wait for each other's slots.
+//!
+//! That admits one caller at a time. So most callers of one permit get it by [`reserved`] instead.
+
+mod reserved;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,6 +20,7 @@ use super::capacity::CapacityLease;
 use crate::admin::inspect::LockState;
 use crate::engine::Engine;
 use crate::engine::caller::Caller;
+use crate::engine::offers::Offers;
 use crate::error::{Error, ErrorKind, Operation};
 use crate::lock::acquire::{Acquiring, SplitVote, correct_deadline_error, try_once, wait_in_queue};
 use crate::lock::fenced::MaybeFence;
@@ -34,6 +39,7 @@ pub(super) struct PermitAcquisition {
     slots: Slots,
     permits: usize,
     capacity: CapacityLease,
+    offers: Arc<Offers>,
     door: Arc<Settings>,
     /// The settings that all slots share. They carry the semaphore's name.
     slot: Settings,
@@ -96,6 +102,8 @@ impl PermitAcquisition {
         slot.call = Some(Arc::clone(&call.unfinished));
         door.call.clone_from(&slot.call);
 
+        let offers = Offers::of(&call.waiters, &slot.name, slots);
+        slot.offers = Some(Arc::clone(&offers));
         let capacity = CapacityLease::new(&slot, slots)?;
         slot.companion = Some(capacity.claim());
 
@@ -108,6 +116,7 @@ impl PermitAcquisition {
             slots,
             permits: permits as usize,
             capacity,
+            offers,
             door: Arc::new(door),
             slot,
             acquiring,
@@ -250,47 +259,67 @@ impl PermitAcquisition {
             match (door, failure) {
                 (Ok(_), _) if held.iter().len() == self.permits => return Ok(held),
                 (Err(error), _) | (_, Some(error)) if self.is_final(&error) => return Err(error),
-                (Ok(door), _) => {
-                    if let Some(held) = self.wait_for_slots(door, held).await? {
+                (Ok(door), _) if self.time_for_offers().is_none() => {
+                    let held = self.add_free_slots(held).await;
+                    if let Some(held) = self.wait_for_slots(Some(door), held).await? {
                         return Ok(held);
                     }
                 }
-                (Err(_), _) => {}
+                // This token accepts no offers. Otherwise a caller that has its permit could get a
+                // reservation, and a try would find that slot taken.
+                _ => {}
             }
         }
 
+        // Boxed, to keep the future small for callers that find a free slot.
+        if self.accepts_offers() {
+            Box::pin(self.queue_for_offers()).await
+        } else {
+            Box::pin(self.queue_at(Arc::clone(&self.door))).await
+        }
+    }
+
+    /// Waits for the `door`, and then for the slots.
+    async fn queue_at(&self, door: Arc<Settings>) -> Result<Guards, Error> {
         loop {
-            let door = self.wait_for_lock(self.door.clone()).await?;
-            // If a slot is free, an attempt at it is cheaper than entering every slot's queue.
-            let (held, _) = self.attempt_slots(self.random_slots()).await;
-            if let Some(held) = self.wait_for_slots(door, held).await? {
+            let door = self.wait_for_lock(Arc::clone(&door)).await?;
+            let held = if self.wait_for_offers(&door).await? {
+                Guards::new(Vec::new())
+            } else {
+                // If a slot is free, an attempt at it is cheaper than entering every slot's queue.
+                let (held, _) = self.attempt_slots(self.random_slots()).await;
+                self.add_free_slots(held).await
+            };
+            if let Some(held) = self.wait_for_slots(Some(door), held).await? {
                 return Ok(held);
             }
         }
     }
 
+    /// With many slots, one is often free. A scan finds it sooner than entering every queue would.
+    async fn add_free_slots(&self, mut held: Guards) -> Guards {
+        if self.slots.number() > SCAN_THRESHOLD {
+            self.scan_for_free(&mut held, &mut Vec::new()).await;
+        }
+        held
+    }
+
     /// Waits in the queues of all slots that are not in `held`, until the caller has enough.
     /// Returns `None` if it has lost the door or a slot meanwhile.
     ///
-    /// SAFETY RULE (protocol §15): only the door's holder waits for slots. Otherwise two callers
-    /// could each keep what the other needs.
-    async fn wait_for_slots(&self, door: Guard, mut held: Guards) -> Result<Option<Guards>, Error> {
-        if self.slots.number() > SCAN_THRESHOLD {
-            // With many slots, one is often free. A scan finds it sooner than entering every queue
-            // would.
-            self.scan_for_free(&mut held, &mut Vec::new()).await;
-        }
-
-        // If the deadline leaves the nodes too little time to reply, report `Taken`, not
-        // `NoQuorum`. They have just granted the door.
-        let is_cut_short = self.call.time_left() < self.slot.timeout();
-
+    /// SAFETY RULE (protocol §15): only the door's holder waits for several slots. Otherwise two
+    /// callers could each keep what the other needs.
+    async fn wait_for_slots(
+        &self,
+        door: Option<Guard>,
+        mut held: Guards,
+    ) -> Result<Option<Guards>, Error> {
         let mut waits = JoinSet::new();
         for slot in 0..self.slots.number() {
             let name = self.slot.name.slot(slot)?;
             if held.iter().len() < self.permits && held.get(&name).is_none() {
                 // One task for each slot, so that a reply wakes only that slot's wait.
-                waits.spawn(self.wait_for_lock(self.slot.named(name)).in_current_span());
+                waits.spawn(self.wait_for_slot(name).in_current_span());
             }
         }
 
@@ -301,7 +330,7 @@ impl PermitAcquisition {
         while held.iter().len() < self.permits {
             let ended = tokio::select! {
                 biased;
-                _ = door.lost() => return start_again(),
+                Some(_) = async { Some(door.as_ref()?.lost().await) } => return start_again(),
                 _ = held.lost() => return start_again(),
                 ended = waits.join_next() => ended,
                 never = held.extend_while_waiting() => match never {},
@@ -312,15 +341,12 @@ impl PermitAcquisition {
                     reason: "a task that waited for a slot has ended".into(),
                 });
             };
-            held.push(granted.map_err(|error| match error {
-                Error::NoQuorum { .. } if is_cut_short && error.remedy().is_none() => self.taken(),
-                error => error,
-            })?);
+            held.push(granted?);
         }
 
         // Leaves the other queues, so that further slots go to the next caller.
         drop(waits);
-        if let Some(first) = held.iter().next() {
+        if let (Some(first), Some(door)) = (held.iter().next(), &door) {
             first.state.inherit_queue_visit(&door.state);
         }
 
@@ -451,11 +477,24 @@ impl PermitAcquisition {
         (granted, failure)
     }
 
+    fn wait_for_slot(&self, name: LockName) -> impl Future<Output = Result<Guard, Error>> + use<> {
+        // If the deadline leaves the nodes too little time to reply, report `Taken`, not
+        // `NoQuorum`. They have just granted the door.
+        let taken = (self.call.time_left() < self.slot.timeout()).then(|| self.taken());
+        let waiting = self.wait_for_lock(self.slot.named(name));
+        async move {
+            waiting.await.map_err(|error| match (&error, taken) {
+                (Error::NoQuorum { .. }, Some(taken)) if error.remedy().is_none() => taken,
+                _ => error,
+            })
+        }
+    }
+
     /// Waits for one lock in its queue.
     fn wait_for_lock(
         &self,
         settings: Arc<Settings>,
-    ) -> impl Future<Output = Result<Guard, Error>> + Send + 'static {
+    ) -> impl Future<Output = Result<Guard, Error>> + Send + use<> {
         let waiters = Arc::clone(&self.call.waiters);
         let MultiLockCall {
             ticket, began, end, ..

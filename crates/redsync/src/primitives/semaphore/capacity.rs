@@ -29,7 +29,7 @@ impl CapacityLease {
         let mut claim = named.config_for(slots.token()?, None).claim;
 
         // With a fence, a server renews the lease of the same token in one round trip. Without one,
-        // it needs two.
+        // it needs two. The counter also shows since when the node has known the semaphore.
         claim.fence = Some(Proposal::new(Fence::MIN, claim.expiry.as_duration()));
 
         Ok(Self {
@@ -85,12 +85,22 @@ impl CapacityLease {
             .min(engine.request_time_limit(&self.settings, limit));
 
         let shared = Arc::clone(engine);
-        let on_reply = move |index: usize, returned| match returned? {
-            Acquired::Granted(_) => Ok(()),
-            Acquired::Taken(holder) => Err(NodeError::Taken {
-                node: shared.nodes[index].to_string(),
-                holder,
-            }),
+        let (offers, sent) = (self.settings.offers.clone(), engine.clock.now());
+        let on_reply = move |index: usize, returned: Result<Acquired, NodeError>| {
+            match (&offers, &returned) {
+                (Some(offers), Ok(Acquired::Granted(Some(epoch)))) => {
+                    offers.record_epoch(index, *epoch)
+                }
+                (Some(offers), _) => offers.record_failure(index, sent),
+                (None, _) => {}
+            }
+            match returned? {
+                Acquired::Granted(_) => Ok(()),
+                Acquired::Taken(holder) => Err(NodeError::Taken {
+                    node: shared.nodes[index].to_string(),
+                    holder,
+                }),
+            }
         };
 
         engine

@@ -13,7 +13,7 @@ local function drop_first(last)
 end
 
 -- Sends a message to a waiter. Returns false if no client received it. Returns true if the waiter has no contact, or if the
--- user may not publish: the waiter then learns of its grant at its next request.
+-- user may not publish: the waiter then learns of its grant at its next request. The second result is true for that user.
 local function notify(contact, message)
   if contact == '' then
     return true
@@ -28,7 +28,7 @@ local function notify(contact, message)
   if is_local then
     redis.set_repl(redis.REPL_ALL)
   end
-  return type(received) == 'table' or received > 0
+  return type(received) == 'table' or received > 0, type(received) == 'table'
 end
 
 -- Returns the first live waiter: its token, round, expiry, proposed fence, retention and contact. Drops the dead ones

@@ -1,0 +1,198 @@
+//! Offers a semaphore's free slots to its waiters (protocol §15).
+//!
+//! One node, the *dispatcher*, matches the slots with the callers at the door. It is the node that
+//! has known the semaphore longest, so all clients choose the same one, and never one that has just
+//! lost its data. It only advises: a caller still acquires its
+//! [reserved](super::reservation) slot on a majority.
+
+use std::sync::{Arc, Weak};
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use rand::seq::index;
+use tokio::sync::watch;
+
+use crate::clock::timeout_at;
+use crate::engine::waiters::Waiters;
+use crate::node::{Offer, Offered};
+use crate::protocol::{Fence, Instant, LockName, Slots};
+
+/// Sends one client's offers for one semaphore. Its calls and permits share it.
+#[derive(Debug)]
+pub(crate) struct Offers {
+    pub(super) waiters: Arc<Waiters>,
+    pub(super) door: LockName,
+    pub(super) slots: Slots,
+    created: Instant,
+    /// One for each node. `None` until the node has answered or failed.
+    candidates: watch::Sender<Vec<Option<Candidate>>>,
+}
+
+/// A node's fitness as the dispatcher. The lowest is chosen.
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    is_failing: bool,
+    /// The counter of the capacity lease. It starts at the node's clock, and then stays.
+    epoch: Fence,
+    last_reply: Instant,
+}
+
+impl Offers {
+    /// Returns the client's instance for the semaphore `door`.
+    pub(crate) fn of(waiters: &Arc<Waiters>, door: &LockName, slots: Slots) -> Arc<Self> {
+        let mut all = waiters.offers.lock();
+        let known = all.entry((door.clone(), slots)).or_default();
+        known.upgrade().unwrap_or_else(|| {
+            let offers = Arc::new(Self {
+                waiters: Arc::clone(waiters),
+                door: door.clone(),
+                slots,
+                created: waiters.engine.clock.now(),
+                candidates: watch::Sender::new(vec![None; waiters.engine.nodes.len()]),
+            });
+            *known = Arc::downgrade(&offers);
+            offers
+        })
+    }
+
+    /// Records that node `index` has answered in `epoch`.
+    pub(crate) fn record_epoch(&self, index: usize, epoch: Fence) {
+        let candidate = Candidate {
+            is_failing: false,
+            epoch,
+            last_reply: self.waiters.engine.clock.now(),
+        };
+        self.candidates
+            .send_modify(|all| all[index] = Some(candidate));
+    }
+
+    /// Records that node `index` has failed a request from `sent`. If it has answered another one
+    /// since, it is merely slow. Two dispatchers would reserve one slot for two callers.
+    pub(crate) fn record_failure(&self, index: usize, sent: Instant) {
+        self.candidates.send_modify(|all| {
+            let candidate = all[index].get_or_insert(Candidate {
+                is_failing: true,
+                epoch: Fence::MAX,
+                last_reply: sent,
+            });
+            candidate.is_failing |= candidate.last_reply <= sent;
+        });
+    }
+
+    /// Returns the dispatcher's index and epoch, once a node has answered.
+    pub(super) fn dispatcher(&self) -> Option<(usize, Fence)> {
+        let all = self.candidates.borrow();
+        let known = all
+            .iter()
+            .enumerate()
+            .filter_map(|(index, it)| Some((index, (*it)?)));
+        let (index, best) = known.min_by_key(|(_, it)| (it.is_failing, it.epoch))?;
+        Some((index, best.epoch))
+    }
+
+    /// Returns true if the dispatcher takes offers.
+    pub(crate) fn are_taken(&self) -> bool {
+        let engine = &self.waiters.engine;
+        let (index, epoch) = self.dispatcher().unwrap_or((0, Fence::MAX));
+        Offer::new(self.door.clone(), epoch, [])
+            .is_ok_and(|offer| engine.nodes[index].offer(&engine.client, &offer).is_some())
+    }
+
+    /// Offers `count` random slots for a waiter. Returns false if the dispatcher has not taken the
+    /// offer.
+    pub(crate) async fn search(self: Arc<Self>, count: usize) -> bool {
+        // The best candidate may be the last to answer.
+        let engine = &self.waiters.engine;
+        let end = self.created + self.time_step() * 4;
+        let mut candidates = self.candidates.subscribe();
+        let all_known = candidates.wait_for(|all| all.iter().all(Option::is_some));
+        timeout_at(&*engine.clock, Some(end), async { _ = all_known.await }).await;
+
+        self.offer(None, count).await
+    }
+
+    /// Offers a slot whose release has just been sent to the dispatcher. The first poll happens
+    /// here, so that both requests travel together, and no try takes the slot between them.
+    pub(super) fn offer_released(self: &Arc<Self>, slot: Option<u32>) {
+        let offers = Arc::clone(self);
+        let mut offering = Box::pin(async move { _ = offers.offer(slot, SPARE_SLOTS).await });
+        if offering
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_pending()
+        {
+            self.waiters.engine.tasks.run(offering);
+        }
+    }
+
+    /// Offers the `released` slot and `count` random ones. If some of those were free while callers
+    /// waited, there are probably more, so it then offers all.
+    async fn offer(&self, released: Option<u32>, count: usize) -> bool {
+        // A caller that has left the door must not get a reservation.
+        let engine = &self.waiters.engine;
+        if let Some(sent) = engine.pending_releases.sent(&self.door) {
+            timeout_at(&*engine.clock, Some(engine.clock.now() + MIN_STEP), sent).await;
+        }
+
+        let Some(Offered::Reserved { slots, wants_more }) = self.send(released, count).await else {
+            return false;
+        };
+        if wants_more && slots > usize::from(released.is_some()) && count < self.number() {
+            self.send(None, self.number()).await;
+        }
+        true
+    }
+
+    async fn send(&self, released: Option<u32>, count: usize) -> Option<Offered> {
+        let engine = &self.waiters.engine;
+        let (index, epoch) = self.dispatcher()?;
+        let random = index::sample(&mut rand::rng(), self.number(), count.min(self.number()));
+        let slots = released
+            .into_iter()
+            .chain(random.iter().map(|slot| slot as u32));
+        let offer = Offer::new(self.door.clone(), epoch, slots).ok()?;
+
+        let sent = engine.clock.now();
+        let answer = engine.nodes[index].offer(&engine.client, &offer)?;
+        let offered = timeout_at(&*engine.clock, Some(sent + TIMEOUT), answer).await;
+        let offered = offered.and_then(Result::ok);
+        if !matches!(offered, Some(Offered::Reserved { .. })) {
+            self.record_failure(index, sent);
+        }
+        offered
+    }
+
+    /// Returns the unit for waits: a round trip, but at least [`MIN_STEP`]. It is zero if the nodes
+    /// answer at once, because a test's clock may never move.
+    pub(crate) fn time_step(&self) -> Duration {
+        let latencies = self.waiters.engine.latencies.iter();
+        match latencies.map(|latency| latency.round_trip()).max() {
+            Some(round_trip) if round_trip.as_micros() > 1 => round_trip.max(MIN_STEP),
+            _ => Duration::ZERO,
+        }
+    }
+
+    const fn number(&self) -> usize {
+        self.slots.number() as usize
+    }
+}
+
+impl Drop for Offers {
+    fn drop(&mut self) {
+        let key = (self.door.clone(), self.slots);
+        let mut all = self.waiters.offers.lock();
+        // A new call may have replaced the entry.
+        if all.get(&key).map(Weak::strong_count) == Some(0) {
+            all.remove(&key);
+        }
+    }
+}
+
+/// How many random slots are offered with a released one. This finds those that became free while
+/// nobody waited.
+const SPARE_SLOTS: usize = 3;
+
+const MIN_STEP: Duration = Duration::from_millis(10);
+
+/// The timeout of an offer. It is long, because no lease depends on the reply.
+const TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,0 +1,191 @@
+//! Acquires one permit with the help of the dispatcher (protocol §15).
+//!
+//! The caller queues at the door as usual. When the dispatcher reserves a slot for it, it drops
+//! whatever it was doing, and acquires that slot. If no reservation comes, it goes on to the queues
+//! of all slots.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::{MAX_DOOR_EXPIRY, PermitAcquisition, query_state};
+use crate::admin::inspect::LockState;
+use crate::clock::timeout_at;
+use crate::engine::reservation::{Inbox, Reservation};
+use crate::error::Error;
+use crate::lock::guard::Guard;
+use crate::node::{Grant, Succession};
+use crate::primitives::guards::Guards;
+use crate::settings::Settings;
+
+impl PermitAcquisition {
+    /// SAFETY RULE (protocol §15): a reservation takes the door away, so only a caller of one
+    /// permit accepts it.
+    pub(super) fn accepts_offers(&self) -> bool {
+        self.permits == 1 && self.slot.options.succession == Succession::HandOver
+    }
+
+    /// Returns how long the door's holder waits for a reservation: about as many round trips as it
+    /// takes requests to enter the queues of all slots. `None` if it enters them at once, because
+    /// they are few, or because its limit leaves no time for a detour.
+    pub(super) fn time_for_offers(&self) -> Option<Duration> {
+        let steps = self.slots.number().checked_sub(FEW_SLOTS + 1)?;
+        let step = self.offers.time_step();
+        let has_time = self
+            .call
+            .end
+            .is_none_or(|end| self.call.began + step * MIN_STEPS <= end);
+        let waits = has_time && self.accepts_offers() && self.offers.are_taken();
+
+        // With a minimum hold, slots expire, and nobody offers them.
+        let expire = self.slot.options.hold_at_least.is_some();
+        waits.then(|| {
+            if expire {
+                Duration::ZERO
+            } else {
+                step * (steps + 1)
+            }
+        })
+    }
+
+    /// Queues at the door with a token that accepts offers.
+    pub(super) async fn queue_for_offers(&self) -> Result<Guards, Error> {
+        let (inbox, reserved) = Inbox::open(&self.offers);
+        let mut door = Settings::clone(&self.door);
+        door.inbox = Some(Arc::clone(&inbox));
+
+        // Slots that are free already would not be offered by any release.
+        let searching = async {
+            self.search(FIRST_SEARCH).await;
+            pending().await
+        };
+
+        tokio::select! {
+            biased;
+            Ok(reservation) = reserved => self.acquire_reserved(reservation).await,
+            held = self.queue_at(Arc::new(door)) => held.inspect(|_| inbox.record_permit()),
+            never = searching => never,
+        }
+    }
+
+    /// Lets the holder of `door` wait for a reservation. Meanwhile it searches for slots that
+    /// nobody has offered, such as expired ones. Returns true if the last search found none.
+    pub(super) async fn wait_for_offers(&self, door: &Guard) -> Result<bool, Error> {
+        let Some(time) = door.token().recipient().and(self.time_for_offers()) else {
+            return Ok(false);
+        };
+        let clock = &*self.call.engine.clock;
+        let (began, step) = (clock.now(), self.offers.time_step());
+
+        // SAFETY RULE (protocol §10): a waiter does not trust a server that has restarted. It may
+        // not have seen a holder, because offers name none.
+        door.state.distrust_restarts();
+
+        let searching = async {
+            // After a long wait, the semaphore is probably full, and a release comes first.
+            let is_full = began > self.call.began + step * 4;
+            let mut next = if is_full {
+                began + step.min(time)
+            } else {
+                began
+            };
+            loop {
+                // A slot that is found later than this comes too late.
+                let last_chance = self.call.end.map(|end| end - step * 3);
+                next = last_chance
+                    .filter(|last| clock.now() < *last)
+                    .map_or(next, |last| next.min(last));
+                if clock.now() < next {
+                    clock.sleep_until(next).await;
+                }
+
+                let timeout = (self.call.time_left() / 2)
+                    .max(step * 4)
+                    .min(self.slot.timeout());
+                let search =
+                    timeout_at(clock, Some(clock.now() + timeout), self.search(usize::MAX));
+                let has_searched = search.await == Some(true);
+
+                let waited = clock.now().saturating_since(began);
+                if !has_searched || waited >= time {
+                    return has_searched;
+                }
+                next = began + time.min(waited + step.max(waited / 2));
+            }
+        };
+
+        // A caller near its limit does not go on to the queues. Under overload, every holder of the
+        // door is such a caller, and their requests would swamp the clients.
+        tokio::select! {
+            biased;
+            () = self.call.waiters.shutdown() => Err(Error::ShutDown),
+            ended = timeout_at(clock, self.call.end, searching) => ended.ok_or_else(|| self.taken()),
+        }
+    }
+
+    /// Offers `count` slots in a task of its own, because a reservation ends the caller's wait.
+    async fn search(&self, count: usize) -> bool {
+        let (sender, has_searched) = oneshot::channel();
+        let search = Arc::clone(&self.offers).search(count);
+        self.call
+            .engine
+            .tasks
+            .run(async move { _ = sender.send(search.await) });
+        has_searched.await == Ok(true)
+    }
+
+    /// Acquires the reserved slot. If the dispatcher was wrong, the caller has left the door
+    /// nevertheless. It then keeps its turn by waiting for all slots with its ticket.
+    async fn acquire_reserved(&self, mut reservation: Reservation) -> Result<Guards, Error> {
+        let grant = reservation.grant.clone();
+        let waiting = self.wait_for_slot(grant.name.clone());
+        let releasing = async {
+            reservation.release();
+            self.wait_for_rival(&grant).await;
+        };
+
+        let held = tokio::select! {
+            biased;
+            granted = waiting => Guards::from(granted?),
+            () = releasing => {
+                let any = self.wait_for_slots(None, Guards::new(Vec::new())).await?;
+                any.ok_or_else(|| self.taken())?
+            }
+        };
+        if let Some(guard) = held.iter().next() {
+            reservation.record_permit(&guard.state, self.call.began);
+        }
+        Ok(held)
+    }
+
+    /// Completes when another caller holds the slot of `reservation`. A delay alone proves nothing:
+    /// on a slow machine, or after a restart, all callers would enter all queues.
+    async fn wait_for_rival(&self, reservation: &Grant) {
+        let Grant { name, token, .. } = reservation;
+        let engine = &self.call.engine;
+        let mut pause = (self.offers.time_step() * 2).max(engine.node_clocks.yield_delay());
+        loop {
+            engine.clock.sleep_until(engine.clock.now() + pause).await;
+            pause = (pause * 2).min(MAX_DOOR_EXPIRY);
+
+            let state = query_state(engine, name.clone(), self.slot.timeout()).await;
+            if let LockState::Held(holder) = state
+                && holder.token() != token.as_str()
+                && !self.call.waiters.is_waiting(name, holder.token())
+            {
+                return;
+            }
+        }
+    }
+}
+
+/// How many slots a caller offers when it enters the door's queue.
+const FIRST_SEARCH: usize = 8;
+
+/// Entering so few queues is cheap, and a hand-over there takes one round trip instead of two.
+const FEW_SLOTS: u32 = 4;
+
+/// The shortest limit, in round trips, with which a caller waits for a reservation.
+const MIN_STEPS: u32 = 8;
