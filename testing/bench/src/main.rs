@@ -20,6 +20,7 @@ mod relay;
 mod report;
 mod rounds;
 mod scale;
+mod slots;
 
 /// Both contestants use mimalloc. With the C library's allocator, two worker threads compete for
 /// its locks. On a busy machine, the same binary is then at times half as fast.
@@ -75,6 +76,8 @@ enum Measurement {
     /// Many callers that want one lock: the gap between two holders, and the time that callers
     /// wait.
     Contend(contend::Options),
+    /// A full semaphore: the share of its slots in use, and commands per permit and node.
+    Slots(slots::Options),
     /// More callers than one lock can serve: its goodput as a percentage of its capacity.
     Overload(overload::Options),
     /// Goodput against the offered load, beside rslock and a plain SET NX, for a chart.
@@ -178,6 +181,7 @@ async fn measure(measurement: &Measurement, report: &mut Report) -> Result<(), B
         Measurement::Growth(options) => growth::measure(options, report).await,
         Measurement::Peers(options) => peers::measure(options, report).await,
         Measurement::Contend(options) => contend::measure(options, report).await,
+        Measurement::Slots(options) => slots::measure(options, report).await,
         Measurement::Overload(options) => overload::table(options, report).await,
         Measurement::OverloadCurve(options) => overload::curve(options, report).await,
         Measurement::OverloadRestarts(options) => {
