@@ -9,6 +9,7 @@ pub(crate) mod identity;
 pub(crate) mod inspect;
 pub(crate) mod list;
 pub(crate) mod naming;
+pub(crate) mod offers;
 pub(crate) mod order;
 pub(crate) mod pushes;
 pub(crate) mod queue;

@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::claims::{
-    acquire, concurrency, counter, extend, fencing, identity, inspect, list, naming, order, pushes,
-    queue, release, sharing, succession,
+    acquire, concurrency, counter, extend, fencing, identity, inspect, list, naming, offers, order,
+    pushes, queue, release, sharing, succession,
 };
 use crate::report::Failure;
 use crate::trial::{Breach, Trial, Verdict};
@@ -250,6 +250,9 @@ pub fn clauses() -> Vec<Clause> {
         order::a_dropped_enter_is_never_applied_after_a_later_release,
         order::a_dropped_yield_is_never_applied_after_a_later_release,
         order::a_dropped_release_is_never_applied_after_a_later_enter,
+        offers::an_offer_reserves_free_slots_in_order_and_hands_the_door_over,
+        offers::an_offer_with_another_epoch_is_declined_and_changes_nothing,
+        offers::an_offer_stops_at_a_holder_that_names_no_reachable_client,
     ]
 }
 

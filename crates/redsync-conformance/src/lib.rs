@@ -41,6 +41,9 @@
 //! interval, the node does not push, and the suite polls. If the node reports an interrupted
 //! connection during a clause, the suite repeats the clause: waiters may have lost their places.
 //!
+//! A node whose [`offer`](Node::offer) returns `None` keeps the clauses about offers. A node that
+//! does not push may also decline each offer.
+//!
 //! | file | idea |
 //! |---|---|
 //! | `clause` | a clause, and the list of all clauses |

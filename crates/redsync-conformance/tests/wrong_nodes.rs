@@ -721,6 +721,15 @@ defects! {
     a_node_whose_hand_over_shortens_readers_leases: HandOverShortensReaders breaks only [
         a_hand_over_does_not_shorten_a_readers_lease,
     ],
+    a_node_that_reserves_the_last_slot_first: ReservesTheLastSlotFirst breaks only [
+        an_offer_reserves_free_slots_in_order_and_hands_the_door_over,
+    ],
+    a_node_that_ignores_the_epoch: IgnoresTheEpoch breaks only [
+        an_offer_with_another_epoch_is_declined_and_changes_nothing,
+    ],
+    a_node_whose_offers_pass_plain_holders: OffersPassPlainHolders breaks only [
+        an_offer_stops_at_a_holder_that_names_no_reachable_client,
+    ],
 }
 
 #[test]
@@ -751,7 +760,7 @@ fn every_clause_appears_once_in_the_report() {
 
 #[test]
 #[should_panic(
-    expected = "wrong:OneQueuePerToken breaks 1 of 158 clauses of the node contract:
+    expected = "wrong:OneQueuePerToken breaks 1 of 161 clauses of the node contract:
 
   one_token_can_wait_for_several_locks
     expected  inspect of "
@@ -765,7 +774,7 @@ fn the_report_of_a_correct_node_is_one_line() {
     let text = report_of(Defect::RoundsExpiriesUpToSeconds).to_string();
     assert_eq!(
         text,
-        "wrong:RoundsExpiriesUpToSeconds keeps all 158 clauses of the node contract"
+        "wrong:RoundsExpiriesUpToSeconds keeps all 161 clauses of the node contract"
     );
 }
 

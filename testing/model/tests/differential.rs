@@ -8,6 +8,7 @@
 mod hunt;
 mod library;
 mod modelled;
+mod offers;
 mod operation;
 mod slip;
 mod terms;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use redsync::LockName;
-use redsync::node::{ClientId, Entered, Grant, Listener, Place};
+use redsync::node::{ClientId, Entered, Grant, Listener, Offer, Offered, Place};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -65,7 +65,15 @@ impl Client {
         self.note(answered(request, self.trial.node.yield_lease(&self.id, place)).await?)
     }
 
-    pub(super) fn id(&self) -> &ClientId {
+    /// Returns `None` if the node takes no offers.
+    pub(crate) async fn offer(&self, offer: &Offer) -> Result<Option<Offered>, Breach> {
+        match self.trial.node.offer(&self.id, offer) {
+            Some(answer) => answered("offer", answer).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    pub(crate) fn id(&self) -> &ClientId {
         &self.id
     }
 

@@ -3,6 +3,7 @@
 mod defect;
 mod fencing;
 mod list;
+mod offers;
 mod pushes;
 mod queue;
 mod sharing;
@@ -17,7 +18,7 @@ use std::time::Duration;
 use redsync::inspect::{Holder, Search, TimeLeft};
 use redsync::node::{
     Acquired, Answer, Claim, ClientId, Entered, Expiry, Extended, IfFree, Listener, Look,
-    MemoryNode, Node, NodeFault, Page, Place, Released, Succession, Uptime,
+    MemoryNode, Node, NodeFault, Offer, Offered, Page, Place, Released, Succession, Uptime,
 };
 use redsync::{LockName, Token};
 use tokio::task::yield_now;
@@ -487,6 +488,10 @@ impl Node for WrongNode {
         self.answer(Defect::AppliesDroppedReleasesLate, name, async move {
             node.release(owned, token, succession).await
         })
+    }
+
+    fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {
+        self.offer_wrongly(client, offer.clone())
     }
 
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {
