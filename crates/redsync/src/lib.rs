@@ -59,7 +59,7 @@
 //! * **Renewal and loss.** A guard renews itself until it is dropped. If renewal fails for too
 //!   long, the guard is lost on time by the local clock, even if all servers hang.
 //! * **Fair waiting.** Nodes serve waiters in the order of arrival. A release hands the lock to the
-//!   next one in one round trip.
+//!   next one in one round trip, or two on servers that can fail over.
 //! * **Cleanup.** A cancelled call, a failed attempt or a dropped guard releases its leases. At
 //!   worst, they expire.
 //! * **Slow nodes.** A hung or dead minority delays no lock.

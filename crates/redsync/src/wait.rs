@@ -27,7 +27,7 @@ use crate::protocol::{Instant, InvalidOption, RequestTimeout, RetryDelay};
 /// ```
 ///
 /// **In the queue.** By default a caller waits in the queue that the nodes keep. They serve callers
-/// in the order of arrival, and a release hands the lock to the next one in one round trip.
+/// in the order of arrival, and a release hands the lock to the next one directly.
 ///
 /// **Polling.** [`Wait::tries`] and [`retry_delay`](Wait::retry_delay) make the caller retry
 /// instead, as Go's redsync and most other libraries do. A polling caller does not enter the queue.

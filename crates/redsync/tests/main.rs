@@ -74,6 +74,7 @@ mod schedule_simulation;
 mod schedules;
 mod secrets;
 mod semaphore;
+mod semaphore_offers;
 mod sent_once;
 mod sentinels;
 mod services;

@@ -26,6 +26,8 @@ pub(crate) struct Offers {
     created: Instant,
     /// One for each node. `None` until the node has answered or failed.
     candidates: watch::Sender<Vec<Option<Candidate>>>,
+    /// Locked while all slots are on offer. In a rush, every caller would send such an offer.
+    full_search: tokio::sync::Mutex<()>,
 }
 
 /// A node's fitness as the dispatcher. The lowest is chosen.
@@ -49,6 +51,7 @@ impl Offers {
                 slots,
                 created: waiters.engine.clock.now(),
                 candidates: watch::Sender::new(vec![None; waiters.engine.nodes.len()]),
+                full_search: tokio::sync::Mutex::default(),
             });
             *known = Arc::downgrade(&offers);
             offers
@@ -137,7 +140,11 @@ impl Offers {
         let Some(Offered::Reserved { slots, wants_more }) = self.send(released, count).await else {
             return false;
         };
-        if wants_more && slots > usize::from(released.is_some()) && count < self.number() {
+        if wants_more
+            && slots > usize::from(released.is_some())
+            && count < self.number()
+            && let Ok(_only) = self.full_search.try_lock()
+        {
             self.send(None, self.number()).await;
         }
         true
@@ -162,12 +169,18 @@ impl Offers {
         offered
     }
 
-    /// Returns the unit for waits: a round trip, but at least [`MIN_STEP`]. It is zero if the nodes
-    /// answer at once, because a test's clock may never move.
+    /// Returns the unit for waits: a round trip to the dispatcher and a majority, but at least
+    /// [`MIN_STEP`]. It is zero if the nodes answer at once, because a test's clock may never move.
     pub(crate) fn time_step(&self) -> Duration {
-        let latencies = self.waiters.engine.latencies.iter();
-        match latencies.map(|latency| latency.round_trip()).max() {
-            Some(round_trip) if round_trip.as_micros() > 1 => round_trip.max(MIN_STEP),
+        let engine = &self.waiters.engine;
+        let mut all: Vec<_> = engine.latencies.iter().map(|it| it.round_trip()).collect();
+        let dispatcher = self
+            .dispatcher()
+            .map_or(Duration::ZERO, |(index, _)| all[index]);
+        all.sort_unstable();
+
+        match all[engine.quorum.majority() - 1].max(dispatcher) {
+            round_trip if round_trip.as_micros() > 1 => round_trip.max(MIN_STEP),
             _ => Duration::ZERO,
         }
     }

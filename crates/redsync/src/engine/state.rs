@@ -21,7 +21,7 @@ use crate::events;
 use crate::node::{Holder, Uptime};
 use crate::protocol::course::{Course, Step};
 use crate::protocol::leases::{Leases, RequestNumber, Standing};
-use crate::protocol::{Expiry, Fence, Instant, LockName, Ticket, Verdict, Withheld};
+use crate::protocol::{Expiry, Fence, Instant, LockName, Ticket, Token, Verdict, Withheld};
 use crate::settings::AttemptConfig;
 use crate::sync::{Mutex, MutexGuard};
 
@@ -60,6 +60,7 @@ pub(super) struct Inner {
     pub(super) waiters: Option<Arc<Waiters>>,
     /// Set once the token has left a queue. Boxed, because most tokens never enter one.
     pub(super) queue_visit: Option<Box<QueueVisit>>,
+    has_met_reservation: bool,
 }
 
 impl TokenState {
@@ -76,6 +77,7 @@ impl TokenState {
             loss_wakers: LossWakers::default(),
             waiters: None,
             queue_visit: None,
+            has_met_reservation: false,
         });
 
         Arc::new(Self {
@@ -245,7 +247,17 @@ impl TokenState {
         now: Instant,
     ) {
         self.observe_holder(index, holder);
-        self.lock().leases.refused(index, number, now);
+        let is_reservation = self.config.settings.offers.is_some()
+            && Token::from_text(holder.token()).is_ok_and(|token| token.recipient().is_some());
+
+        let mut inner = self.lock();
+        inner.has_met_reservation |= is_reservation;
+        inner.leases.refused(index, number, now);
+    }
+
+    /// Returns true if a node has refused this slot because it is reserved for a waiter.
+    pub(crate) fn has_met_reservation(&self) -> bool {
+        self.lock().has_met_reservation
     }
 
     /// Tells the call's restart detector, if there is one, that node `index` reported `holder`.

@@ -348,7 +348,7 @@ impl Leadership {
         self.guard.run(work).await
     }
 
-    /// Ends the leadership. The next candidate leads after one round trip.
+    /// Ends the leadership. The next candidate leads after one or two round trips.
     ///
     /// # Errors
     ///

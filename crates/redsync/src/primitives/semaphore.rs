@@ -40,16 +40,16 @@ use crate::redsync::Redsync;
 ///
 /// **Slots.** There are 1 to 256. Each permit is one of them, and no two callers hold the same one
 /// at a time. A permit [has a number](Permit::slot), starting at 0: use it to choose a port, a
-/// directory or an account. A waiter enters the queue of every slot, so it costs the nodes one
-/// request for each slot.
+/// directory or an account.
 ///
 /// **The same number everywhere.** All callers must give the same number of slots. The nodes keep
 /// it for as long as there are permits, and for one expiry more. Until then, a caller with another
 /// number gets an [`Error::InvalidOption`] that names both numbers.
 ///
 /// **Order.** Callers get permits in the order of arrival. One that wants several at once keeps
-/// those behind it waiting. Waiters are admitted one at a time, in about two round trips each. So a
-/// semaphore is for work that takes longer than that.
+/// those behind it waiting. A slot passes to the next caller in about two round trips. Without
+/// pushes, on your own connections and on nodes that take no [offers](crate::node::Node::offer),
+/// waiters are admitted one at a time.
 ///
 /// **Crashes.** If a holder crashes, its slot is free after its expiry. If a waiter crashes, free
 /// slots may stay unused for up to 3 s, or for the expiry if that is shorter.

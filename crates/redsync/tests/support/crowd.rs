@@ -165,18 +165,22 @@ pub(crate) async fn call(
 }
 
 /// Returns `node` as a client sees it from a distance.
-fn distant(node: &MemoryNode, clock: &TokioClock, can_push: bool) -> Scripted {
+pub(crate) fn distant(node: &MemoryNode, clock: &TokioClock, can_push: bool) -> Scripted {
     let node = Scripted::around(node.clone(), clock.clone());
-    node.on(Kind::ALL, |_, apply| async move {
-        // A task of its own, because the node applies a request even if the client drops it.
-        let applying = tokio::spawn(async move {
-            sleep(ROUND_TRIP / 2).await;
-            let applied = apply.await;
-            sleep(ROUND_TRIP / 2).await;
-            applied
-        });
-        applying.await.unwrap()
-    });
+    let offers = can_push.then_some(Kind::Offer);
+    node.on(
+        &[Kind::ALL, offers.as_slice()].concat(),
+        |_, apply| async move {
+            // A task of its own, because the node applies a request even if the client drops it.
+            let applying = tokio::spawn(async move {
+                sleep(ROUND_TRIP / 2).await;
+                let applied = apply.await;
+                sleep(ROUND_TRIP / 2).await;
+                applied
+            });
+            applying.await.unwrap()
+        },
+    );
 
     if !can_push {
         node.asks_to_poll(Duration::from_millis(50));

@@ -217,7 +217,7 @@ impl State {
             Kind::Enter => self.enters,
             Kind::Yield => self.yields,
             Kind::Release => self.releases,
-            Kind::Acquire | Kind::Extend => Delivery::Normal,
+            Kind::Acquire | Kind::Extend | Kind::Offer => Delivery::Normal,
         };
         let lost = || NodeFault::disconnected("the test makes it fail");
         match delivery {

@@ -14,7 +14,7 @@ use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::inspect::Search;
 use redsync::node::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, Listed, Listener, Look,
-    MemoryNode, Node, NodeFault, Page, Place, Released, Succession, Uptime,
+    MemoryNode, Node, NodeFault, Offer, Offered, Page, Place, Released, Succession, Uptime,
 };
 use redsync::{LockName, Token};
 use tokio::sync::oneshot;
@@ -35,6 +35,8 @@ pub(crate) enum Kind {
     Enter,
     Yield,
     Release,
+    /// Not among [`ALL`](Self::ALL). The node takes offers only if it has a script for them.
+    Offer,
 }
 
 impl Kind {
@@ -339,6 +341,25 @@ impl Node for Scripted {
             node.release(&request.name, &request.token, succession)
                 .await
         })
+    }
+
+    fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {
+        self.state().scripts.get(&Kind::Offer)?;
+        Some(Box::pin(async move {
+            let request = Request {
+                kind: Kind::Offer,
+                sent: self.clock.now(),
+                name: offer.door.clone(),
+                token: Token::from_text("none").unwrap(),
+                is_fenced: false,
+                places: Vec::new(),
+            };
+            let (client, offer) = (client.clone(), offer.clone());
+            self.run(&request, |node| async move {
+                node.offer(&client, &offer).unwrap().await
+            })
+            .await
+        }))
     }
 
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {

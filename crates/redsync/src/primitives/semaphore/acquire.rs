@@ -148,8 +148,8 @@ impl PermitAcquisition {
         }
     }
 
-    /// Takes free slots, without waiting. This needs no door: while others wait for slots, none is
-    /// free.
+    /// Takes free slots, without waiting. This needs no door: while others wait for slots, each is
+    /// taken or reserved.
     pub(super) async fn try_acquire(mut self) -> Result<Guards, Error> {
         self.is_try = true;
         self.call.limit = TryLimit::None;
@@ -259,7 +259,7 @@ impl PermitAcquisition {
             match (door, failure) {
                 (Ok(_), _) if held.iter().len() == self.permits => return Ok(held),
                 (Err(error), _) | (_, Some(error)) if self.is_final(&error) => return Err(error),
-                (Ok(door), _) if self.time_for_offers().is_none() => {
+                (Ok(door), _) if self.time_for_offers(self.call.engine.clock.now()).is_none() => {
                     let held = self.add_free_slots(held).await;
                     if let Some(held) = self.wait_for_slots(Some(door), held).await? {
                         return Ok(held);
@@ -468,6 +468,8 @@ impl PermitAcquisition {
         let mut failure = None;
         for answer in join_all(attempts).await {
             match answer {
+                // The other nodes know nothing of a reservation.
+                Ok(guard) if guard.state.has_met_reservation() => {}
                 Ok(guard) => granted.push(guard),
                 Err(error) if error.kind() == ErrorKind::Taken => {}
                 Err(error) => failure = failure.or(Some(error)),

@@ -18,6 +18,7 @@ use crate::error::Error;
 use crate::lock::guard::Guard;
 use crate::node::{Grant, Succession};
 use crate::primitives::guards::Guards;
+use crate::protocol::Instant;
 use crate::settings::Settings;
 
 impl PermitAcquisition {
@@ -29,25 +30,25 @@ impl PermitAcquisition {
 
     /// Returns how long the door's holder waits for a reservation: about as many round trips as it
     /// takes requests to enter the queues of all slots. `None` if it enters them at once, because
-    /// they are few, or because its limit leaves no time for a detour.
-    pub(super) fn time_for_offers(&self) -> Option<Duration> {
-        let steps = self.slots.number().checked_sub(FEW_SLOTS + 1)?;
+    /// they are few, or because too little of its limit is left at `from` for a detour.
+    pub(super) fn time_for_offers(&self, from: Instant) -> Option<Duration> {
+        let steps = self.slots.number().saturating_sub(FEW_SLOTS).min(MAX_STEPS);
         let step = self.offers.time_step();
-        let has_time = self
+        let limit = self
             .call
             .end
-            .is_none_or(|end| self.call.began + step * MIN_STEPS <= end);
-        let waits = has_time && self.accepts_offers() && self.offers.are_taken();
+            .map_or(Duration::MAX, |end| end.saturating_since(from));
+        if steps == 0 || limit < step * MIN_STEPS || !self.accepts_offers() {
+            return None;
+        }
 
-        // With a minimum hold, slots expire, and nobody offers them.
-        let expire = self.slot.options.hold_at_least.is_some();
-        waits.then(|| {
-            if expire {
-                Duration::ZERO
-            } else {
-                step * (steps + 1)
-            }
-        })
+        // Only the queues miss no slot, so they get half of the limit. With a minimum hold, slots
+        // expire, and nobody offers them.
+        let time = match self.slot.options.hold_at_least {
+            Some(_) => Duration::ZERO,
+            None => (step * steps).min(limit / 2),
+        };
+        self.offers.are_taken().then_some(time)
     }
 
     /// Queues at the door with a token that accepts offers.
@@ -73,7 +74,11 @@ impl PermitAcquisition {
     /// Lets the holder of `door` wait for a reservation. Meanwhile it searches for slots that
     /// nobody has offered, such as expired ones. Returns true if the last search found none.
     pub(super) async fn wait_for_offers(&self, door: &Guard) -> Result<bool, Error> {
-        let Some(time) = door.token().recipient().and(self.time_for_offers()) else {
+        let Some(time) = door
+            .token()
+            .recipient()
+            .and(self.time_for_offers(self.call.began))
+        else {
             return Ok(false);
         };
         let clock = &*self.call.engine.clock;
@@ -112,7 +117,7 @@ impl PermitAcquisition {
                 if !has_searched || waited >= time {
                     return has_searched;
                 }
-                next = began + time.min(waited + step.max(waited / 2));
+                next = began + time.min(waited + (waited / 2).clamp(step, step * 4));
             }
         };
 
@@ -121,6 +126,7 @@ impl PermitAcquisition {
         tokio::select! {
             biased;
             () = self.call.waiters.shutdown() => Err(Error::ShutDown),
+            _ = door.lost() => Ok(false),
             ended = timeout_at(clock, self.call.end, searching) => ended.ok_or_else(|| self.taken()),
         }
     }
@@ -132,7 +138,7 @@ impl PermitAcquisition {
         self.call
             .engine
             .tasks
-            .run(async move { _ = sender.send(search.await) });
+            .run_uncounted(async move { _ = sender.send(search.await) });
         has_searched.await == Ok(true)
     }
 
@@ -166,15 +172,22 @@ impl PermitAcquisition {
         let Grant { name, token, .. } = reservation;
         let engine = &self.call.engine;
         let mut pause = (self.offers.time_step() * 2).max(engine.node_clocks.yield_delay());
+        let mut was_contended = false;
         loop {
             engine.clock.sleep_until(engine.clock.now() + pause).await;
             pause = (pause * 2).min(MAX_DOOR_EXPIRY);
 
             let state = query_state(engine, name.clone(), self.slot.timeout()).await;
-            if let LockState::Held(holder) = state
-                && holder.token() != token.as_str()
-                && !self.call.waiters.is_waiting(name, holder.token())
-            {
+            let has_rival = match &state {
+                LockState::Held(holder) => {
+                    holder.token() != token.as_str()
+                        && !self.call.waiters.is_waiting(name, holder.token())
+                }
+                // While a node is down, one stale lease is enough to block the slot.
+                LockState::Contended => std::mem::replace(&mut was_contended, true),
+                _ => false,
+            };
+            if has_rival {
                 return;
             }
         }
@@ -189,3 +202,6 @@ const FEW_SLOTS: u32 = 4;
 
 /// The shortest limit, in round trips, with which a caller waits for a reservation.
 const MIN_STEPS: u32 = 8;
+
+/// The longest wait for a reservation, in round trips.
+const MAX_STEPS: u32 = 64;
