@@ -97,7 +97,8 @@ impl Cron {
             return false;
         }
 
-        let day = contains(self.days, date.day());
+        let is_last_day = date.day() == date.days_in_month();
+        let day = contains(self.days, date.day()) || (is_last_day && contains(self.days, LAST_DAY));
         let weekday = contains(self.weekdays, date.weekday().to_sunday_zero_offset());
         if self.needs_both_days {
             day && weekday
@@ -137,6 +138,9 @@ impl Cron {
         in_minute().or_else(in_hour).or_else(in_day)
     }
 }
+
+/// The bit for `L` among the days of the month, which start at 1.
+const LAST_DAY: i8 = 0;
 
 /// The 29th of February falls on the same weekday again after 40 years at most.
 pub(super) const LONGEST_GAP_DAYS: i64 = 41 * 366;
@@ -231,6 +235,10 @@ impl Field {
     }
 
     fn parse_range(&self, text: &str) -> Result<u64, String> {
+        if self.name == DAY.name && text.eq_ignore_ascii_case("L") {
+            return Ok(1 << LAST_DAY);
+        }
+
         let (range, step) = text
             .split_once('/')
             .map_or((text, None), |(range, step)| (range, Some(step)));
