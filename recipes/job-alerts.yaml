@@ -13,7 +13,8 @@ groups:
         annotations:
           summary: "{{ $labels.name }} has been due for over an hour, and has not succeeded"
 
-      # For Rust jobs that use at_most_once(). The other replicas count a failed run as done, so the first rule misses it.
+      # Reports a failed run of a Rust job at once. With at_most_once(), the first rule misses that run if a replica
+      # cannot read the job's outcomes, or has an older version of redsync.
       - alert: RedsyncJobFailed
         expr: sum by (prefix, name) (increase(redsync_job_runs_total{outcome="failed"}[15m])) > 0
         annotations:

@@ -174,6 +174,39 @@ fn a_check_fails_for_trouble_for_a_vanished_job_and_without_nodes() {
 }
 
 #[test]
+fn a_name_with_the_characters_of_a_pattern_finds_its_job_and_the_matches() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    for name in [r"App\Jobs\Mail", "send[eu]"] {
+        once(&machine, "", name, "true");
+        assert_eq!(check(&machine, name), Some(0), "{name}");
+    }
+
+    once(&machine, "", "sende", "false");
+    assert_eq!(check(&machine, "send[eu]"), Some(1));
+}
+
+#[test]
+fn a_job_whose_key_holds_other_data_hides_no_other_job() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    for name in ["bill", "dump"] {
+        once(&machine, "", name, "true");
+    }
+    server.command(&["LPUSH", "bill", "other"]);
+
+    for words in ["jobs", "jobs --check bill dump", "jobs --prometheus"] {
+        let outcome = machine.redsync(words.split(' '));
+
+        assert!(
+            outcome.stdout.contains("dump") && outcome.stderr.contains("bill"),
+            "{outcome}"
+        );
+        assert!(outcome.code > Some(1), "{outcome}");
+    }
+}
+
+#[test]
 fn a_running_job_shows_how_long_it_has_run() {
     let machine = Machine::new();
     let script = "echo > began; exec sleep 60";

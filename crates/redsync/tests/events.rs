@@ -1236,6 +1236,24 @@ fn a_loop_whose_calls_fail_does_not_report_its_job_as_healthy() {
 }
 
 #[test]
+fn a_note_that_the_user_may_not_read_is_no_error_of_the_node() {
+    let server = RedisServer::start();
+    let rule = "ACL SETUSER app on >secret +@all &* ~dump ~dump:done:* ~{dump}:* ~{dump:done:*";
+    server.command(&rule.split(' ').collect::<Vec<_>>());
+
+    let metrics = metrics_of(|| async {
+        let client = over([format!("redis://app:secret@{}", server.address())]);
+        let error = client.job("dump").await.unwrap_err();
+        assert_eq!(error.remedy(), Some(Remedy::Access));
+    });
+
+    let mut errors = metrics
+        .iter()
+        .filter(|(name, _)| name.starts_with("redsync_node_errors_total"));
+    assert!(errors.all(|(_, count)| *count == 0.0), "{metrics:?}");
+}
+
+#[test]
 fn a_note_that_the_user_may_not_write_is_no_error_of_the_node() {
     let metrics = metrics_of(|| async {
         tokio::time::pause();

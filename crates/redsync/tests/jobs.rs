@@ -214,6 +214,103 @@ async fn an_outcome_that_arrives_after_the_release_is_no_crash() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_crash_keeps_its_time_and_holder_during_the_next_attempt() {
+    for options in [|job: Once| job, Once::at_most_once] {
+        let site = Site::new();
+        drop(options(site.hourly()).owner("web-1").begin().await.unwrap());
+        site.at(1.0).await;
+
+        let _turn = options(site.hourly()).begin().await.unwrap();
+
+        let crash = site.job().await.last_failure.unwrap();
+        assert_eq!(
+            (crash.outcome, hour_of(crash.scheduled)),
+            (JobOutcome::Crashed, 0)
+        );
+        assert_eq!(
+            (crash.holder.owner(), crash.holder.since()),
+            (Some("web-1"), Some(START * 1_000))
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_outcome_replaces_the_crash_that_the_next_attempt_stored() {
+    for failure in [None, Some(JobOutcome::Failed)] {
+        let site = Site::new();
+        let job = site.hourly().at_most_once();
+        let log = job.begin().await.unwrap().unwrap().take_log().unwrap();
+        site.at(1.0).await;
+        let next = job.begin().await.unwrap().unwrap();
+
+        match failure {
+            Some(_) => log.failed(None, "late").await,
+            None => log.succeeded().await,
+        }
+        next.finish().await.unwrap();
+
+        assert_eq!(
+            site.job().await.last_failure.map(|last| last.outcome),
+            failure
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_that_a_success_record_covers_is_not_stored_as_a_crash() {
+    let site = Site::new();
+    succeeds(&site.hourly()).await;
+    site.at(1.0).await;
+    site.remove(&NOTES[1..]).await;
+
+    let _turn = site.hourly().begin().await.unwrap();
+
+    assert!(site.job().await.last_failure.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_monitor_whose_clock_is_behind_sees_a_failure() {
+    let site = Site::new();
+    succeeds(&site.hourly()).await;
+    site.at(1.0).await;
+    fails(&site.hourly()).await;
+    let monitor = site.calendar.ahead_by(-1_800_000).client(&site.nodes);
+
+    let job = monitor.job("job").await.unwrap().unwrap();
+
+    assert_eq!(job.state(GRACE), JobState::Failed);
+}
+
+#[test]
+fn l_is_the_last_day_of_the_month() {
+    for (days, expected) in [
+        ("L *", ["2027-01-31", "2027-02-28"]),
+        ("l feb", ["2027-02-28", "2028-02-29"]),
+        ("15,L apr", ["2027-04-15", "2027-04-30"]),
+    ] {
+        let schedule = format!("TZ=UTC 0 0 {days} *");
+        let times = redsync::inspect::next_times(&schedule, Duration::from_secs(START), 2).unwrap();
+
+        assert_eq!([0, 1].map(|index| &times[index].1[4..14]), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_just_after_a_shutdown_ends_the_loop_without_an_error() {
+    let site = Site::new();
+    let job = site.monitor.once_at("job", "TZ=UTC @daily");
+    let stop = async {
+        site.at(0.5).await;
+        site.monitor.shutdown().await;
+        sleep(Duration::from_millis(100)).await;
+    };
+
+    job.repeat(stop, |_| ready(Ok::<(), &str>(())))
+        .await
+        .unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn of_two_attempts_for_one_time_the_later_decides_whatever_their_clocks_say() {
     for options in [|job: Once| job, Once::at_most_once] {
         let site = Site::new();

@@ -27,6 +27,7 @@ mod guards;
 mod histories;
 mod hold_at_least;
 mod inspection;
+mod job_histories;
 mod jobs;
 mod late_messages;
 mod leases;

@@ -242,7 +242,8 @@ pub(crate) struct OnceArgs {
     ///
     /// CRON has five fields as in a crontab, or six with the seconds first. To set the time zone,
     /// write it first, as in 'TZ=Europe/Berlin 30 2 * * *'. Otherwise redsync uses the TZ variable,
-    /// or the system's time zone. Either --schedule or --every is required.
+    /// or the system's time zone. Either --schedule or --every is required. L as the day of month
+    /// means its last day.
     #[arg(long, value_name = "CRON")]
     pub(crate) schedule: Option<String>,
     /// Run once per period, instead of on a schedule
@@ -486,7 +487,7 @@ pub(crate) struct JobsArgs {
     /// List only the jobs that match [default: all]
     ///
     /// Patterns work as in `redsync ls`. A plain name does not require a scan of the keys, so it
-    /// also works behind a proxy.
+    /// also works behind a proxy. A pattern also finds the job with exactly that name.
     #[arg(value_name = "PATTERN")]
     pub(crate) patterns: Vec<String>,
     /// Exit with 1 if a job is failed, overdue or missing

@@ -22,10 +22,16 @@ pub(crate) async fn jobs(
         return forget(client, name, report).await;
     }
 
-    let (mut found, unmatched) = find(client, &args.patterns).await?;
+    let Matches {
+        mut found,
+        unmatched,
+        mut unreadable,
+    } = find(client, &args.patterns).await?;
     found.sort_by_key(|job| jobs::urgency(job.state(args.grace)));
 
-    if args.prometheus {
+    if found.is_empty() && !unreadable.is_empty() {
+        // An empty list would claim that there are no jobs.
+    } else if args.prometheus {
         print(&jobs::to_prometheus(&found, &client.prefix))?;
     } else if report.json || !found.is_empty() {
         let to_json = || {
@@ -52,6 +58,13 @@ pub(crate) async fn jobs(
         }
     }
 
+    if let Some(last) = unreadable.pop() {
+        for error in unreadable {
+            report.failure(&error.into());
+        }
+        return Err(last.into());
+    }
+
     // A job that has vanished is trouble too: the nodes may have lost their data.
     let is_healthy = |job: &Job| matches!(job.state(args.grace), JobState::Ok | JobState::Running);
     let are_all_healthy = unmatched.is_empty() && found.iter().all(is_healthy);
@@ -62,8 +75,16 @@ pub(crate) async fn jobs(
     })
 }
 
-/// Returns the jobs that match any of `patterns`, sorted by name, and the patterns that match none.
-async fn find(client: &Client, patterns: &[String]) -> Result<(Vec<Job>, Vec<String>), Error> {
+struct Matches {
+    /// The jobs that match any pattern, sorted by name.
+    found: Vec<Job>,
+    /// The patterns that match no job.
+    unmatched: Vec<String>,
+    /// An error for each job whose keys hold other data.
+    unreadable: Vec<Error>,
+}
+
+async fn find(client: &Client, patterns: &[String]) -> Result<Matches, Error> {
     let everything = [EVERYTHING.to_owned()];
     let patterns = if patterns.is_empty() {
         &everything
@@ -73,14 +94,24 @@ async fn find(client: &Client, patterns: &[String]) -> Result<(Vec<Job>, Vec<Str
 
     let mut found = BTreeMap::new();
     let mut unmatched = Vec::new();
+    let mut unreadable = Vec::new();
     for pattern in patterns {
-        let jobs = client.redsync.jobs(&Search::matching(pattern)?).await?;
+        let jobs = client.redsync.each_job(&Search::matching(pattern)?).await?;
         if jobs.is_empty() {
             unmatched.push(pattern.clone());
         }
-        found.extend(jobs.into_iter().map(|job| (job.name.clone(), job)));
+        for job in jobs {
+            match job {
+                Ok(job) => _ = found.insert(job.name.clone(), job),
+                Err(error) => unreadable.push(error),
+            }
+        }
     }
-    Ok((found.into_values().collect(), unmatched))
+    Ok(Matches {
+        found: found.into_values().collect(),
+        unmatched,
+        unreadable,
+    })
 }
 
 async fn forget(client: &Client, name: &str, report: &Report) -> Result<Exit, Failure> {

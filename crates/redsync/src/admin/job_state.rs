@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::node::Holder;
-use crate::primitives::once::notes::{Note, attempt_id};
+use crate::primitives::once::notes::{CRASH_REASON, Note, attempt_id};
 use crate::protocol::{LockName, ScheduledTime};
 
 /// What the nodes know about a job with a schedule: the result of
@@ -105,7 +105,7 @@ pub enum JobOutcome {
 }
 
 /// Everything that the nodes store about one job.
-pub(super) struct JobNotes {
+pub(crate) struct JobNotes {
     pub(super) name: LockName,
     /// The wall clock when they were read.
     pub(super) now: Duration,
@@ -113,6 +113,8 @@ pub(super) struct JobNotes {
     pub(super) holder: Option<Holder>,
     /// The later of the two run records.
     pub(super) record: Option<Note>,
+    /// True if both run records exist, so the last run was not the first.
+    pub(super) has_earlier_record: bool,
     pub(super) planned: Option<Note>,
     pub(super) started: Option<Note>,
     pub(super) succeeded: Option<Note>,
@@ -121,10 +123,10 @@ pub(super) struct JobNotes {
 
 impl JobNotes {
     /// Returns the job, or `None` if it is unknown or was taken off the list.
-    pub(super) fn to_job(&self) -> Option<Job> {
+    pub(crate) fn to_job(&self) -> Option<Job> {
         let plan = self.current_plan()?;
         let success = self.last_success();
-        let failure = self.crashed_start().or(self.failed.as_ref());
+        let failure = self.crashed_start().or_else(|| self.noted_failure());
         let open_failure = failure.filter(|failure| !self.has_succeeded_after(failure));
 
         let mut with_schedule = [&self.planned, &self.started].into_iter().flatten();
@@ -145,8 +147,11 @@ impl JobNotes {
             late_by: self.late_by(plan.scheduled),
         };
 
-        if let Some(start) = self.crashed_start() {
-            let reason = Some("it ended without an outcome".to_owned());
+        if let Some(start) = self
+            .crashed_start()
+            .or(failure.filter(|note| note.is_crash()))
+        {
+            let reason = Some(CRASH_REASON.to_owned());
             job.last_failure = Some(JobAttempt {
                 reason,
                 ..attempt(start, JobOutcome::Crashed)
@@ -173,13 +178,38 @@ impl JobNotes {
     }
 
     /// Returns the start note of an attempt that has left no outcome and no longer holds the lock.
-    pub(super) fn crashed_start(&self) -> Option<&Note> {
+    pub(crate) fn crashed_start(&self) -> Option<&Note> {
         let running = self
             .holder
             .as_ref()
             .map(|holder| attempt_id(holder.token()));
         self.unfinished_start()
             .filter(|start| start.attempt() != running)
+    }
+
+    /// As [`crashed_start`](Self::crashed_start), for a reader that took the lock to run `time`.
+    pub(crate) fn crash_before(&mut self, time: ScheduledTime) -> Option<&Note> {
+        // An earlier attempt has lost the lock, even if some node still has its lease.
+        if self.started.as_ref()?.scheduled.time <= time.time {
+            self.holder = None;
+        }
+        self.crashed_start()
+    }
+
+    /// Returns true if the job is failed because of a crash, which a late outcome would disprove.
+    pub(super) fn lacks_outcome(&self) -> bool {
+        let is_open_crash = |note: &Note| note.is_crash() && !self.has_succeeded_after(note);
+        self.crashed_start().is_some() || self.noted_failure().is_some_and(is_open_crash)
+    }
+
+    /// Returns the failure note, unless it reports the crash of an attempt that has succeeded.
+    fn noted_failure(&self) -> Option<&Note> {
+        let failed = self.failed.as_ref()?;
+        let has_succeeded = self
+            .succeeded
+            .as_ref()
+            .is_some_and(|success| is_same_attempt(success, failed));
+        (!failed.is_crash() || !has_succeeded).then_some(failed)
     }
 
     /// Returns the time and the words for a `Planned` note that takes the job off the list until it
@@ -340,9 +370,15 @@ impl JobNotes {
             return plan.scheduled.until;
         };
 
-        match success {
-            Some(success) if success.schedule == start.scheduled.schedule => {
-                success.until.min(start.scheduled.time)
+        // A first run may come after planned times that were missed. A tombstone has no text.
+        let first_plan = self
+            .planned
+            .as_ref()
+            .filter(|note| !self.has_earlier_record && note.text().is_some());
+
+        match success.or(first_plan.map(|note| note.scheduled)) {
+            Some(before) if before.schedule == start.scheduled.schedule => {
+                before.until.min(start.scheduled.time)
             }
             _ => start.scheduled.time,
         }

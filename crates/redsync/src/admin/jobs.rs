@@ -2,14 +2,16 @@
 //! its four notes. [`job_state`](super::job_state) derives the job's state from them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::admin::inspect::LockState;
 use crate::admin::job_state::{Job, JobNotes, is_in_future};
 use crate::admin::list::Listing;
-use crate::error::{Error, Operation};
-use crate::node::{Holder, Search};
-use crate::primitives::once::notes::{Note, NoteKind, NoteWriter};
+use crate::engine::Engine;
+use crate::error::{Error, NodeError, Operation};
+use crate::node::{Look, Search};
+use crate::primitives::once::notes::{Note, NoteKind, NoteWriter, is_job_note};
 use crate::protocol::{InvalidOption, LockName, ScheduledTime};
 use crate::redsync::Redsync;
 use crate::sync::join_all;
@@ -48,15 +50,14 @@ impl Redsync {
     ///
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn job(&self, name: impl AsRef<str>) -> Result<Option<Job>, Error> {
-        let name = LockName::new(name)?;
-        self.engine.defaults.check_name(&name)?;
-        Ok(self.read_jobs(&[name]).await?.pop())
+        self.read_named_job(name.as_ref()).await?.pop().transpose()
     }
 
     /// Returns the [jobs](Self::job) whose names match `search`, sorted by name.
     ///
     /// A pattern with wildcards scans the nodes' keys, as [`list`](Self::list) does. A plain name
-    /// does not, so it also works behind a proxy.
+    /// does not, so it also works behind a proxy. A job whose name is the pattern's own text, such
+    /// as `send[eu]`, matches too. If the nodes refuse the scan, that job is the only result.
     ///
     /// # Errors
     ///
@@ -67,9 +68,16 @@ impl Redsync {
     ///
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn jobs(&self, search: &Search) -> Result<Vec<Job>, Error> {
+        self.each_job(search).await?.into_iter().collect()
+    }
+
+    /// As [`jobs`](Self::jobs), with a separate error for each job whose keys hold other data. The
+    /// `redsync` command uses this.
+    #[doc(hidden)]
+    pub async fn each_job(&self, search: &Search) -> Result<Vec<Result<Job, Error>>, Error> {
         let pattern = search.pattern.as_str();
         if !pattern.contains(['*', '?', '[', '\\']) {
-            return Ok(Vec::from_iter(self.job(pattern).await?));
+            return self.read_named_job(pattern).await;
         }
 
         // The pattern's literal prefix narrows the scan.
@@ -82,6 +90,14 @@ impl Redsync {
             .await?;
 
         if listing.failures.len() > self.engine.quorum.tolerated() {
+            // A proxy cannot scan, but the pattern may be a job's name.
+            let is_refusal = |error: &NodeError| matches!(error, NodeError::Failed { .. });
+            if listing.failures.iter().any(is_refusal)
+                && let Ok(Some(job)) = self.job(pattern).await
+            {
+                return Ok(vec![Ok(job)]);
+            }
+
             return Err(self
                 .engine
                 .no_quorum(None, Operation::Inspect, listing.failures));
@@ -98,7 +114,9 @@ impl Redsync {
             .locks
             .iter()
             .filter_map(|lock| NoteKind::job_of(&lock.name));
-        let names: BTreeSet<&str> = names.filter(|name| search.pattern.matches(name)).collect();
+        let names: BTreeSet<&str> = names
+            .filter(|name| *name == pattern || search.pattern.matches(name))
+            .collect();
         let names: Vec<LockName> = names
             .into_iter()
             .filter_map(|name| LockName::new(name).ok())
@@ -120,7 +138,7 @@ impl Redsync {
         let name = LockName::new(name)?;
         self.engine.defaults.check_name(&name)?;
 
-        let notes = self.read_notes(&name).await?;
+        let notes = JobNotes::read(&self.engine, &name, Self::QUERY_TIMEOUT).await?;
         let Some((time, words)) = notes.to_job().and(notes.tombstone()) else {
             return Ok(false);
         };
@@ -132,24 +150,32 @@ impl Redsync {
 }
 
 impl Redsync {
-    async fn read_jobs(&self, names: &[LockName]) -> Result<Vec<Job>, Error> {
+    async fn read_named_job(&self, name: &str) -> Result<Vec<Result<Job, Error>>, Error> {
+        let name = LockName::new(name)?;
+        self.engine.defaults.check_name(&name)?;
+        self.read_jobs(&[name]).await
+    }
+
+    async fn read_jobs(&self, names: &[LockName]) -> Result<Vec<Result<Job, Error>>, Error> {
         let mut all = self.read_notes_in_batches(names).await?;
 
         // An outcome is written concurrently with the lock's release, so a missing one may be on
         // its way.
         let mut suspects: Vec<_> = all
             .iter_mut()
-            .filter(|notes| notes.crashed_start().is_some())
+            .flatten()
+            .filter(|notes| notes.lacks_outcome())
             .collect();
         if !suspects.is_empty() {
             let clock = &self.engine.clock;
             clock.sleep_until(clock.now() + OUTCOME_DELAY).await;
 
             let names: Vec<LockName> = suspects.iter().map(|notes| notes.name.clone()).collect();
-            for (first, mut second) in suspects
+            for (first, second) in suspects
                 .iter_mut()
                 .zip(self.read_notes_in_batches(&names).await?)
             {
+                let mut second = second?;
                 if second.crashed_start().is_some() {
                     // A frequent job may be at the end of yet another attempt. Only the first one
                     // has had time to leave its outcome.
@@ -159,115 +185,152 @@ impl Redsync {
             }
         }
 
-        Ok(all.iter().filter_map(JobNotes::to_job).collect())
+        let jobs = all
+            .into_iter()
+            .map(|notes| notes.map(|notes| notes.to_job()));
+        Ok(jobs.filter_map(Result::transpose).collect())
     }
 
-    async fn read_notes_in_batches(&self, names: &[LockName]) -> Result<Vec<JobNotes>, Error> {
+    async fn read_notes_in_batches(
+        &self,
+        names: &[LockName],
+    ) -> Result<Vec<Result<JobNotes, Error>>, Error> {
         let mut all = Vec::with_capacity(names.len());
         for batch in names.chunks(BATCH_SIZE) {
-            for notes in join_all(batch.iter().map(|name| self.read_notes(name))).await {
-                all.push(notes?);
+            for notes in join_all(
+                batch
+                    .iter()
+                    .map(|name| JobNotes::read(&self.engine, name, Self::QUERY_TIMEOUT)),
+            )
+            .await
+            {
+                match notes {
+                    Err(error) if !is_about_other_data(&error) => return Err(error),
+                    notes => all.push(notes),
+                }
             }
         }
         Ok(all)
     }
+}
 
-    async fn read_notes(&self, job: &LockName) -> Result<JobNotes, Error> {
-        self.engine.begin_call()?;
-        let now = Duration::from_micros(self.engine.clock.wall_micros());
+/// Returns true if a key holds another type of data, which affects no other job.
+fn is_about_other_data(error: &Error) -> bool {
+    let is_wrong_type = |error: &NodeError| match error {
+        NodeError::Failed { source, .. } => source.code() == Some("WRONGTYPE"),
+        _ => false,
+    };
+    matches!(error, Error::NoQuorum { nodes, .. } if nodes.iter().any(is_wrong_type))
+}
+
+impl JobNotes {
+    /// Reads all keys of `job` in one round trip.
+    pub(crate) async fn read(
+        engine: &Arc<Engine>,
+        job: &LockName,
+        timeout: Duration,
+    ) -> Result<Self, Error> {
+        engine.begin_call()?;
+        let now = Duration::from_micros(engine.clock.wall_micros());
 
         let record = async |index: usize| {
             let name = ScheduledTime::names(job).map(|names| names[index].clone());
-            self.read_note(job, name).await
+            let snapshots = read_key(engine, job, name, timeout).await?;
+            Ok::<_, Error>(latest_note(snapshots, |_| true))
         };
 
         // Notes for future times would hide all later ones. A record for such a time counts,
         // because it keeps the job from running.
         let note = async |kind: NoteKind| {
-            let note = self.read_note(job, kind.name(job)).await?;
-            Ok(note.filter(|note| !is_in_future(note, now)))
+            let snapshots = read_key(engine, job, kind.name(job), timeout).await?;
+
+            // This machine's clock may be the wrong one.
+            let clocks = snapshots.iter().filter_map(|snapshot| snapshot.micros);
+            let now = clocks.map(Duration::from_micros).fold(now, Duration::max);
+            Ok::<_, Error>(latest_note(snapshots, |note| !is_in_future(note, now)))
         };
 
-        let (holders, first_record, second_record, planned, started, succeeded, failed) = tokio::try_join!(
-            self.read_holders(job, job),
+        // An error must not drop the other requests, which would count as unanswered.
+        let (lock, first_record, second_record, planned, started, succeeded, failed) = tokio::join!(
+            read_key(engine, job, Ok(job.clone()), timeout),
             record(0),
             record(1),
             note(NoteKind::Planned),
             note(NoteKind::Started),
             note(NoteKind::Succeeded),
             note(NoteKind::Failed),
-        )?;
+        );
 
+        let holders: Vec<_> = lock?.into_iter().map(|snapshot| snapshot.holder).collect();
         let answers: Vec<_> = holders.iter().map(Option::as_ref).collect();
-        let holder = match LockState::from_answers(self.engine.quorum, &answers) {
+        let holder = match LockState::from_answers(engine.quorum, &answers) {
             LockState::Held(holder) => Some(holder),
             LockState::Free => None,
             // A node that has the lease may be down or slow.
             LockState::Contended | LockState::Unknown => holders.into_iter().flatten().next(),
         };
 
-        let record = first_record
-            .into_iter()
-            .chain(second_record)
-            .max_by_key(|record| record.scheduled.time);
-
-        Ok(JobNotes {
+        let records = [first_record?, second_record?];
+        Ok(Self {
             name: job.clone(),
             now,
             holder,
-            record,
-            planned,
-            started,
-            succeeded,
-            failed,
+            has_earlier_record: records.iter().all(Option::is_some),
+            record: records
+                .into_iter()
+                .flatten()
+                .max_by_key(|record| record.scheduled.time),
+            planned: planned?,
+            started: started?,
+            succeeded: succeeded?,
+            failed: failed?,
         })
     }
+}
 
-    /// Returns the latest note of this name on a majority of the nodes.
-    async fn read_note(
-        &self,
-        job: &LockName,
-        name: Result<LockName, InvalidOption>,
-    ) -> Result<Option<Note>, Error> {
-        // A job whose name leaves no room for a note has none.
-        let Some(name) = name
-            .ok()
-            .filter(|name| self.engine.defaults.check_name(name).is_ok())
-        else {
-            return Ok(None);
-        };
+/// Returns the latest of the nodes' notes that `counts`. An attempt's own outcome beats its crash.
+fn latest_note(snapshots: Vec<Look>, counts: impl Fn(&Note) -> bool) -> Option<Note> {
+    snapshots
+        .into_iter()
+        .filter_map(|snapshot| Note::parse(snapshot.holder?))
+        .filter(counts)
+        .max_by_key(|note| (note.scheduled.time, note.holder.since(), !note.is_crash()))
+}
 
-        let holders = self.read_holders(job, &name).await?;
-        let notes = holders.into_iter().flatten().filter_map(Note::parse);
-        Ok(notes.max_by_key(|note| (note.scheduled.time, note.holder.since())))
+/// Returns what the first majority of nodes to reply stores under `name`. A slow minority delays
+/// nothing.
+async fn read_key(
+    engine: &Arc<Engine>,
+    job: &LockName,
+    name: Result<LockName, InvalidOption>,
+    timeout: Duration,
+) -> Result<Vec<Look>, Error> {
+    // A job whose name leaves no room for a note has none.
+    let Some(name) = name
+        .ok()
+        .filter(|name| engine.defaults.check_name(name).is_ok())
+    else {
+        return Ok(Vec::new());
+    };
+    engine.connect(Some(&name)).await;
+
+    let mut replies = engine.inspect(&name, engine.all_nodes(), timeout);
+    if is_job_note(&name) {
+        replies = replies.may_be_denied();
     }
 
-    /// Returns what the first majority of nodes to reply stores under `name`. A slow minority
-    /// delays nothing.
-    async fn read_holders(
-        &self,
-        job: &LockName,
-        name: &LockName,
-    ) -> Result<Vec<Option<Holder>>, Error> {
-        let engine = &self.engine;
-        engine.connect(Some(name)).await;
-
-        let mut replies = engine.inspect(name, engine.all_nodes(), Self::QUERY_TIMEOUT);
-        let mut holders = Vec::new();
-        let mut errors = Vec::new();
-        while holders.len() < engine.quorum.majority() {
-            match replies.next().await {
-                Some((_, Ok(snapshot))) => holders.push(snapshot.holder),
-                Some((_, Err(error))) => errors.push(error),
-                None => {
-                    return Err(engine.no_quorum(Some(job.clone()), Operation::Inspect, errors));
-                }
-            }
+    let mut snapshots = Vec::new();
+    let mut errors = Vec::new();
+    while snapshots.len() < engine.quorum.majority() {
+        match replies.next().await {
+            Some((_, Ok(snapshot))) => snapshots.push(snapshot),
+            Some((_, Err(error))) => errors.push(error),
+            None => return Err(engine.no_quorum(Some(job.clone()), Operation::Inspect, errors)),
         }
-
-        engine.finish_in_background(false, replies.finish());
-        Ok(holders)
     }
+
+    engine.finish_in_background(false, replies.finish());
+    Ok(snapshots)
 }
 
 /// How many jobs are read concurrently. With more, their requests would queue up and time out.

@@ -14,7 +14,7 @@ use crate::clock::Sleep;
 use crate::engine::Engine;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
-use crate::node::{Answer, Look, Node, NodeFault, Uptime};
+use crate::node::{Answer, Look, Node, NodeFault, Remedy, Uptime};
 use crate::protocol::{Instant, LockName, Quorum, Tally, Verdict};
 
 /// The result of one node.
@@ -44,6 +44,7 @@ impl Engine {
             started,
             timeout,
             timer: None,
+            may_be_denied: false,
         }
     }
 
@@ -86,6 +87,7 @@ pub(crate) struct Answers<T> {
     started: Instant,
     timeout: Duration,
     timer: Option<Sleep>,
+    may_be_denied: bool,
 }
 
 enum Request<T> {
@@ -94,6 +96,13 @@ enum Request<T> {
 }
 
 impl<T> Answers<T> {
+    /// Marks a request for which users need no permission. The metrics then do not count a denial
+    /// as a node error.
+    pub(crate) const fn may_be_denied(mut self) -> Self {
+        self.may_be_denied = true;
+        self
+    }
+
     /// Returns the next reply with the index of its node. At the deadline, returns a
     /// [`Timeout`](NodeError::Timeout) for each remaining node. Returns `None` after the last node.
     ///
@@ -142,6 +151,7 @@ impl<T> Answers<T> {
             kind,
             started,
             timeout,
+            may_be_denied,
             ..
         } = self;
         let record = |index: usize, reply: NodeResult<T>| {
@@ -149,7 +159,10 @@ impl<T> Answers<T> {
             if reply.is_ok() {
                 engine.latencies[index].record_reply(took);
             }
-            events::answered(&*engine.nodes[index], *kind, took, reply.as_ref().err());
+            let counts =
+                |error: &&NodeError| !*may_be_denied || error.remedy() != Some(Remedy::Access);
+            let error = reply.as_ref().err().filter(counts);
+            events::answered(&*engine.nodes[index], *kind, took, error);
             Request::Returned(reply)
         };
 

@@ -581,15 +581,17 @@ impl Once {
             // The record comes next, and alone it would look like a success. A slow note must leave
             // most of the lock's validity to the record and the work.
             let clock = &*records.engine.clock;
+            let deadline = clock.now() + guard.remaining() / 8;
+            timeout_at(clock, Some(deadline), log.keep_crash()).await;
             let deadline = clock.now() + guard.remaining() / 4;
             timeout_at(clock, Some(deadline), log.started(&self.schedule_text)).await;
         } else {
             let log = log.clone();
             let schedule = Arc::clone(&self.schedule_text);
-            records
-                .engine
-                .tasks
-                .run(async move { log.started(&schedule).await });
+            records.engine.tasks.run(async move {
+                log.keep_crash().await;
+                log.started(&schedule).await;
+            });
         }
 
         Some(log)

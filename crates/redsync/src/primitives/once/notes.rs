@@ -10,10 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::run_records::{RunRecords, or_name_fault};
+use crate::admin::job_state::JobNotes;
 use crate::engine::Engine;
-use crate::error::{Error, NodeError};
+use crate::engine::broadcast::NodeResult;
+use crate::error::Error;
 use crate::events::RequestKind;
-use crate::node::{Acquired, Claim, Holder, Node, NodeFault, Remedy, Succession, drawn_token};
+use crate::node::{Acquired, Claim, Holder, Node, NodeFault, Succession, drawn_token};
 use crate::protocol::{
     Expiry, Instant, InvalidOption, LockName, OwnerLabel, Payload, ScheduledTime, Token,
 };
@@ -40,6 +42,47 @@ impl AttemptLog {
         }
     }
 
+    /// Stores the previous start as the job's failure, if it has no outcome. Otherwise this
+    /// attempt's start would hide that crash.
+    pub(super) async fn keep_crash(&self) {
+        let NoteWriter {
+            engine,
+            job,
+            time,
+            request_timeout,
+            ..
+        } = &self.writer;
+        let Ok(mut notes) = Box::pin(JobNotes::read(engine, job, *request_timeout)).await else {
+            return;
+        };
+        let Some(start) = notes.crash_before(*time) else {
+            return;
+        };
+
+        let owner = start
+            .holder
+            .owner()
+            .and_then(|owner| OwnerLabel::new(owner).ok());
+        let writer = NoteWriter {
+            time: start.scheduled,
+            owner: owner.unwrap_or_else(|| self.writer.owner.clone()),
+            since_millis: start.holder.since().unwrap_or(self.writer.since_millis),
+            ..self.writer.clone()
+        };
+        let crashed = start.attempt().unwrap_or_default();
+        let words = format!(
+            "attempt={crashed} at_most_once={} crashed=true | {CRASH_REASON}",
+            start.value("at_most_once").unwrap_or(false)
+        );
+
+        // Either attempt may have reported a failure since the notes were read.
+        let attempts = [Some(crashed), Some(self.id)];
+        let is_newer = move |note: &Note| attempts.contains(&note.attempt());
+        let _ = writer
+            .write_unless(NoteKind::Failed, &words, is_newer)
+            .await;
+    }
+
     pub(super) async fn started(&self, schedule: &str) {
         self.write(NoteKind::Started, &format!("| {schedule}"))
             .await;
@@ -48,7 +91,10 @@ impl AttemptLog {
     /// Notes that the attempt has succeeded.
     pub async fn succeeded(&self) {
         let words = format!("took={}", self.took().as_millis());
-        self.write(NoteKind::Succeeded, &words).await;
+        if self.write(NoteKind::Succeeded, &words).await {
+            // The next attempt may already have taken this one for a crash.
+            let _ = self.writer.withdraw_crash(self.id).await;
+        }
     }
 
     /// Notes that the attempt has failed. All clients can read `reason`, so it must not quote the
@@ -72,14 +118,15 @@ impl AttemptLog {
         self.writer.engine.clock.now().saturating_since(self.began)
     }
 
-    async fn write(&self, kind: NoteKind, words: &str) {
+    /// Returns true if the note was stored.
+    async fn write(&self, kind: NoteKind, words: &str) -> bool {
         let words = format!(
             "attempt={} at_most_once={} {words}",
             self.id, self.at_most_once
         );
 
         // A missing note must not change anything for the job.
-        let _ = self.writer.write(kind, &words).await;
+        self.writer.write(kind, &words).await.is_ok()
     }
 }
 
@@ -128,38 +175,58 @@ impl NoteWriter {
         writer
     }
 
-    /// Replaces the note of this `kind`, and waits for a majority of the nodes. Never retries.
+    /// Replaces the note of this `kind`, and waits for a majority of the nodes.
     pub(crate) async fn write(&self, kind: NoteKind, words: &str) -> Result<(), Error> {
+        self.write_unless(kind, words, |_| false).await
+    }
+
+    /// As [`write`](Self::write), but a node keeps a note that `is_newer`.
+    async fn write_unless(
+        &self,
+        kind: NoteKind,
+        words: &str,
+        is_newer: impl Fn(&Note) -> bool + Copy + Send + Sync + 'static,
+    ) -> Result<(), Error> {
         let claim = self.claim(kind, words)?;
+        self.send(&claim.name, |node| {
+            replace_note(node, claim.clone(), is_newer)
+        })
+        .await
+    }
 
-        // Each node gets three requests in a row.
-        let timeout = self.request_timeout * 3;
-        let answers = self.engine.broadcast(
-            RequestKind::Acquire,
-            self.engine.all_nodes(),
-            timeout,
-            |node| {
-                let claim = claim.clone();
-                async move {
-                    match replace_note(&*node, &claim).await {
-                        // Users are not required to have permission to write notes, so the metrics
-                        // must not count this as a node error.
-                        Err(fault) if fault.remedy() == Some(Remedy::Access) => Ok(Err(fault)),
-                        written => written.map(Ok),
+    /// Removes the note which says that `attempt` has crashed, if there is one.
+    async fn withdraw_crash(&self, attempt: u32) -> Result<(), Error> {
+        let name = NoteKind::Failed.name(&self.job)?;
+        self.send(&name, |node| {
+            let name = name.clone();
+            async move {
+                match node.inspect(&name).await?.holder.and_then(Note::parse) {
+                    Some(note) if note.is_crash() && note.attempt() == Some(attempt) => {
+                        note.remove(&*node, &name).await
                     }
+                    _ => Ok(()),
                 }
-            },
-        );
+            }
+        })
+        .await
+    }
 
-        let engine = Arc::clone(&self.engine);
-        let on_reply = move |index: usize, result: Result<Result<(), NodeFault>, NodeError>| {
-            result?.map_err(|source| NodeError::Failed {
-                node: engine.nodes[index].to_string(),
-                source,
-            })
-        };
-        self.engine
-            .await_majority(&claim.name, answers, on_reply)
+    /// Applies `change` to all nodes, and waits for a majority.
+    async fn send<F: Future<Output = Result<(), NodeFault>> + Send + 'static>(
+        &self,
+        name: &LockName,
+        change: impl Fn(Arc<dyn Node>) -> F,
+    ) -> Result<(), Error> {
+        // Each node gets about three requests in a row.
+        let timeout = self.request_timeout * 3;
+        let engine = &self.engine;
+        let answers = engine.broadcast(RequestKind::Acquire, engine.all_nodes(), timeout, change);
+        engine
+            .await_majority(
+                name,
+                answers.may_be_denied(),
+                |_, result: NodeResult<()>| result,
+            )
             .await
     }
 
@@ -183,22 +250,43 @@ impl NoteWriter {
     }
 }
 
-async fn replace_note(node: &dyn Node, claim: &Claim) -> Result<(), NodeFault> {
+async fn replace_note(
+    node: Arc<dyn Node>,
+    claim: Claim,
+    is_newer: impl Fn(&Note) -> bool,
+) -> Result<(), NodeFault> {
     // A key that is not a note belongs to someone else, so leave it alone.
-    let holder = node.inspect(&claim.name).await?.holder;
-    if let Some(older) = holder.and_then(Note::parse) {
-        let token = or_name_fault(Token::from_text(older.holder.token()))?;
-        node.release(&claim.name, &token, Succession::HandOver)
-            .await?;
+    let mut stored = node
+        .inspect(&claim.name)
+        .await?
+        .holder
+        .and_then(Note::parse);
+
+    // The second round is for a late outcome, whose key a crash note has taken in the meantime.
+    for _ in 0..2 {
+        match &stored {
+            Some(note) if is_newer(note) => return Ok(()),
+            Some(note) => note.remove(&*node, &claim.name).await?,
+            None => {}
+        }
+        if let Acquired::Granted(_) = node.acquire(&claim).await? {
+            return Ok(());
+        }
+
+        stored = node
+            .inspect(&claim.name)
+            .await?
+            .holder
+            .and_then(Note::parse);
+        if !stored.as_ref().is_some_and(Note::is_crash) {
+            break;
+        }
     }
 
-    match node.acquire(claim).await? {
-        Acquired::Granted(_) => Ok(()),
-        Acquired::Taken(_) => Err(NodeFault::refused(
-            "NAME",
-            "the key for the job's status is already used for other data",
-        )),
-    }
+    Err(NodeFault::refused(
+        "NAME",
+        "the key for the job's status is already used for other data",
+    ))
 }
 
 /// A note or a run record. Its payload is `TIME UNTIL HASH KEY=VALUE... | TEXT`, and a run record
@@ -234,6 +322,17 @@ impl Note {
     /// Returns the [id](attempt_id) of the attempt that wrote this.
     pub(crate) fn attempt(&self) -> Option<u32> {
         self.value("attempt")
+    }
+
+    /// Returns true for a failure that the next attempt has stored, because it found no outcome.
+    pub(crate) fn is_crash(&self) -> bool {
+        self.value("crashed") == Some(true)
+    }
+
+    async fn remove(&self, node: &dyn Node, name: &LockName) -> Result<(), NodeFault> {
+        let token = or_name_fault(Token::from_text(self.holder.token()))?;
+        node.release(name, &token, Succession::HandOver).await?;
+        Ok(())
     }
 }
 
@@ -290,3 +389,5 @@ pub(super) fn fnv_1a(bytes: impl Iterator<Item = u8>) -> u32 {
         (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
     })
 }
+
+pub(crate) const CRASH_REASON: &str = "it ended without an outcome";

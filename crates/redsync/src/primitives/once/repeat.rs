@@ -3,11 +3,13 @@
 //! The loop sleeps until the next time, and then calls the job as any other caller would. It logs
 //! failures and goes on. Only the stop signal, a shutdown or an invalid option ends it.
 
+use std::convert::Infallible;
 use std::fmt::Display;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::thread;
 use std::time::Duration;
@@ -16,6 +18,8 @@ use super::notes::{NoteKind, NoteWriter};
 use super::run_records::{Due, JobStatus};
 use super::schedule::Schedule;
 use super::{Cadence, Once, Turn};
+use crate::admin::job_state::{Job, JobNotes};
+use crate::clock::{Clock, SystemClock, timeout_at};
 use crate::error::{Error, ErrorKind, Lost};
 use crate::events::{self, JobLabels};
 use crate::primitives::stop::Stop;
@@ -30,7 +34,7 @@ impl Redsync {
     ///
     /// The schedule uses crontab syntax: `30 2 * * *` or `@daily`, optionally with seconds in
     /// front. Its time zone comes from a prefix such as `TZ=Europe/Berlin `, or else from the
-    /// variable `TZ`, or else from the system.
+    /// variable `TZ`, or else from the system. `L` is the last day of the month. Sunday is 0 or 7.
     ///
     /// A call normally counts for the most recent scheduled time. If it comes just before the next
     /// scheduled time, it counts for that one instead. The margin is 30 s or a tenth of the gap
@@ -117,7 +121,7 @@ impl Once {
     /// # Errors
     ///
     /// [`Error::InvalidOption`] at once, also for a job without a schedule, and
-    /// [`Error::ShutDown`].
+    /// [`Error::ShutDown`] after a shutdown, unless `stop` completes within half a second.
     ///
     /// # Cancel safety
     ///
@@ -187,6 +191,8 @@ pub(crate) struct RepeatLoop {
     labels: JobLabels,
     /// The time that the loop has last called the job for.
     last: Option<ScheduledTime>,
+    /// True if the gauge depends on the outcome of another machine's run.
+    awaits_outcome: AtomicBool,
 }
 
 impl RepeatLoop {
@@ -212,21 +218,39 @@ impl RepeatLoop {
             stop,
             labels,
             last: None,
+            awaits_outcome: AtomicBool::new(false),
         })
     }
 
     /// Waits for this machine's next turn. Returns `None` after the stop.
     pub(crate) async fn next_turn(&mut self) -> Result<Option<Turn>, Error> {
+        match self.wait_for_turn().await {
+            Err(Error::ShutDown) => {
+                // The system clock also ends the wait, because a test's clock may stand still.
+                let clock = &*self.job.mutex.redsync.engine.clock;
+                let stop = timeout_at(clock, Some(clock.now() + STOP_GRACE), self.stop.requested());
+                match timeout_at(&SystemClock, Some(SystemClock.now() + STOP_GRACE), stop).await {
+                    Some(Some(())) => Ok(None),
+                    _ => Err(Error::ShutDown),
+                }
+            }
+            turn => turn,
+        }
+    }
+
+    async fn wait_for_turn(&mut self) -> Result<Option<Turn>, Error> {
         loop {
-            let Some((time, is_first)) = self.unless_stopped(self.next_time()).await? else {
+            let next_time = async {
+                tokio::select! {
+                    biased;
+                    next = self.next_time() => next,
+                    never = self.follow_outcome() => match never {},
+                }
+            };
+            let Some((time, is_first)) = self.unless_stopped(next_time).await? else {
                 return Ok(None);
             };
             self.last = Some(time);
-
-            if is_first {
-                // Until the nodes have answered, the latest time may be one that was missed.
-                events::job_due(&self.labels, time.time);
-            }
 
             if let Some(turn) = self.call_with_retries(time, is_first).await? {
                 events::job_started(&self.labels, time.time);
@@ -359,7 +383,7 @@ impl RepeatLoop {
         time: ScheduledTime,
         is_first: bool,
     ) -> Result<Option<Turn>, Error> {
-        if is_first && self.unless_stopped(self.was_missed(job, time)).await? != Some(true) {
+        if is_first && self.unless_stopped(self.start(job, time)).await? != Some(true) {
             return Ok(None);
         }
         let Some(locked) = self.unless_stopped(job.call_and_lock()).await? else {
@@ -372,9 +396,30 @@ impl RepeatLoop {
             None => None,
         };
         if turn.is_none() {
-            events::job_due(&self.labels, time.until);
+            self.unless_stopped(self.report_skip(time)).await?;
         }
         Ok(turn)
+    }
+
+    /// As [`was_missed`](Self::was_missed). If the nodes fail or hang, reports `time` as due,
+    /// because it may have been missed. Doing so at once would clear an alert at each restart.
+    async fn start(&self, job: &Once, time: ScheduledTime) -> Result<bool, Error> {
+        let clock = &*job.mutex.redsync.engine.clock;
+        let mut asking = Box::pin(self.was_missed(job, time));
+
+        let answer = timeout_at(
+            clock,
+            Some(clock.now() + Redsync::QUERY_TIMEOUT),
+            &mut asking,
+        )
+        .await;
+        if !matches!(answer, Some(Ok(_))) {
+            events::job_due(&self.labels, time.time);
+        }
+        match answer {
+            Some(answer) => answer,
+            None => asking.await,
+        }
     }
 
     /// Returns true if the job missed a run, so the loop must catch up by running it for `time`,
@@ -387,29 +432,96 @@ impl RepeatLoop {
             ..
         }) = records.query(None).await?
         {
-            events::job_due(&self.labels, missed_since);
+            // The record of a job that runs at most once does not prove a success.
+            let known = if job.at_most_once {
+                self.read_job().await
+            } else {
+                None
+            };
+            let due = known.map_or(missed_since, |known| known.due.as_secs());
+            events::job_due(&self.labels, due.min(missed_since));
             return Ok(true);
         }
 
-        let known = job.mutex.redsync.job(&records.job).await.ok().flatten();
-        match known {
-            // The nodes already have this schedule. Writing another `Planned` note would hide any
-            // run that has been missed since the previous note.
-            Some(known) if known.schedule.as_deref() == Some(&*job.schedule_text) => {
-                events::job_due(&self.labels, known.due.as_secs());
-            }
-            _ => {
-                // This lets operators see the schedule before its first run. It may fail, like any
-                // note.
-                let writer = NoteWriter::for_job(&records, time);
-                let _ = writer
-                    .write(NoteKind::Planned, &format!("| {}", job.schedule_text))
-                    .await;
-                events::job_due(&self.labels, time.until);
-            }
+        // If the nodes already have this schedule, another `Planned` note would hide any run that
+        // has been missed since the previous note.
+        let has_schedule = |known: &Job| known.schedule.as_deref() == Some(&*job.schedule_text);
+        let mut known = self.read_job().await;
+        if !known.as_ref().is_some_and(has_schedule) {
+            // This lets operators see the schedule before its first run. It may fail, like any
+            // note.
+            let writer = NoteWriter::for_job(&records, time);
+            let _ = writer
+                .write(NoteKind::Planned, &format!("| {}", job.schedule_text))
+                .await;
+
+            // A new schedule does not make up for a run without a success.
+            known = known.filter(|known| known.due < known.next);
         }
 
+        self.report_due(known, time);
         Ok(false)
+    }
+
+    /// Sets the gauge after the loop has skipped `time`, because it is on record.
+    async fn report_skip(&self, time: ScheduledTime) -> Result<(), Error> {
+        // Any other job records only its successes.
+        let notes = if self.job.at_most_once {
+            self.read_notes().await
+        } else {
+            None
+        };
+
+        if notes.as_ref().and_then(JobNotes::crashed_start).is_some() {
+            // The outcome may be on its way.
+            self.awaits_outcome.store(true, Ordering::Relaxed);
+        } else {
+            self.report_due(notes.and_then(|notes| notes.to_job()), time);
+        }
+        Ok(())
+    }
+
+    /// Sets the gauge as `redsync jobs` does. If the job is not `known`, counts `time` as done.
+    fn report_due(&self, known: Option<Job>, time: ScheduledTime) {
+        let due = known.map_or(time.until, |known| known.due.as_secs());
+        events::job_due(&self.labels, due);
+        self.awaits_outcome
+            .store(due < time.until, Ordering::Relaxed);
+    }
+
+    /// Polls with backoff until another machine's run has ended, and updates the gauge. The caller
+    /// drops this at the next scheduled time.
+    async fn follow_outcome(&self) -> Infallible {
+        let mutex = &self.job.mutex;
+        let clock = &mutex.redsync.engine.clock;
+
+        let mut is_open = self.awaits_outcome.swap(false, Ordering::Relaxed);
+        let mut backoff = MIN_BACKOFF;
+        while is_open {
+            clock.sleep_until(clock.now() + backoff).await;
+            backoff = (backoff * 2).min(MAX_SLEEP);
+
+            match Box::pin(mutex.redsync.job(mutex.name())).await {
+                Ok(Some(known)) => {
+                    events::job_due(&self.labels, known.due.as_secs());
+                    is_open = known.running.is_some();
+                }
+                Ok(None) => break,
+                Err(_) => {}
+            }
+        }
+        pending().await
+    }
+
+    /// As [`Redsync::job`], without the wait for a late outcome.
+    async fn read_job(&self) -> Option<Job> {
+        self.read_notes().await?.to_job()
+    }
+
+    async fn read_notes(&self) -> Option<JobNotes> {
+        let records = self.job.records().ok()?;
+        let reading = JobNotes::read(&records.engine, &records.job, Redsync::QUERY_TIMEOUT);
+        Box::pin(reading).await.ok()
     }
 
     /// Runs `step`. Returns `None` if the stop comes first, and fails if a shutdown does.
@@ -425,6 +537,9 @@ impl RepeatLoop {
         }
     }
 }
+
+/// How long after a shutdown a stop still ends the loop without an error.
+const STOP_GRACE: Duration = Duration::from_millis(500);
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 
