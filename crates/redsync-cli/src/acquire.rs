@@ -441,7 +441,7 @@ impl<'a> Waiting<'a> {
             match &mut outcome {
                 Ok(_) => self.forget_foreign_keys(report),
                 Err(error) => {
-                    self.look_up_time_left(error).await;
+                    self.look_up_time_left(error, report).await;
                     self.warn_if_refused_by_foreign_key(error, report);
                 }
             }
@@ -499,7 +499,7 @@ impl<'a> Waiting<'a> {
 
     /// Adds the time left to the foreign holders in `error`. An attempt without a fence does not
     /// learn it, but it may be the only sign that a key is not a lock.
-    async fn look_up_time_left(&self, error: &mut Error) {
+    async fn look_up_time_left(&self, error: &mut Error, report: &Report) {
         let Error::Taken { name, nodes, .. } = error else {
             return;
         };
@@ -507,7 +507,7 @@ impl<'a> Waiting<'a> {
         let is_unclear = |holder: &Holder| {
             holder.time_left() == TimeLeft::Unknown
                 && !holder.has_redsync_token()
-                && !holder.seems_no_lock()
+                && (report.quiet || !holder.seems_no_lock())
         };
         let has_unclear_holder = nodes
             .iter()
@@ -543,8 +543,13 @@ impl<'a> Waiting<'a> {
             return;
         }
 
+        // With `--quiet`, an expiring key counts as another program's lock, so cron sends no mail.
+        let deserves_warning = |holder: &Holder| match holder.time_left() {
+            TimeLeft::For(_) if report.quiet => false,
+            _ => holder.seems_no_lock(),
+        };
         let value = nodes.iter().find_map(|node| match node {
-            NodeError::Taken { holder, .. } if holder.seems_no_lock() => Some(holder.token()),
+            NodeError::Taken { holder, .. } if deserves_warning(holder) => Some(holder.token()),
             _ => None,
         });
         let Some(value) = value else { return };

@@ -109,3 +109,16 @@ fn a_try_without_a_fence_notices_a_key_that_never_expires() {
     );
     assert!(!outcome.stderr.contains("secret"), "{outcome}");
 }
+
+#[test]
+fn a_quiet_try_is_silent_behind_a_simple_lock_that_expires() {
+    let server = RedisServer::start();
+    for value in ["4711", "pid 4711 on web-7"] {
+        server.command(&["SET", "job", value, "EX", "3600"]);
+        for options in ["-q --try job", "-q --no-fence --try job"] {
+            let outcome = Machine::with_nodes([&server]).run_sh(options, "true");
+
+            assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(75), ""));
+        }
+    }
+}
