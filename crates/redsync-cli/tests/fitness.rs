@@ -352,3 +352,15 @@ fn the_command_locks_on_the_primary_that_sentinels_name() {
         "{outcome}"
     );
 }
+
+#[test]
+fn doctor_notes_that_a_durable_server_can_fail_over_without_the_restart_guard() {
+    let server = RedisServer::start();
+    server.command(&["CONFIG", "SET", "appendonly", "yes"]);
+    server.command(&["CONFIG", "SET", "appendfsync", "always"]);
+    let machine = Machine::with_urls(&format!("{}?failover=on", server.url()));
+
+    let outcome = machine.redsync(["doctor", "--restart-guard", "off"]);
+
+    assert!(outcome.stdout.contains("it can fail over"), "{outcome}");
+}

@@ -148,6 +148,11 @@ impl RedisNode {
                     );
                 }
                 findings.push(risk);
+            } else if self.may_fail_over() {
+                let message = "it can fail over, and with the restart guard off, redsync does not \
+                               wait for the locks that a failover loses";
+                let note = Finding::new(Severity::Note, "forgets_locks", message);
+                findings.push(note.with_fix("turn the restart guard on"));
             }
         }
         findings.sort_by_key(|finding| Reverse(finding.severity));
