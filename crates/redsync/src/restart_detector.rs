@@ -6,7 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use crate::node::{Holder, Node, Uptime};
-use crate::protocol::{Token, Witness};
+use crate::protocol::{ServerRun, Token, Witness};
 use crate::sync::Mutex;
 
 /// The restart detector of one call. All the call's tokens share it, and so do its clones, such as
@@ -17,18 +17,46 @@ use crate::sync::Mutex;
 pub(crate) struct RestartDetector(OnceLock<Arc<Mutex<Witness>>>);
 
 impl RestartDetector {
-    /// Records that `node` has just reported `holder`.
-    pub(crate) fn saw(&self, holder: &Holder, node: &dyn Node) {
+    /// Returns the number of the server's run that gets the next request to `node`. Call it right
+    /// before sending. The number means nothing unless `is_needed`.
+    ///
+    /// SAFETY RULE (protocol §10): a reply belongs to the run from before its request. By the time
+    /// the caller reads it, another call may have connected to a later run.
+    pub(crate) async fn run_before_request(node: &dyn Node, is_needed: bool) -> u64 {
+        if !is_needed {
+            return 0;
+        }
+
+        // Without a connection, the known run may have ended long ago.
+        if let Some(connecting) = node
+            .connecting(None)
+            .filter(|_| node.server_run().is_some())
+        {
+            // The request itself reports a failure.
+            let _ = connecting.await;
+        }
+        // The first connection finds run 0.
+        node.server_run().map_or(0, |run| run.number)
+    }
+
+    /// Records that `node` has reported `holder`, to a request that was sent in run `number`.
+    pub(crate) fn saw(&self, holder: &Holder, number: u64, node: &dyn Node) {
         if let Some(run) = node.server_run() {
-            self.shared().lock().saw(holder.token(), run);
+            // If either run may have answered, the holder's name proves nothing.
+            let name = if run.number == number {
+                holder.token()
+            } else {
+                Token::READERS
+            };
+            self.shared().lock().saw(name, ServerRun { number, ..run });
         }
     }
 
-    /// Records that `node` has some holder, unless the call has seen one already.
-    pub(crate) fn saw_anybody(&self, node: &dyn Node) {
+    /// Records that `node` had some holder in run `number`, unless the call has seen one already.
+    pub(crate) fn saw_anybody(&self, number: u64, node: &dyn Node) {
         let mut witness = self.shared().lock();
         if let Some(run) = node.server_run().filter(|_| *witness == Witness::default()) {
-            witness.saw(Token::READERS, run);
+            witness.saw(Token::READERS, ServerRun { number, ..run });
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::support::{DEADLINE, DEFAULT_FACTOR, connect, over};
-use redsync::clock::{Clock, SystemClock};
+use redsync::clock::{Clock, DrivenClock, SystemClock};
 use redsync::node::MemoryNode;
 use redsync::{ErrorKind, Guard, Redsync};
 use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
@@ -379,4 +379,41 @@ async fn an_extension_that_one_node_has_applied_is_not_repeated() {
     guard.extend().await.unwrap_err();
 
     assert_eq!(began.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn extensions_share_one_wait_in_each_outage() {
+    let node = MemoryNode::new();
+    let redsync = Redsync::builder().nodes([node.clone()]).build().unwrap();
+    let guard = redsync.mutex("name").renew(false).lock().await.unwrap();
+
+    for _ in 0..2 {
+        let before = guard.remaining();
+        node.set_down(true);
+        for _ in 0..3 {
+            guard.extend().await.unwrap_err();
+        }
+
+        assert!((before / 2..before * 3 / 4).contains(&guard.remaining()));
+        node.set_down(false);
+        guard.extend().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn an_extension_stops_waiting_on_a_clock_that_stands_still() {
+    let clock = DrivenClock::new();
+    let node = MemoryNode::with_clock(clock.clone());
+    let redsync = Redsync::builder()
+        .nodes([node.clone()])
+        .clock(clock)
+        .build()
+        .unwrap();
+    let mutex = redsync.mutex("name").expiry(Duration::from_secs(1));
+    let guard = mutex.renew(false).lock().await.unwrap();
+    node.set_down(true);
+
+    let extended = timeout(DEADLINE, guard.extend()).await.unwrap();
+
+    assert_eq!(extended.unwrap_err().kind(), ErrorKind::NoQuorum);
 }

@@ -1,6 +1,7 @@
 //! A single server that restarts, without the restart guard. A caller that has seen a holder does
 //! not trust it for one expiry.
 
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use redsync::{Error, Guard, Mutex, Redsync, Wait};
@@ -251,4 +252,34 @@ async fn a_caller_that_has_seen_only_the_door_of_a_semaphore_does_not_start_besi
     });
 
     assert_waits(&last).await;
+}
+
+#[tokio::test]
+async fn a_refusal_that_is_read_after_the_restart_counts_for_the_run_before() {
+    let server = RedisServer::start();
+    let redsync = Redsync::connect(server.url()).await.unwrap();
+    let mutex = redsync.mutex("name").expiry(LONG).timeout_factor(0.4);
+    let _holder = mutex.lock().await.unwrap();
+    let mut call = Box::pin(async move { mutex.lock().await });
+    let mut context = Context::from_waker(Waker::noop());
+    assert!(call.as_mut().poll(&mut context).is_pending());
+    // Replies arrive in order, so the refusal is there after this one.
+    redsync.inspect("name").await.unwrap();
+
+    server.restart();
+    let reconnecting = async {
+        while redsync.mutex("other").try_lock().await.is_err() {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(DEADLINE, reconnecting).await.unwrap();
+    let waiter = tokio::spawn(call);
+    let granted = async {
+        while server.get("name").is_none() {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(DEADLINE, granted).await.unwrap();
+
+    assert_waits(&waiter).await;
 }

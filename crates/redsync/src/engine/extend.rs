@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::timeout_at;
+use crate::clock::{Clock, SystemClock, timeout_at};
 use crate::engine::broadcast::{Answers, NodeResult, OnReply, QuorumCall, uptime_if};
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
@@ -21,12 +21,18 @@ use crate::settings::AttemptConfig;
 impl TokenState {
     /// Extends the leases for a caller, and waits for servers that are restarting. The wait takes
     /// at most half of the remaining validity, so that the caller still has time to stop its work.
+    /// All calls since the last successful extension share that wait.
     pub(crate) async fn reconnect_and_extend(
         self: &Arc<Self>,
         expiry: Expiry,
     ) -> Result<(), Error> {
         let clock = &*self.engine.clock;
-        let deadline = self.engine.begin_call()? + MAX_RESTART_WAIT.min(self.remaining() / 2);
+        let wait = MAX_RESTART_WAIT.min(self.remaining() / 2);
+        // The system clock also ends the wait, because a test's clock may stand still.
+        let ends = (self.engine.begin_call()? + wait, SystemClock.now() + wait);
+        let (deadline, system_deadline) = *self.lock().restart_wait.get_or_insert(ends);
+        // A failed extension may have shortened the validity.
+        let deadline = deadline.min(ends.0);
         self.reconnect().await;
 
         loop {
@@ -34,7 +40,8 @@ impl TokenState {
             // and then it could not be repeated.
             if !self.engine.is_connected(Some(&self.config.claim.name)) {
                 // Boxed, to keep the future small.
-                Box::pin(timeout_at(clock, Some(deadline), self.wait_for_restart())).await;
+                let waiting = Box::pin(timeout_at(clock, Some(deadline), self.wait_for_restart()));
+                timeout_at(&SystemClock, Some(system_deadline), waiting).await;
             }
 
             let extended = self.extend(expiry).await;
@@ -43,7 +50,13 @@ impl TokenState {
             if retry_at > deadline || !extended.as_ref().is_err_and(may_retry) {
                 return extended;
             }
-            clock.sleep_until(retry_at).await;
+            let pause = clock.sleep_until(retry_at);
+            if timeout_at(&SystemClock, Some(system_deadline), pause)
+                .await
+                .is_none()
+            {
+                return extended;
+            }
         }
     }
 
@@ -220,6 +233,7 @@ impl TokenState {
 
             let extended = match result {
                 Ok(()) if self.is_valid() => {
+                    self.lock().restart_wait = None;
                     if self.needs_repair() {
                         if fail_fast {
                             self.engine.tasks.run(Arc::clone(self).repair(config));

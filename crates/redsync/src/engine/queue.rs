@@ -454,12 +454,12 @@ impl Queue {
         }
 
         match reply {
-            Ok((entered, uptime)) => {
+            Ok((entered, uptime, run)) => {
                 engine
                     .node_clocks
                     .record_reply(index, sent, now, entered.micros);
                 engine.latencies[index].record_reply(now.saturating_since(sent));
-                self.handle_entered(engine, request, entered, uptime, now);
+                self.handle_entered(engine, request, entered, uptime, run, now);
             }
             Err(error) => self.handle_failure(request, error, sent, now),
         }
@@ -481,6 +481,7 @@ impl Queue {
         request: &Request,
         entered: Entered,
         uptime: Uptime,
+        run: u64,
         now: Instant,
     ) {
         let index = request.index;
@@ -490,8 +491,12 @@ impl Queue {
         for ((entry, number), placed) in answers.clone() {
             let state = &entry.waiter.state;
             match *placed {
-                Placed::Queued(_) => state.queued(index, *number, &entered.holder, now),
+                Placed::Queued(_) => {
+                    state.observe(index, run, Some(&entered.holder));
+                    state.lock().leases.queued(index, *number, now);
+                }
                 Placed::Granted(fence) => {
+                    state.observe(index, run, None);
                     if let Err(withheld) = state.granted(index, *number, fence, uptime, now) {
                         withheld_votes.push((entry, withheld));
                     }
@@ -724,14 +729,12 @@ impl TokenState {
         inner.proposed_fence = inner.proposed_fence.max(later);
     }
 
-    /// Records that node `index` queued the token behind `holder`, in reply to request `number`.
-    fn queued(&self, index: usize, number: RequestNumber, holder: &Holder, now: Instant) {
-        self.observe_holder(index, holder);
-        self.lock().leases.queued(index, number, now);
-    }
-
     /// Records that node `index`, which has been up for `uptime`, pushed a grant.
     pub(crate) fn pushed(&self, index: usize, grant: &Grant, uptime: Uptime) -> Push {
+        if let Some(run) = self.engine.nodes[index].server_run() {
+            self.observe(index, run.number, None);
+        }
+
         let now = self.engine.clock.now();
         let uptime = (!self.needs_confirmation(index, grant, now))
             .then(|| self.effective_uptime(index, uptime));

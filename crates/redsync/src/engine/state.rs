@@ -61,6 +61,11 @@ pub(super) struct Inner {
     /// Set once the token has left a queue. Boxed, because most tokens never enter one.
     pub(super) queue_visit: Option<Box<QueueVisit>>,
     has_met_reservation: bool,
+    /// The server's run in which the token got its last reply or push.
+    answered_in: u64,
+    /// When extensions stop waiting for a restart, by the client's clock and by the system clock.
+    /// A successful extension clears it.
+    pub(super) restart_wait: Option<(Instant, Instant)>,
 }
 
 impl TokenState {
@@ -78,6 +83,8 @@ impl TokenState {
             waiters: None,
             queue_visit: None,
             has_met_reservation: false,
+            answered_in: 0,
+            restart_wait: None,
         });
 
         Arc::new(Self {
@@ -246,7 +253,6 @@ impl TokenState {
         holder: &Holder,
         now: Instant,
     ) {
-        self.observe_holder(index, holder);
         let is_reservation = self.config.settings.offers.is_some()
             && Token::from_text(holder.token()).is_ok_and(|token| token.recipient().is_some());
 
@@ -260,18 +266,23 @@ impl TokenState {
         self.lock().has_met_reservation
     }
 
-    /// Tells the call's restart detector, if there is one, that node `index` reported `holder`.
-    pub(super) fn observe_holder(&self, index: usize, holder: &Holder) {
+    /// Tells the call's restart detector, if there is one, that node `index` answered in the
+    /// server's `run`, and which `holder` was in the way.
+    pub(crate) fn observe(&self, index: usize, run: u64, holder: Option<&Holder>) {
         if let Some(witness) = &self.config.settings.witness {
-            witness.saw(holder, &*self.engine.nodes[index]);
+            self.lock().answered_in = run;
+            if let Some(holder) = holder {
+                witness.saw(holder, run, &*self.engine.nodes[index]);
+            }
         }
     }
 
-    /// Makes the call's restart detector distrust any later run of the server, as if the call had
-    /// seen a holder whose name proves nothing.
+    /// Makes the call's restart detector distrust any run after the one that granted this token, as
+    /// if the call had seen a holder whose name proves nothing.
     pub(crate) fn distrust_restarts(&self) {
         if let Some(witness) = &self.config.settings.witness {
-            witness.saw_anybody(&*self.engine.nodes[0]);
+            let run = self.lock().answered_in;
+            witness.saw_anybody(run, &*self.engine.nodes[0]);
         }
     }
 

@@ -25,6 +25,7 @@ use crate::protocol::overload::Departure;
 use crate::protocol::{
     Instant, LockName, Outlook, Race, RequestTimeout, RetryDelay, Ticket, Verdict,
 };
+use crate::restart_detector::RestartDetector;
 use crate::settings::{AttemptConfig, Settings};
 use crate::wait::{TryLimit, WaitLimit, WaitMode};
 
@@ -241,11 +242,13 @@ async fn request_leases(state: &Arc<TokenState>, at_most: Duration) -> Result<()
     let answers = engine.broadcast(RequestKind::Acquire, engine.all_nodes(), timeout, |node| {
         let state = Arc::clone(state);
         async move {
+            let has_detector = state.config.settings.witness.is_some();
+            let run = RestartDetector::run_before_request(&*node, has_detector).await;
             let acquired = node.acquire(&state.config.claim).await?;
             let needs_uptime =
                 matches!(acquired, Acquired::Granted(_)) && state.config.settings.restart_guard;
             let uptime = uptime_if(needs_uptime, &*node, &state.config.claim.name).await?;
-            Ok((acquired, uptime))
+            Ok((acquired, uptime, run))
         }
     });
 
@@ -267,12 +270,16 @@ fn record_reply(
     number: RequestNumber,
     result: NodeResult<Vote>,
 ) -> Result<(), NodeError> {
-    let (acquired, uptime) = result.inspect_err(|error| state.failed(index, number, error))?;
+    let (acquired, uptime, run) = result.inspect_err(|error| state.failed(index, number, error))?;
 
     let now = state.engine.clock.now();
     match acquired {
-        Acquired::Granted(fence) => state.granted(index, number, fence, uptime, now),
+        Acquired::Granted(fence) => {
+            state.observe(index, run, None);
+            state.granted(index, number, fence, uptime, now)
+        }
         Acquired::Taken(holder) => {
+            state.observe(index, run, Some(&holder));
             state.refused(index, number, &holder, now);
             Err(NodeError::Taken {
                 node: state.engine.nodes[index].to_string(),
@@ -282,9 +289,9 @@ fn record_reply(
     }
 }
 
-/// A node's reply, with its uptime. The uptime is read only after a grant, and only with the
-/// restart guard.
-type Vote = (Acquired, Uptime);
+/// A node's reply, with its uptime and the server's run before the request. The uptime is read only
+/// after a grant, and only with the restart guard.
+type Vote = (Acquired, Uptime, u64);
 
 /// Hands the outstanding replies to a background task when it is dropped, so late grants are
 /// recorded even if the caller cancels.

@@ -16,6 +16,7 @@ use crate::node::{Entered, NodeFault, Place, Placed, Uptime};
 use crate::protocol::Instant;
 use crate::protocol::leases::RequestNumber;
 use crate::protocol::timetable::{Asked, LINGER};
+use crate::restart_detector::RestartDetector;
 use crate::runtime::scheduler::{Job, Scheduler};
 
 /// The task that renews the queue entries of one lock and sends its yields.
@@ -196,6 +197,9 @@ impl Request {
             .map(|config| config.timing.timeout)
             .max()
             .unwrap_or_default();
+        let has_detector = configs
+            .clone()
+            .any(|config| config.settings.witness.is_some());
         let has_restart_guard = configs.any(|config| config.settings.restart_guard);
 
         let node = Arc::clone(&engine.nodes[index]);
@@ -204,6 +208,7 @@ impl Request {
         let deadline = engine.clock.now() + timeout;
         let reply = async move {
             let answer = async {
+                let run = RestartDetector::run_before_request(&*node, has_detector).await;
                 let entered = match kind {
                     RequestKind::Yield => node.yield_lease(&client, &places[0]).await?,
                     _ => node.enter(&client, &places).await?,
@@ -220,7 +225,7 @@ impl Request {
                     .any(|placed| matches!(placed, Placed::Granted(_)));
                 let name = &places[0].claim.name;
                 let uptime = uptime_if(has_restart_guard && has_granted, &*node, name).await?;
-                Ok((entered, uptime))
+                Ok((entered, uptime, run))
             };
 
             timeout_at(&*clock, Some(deadline), answer)
@@ -275,5 +280,5 @@ impl Drop for Request {
 /// One waiter's entry in a request, and the number under which its token registered the request.
 type Part = (Asked<Arc<WaiterHandle>>, RequestNumber);
 
-/// A node's reply, with its uptime.
-pub(super) type Reply = Result<(Entered, Uptime), NodeError>;
+/// A node's reply, with its uptime and the server's run before the request.
+pub(super) type Reply = Result<(Entered, Uptime, u64), NodeError>;
