@@ -64,20 +64,21 @@ impl RedisNode {
         if let Some((_, live)) = self.plain_connection(Effect::Grants)
             && live.wire.is_busy()
         {
-            Self::prove_unsharded(&live, &keys::spread(name, KEYS));
+            Self::prove_unsharded(&live, name);
         }
         false
     }
 
     /// Starts the proof that the server stores all keys, unless it has been started before.
     ///
-    /// One script sets unused `keys` of many slots, and one `DEL` per key deletes them. Behind a sharding
+    /// One script sets keys in many slots, and one `DEL` per key deletes them. Behind a sharding
     /// proxy, some of these `DEL`s go to another shard and find nothing.
-    pub(crate) fn prove_unsharded(live: &Arc<Connection>, keys: &[String]) {
+    pub(crate) fn prove_unsharded(live: &Arc<Connection>, name: &LockName) {
         if !live.capabilities.unsharded.begin() {
             return;
         }
 
+        let keys = keys::spread(name, KEYS);
         let parts: Vec<_> = keys.iter().map(|key| [key.as_str(), "", ""]).collect();
         drop(live.wire.send(&scripts::SPREAD.by_source(&parts)));
         let deleted: Vec<_> = keys
@@ -99,4 +100,4 @@ impl RedisNode {
 }
 
 /// How many keys the proof uses. With two shards, the chance that all are on one is 2⁻³¹.
-pub(super) const KEYS: usize = 32;
+const KEYS: usize = 32;

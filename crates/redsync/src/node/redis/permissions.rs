@@ -9,7 +9,6 @@
 //! 3. If new names keep coming, the client learns which patterns of names the server permits. A name
 //!    that matches one needs no check, and takes the default user's fast paths.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use super::client::{Command, Reply};
@@ -19,7 +18,7 @@ use super::connect::connection::Connection;
 use super::faults::{is_denied, is_denied_command};
 use super::keys::Keys;
 use super::wire::Value;
-use super::{RedisNode, Server, acl, batch, scripts};
+use super::{RedisNode, Server, acl, keys, scripts};
 use crate::node::{Applied, NodeFault, Remedy};
 use crate::protocol::{LockName, Pattern};
 use crate::sync::join_all;
@@ -41,7 +40,7 @@ pub(crate) struct PermittedNames {
     /// How often the client has asked for a pattern.
     queries: u32,
     is_querying: bool,
-    proof_keys: BTreeSet<String>,
+    has_tried_proof: bool,
 }
 
 impl RedisNode {
@@ -119,15 +118,10 @@ impl RedisNode {
 
         // Behind a proxy, another shard may have other rules.
         if !capabilities.is_cluster && capabilities.unsharded.get() != Proof::Holds {
-            // The keys of the proof belong to checked names, so the user may write them. Names with
-            // a hash tag might all be on one shard.
-            if !name.as_str().contains('}') && names.proof_keys.len() < batch::KEYS {
-                names.proof_keys.insert(Keys::new(name).none().concat());
-                if names.proof_keys.len() == batch::KEYS {
-                    let own = rand::random::<u64>();
-                    let keys = names.proof_keys.iter().map(|key| format!("{key}:{own:x}"));
-                    Self::prove_unsharded(live, &keys.collect::<Vec<_>>());
-                }
+            // The keys of the proof resemble only a name without a tag.
+            if !is_tagged && !std::mem::replace(&mut names.has_tried_proof, true) {
+                drop(names);
+                Self::prove_unsharded_if_permitted(live, name);
             }
             return;
         }
@@ -159,6 +153,20 @@ impl RedisNode {
                 }
                 Ok(Value::Nil) => names.queries = MAX_QUERIES,
                 _ => {}
+            }
+        });
+    }
+
+    /// Tries one key of the proof first, because each denied key enters the ACL log. The keys of
+    /// checked names would prove nothing: they may have passed because they are on one shard.
+    fn prove_unsharded_if_permitted(live: &Arc<Connection>, name: &LockName) {
+        let key = keys::spread(name, 1).concat();
+        let reply = live.wire.send(&Command::new("DEL").arg(key));
+
+        let (connection, name) = (Arc::downgrade(live), name.clone());
+        live.runtime.spawn(async move {
+            if let (Ok(Value::Int(_)), Some(live)) = (reply.await, connection.upgrade()) {
+                Self::prove_unsharded(&live, &name);
             }
         });
     }
@@ -374,7 +382,7 @@ const MAX_PREFIXES: usize = 1_000;
 
 /// After how many checks a connection starts to learn patterns. That costs the server about as much as these
 /// checks did, and a short-lived process never gets there.
-const CHECKS: u64 = 68;
+const CHECKS: u64 = 100;
 
 /// The same in a cluster, where each check costs a round trip.
 const CHECKS_IN_CLUSTER: u64 = 2;
