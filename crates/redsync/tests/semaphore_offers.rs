@@ -261,7 +261,11 @@ async fn a_user_without_channels_neither_publishes_nor_subscribes_for_a_free_slo
     ann.drain(DEADLINE).await;
 
     assert_eq!(denials().matches("toplevel").count(), 1, "{}", denials());
-    assert!(!denials().contains("\"lua\""), "{}", denials());
+    assert!(
+        !denials().contains("grants:0000000000000000"),
+        "{}",
+        denials()
+    );
     assert_eq!(
         connect_to(&server)
             .await

@@ -208,6 +208,9 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// 2. It grants the slot to that token until the door's lease would end, and pushes this
     ///    [`Grant`], with round 0 and without a fence.
     /// 3. It [releases](Node::release) the door for that token, which hands it to the next waiter.
+    ///
+    /// Such a grant ignores the slot's own queue and counter. `None` may be temporary, as before the
+    /// node has connected. If the door's holder names no client, the node need not check the epoch.
     fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {
         let _ = (client, offer);
         None
