@@ -60,7 +60,7 @@ impl Lock for Clients {
             Resource::Mutex => run!(client.mutex(name), lock, unlock),
             Resource::Fenced => run!(client.mutex(name).fenced(), lock, unlock, fence),
             Resource::ReadWrite { .. } if call.permits == 1 => {
-                run!(client.rw_mutex(name).read(), lock, unlock)
+                run!(client.rw_mutex(name).read(), lock, unlock);
             }
             Resource::ReadWrite { .. } => run!(client.rw_mutex(name).write(), lock, unlock),
             Resource::Semaphore { slots } => run!(client.semaphore(name, slots), acquire, release),

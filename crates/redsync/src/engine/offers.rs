@@ -5,6 +5,7 @@
 //! lost its data. It only advises: a caller still acquires its
 //! [reserved](super::reservation) slot on a majority.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -28,6 +29,7 @@ pub(crate) struct Offers {
     candidates: watch::Sender<Vec<Option<Candidate>>>,
     /// Locked while all slots are on offer. In a rush, every caller would send such an offer.
     full_search: tokio::sync::Mutex<()>,
+    seems_full: AtomicBool,
 }
 
 /// A node's fitness as the dispatcher. The lowest is chosen.
@@ -52,6 +54,7 @@ impl Offers {
                 created: waiters.engine.clock.now(),
                 candidates: watch::Sender::new(vec![None; waiters.engine.nodes.len()]),
                 full_search: tokio::sync::Mutex::default(),
+                seems_full: AtomicBool::new(false),
             });
             *known = Arc::downgrade(&offers);
             offers
@@ -99,6 +102,11 @@ impl Offers {
         let (index, epoch) = self.dispatcher().unwrap_or((0, Fence::MAX));
         Offer::new(self.door.clone(), epoch, [])
             .is_ok_and(|offer| engine.nodes[index].offer(&engine.client, &offer).is_some())
+    }
+
+    /// Returns true if the last offer has left callers waiting. New ones then need not search.
+    pub(crate) fn seems_full(&self) -> bool {
+        self.seems_full.load(Ordering::Relaxed)
     }
 
     /// Offers `count` random slots for a waiter. Returns false if the dispatcher has not taken the
@@ -163,8 +171,11 @@ impl Offers {
         let answer = engine.nodes[index].offer(&engine.client, &offer)?;
         let offered = timeout_at(&*engine.clock, Some(sent + TIMEOUT), answer).await;
         let offered = offered.and_then(Result::ok);
-        if !matches!(offered, Some(Offered::Reserved { .. })) {
-            self.record_failure(index, sent);
+        match offered {
+            Some(Offered::Reserved { wants_more, .. }) => {
+                self.seems_full.store(wants_more, Ordering::Relaxed);
+            }
+            _ => self.record_failure(index, sent),
         }
         offered
     }

@@ -459,7 +459,7 @@ impl Queue {
                     .node_clocks
                     .record_reply(index, sent, now, entered.micros);
                 engine.latencies[index].record_reply(now.saturating_since(sent));
-                self.handle_entered(engine, request, entered, uptime, run, now);
+                self.handle_entered(engine, request, (entered, uptime, run), now);
             }
             Err(error) => self.handle_failure(request, error, sent, now),
         }
@@ -479,9 +479,7 @@ impl Queue {
         &self,
         engine: &Engine,
         request: &Request,
-        entered: Entered,
-        uptime: Uptime,
-        run: u64,
+        (entered, uptime, run): (Entered, Uptime, u64),
         now: Instant,
     ) {
         let index = request.index;

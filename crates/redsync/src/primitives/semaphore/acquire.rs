@@ -259,7 +259,7 @@ impl PermitAcquisition {
             match (door, failure) {
                 (Ok(_), _) if held.iter().len() == self.permits => return Ok(held),
                 (Err(error), _) | (_, Some(error)) if self.is_final(&error) => return Err(error),
-                (Ok(door), _) if self.time_for_offers(self.call.engine.clock.now()).is_none() => {
+                (Ok(door), _) if !self.is_worth_queueing_again() => {
                     let held = self.add_free_slots(held).await;
                     if let Some(held) = self.wait_for_slots(Some(door), held).await? {
                         return Ok(held);

@@ -89,7 +89,7 @@ impl CapacityLease {
         let on_reply = move |index: usize, returned: Result<Acquired, NodeError>| {
             match (&offers, &returned) {
                 (Some(offers), Ok(Acquired::Granted(Some(epoch)))) => {
-                    offers.record_epoch(index, *epoch)
+                    offers.record_epoch(index, *epoch);
                 }
                 (Some(offers), _) => offers.record_failure(index, sent),
                 (None, _) => {}

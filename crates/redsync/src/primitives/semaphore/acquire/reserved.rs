@@ -18,7 +18,6 @@ use crate::error::Error;
 use crate::lock::guard::Guard;
 use crate::node::{Grant, Succession};
 use crate::primitives::guards::Guards;
-use crate::protocol::Instant;
 use crate::settings::Settings;
 
 impl PermitAcquisition {
@@ -30,17 +29,17 @@ impl PermitAcquisition {
 
     /// Returns how long the door's holder waits for a reservation: about as many round trips as it
     /// takes requests to enter the queues of all slots. `None` if it enters them at once, because
-    /// they are few, or because too little of its limit is left at `from` for a detour.
-    pub(super) fn time_for_offers(&self, from: Instant) -> Option<Duration> {
+    /// they are few, or because no reservation can come.
+    fn time_for_offers(&self) -> Option<Duration> {
         let steps = self.slots.number().saturating_sub(FEW_SLOTS).min(MAX_STEPS);
+        if steps == 0 || !self.accepts_offers() {
+            return None;
+        }
         let step = self.offers.time_step();
         let limit = self
             .call
             .end
-            .map_or(Duration::MAX, |end| end.saturating_since(from));
-        if steps == 0 || limit < step * MIN_STEPS || !self.accepts_offers() {
-            return None;
-        }
+            .map_or(Duration::MAX, |end| end.saturating_since(self.call.began));
 
         // Only the queues miss no slot, so they get half of the limit. With a minimum hold, slots
         // expire, and nobody offers them.
@@ -51,6 +50,13 @@ impl PermitAcquisition {
         self.offers.are_taken().then_some(time)
     }
 
+    /// Returns true if a caller whose first attempt has got only the door should queue again, with
+    /// a token that accepts offers.
+    pub(super) fn is_worth_queueing_again(&self) -> bool {
+        self.time_for_offers().is_some()
+            && self.call.time_left() >= self.offers.time_step() * MIN_STEPS
+    }
+
     /// Queues at the door with a token that accepts offers.
     pub(super) async fn queue_for_offers(&self) -> Result<Guards, Error> {
         let (inbox, reserved) = Inbox::open(&self.offers);
@@ -59,7 +65,9 @@ impl PermitAcquisition {
 
         // Slots that are free already would not be offered by any release.
         let searching = async {
-            self.search(FIRST_SEARCH).await;
+            if !self.offers.seems_full() {
+                self.search(FIRST_SEARCH).await;
+            }
             pending().await
         };
 
@@ -74,11 +82,7 @@ impl PermitAcquisition {
     /// Lets the holder of `door` wait for a reservation. Meanwhile it searches for slots that
     /// nobody has offered, such as expired ones. Returns true if the last search found none.
     pub(super) async fn wait_for_offers(&self, door: &Guard) -> Result<bool, Error> {
-        let Some(time) = door
-            .token()
-            .recipient()
-            .and(self.time_for_offers(self.call.began))
-        else {
+        let Some(time) = door.token().recipient().and(self.time_for_offers()) else {
             return Ok(false);
         };
         let clock = &*self.call.engine.clock;
@@ -200,7 +204,7 @@ const FIRST_SEARCH: usize = 8;
 /// Entering so few queues is cheap, and a hand-over there takes one round trip instead of two.
 const FEW_SLOTS: u32 = 4;
 
-/// The shortest limit, in round trips, with which a caller waits for a reservation.
+/// How many round trips it may take to queue again and get a reservation, on a new connection.
 const MIN_STEPS: u32 = 8;
 
 /// The longest wait for a reservation, in round trips.
