@@ -526,6 +526,7 @@ impl Once {
             return Err(InvalidOption::new("guard", reason).into());
         }
 
+        let earlier = AttemptLog::read_earlier(&records);
         let Some(due) = records.if_due(&records.query(Some(arrival)).await?) else {
             // The next waiter reads the records itself. If the release fails, the lock expires.
             let _ = guard.unlock().await;
@@ -535,7 +536,7 @@ impl Once {
         // A run counts from the caller's arrival, not from its turn. Otherwise a late start could
         // make the next period skip its run.
         let began = arrival.at.min(records.engine.clock.now());
-        let log = self.note_start(&records, &guard).await;
+        let log = self.note_start(&records, &guard, earlier).await;
         if self.at_most_once {
             records.write(began).await?;
         }
@@ -571,7 +572,12 @@ impl Once {
 
     /// Notes the start of an attempt under `guard`, and returns its log. Returns `None` for a job
     /// with a period.
-    async fn note_start(&self, records: &RunRecords, guard: &Guard) -> Option<AttemptLog> {
+    async fn note_start(
+        &self,
+        records: &RunRecords,
+        guard: &Guard,
+        earlier: notes::EarlierNotes,
+    ) -> Option<AttemptLog> {
         let Rule::Time(time) = records.rule else {
             return None;
         };
@@ -582,14 +588,14 @@ impl Once {
             // most of the lock's validity to the record and the work.
             let clock = &*records.engine.clock;
             let deadline = clock.now() + guard.remaining() / 8;
-            timeout_at(clock, Some(deadline), log.keep_crash()).await;
+            timeout_at(clock, Some(deadline), log.keep_crash(earlier)).await;
             let deadline = clock.now() + guard.remaining() / 4;
             timeout_at(clock, Some(deadline), log.started(&self.schedule_text)).await;
         } else {
             let log = log.clone();
             let schedule = Arc::clone(&self.schedule_text);
             records.engine.tasks.run(async move {
-                log.keep_crash().await;
+                log.keep_crash(earlier).await;
                 log.started(&schedule).await;
             });
         }

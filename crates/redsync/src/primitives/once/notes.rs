@@ -9,7 +9,9 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::run_records::{RunRecords, or_name_fault};
+use tokio::sync::oneshot;
+
+use super::run_records::{Rule, RunRecords, or_name_fault};
 use crate::admin::job_state::JobNotes;
 use crate::engine::Engine;
 use crate::engine::broadcast::NodeResult;
@@ -42,20 +44,28 @@ impl AttemptLog {
         }
     }
 
+    /// Begins to read the job's notes in the background, so that this does not delay the note of
+    /// the start. A job with a period has none.
+    pub(super) fn read_earlier(records: &RunRecords) -> EarlierNotes {
+        let (sender, notes) = oneshot::channel();
+        if let Rule::Time(_) = records.rule {
+            let (engine, job) = (Arc::clone(&records.engine), records.job.clone());
+            // As long as the write that replaces them may take.
+            let timeout = records.config.timing.timeout * 3;
+            records.engine.tasks.run_uncounted(async move {
+                drop(sender.send(JobNotes::read(&engine, &job, timeout).await));
+            });
+        }
+        notes
+    }
+
     /// Stores the previous start as the job's failure, if it has no outcome. Otherwise this
     /// attempt's start would hide that crash.
-    pub(super) async fn keep_crash(&self) {
-        let NoteWriter {
-            engine,
-            job,
-            time,
-            request_timeout,
-            ..
-        } = &self.writer;
-        let Ok(mut notes) = Box::pin(JobNotes::read(engine, job, *request_timeout)).await else {
+    pub(super) async fn keep_crash(&self, earlier: EarlierNotes) {
+        let Ok(Ok(mut notes)) = earlier.await else {
             return;
         };
-        let Some(start) = notes.crash_before(*time) else {
+        let Some(start) = notes.crash_before(self.writer.time) else {
             return;
         };
 
@@ -129,6 +139,9 @@ impl AttemptLog {
         self.writer.write(kind, &words).await.is_ok()
     }
 }
+
+/// The notes from before an attempt.
+pub(super) type EarlierNotes = oneshot::Receiver<Result<JobNotes, Error>>;
 
 /// Writes notes about one scheduled time of a job.
 #[derive(Clone, Debug)]
