@@ -85,7 +85,8 @@ struct GiveUp {
 /// would never be served, and never learn that it needs less.
 #[derive(Debug, Default)]
 struct Starvation {
-    /// How many callers have given up since the last grant.
+    last_grant: Instant,
+    /// How many callers have both arrived and given up since the last grant.
     unserved: u32,
     /// True if waiters stay longer, or did so until the last grant.
     has_stayed_longer: bool,
@@ -100,12 +101,14 @@ impl Starvation {
         1 << (self.unserved / period).min(16)
     }
 
-    fn record_give_up(&mut self) {
-        self.unserved = self.unserved.saturating_add(1);
+    fn record_give_up(&mut self, give_up: GiveUp) {
+        let is_unserved = self.last_grant + give_up.after <= give_up.at;
+        self.unserved = self.unserved.saturating_add(is_unserved.into());
         self.has_stayed_longer |= self.divisor() > 1;
     }
 
-    fn record_grant(&mut self) {
+    fn record_grant(&mut self, now: Instant) {
+        self.last_grant = now;
         self.has_stayed_longer = self.divisor() > 1;
         self.unserved = 0;
     }
@@ -180,10 +183,10 @@ impl LoadMonitor {
     ///
     /// Waiters that leave early give up, so they alone could keep an overload going. A wait that
     /// is much shorter than theirs shows that the queue has emptied, and that they left in vain.
-    pub fn record_grant(&mut self, waited: Duration) {
+    pub fn record_grant(&mut self, waited: Duration, now: Instant) {
         let last = self.give_ups.back();
         self.is_queue_short |= last.is_some_and(|last| waited < last.after / 8);
-        self.starvation.record_grant();
+        self.starvation.record_grant(now);
     }
 
     /// Returns true while waiters leave on ticks: under overload, unless the queue is short.
@@ -268,7 +271,7 @@ impl LoadMonitor {
 
     fn record(&mut self, give_up: GiveUp) {
         self.expire(give_up.at);
-        self.starvation.record_give_up();
+        self.starvation.record_give_up(give_up);
 
         if self.give_ups.len() == GIVE_UPS_KEPT {
             self.give_ups.pop_front();

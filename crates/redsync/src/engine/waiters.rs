@@ -157,7 +157,7 @@ impl Waiters {
         if self.has_queues.load(Ordering::Relaxed) {
             let now = self.engine.clock.now();
             let waited = now.saturating_since(began);
-            self.record_load(name, now, |monitor| monitor.record_grant(waited));
+            self.record_load(name, now, |monitor| monitor.record_grant(waited, now));
         }
     }
 

@@ -149,7 +149,7 @@ impl World {
             (Event::ReceiveGrant, State::Waiting) => {
                 self.callers[number].1 = State::Working(now);
                 self.monitor(number)
-                    .record_grant(now.saturating_since(caller.arrived));
+                    .record_grant(now.saturating_since(caller.arrived), now);
                 self.plan(now + self.scenario.work, Event::Finish, number);
             }
             (Event::Finish, State::Working(_)) => {

@@ -171,9 +171,9 @@ fn after_a_short_wait_nobody_leaves_early_until_a_hand_over_is_missed() {
             .is_some()
     };
 
-    monitor.record_grant(millis(100));
+    monitor.record_grant(millis(100), at(10_000));
     assert!(leaves(&monitor));
-    monitor.record_grant(millis(20));
+    monitor.record_grant(millis(20), at(10_000));
     assert!(!leaves(&monitor) && monitor.is_overloaded(at(10_000)));
     monitor.record_missed_hand_over(at(10_000));
     assert!(leaves(&monitor));
@@ -184,7 +184,7 @@ fn the_waiters_of_an_unserved_client_stay_longer_unless_that_has_cut_off_their_w
     let now = at(10_000);
     let mut monitor = overloaded();
     let mut departures = || {
-        monitor.record_grant(millis(880));
+        monitor.record_grant(millis(880), at(9_000));
         monitor.record_cancelled_work(millis(880), millis(120), now);
         [0, GIVE_UPS_UNTIL_STARVED].map(|give_ups| {
             (0..give_ups).for_each(|_| monitor.record_cancellation(millis(1_000), now));
