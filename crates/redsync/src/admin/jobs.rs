@@ -71,9 +71,16 @@ impl Redsync {
         self.each_job(search).await?.into_iter().collect()
     }
 
-    /// As [`jobs`](Self::jobs), with a separate error for each job whose keys hold other data. The
-    /// `redsync` command uses this.
-    #[doc(hidden)]
+    /// Returns the same jobs as [`jobs`](Self::jobs), with a separate error for each job whose keys
+    /// hold other data. One such job then does not hide the others from a monitor.
+    ///
+    /// # Errors
+    ///
+    /// As for [`jobs`](Self::jobs).
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn each_job(&self, search: &Search) -> Result<Vec<Result<Job, Error>>, Error> {
         let pattern = search.pattern.as_str();
         if !pattern.contains(['*', '?', '[', '\\']) {

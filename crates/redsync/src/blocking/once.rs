@@ -77,6 +77,15 @@ impl Redsync {
             .wait_for(async move { redsync.jobs(&search).await })
     }
 
+    /// Returns the same jobs, with a separate error for each that cannot be read; see
+    /// [`redsync::Redsync::each_job`](crate::Redsync::each_job).
+    pub fn each_job(&self, search: &Search) -> Result<Vec<Result<Job, Error>>, Error> {
+        let redsync = self.redsync.clone();
+        let search = search.clone();
+        self.thread
+            .wait_for(async move { redsync.each_job(&search).await })
+    }
+
     /// Takes a retired job off the list; see
     /// [`redsync::Redsync::forget_job`](crate::Redsync::forget_job).
     pub fn forget_job(&self, name: impl AsRef<str>) -> Result<bool, Error> {
