@@ -586,6 +586,24 @@ async fn a_run_that_max_hold_ends_names_that_option() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_loop_that_stops_during_a_lost_run_returns_only_after_its_note_is_stored() {
+    let site = Site::new();
+    for node in &site.nodes {
+        node.applies_after(&[Kind::Acquire], || sleep(Duration::from_secs(5)));
+    }
+    let job = site.hourly().max_hold(Duration::from_secs(600));
+
+    job.repeat(site.at(1.1), |_| pending::<Result<(), ()>>())
+        .await
+        .unwrap();
+
+    assert_contains(
+        &site.job().await.last_failure.unwrap().reason.unwrap(),
+        &["max_hold"],
+    );
+}
+
 /// A calendar whose wall clock a test can set ahead.
 #[derive(Clone, Debug)]
 struct SettableClock {

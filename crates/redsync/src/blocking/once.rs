@@ -125,8 +125,9 @@ impl Once {
                 return Ok(());
             };
 
-            let result =
-                turn.run(|lost| catch_unwind(AssertUnwindSafe(|| work(turn.scheduled(), lost))));
+            let result = turn
+                .guard
+                .run(|lost| catch_unwind(AssertUnwindSafe(|| work(turn.scheduled(), lost))));
             let failure = RunFailure::from_result(result);
 
             let turn = AsyncTurn::from_parts(turn.guard.guard, turn.record);

@@ -922,10 +922,7 @@ impl PendingRecord {
     pub(crate) fn note_loss(&self, guard: &Guard, lost: &Lost) {
         let Some(log) = self.log.clone() else { return };
 
-        let reason = format!(
-            "its lock was lost: {}",
-            guard.state.loss_reason(lost).text()
-        );
+        let reason = loss_note(guard, lost);
         self.records
             .engine
             .tasks
@@ -940,4 +937,12 @@ impl PendingRecord {
             _ => self.records.write(self.began).await,
         }
     }
+}
+
+/// Returns the failure reason that is noted when a job's lock is lost.
+fn loss_note(guard: &Guard, lost: &Lost) -> String {
+    format!(
+        "its lock was lost: {}",
+        guard.state.loss_reason(lost).text()
+    )
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use super::notes::{NoteKind, NoteWriter};
 use super::run_records::{Due, JobStatus};
 use super::schedule::Schedule;
-use super::{Cadence, Once, Turn};
+use super::{Cadence, Once, Turn, loss_note};
 use crate::admin::job_state::{Job, JobNotes};
 use crate::clock::{Clock, SystemClock, timeout_at};
 use crate::error::{Error, ErrorKind, Lost};
@@ -137,7 +137,7 @@ impl Once {
         let repeating = async {
             while let Some(turn) = repeat_loop.next_turn().await? {
                 let working = catch_panic(async { work(turn.scheduled()).await });
-                let failure = RunFailure::from_result(turn.run(working).await);
+                let failure = RunFailure::from_result(turn.guard.run(working).await);
                 repeat_loop.end_turn(turn, failure).await;
             }
             Ok(())
@@ -269,18 +269,15 @@ impl RepeatLoop {
         };
 
         let (error, reason) = match failure {
-            RunFailure::Error(error) => (error, Some(Turn::ERROR)),
-            RunFailure::Panic => ("it panicked".to_owned(), Some("it panicked")),
-            // `Turn::run` has noted it.
-            RunFailure::Lost(lost) => (lost.to_string(), None),
+            RunFailure::Error(error) => (error, Turn::ERROR.to_owned()),
+            RunFailure::Panic => ("it panicked".to_owned(), "it panicked".to_owned()),
+            RunFailure::Lost(lost) => (lost.to_string(), loss_note(&turn.guard, &lost)),
         };
         events::scheduled_run_failed(&self.labels, turn.scheduled(), &error);
 
-        // If the release fails, the lock expires.
-        let _ = match reason {
-            Some(reason) => turn.fail(reason).await,
-            None => turn.guard.unlock().await,
-        };
+        // This waits for the note, because the program may end with the loop. If the release
+        // fails, the lock expires.
+        let _ = turn.fail(&reason).await;
     }
 
     /// Sleeps until the scheduled time that follows `self.last`, then returns the most recent
