@@ -396,7 +396,6 @@ impl Builder {
             ..self.options
         };
         let defaults = Defaults {
-            options,
             // With one independent node there is no quorum to protect, and each restart of it would
             // delay all locks.
             restart_guard: restart_guard.or((quorum.nodes() > 1 || may_fail_over).then_some(true)),
@@ -404,8 +403,9 @@ impl Builder {
             confirm_grants: self.confirm_grants,
             owner,
             prefix,
+            timing: options.checked_timing()?,
+            options,
         };
-        defaults.check_options()?;
 
         let client = ClientId::random();
         let node_clocks = NodeClocks::new(quorum.nodes());

@@ -68,7 +68,11 @@ impl Settings {
         let restart_guard = choice == Some(true);
         let max_expiry = defaults.max_expiry.filter(|_| restart_guard);
 
-        let timing = Timing::new(Expiry::new(options.expiry)?, &options, max_expiry)?;
+        let timing = if max_expiry.is_none() && options.has_timing_of(&defaults.options) {
+            defaults.timing
+        } else {
+            Timing::new(Expiry::new(options.expiry)?, &options, max_expiry)?
+        };
         let (limit, wait_mode) = options.wait.checked()?;
         options.check_times(timing.expiry)?;
 
@@ -306,6 +310,23 @@ impl LockOptions {
     /// this leaves a margin.
     const MIN_RETENTION: Duration = Duration::from_secs(10);
 
+    /// Returns the timing of a client's default options, or fails if no lock could use them. Only a
+    /// lock can tell whether they fit `max_expiry`.
+    pub(crate) fn checked_timing(&self) -> Result<Timing, InvalidOption> {
+        let timing = Timing::new(Expiry::new(self.expiry)?, self, None)?;
+        self.wait.checked()?;
+        self.check_times(timing.expiry)?;
+        Ok(timing)
+    }
+
+    /// Returns true if both agree on each option that [`Timing::new`] reads.
+    fn has_timing_of(&self, other: &Self) -> bool {
+        self.expiry == other.expiry
+            && self.lock_delay == other.lock_delay
+            && self.drift_factor == other.drift_factor
+            && self.timeout_factor == other.timeout_factor
+    }
+
     fn drift(&self, expiry: Expiry) -> Result<Drift, InvalidOption> {
         let factor = self
             .drift_factor
@@ -368,6 +389,8 @@ impl LockOptions {
 pub(crate) struct Defaults {
     /// What each lock starts with.
     pub(crate) options: LockOptions,
+    /// The timing of `options`, so that most calls need not compute it.
+    pub(crate) timing: Timing,
     pub(crate) owner: OwnerLabel,
     /// `None` on one server that cannot fail over, unless the program has set it.
     pub(crate) restart_guard: Option<bool>,
@@ -378,14 +401,6 @@ pub(crate) struct Defaults {
 }
 
 impl Defaults {
-    /// Fails if no lock could use the default options. Only a lock can tell whether they fit
-    /// `max_expiry`.
-    pub(crate) fn check_options(&self) -> Result<(), InvalidOption> {
-        let timing = Timing::new(Expiry::new(self.options.expiry)?, &self.options, None)?;
-        self.options.wait.checked()?;
-        self.options.check_times(timing.expiry)
-    }
-
     /// Fails if prefix and name together are not a valid key. Callers check this before they send
     /// any request.
     #[inline]

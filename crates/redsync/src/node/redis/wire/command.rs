@@ -58,7 +58,7 @@ impl Command {
 
     /// Returns the command with one more argument.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn arg(mut self, argument: impl AsRef<[u8]>) -> Self {
         let argument = argument.as_ref();
         self.begin_part(argument.len());
