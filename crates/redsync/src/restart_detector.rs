@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::node::{Holder, Node, Uptime};
+use crate::node::{Holder, Node, NodeFault, Uptime};
 use crate::protocol::{ServerRun, Token, Witness};
 use crate::sync::Mutex;
 
@@ -18,13 +18,16 @@ pub(crate) struct RestartDetector(OnceLock<Arc<Mutex<Witness>>>);
 
 impl RestartDetector {
     /// Returns the number of the server's run that gets the next request to `node`. Call it right
-    /// before sending. The number means nothing unless `is_needed`.
+    /// before sending. The number means nothing unless `is_needed`. Fails if no connection opens.
     ///
     /// SAFETY RULE (protocol §10): a reply belongs to the run from before its request. By the time
     /// the caller reads it, another call may have connected to a later run.
-    pub(crate) async fn run_before_request(node: &dyn Node, is_needed: bool) -> u64 {
+    pub(crate) async fn run_before_request(
+        node: &dyn Node,
+        is_needed: bool,
+    ) -> Result<u64, NodeFault> {
         if !is_needed {
-            return 0;
+            return Ok(0);
         }
 
         // Without a connection, the known run may have ended long ago.
@@ -32,23 +35,28 @@ impl RestartDetector {
             .connecting(None)
             .filter(|_| node.server_run().is_some())
         {
-            // The request itself reports a failure.
-            let _ = connecting.await;
+            connecting.await?;
         }
+        Ok(Self::known_run(node))
+    }
+
+    /// Returns the number of the last run that the client has connected to.
+    pub(crate) fn known_run(node: &dyn Node) -> u64 {
         // The first connection finds run 0.
         node.server_run().map_or(0, |run| run.number)
     }
 
     /// Records that `node` has reported `holder`, to a request that was sent in run `number`.
     pub(crate) fn saw(&self, holder: &Holder, number: u64, node: &dyn Node) {
-        if let Some(run) = node.server_run() {
-            // If either run may have answered, the holder's name proves nothing.
-            let name = if run.number == number {
-                holder.token()
-            } else {
-                Token::READERS
-            };
-            self.shared().lock().saw(name, ServerRun { number, ..run });
+        let Some(run) = node.server_run() else { return };
+        let mut witness = self.shared().lock();
+        let before = (run.number != number).then(|| witness.clone());
+        let run = ServerRun { number, ..run };
+        witness.saw(holder.token(), run);
+
+        // If either run may have answered, a new holder's name proves nothing.
+        if before.is_some_and(|before| before != *witness) {
+            witness.saw(Token::READERS, run);
         }
     }
 

@@ -594,7 +594,7 @@ async fn a_loop_that_stops_during_a_lost_run_returns_only_after_its_note_is_stor
     }
     let job = site.hourly().max_hold(Duration::from_secs(600));
 
-    job.repeat(site.at(1.1), |_| pending::<Result<(), ()>>())
+    job.repeat(site.at(1.1), |_| pending::<Result<(), &str>>())
         .await
         .unwrap();
 

@@ -283,3 +283,21 @@ async fn a_refusal_that_is_read_after_the_restart_counts_for_the_run_before() {
 
     assert_waits(&waiter).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_same_holder_ends_the_doubt_of_a_waiter_that_reconnects_slowly() {
+    let server = RedisServer::builder().persistent().start();
+    let proxy = Proxy::before(&server);
+    let holder = mutex(&server, LONG).await.lock().await.unwrap();
+    let distant = Redsync::connect(proxy.url()).await.unwrap();
+    let waiter = queue(&server, distant.mutex("app:name").expiry(LONG));
+
+    proxy.delay_new(Duration::from_millis(200));
+    server.restart();
+    wait_until("the waiter has renewed its entry", DEADLINE, || {
+        server.command_count("zadd") > 0
+    });
+    holder.unlock().await.unwrap();
+
+    drop(timeout(DEADLINE, waiter).await.unwrap().unwrap().unwrap());
+}

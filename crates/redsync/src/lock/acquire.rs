@@ -243,7 +243,10 @@ async fn request_leases(state: &Arc<TokenState>, at_most: Duration) -> Result<()
         let state = Arc::clone(state);
         async move {
             let has_detector = state.config.settings.witness.is_some();
-            let run = RestartDetector::run_before_request(&*node, has_detector).await;
+            // A try has no second chance, so it goes on although the connection is late.
+            let run = RestartDetector::run_before_request(&*node, has_detector)
+                .await
+                .unwrap_or_else(|_| RestartDetector::known_run(&*node));
             let acquired = node.acquire(&state.config.claim).await?;
             let needs_uptime =
                 matches!(acquired, Acquired::Granted(_)) && state.config.settings.restart_guard;

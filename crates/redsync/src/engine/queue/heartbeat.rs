@@ -208,7 +208,7 @@ impl Request {
         let deadline = engine.clock.now() + timeout;
         let reply = async move {
             let answer = async {
-                let run = RestartDetector::run_before_request(&*node, has_detector).await;
+                let run = RestartDetector::run_before_request(&*node, has_detector).await?;
                 let entered = match kind {
                     RequestKind::Yield => node.yield_lease(&client, &places[0]).await?,
                     _ => node.enter(&client, &places).await?,
