@@ -31,6 +31,7 @@ use crate::show::withheld::Withheld;
 use crate::store::nodes::Client;
 use crate::store::origin::Origin;
 use crate::store::risks::{self, Warning};
+use crate::store::watched_node::is_reply;
 use crate::text::names;
 
 /// How long the client keeps the lock.
@@ -707,6 +708,16 @@ impl<'a> Waiting<'a> {
             .map(|position| format!("{position}; "))
             .unwrap_or_default();
 
+        if let Some(faults) = self.blocking_faults(inspection, &withheld) {
+            return match inspection.state() {
+                LockState::Held(holder) if !self.tokens.contains(holder.token()) => {
+                    format!("{position}{}; {faults}", holder::describe_briefly(&holder))
+                }
+                _ if withheld.blocks_quorum() => format!("{withheld}; {faults}"),
+                _ => faults,
+            };
+        }
+
         match inspection.state() {
             // The first waiter holds the lock with this name.
             LockState::Held(first)
@@ -734,25 +745,41 @@ impl<'a> Waiting<'a> {
             },
             // `Held` here means that this client has just got the lock.
             LockState::Free | LockState::Held(_) => "free now, trying again".into(),
-            LockState::Unknown => {
-                let silent: Vec<&str> = inspection
-                    .nodes()
-                    .iter()
-                    .filter(|node| node.answer.is_err())
-                    .map(|node| node.node.as_str())
-                    .collect();
-                let total = inspection.nodes().len();
-                match total {
-                    1 => format!("cannot reach {}", silent.join(", ")),
-                    _ => format!(
-                        "cannot reach {} of {total} nodes: {}",
-                        silent.len(),
-                        silent.join(", ")
-                    ),
-                }
-            }
             _ => format!("{position}no client has a majority yet"),
         }
+    }
+
+    /// Describes the nodes that refuse or cannot be reached, if they keep the client from a quorum.
+    fn blocking_faults(&self, inspection: &Inspection, withheld: &Withheld<'_>) -> Option<String> {
+        let mut faults = Vec::new();
+        let mut silent = Vec::new();
+        let mut voters = 0;
+        for report in inspection.nodes() {
+            let node = report.node.as_str();
+            match (&report.answer, self.client.refusal(node)) {
+                (Err(error @ NodeError::Failed { source, .. }), _) if is_reply(source) => {
+                    faults.push(error.to_string());
+                }
+                (Err(_), _) => silent.push(node),
+                (Ok(_), Some(refusal)) => faults.push(format!("{node}: {refusal}")),
+                (Ok(_), None) => voters += usize::from(withheld.vote(report).is_none()),
+            }
+        }
+
+        let is_refused = !faults.is_empty() && voters < self.client.majority();
+        if !is_refused && !matches!(inspection.state(), LockState::Unknown) {
+            return None;
+        }
+
+        let names = silent.join(", ");
+        match (silent.len(), inspection.nodes().len()) {
+            (0, _) => {}
+            (_, 1) => faults.push(format!("cannot reach {names}")),
+            (count, total) => {
+                faults.insert(0, format!("cannot reach {count} of {total} nodes: {names}"))
+            }
+        }
+        Some(faults.join("; "))
     }
 }
 

@@ -213,6 +213,14 @@ impl Failure {
         self
     }
 
+    /// Replaces a phrase in the message.
+    pub(crate) fn replace(mut self, phrase: &str, by: &str) -> Self {
+        if let Some(explanation) = &mut self.explanation {
+            explanation.message = explanation.message.replace(phrase, by);
+        }
+        self
+    }
+
     /// Adds a member to the JSON.
     pub(crate) fn fact(mut self, name: &'static str, value: Value) -> Self {
         if let Some(explanation) = &mut self.explanation {

@@ -244,3 +244,20 @@ fn a_pipe_is_refused_as_the_time_zone() {
         "{outcome}"
     );
 }
+
+#[test]
+fn a_schedule_without_its_at_sign_or_its_quotes_gets_a_hint() {
+    let machine = Machine::new();
+    for (line, hint) in [
+        ("once --schedule daily job true", "write @daily"),
+        ("schedule weekly", "write @weekly"),
+        ("once --schedule 30 2 * * * job true", "quotes"),
+        ("once --schedule TZ=UTC 30 2 * * * job true", "quotes"),
+        ("once --schedule a.txt b.txt a.txt b.txt job true", "quotes"),
+        ("schedule 30 2 a.txt a.txt a.txt", "quotes"),
+    ] {
+        let outcome = machine.redsync(line.split(' '));
+        assert_eq!(outcome.code, Some(64), "{outcome}");
+        assert!(outcome.stderr.contains(hint), "{outcome}");
+    }
+}

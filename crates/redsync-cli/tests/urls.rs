@@ -79,3 +79,21 @@ fn a_word_alone_before_the_at_sign_is_a_password_and_is_not_shown() {
         );
     }
 }
+
+#[test]
+fn the_advice_for_several_hosts_in_one_node_option_works() {
+    let servers = servers(2);
+    let [one, two] = [0, 1].map(|at| servers[at].address());
+    let machine = Machine::new();
+
+    let said = machine
+        .redsync(["ls", "--node", &format!("redis://{one},{two}")])
+        .said();
+    let (_, advice) = said.split_once("before each: ").expect(&said);
+    let line = format!("ls {advice}")
+        .replace("HOST1", &one)
+        .replace("HOST2", &two);
+    let followed = machine.redsync(line.split_whitespace());
+
+    assert_eq!(followed.code, Some(0), "{followed}");
+}

@@ -344,3 +344,28 @@ fn verbose_reports_the_holder_from_the_start_of_the_wait() {
     assert!(reports("--verbose --wait 2s backup"));
     assert!(!reports("--wait 2s backup"));
 }
+
+#[test]
+fn the_progress_gives_the_servers_refusal() {
+    for (code, cause) in [
+        ("WRONGTYPE", &["HSET", "job", "field", "value"]),
+        ("OOM", &["CONFIG", "SET", "maxmemory", "1"]),
+        (
+            "NOREPLICAS",
+            &["CONFIG", "SET", "min-replicas-to-write", "1"],
+        ),
+    ] {
+        let server = RedisServer::start();
+        server.command(cause);
+        let machine = Machine::with_nodes([&server]);
+
+        let waiter = machine.start_sh("-v --wait 1h job", "true");
+
+        wait_until(&format!("the progress names {code}"), SOON, || {
+            waiter
+                .stderr()
+                .lines()
+                .any(|line| line.contains("still waiting") && line.contains(code))
+        });
+    }
+}

@@ -62,6 +62,10 @@ pub(crate) fn parse(
 
     run.inherited = inherited(&cli.global);
     run.resolve_command(name, &words).map_err(|message| {
+        let message = match name {
+            "once" => format!("{message}, and keep --schedule or --every before the name"),
+            _ => message,
+        };
         let mut command = Cli::command();
         let run = command.find_subcommand_mut(name);
         run.map_or_else(Cli::command, |run| run.clone())
@@ -116,14 +120,13 @@ fn suggest_run(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
     Some(cli.error(ErrorKind::InvalidSubcommand, message))
 }
 
-/// Adds advice or a correction to an error about an unknown option.
+/// Adds advice or a correction to an error about an unknown option or a surplus word.
 ///
 /// clap suggests no correction for a mistyped option if a command may follow, so this parses the
 /// option alone to get the suggestion.
-fn suggest_option(error: clap::Error, words: &[OsString]) -> clap::Error {
+fn suggest_option(mut error: clap::Error, words: &[OsString]) -> clap::Error {
     match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) if word.starts_with('-') => {
-            let cli = Cli::command();
             if let Some((_, advice)) = FOREIGN_OPTIONS
                 .iter()
                 .find(|(options, _)| options.contains(&&**word))
@@ -134,17 +137,28 @@ fn suggest_option(error: clap::Error, words: &[OsString]) -> clap::Error {
                 );
             }
 
-            let command = words
-                .iter()
-                .find_map(|word| cli.find_subcommand(word))
-                .map_or("run", |it| it.get_name());
-            let alone = Cli::try_parse_from(["redsync", command, word]).err();
+            let alone = Cli::try_parse_from(["redsync", &subcommand(words), word]).err();
             alone
                 .filter(|alone| alone.get(ContextKind::SuggestedArg).is_some())
                 .unwrap_or(error)
         }
+        (ErrorKind::UnknownArgument, _) if subcommand(words) == "schedule" => {
+            let tip = "put the schedule in quotes, as in '30 2 * * *'";
+            error.insert(
+                ContextKind::Suggested,
+                ContextValue::StyledStrs(vec![tip.into()]),
+            );
+            error
+        }
         _ => error,
     }
+}
+
+/// Returns the first subcommand among `words`, or `run`.
+fn subcommand(words: &[OsString]) -> String {
+    let cli = Cli::command();
+    let found = words.iter().find_map(|word| cli.find_subcommand(word));
+    found.map_or("run", |it| it.get_name()).to_owned()
 }
 
 /// Options of flock(1) and other lock tools, with advice on what to use instead.
@@ -171,7 +185,7 @@ const FOREIGN_OPTIONS: &[(&[&str], &str)] = &[
     ),
     (
         &["--ttl"],
-        "a lock's TTL is called its expiry; write --expiry DUR, or --max-hold DUR to limit its renewal",
+        "a lock's TTL is called its expiry; write --expiry DUR, or --max-hold DUR to limit its renewal by `run`",
     ),
 ];
 

@@ -13,3 +13,4 @@ pub(crate) mod prefix;
 pub(crate) mod risks;
 pub(crate) mod settings;
 mod settings_lookup;
+pub(crate) mod watched_node;

@@ -79,7 +79,9 @@ pub(crate) fn parse_one(text: &str) -> Result<&str, &'static str> {
         [_] if has_scheme(url) && url.contains('?') => Ok(url),
         [address] => Ok(address),
         [] => Err("it names no node; write a URL, such as redis://HOST"),
-        _ => Err("it contains more than one URL; name each node separately"),
+        _ => {
+            Err("it contains more than one URL; name each node separately: --node URL1 --node URL2")
+        }
     }
 }
 

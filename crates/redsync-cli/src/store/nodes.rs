@@ -5,9 +5,10 @@
 use std::env;
 use std::fmt;
 use std::path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use redsync::node::{Node, Proposal, SqliteNode, redacted};
+use redsync::node::{Node, NodeFault, Proposal, SqliteNode, redacted};
 use redsync::redis::RedisNode;
 use redsync::{Builder, Error, Lease, LockOptions, Mutex, NodeError, Redsync};
 use redsync_proto::Quorum;
@@ -22,6 +23,7 @@ use crate::store::node_list::{self, MACHINE, NODES};
 use crate::store::nodes_file::{self, NodesFile};
 use crate::store::origin::Origin;
 use crate::store::settings::Settings;
+use crate::store::watched_node::WatchedNode;
 use crate::store::{prefix, risks};
 use crate::text::variables;
 
@@ -30,6 +32,8 @@ pub(crate) struct Client {
     pub(crate) redsync: Redsync,
     /// The addresses of the nodes, without secrets.
     addresses: Vec<String>,
+    /// The nodes that are servers.
+    servers: Vec<Arc<WatchedNode>>,
     /// The store on this machine, if no nodes are named.
     store: Option<LocalStore>,
     /// `None` for a store on this machine.
@@ -64,8 +68,14 @@ pub(crate) enum Source {
 
 impl Source {
     /// Adds the file's path and the line to a failure about an address, because the user may not
-    /// know of the file.
+    /// know of the file. Advice about several nodes gets the form that this source accepts.
     pub(crate) fn locate(&self, failure: Failure) -> Failure {
+        let list = match self {
+            Self::CommandLine => "--node redis://HOST1 --node redis://HOST2",
+            Self::Environment | Self::File(_) => "redis://HOST1,redis://HOST2",
+        };
+        let failure = failure.replace("redis://HOST1 and redis://HOST2, as separate nodes", list);
+
         match self {
             Self::File(file) => {
                 let is_refused = |url: &str| {
@@ -171,6 +181,7 @@ fn open_store(store: LocalStore, node: SqliteNode, builder: Builder) -> Result<C
     Ok(Client {
         redsync,
         addresses,
+        servers: Vec::new(),
         store: Some(store),
         source: None,
         is_local: true,
@@ -202,9 +213,18 @@ async fn open_urls(
     mut builder: Builder,
     report: &Report,
 ) -> Result<Client, Failure> {
+    let mut servers = Vec::new();
     for url in &urls {
         refuse_memory(url)?;
-        builder = builder.urls([url]);
+        builder = match RedisNode::open(url) {
+            Ok(node) => {
+                let server = Arc::new(WatchedNode::new(node));
+                servers.push(Arc::clone(&server));
+                builder.nodes(server)
+            }
+            // The builder opens a file, or says what is wrong with the URL.
+            Err(_) => builder.urls([url]),
+        };
     }
 
     let size = urls.len();
@@ -226,6 +246,7 @@ async fn open_urls(
     let mut client = Client {
         redsync,
         addresses,
+        servers,
         store: None,
         source: None,
         is_local,
@@ -378,11 +399,18 @@ impl Client {
         );
     }
 
+    /// Returns why the server called `node` refused the latest request for a lock, if it did.
+    pub(crate) fn refusal(&self, node: &str) -> Option<NodeFault> {
+        let server = self
+            .servers
+            .iter()
+            .find(|server| server.to_string() == node)?;
+        server.refusal().clone()
+    }
+
     /// Returns true if a node can fail over to another server.
     pub(crate) fn may_fail_over(&self) -> bool {
-        self.urls
-            .iter()
-            .any(|url| RedisNode::open(url).is_ok_and(|node| node.may_fail_over()))
+        self.servers.iter().any(|server| server.may_fail_over())
     }
 
     /// Waits for the nodes outside the quorum to apply a change to the lock `name`. `stale_for` is

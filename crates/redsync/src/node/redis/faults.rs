@@ -52,7 +52,8 @@ pub(crate) fn speaks_tls_fault() -> NodeFault {
     NodeFault::unreachable(format!("cannot connect: {SPEAKS_TLS}")).with_remedy(Remedy::Node)
 }
 
-const SPEAKS_TLS: &str = "the server speaks TLS: write rediss:// in place of redis://";
+const SPEAKS_TLS: &str = "the server speaks TLS: write rediss:// in place of redis:// \
+                          (keep any +sentinel or +cluster)";
 
 fn io_fault(what: &str, error: &io::Error, account: &Account) -> NodeFault {
     let cause = tidy_io_message(&error.to_string());
@@ -65,7 +66,8 @@ fn io_fault(what: &str, error: &io::Error, account: &Account) -> NodeFault {
             Failure::Distrusted(hint) => (hint, Remedy::Node),
             Failure::Refused(hint) => (hint, Remedy::Access),
             Failure::NoTls => (
-                "; it does not speak TLS: write redis://, or name its TLS port",
+                "; it does not speak TLS: write redis://, or name its TLS port \
+                 (keep any +sentinel or +cluster)",
                 Remedy::Node,
             ),
         };
@@ -206,7 +208,9 @@ fn describe_foreign_peer(first: &[u8], has_tls: bool, account: &Account) -> Opti
         [0x15 | 0x16, 0x03, ..] if has_tls => return None,
         [0x15 | 0x16, 0x03, ..] => SPEAKS_TLS.to_owned(),
         [b'+' | b'-', ..] if has_tls => {
-            "the server does not speak TLS: write redis://, or name its TLS port".to_owned()
+            "the server does not speak TLS: write redis://, or name its TLS port \
+                 (keep any +sentinel or +cluster)"
+                .to_owned()
         }
         _ if begins("HTTP/") || begins("<") => {
             format!("a web server answers there, not a Redis server; {NO_REDIS}")
@@ -282,9 +286,7 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             None,
         ),
         "NOAUTH" => (
-            "the server requires a password; write it in the URL: redis://:PASSWORD@HOST, or \
-             redis://USER:PASSWORD@HOST"
-                .to_owned(),
+            format!("the server requires a password{AS_LOGIN}"),
             Some(Remedy::Access),
         ),
         "WRONGPASS" => ("wrong user or password".to_owned(), Some(Remedy::Access)),
@@ -385,6 +387,9 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
 
 /// How many characters of a server's error a message quotes.
 const QUOTED: usize = 200;
+
+pub(crate) const AS_LOGIN: &str =
+    "; write it in the URL: redis://:PASSWORD@HOST, or redis://USER:PASSWORD@HOST";
 
 pub(crate) const AS_CLUSTER: &str = "write redis+cluster:// in place of redis:// \
                                      (rediss+cluster:// with TLS), and list the cluster once";

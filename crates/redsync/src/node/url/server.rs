@@ -507,7 +507,8 @@ fn common_mistake(host: &str, scheme: Scheme) -> Option<String> {
     }
     if host.contains([',', ';']) || host.trim().contains(char::is_whitespace) {
         return Some(
-            "it names several hosts; write a scheme before each: redis://HOST1,redis://HOST2"
+            "it names several hosts; write a scheme before each: redis://HOST1 and redis://HOST2, \
+             as separate nodes"
                 .to_owned(),
         );
     }

@@ -49,8 +49,9 @@ impl Cron {
             }
             _ => {
                 return Err(format!(
-                    "it has {} fields; write minute, hour, day of month, month and day of week, such as '30 2 * * *'",
-                    words.len()
+                    "it has {} fields; write minute, hour, day of month, month and day of week, such as '30 2 * * *'{}",
+                    words.len(),
+                    hint(words)
                 ));
             }
         };
@@ -151,6 +152,17 @@ fn is_in_aws_form(hour: &str, day: &str, weekday: &str, year: &str) -> bool {
     let first_year = year.split([',', '-', '/']).next().unwrap_or_default();
     let is_year = year == "*" || first_year.parse::<u16>().is_ok_and(|year| year >= 1970);
     HOUR.parse(hour).is_ok() && (day == "?") != (weekday == "?") && is_year
+}
+
+/// Returns the end of the message about a wrong number of fields, for the likely mistakes.
+fn hint(words: &[&str]) -> String {
+    match words {
+        [word] if nickname(&format!("@{word}")).is_ok() => format!(", or write @{word}"),
+        // Without quotes, only the first word arrives: a time zone, a field, or a file that `*`
+        // matched.
+        [] | [_] => " (in a shell, with the quotes), or a name such as @daily".to_owned(),
+        _ => String::new(),
+    }
 }
 
 fn nickname(word: &str) -> Result<&'static str, String> {

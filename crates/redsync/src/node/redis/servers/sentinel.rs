@@ -408,7 +408,11 @@ fn no_answer_fault(answers: Replies) -> NodeFault {
         }
         _ => "",
     };
-    let message = format!("no sentinel answers: {fault}{hint}");
+    // The login before the hosts is only for the primary.
+    let cause = fault
+        .to_string()
+        .replace(crate::node::redis::faults::AS_LOGIN, "");
+    let message = format!("no sentinel answers: {cause}{hint}");
     let unreachable = NodeFault::unreachable(message).with_acl_command(fault.has_acl_command());
     match fault.remedy() {
         Some(remedy) => unreachable.with_remedy(remedy),

@@ -1,0 +1,131 @@
+//! Remembers why a server refuses to grant locks, for the progress of a wait. An inspection cannot
+//! show that: a server that refuses writes still answers reads.
+
+use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+
+use redsync::inspect::Search;
+use redsync::node::{
+    Acquired, Answer, Claim, ClientId, Entered, Extended, FaultKind, IfFree, Listener, Look, Node,
+    NodeFault, Offer, Offered, Page, Place, Released, Succession, Uptime,
+};
+use redsync::redis::RedisNode;
+use redsync::{LockName, Token};
+use redsync_proto::ServerRun;
+
+/// A server, and its refusal of the latest request for a lock.
+#[derive(Debug)]
+pub(crate) struct WatchedNode {
+    node: RedisNode,
+    refusal: Mutex<Option<NodeFault>>,
+}
+
+impl WatchedNode {
+    pub(crate) const fn new(node: RedisNode) -> Self {
+        Self {
+            node,
+            refusal: Mutex::new(None),
+        }
+    }
+
+    pub(crate) fn refusal(&self) -> MutexGuard<'_, Option<NodeFault>> {
+        self.refusal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn watch<'a, T: 'a>(&'a self, answer: Answer<'a, T>) -> Answer<'a, T> {
+        Box::pin(async move {
+            let result = answer.await;
+            match &result {
+                Ok(_) => *self.refusal() = None,
+                Err(fault) if is_reply(fault) => *self.refusal() = Some(fault.clone()),
+                // The client itself replaces the connection to a server that refuses writes.
+                Err(_) => {}
+            }
+            result
+        })
+    }
+}
+
+/// Returns true if `fault` is a reply from the server, which therefore can be reached.
+pub(crate) const fn is_reply(fault: &NodeFault) -> bool {
+    matches!(fault.kind(), FaultKind::Refused | FaultKind::Nonsense)
+}
+
+// A default method would turn off a part of the node, such as the restart guard after a failover.
+#[deny(clippy::missing_trait_methods)]
+impl Node for WatchedNode {
+    fn identity(&self) -> Answer<'_, String> {
+        self.node.identity()
+    }
+
+    fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
+        self.node.connecting(name)
+    }
+
+    fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
+        self.node.uptime(name)
+    }
+
+    fn may_fail_over(&self) -> bool {
+        self.node.may_fail_over()
+    }
+
+    fn health_warnings(&self) -> Answer<'_, Vec<String>> {
+        self.node.health_warnings()
+    }
+
+    fn acquire<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
+        self.watch(self.node.acquire(claim))
+    }
+
+    fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
+        self.node.extend(claim, if_free)
+    }
+
+    fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {
+        self.watch(self.node.enter(client, places))
+    }
+
+    fn yield_lease<'a>(&'a self, client: &'a ClientId, place: &'a Place) -> Answer<'a, Entered> {
+        self.node.yield_lease(client, place)
+    }
+
+    fn release<'a>(
+        &'a self,
+        name: &'a LockName,
+        token: &'a Token,
+        succession: Succession,
+    ) -> Answer<'a, Released> {
+        self.node.release(name, token, succession)
+    }
+
+    fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {
+        self.node.offer(client, offer)
+    }
+
+    fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {
+        self.node.inspect(name)
+    }
+
+    fn list<'a>(&'a self, search: &'a Search, from: &'a str) -> Answer<'a, Page> {
+        self.node.list(search, from)
+    }
+
+    fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
+        self.node.listen(client, listener)
+    }
+
+    fn server_run(&self) -> Option<ServerRun> {
+        self.node.server_run()
+    }
+
+    fn paused_clock(&self) -> Option<&std::sync::OnceLock<Option<redsync::clock::TokioClock>>> {
+        self.node.paused_clock()
+    }
+}
+
+impl fmt::Display for WatchedNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.node, f)
+    }
+}
