@@ -1,4 +1,5 @@
 # Runs .ci/run, as contributors do, and what needs another system or toolchain.
+# Images and Rust are pinned: a new Rust brings new lints, and the setuid tests need a /tmp without `nosuid`.
 name: ci
 
 on:
@@ -16,11 +17,11 @@ concurrency:
 jobs:
   all:
     name: tests, lints, docs, model, mixed fleets
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: dtolnay/rust-toolchain@1.95.0
         with:
           components: rustfmt, clippy
       - uses: Swatinem/rust-cache@v2
@@ -33,22 +34,22 @@ jobs:
 
   macos:
     name: tests on macOS
-    runs-on: macos-latest
+    runs-on: macos-15
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
       - run: brew install redis postgresql@17 groff prometheus coreutils util-linux
       - run: scripts/test
 
   windows:
     name: the library on Windows
-    runs-on: windows-latest
+    runs-on: windows-2025
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
       - run: cargo build --locked
       - run: cargo build --locked -p redsync-lock --all-features
@@ -57,11 +58,11 @@ jobs:
 
   emulated:
     name: the library in Wine, in qemu for arm64, and with musl
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: dtolnay/rust-toolchain@1.95.0
         with:
           targets: x86_64-pc-windows-gnu, aarch64-unknown-linux-gnu, x86_64-unknown-linux-musl
       - uses: Swatinem/rust-cache@v2
@@ -70,7 +71,7 @@ jobs:
 
   msrv:
     name: the oldest Rust that Cargo.toml allows
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v6
@@ -87,7 +88,7 @@ jobs:
 
   dependencies:
     name: licences, sources and advisories of dependencies
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v6
@@ -95,11 +96,11 @@ jobs:
 
   package:
     name: packages and image
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: dtolnay/rust-toolchain@1.95.0
         with:
           targets: x86_64-unknown-linux-musl
       - uses: Swatinem/rust-cache@v2
@@ -113,7 +114,7 @@ jobs:
 
   dockerfile:
     name: the Dockerfile, from source
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v6

@@ -17,3 +17,6 @@ mod scheduled_jobs {}
 
 #[doc = include_str!("../../../docs/migrating.md")]
 mod migrating {}
+
+#[doc = include_str!("../../README.md")]
+mod package_readme {}
