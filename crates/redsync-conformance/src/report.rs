@@ -99,7 +99,7 @@ impl fmt::Display for Report {
 }
 
 /// A clause that a node breaks.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub struct Failure {
     /// The clause's name.
@@ -117,6 +117,21 @@ impl fmt::Display for Failure {
             "{}: expected {}, actual {}",
             self.clause, self.expected, self.actual
         )
+    }
+}
+
+/// `{:?}` shows the message, and `{:#?}` the fields.
+impl fmt::Debug for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !f.alternate() {
+            return write!(f, "Failure({self})");
+        }
+
+        f.debug_struct("Failure")
+            .field("clause", &self.clause)
+            .field("expected", &self.expected)
+            .field("actual", &self.actual)
+            .finish()
     }
 }
 

@@ -1,11 +1,15 @@
 //! Defines the library's errors. An [`Error`] describes a whole call, and holds a [`NodeError`] for
 //! each node that did not agree. [`Lost`] says why a guard is no longer exclusive.
 
+mod debug;
+
 use std::error::Error as StdError;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::debug::debug_error;
+use crate::events::LossReason;
 use crate::node::{Applied, FaultKind, Holder, InvalidUrl, NodeFault, Remedy};
 use crate::protocol::{InvalidOption, LockName, Quorum, words};
 
@@ -14,7 +18,9 @@ use crate::protocol::{InvalidOption, LockName, Quorum, words};
 /// [`Display`](fmt::Display) prints one complete, human-readable line. It names each node that did
 /// not agree, and says why, so there is no [`source`](StdError::source) that would repeat it. In
 /// code, match on [`kind`](Error::kind), and get each node's error from [`nodes`](Error::nodes).
-#[derive(Clone, Debug)]
+///
+/// `{:?}` prints the variant's name and the same line, and `{:#?}` prints the fields.
+#[derive(Clone)]
 #[non_exhaustive]
 pub enum Error {
     /// Another client holds the lock, or holds it on so many nodes that no majority is left. Go's
@@ -30,6 +36,9 @@ pub enum Error {
         nodes: Vec<NodeError>,
         /// True if the name belongs to a [semaphore](crate::Semaphore) with too few free slots.
         is_semaphore: bool,
+        /// True if the calling task or thread itself acquired the lock, or one of the permits, through
+        /// this client. It is a hint: a client that holds hundreds of locks may miss that.
+        is_held_by_caller: bool,
     },
     /// Too many nodes failed. Go's redsync: `ErrFailed`, `ErrExtendFailed`.
     #[non_exhaustive]
@@ -149,7 +158,7 @@ pub enum ErrorKind {
 }
 
 /// Why one node did not agree.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub enum NodeError {
     /// Another token holds the lease on this node. Go's redsync: `ErrNodeTaken`.
@@ -217,6 +226,7 @@ impl Error {
             operation,
             nodes,
             is_semaphore: false,
+            is_held_by_caller: false,
         }
     }
 
@@ -379,9 +389,27 @@ impl fmt::Display for Error {
             Self::Taken {
                 name,
                 is_semaphore: true,
+                is_held_by_caller,
                 ..
             } => {
-                write!(f, "semaphore {name:?} does not have enough free slots")
+                write!(f, "semaphore {name:?} does not have enough free slots")?;
+                if *is_held_by_caller {
+                    f.write_str("; this task or thread itself holds one of its permits")?;
+                }
+                Ok(())
+            }
+            Self::Taken {
+                name,
+                operation,
+                nodes,
+                is_held_by_caller: true,
+                ..
+            } => {
+                let taken = Self::taken(name.clone(), *operation, nodes.clone());
+                write!(
+                    f,
+                    "{taken}; this task or thread itself acquired it, and locks are not re-entrant"
+                )
             }
             Self::Taken {
                 name,
@@ -699,19 +727,26 @@ impl StdError for NodeError {
 /// A guard is no longer exclusive, and never will be again.
 ///
 /// [`Display`](fmt::Display) says why, with the error of the last renewal if it failed.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Lost {
     name: LockName,
     was_released: bool,
     cause: Option<Arc<Error>>,
+    pub(crate) reason: LossReason,
 }
 
 impl Lost {
-    pub(crate) const fn new(name: LockName, was_released: bool, cause: Option<Arc<Error>>) -> Self {
+    pub(crate) const fn new(
+        name: LockName,
+        was_released: bool,
+        cause: Option<Arc<Error>>,
+        reason: LossReason,
+    ) -> Self {
         Self {
             name,
             was_released,
             cause,
+            reason,
         }
     }
 
@@ -740,7 +775,12 @@ impl fmt::Display for Lost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.cause, self.was_released) {
             (_, true) => write!(f, "lock {:?} was released", self.name),
-            (None, false) => write!(f, "lock {:?} was lost: its time ran out", self.name),
+            (None, false) => write!(
+                f,
+                "lock {:?} was lost: its time ran out, because {}",
+                self.name,
+                self.reason.text()
+            ),
             (Some(cause), false) => write!(f, "lock {:?} was lost: {cause}", self.name),
         }
     }

@@ -90,6 +90,14 @@ pub(crate) fn waits_for_itself(lock: &LockName) {
     tracing::warn!(lock = %EscapedName(lock), "lock is held by its own waiter");
 }
 
+pub(crate) fn token_repeats(lock: &LockName) {
+    tracing::warn!(
+        lock = %EscapedName(lock),
+        advice = "callers with the same token can hold a lock together; to name the holder, use `owner`",
+        "token_fn returned the same token twice"
+    );
+}
+
 /// Warns if a caller waits because of `refusal`, and the key is probably not a lock. Returns true
 /// if it has warned.
 ///

@@ -398,7 +398,8 @@ macro_rules! option_methods {
             /// 512 bytes.
             ///
             /// **It must never return the same text twice.** Nodes cannot distinguish two clients
-            /// with the same token, and grant the lock to both.
+            /// with the same token, and grant the lock to both. To show who holds a lock, set
+            /// [`owner`](Self::owner) instead.
             ///
             /// Go's redsync: `WithGenValueFunc`. For its `WithValue`, see
             /// [`Mutex::adopt`](crate::Mutex::adopt).

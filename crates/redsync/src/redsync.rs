@@ -419,6 +419,7 @@ impl Builder {
             tasks,
             pending_releases: Arc::default(),
             orphaned_releases: Arc::default(),
+            custom_tokens: Default::default(),
             renewer,
             client,
             node_clocks,

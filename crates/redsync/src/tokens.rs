@@ -1,9 +1,12 @@
 //! Creates tokens and the default owner label. The protocol crate defines their format; this file
 //! supplies the random bytes, the host name and the process id.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use rand::Rng;
 
 use crate::protocol::{OwnerLabel, Token};
+use crate::sync::Mutex;
 
 /// Returns a new token with `owner` as its label.
 ///
@@ -34,6 +37,21 @@ fn random_bytes() -> [u8; Token::RANDOM_BYTES] {
 /// Returns `host:pid` of this process. Characters that a label may not contain become `-`.
 pub fn this_process() -> OwnerLabel {
     OwnerLabel::of_process(&crate::sys::host_name(), std::process::id())
+}
+
+/// Notices when a program's `token_fn` returns the same text twice in a row.
+#[derive(Debug, Default)]
+pub(crate) struct RepeatDetector {
+    last: Mutex<Option<Token>>,
+    has_repeated: AtomicBool,
+}
+
+impl RepeatDetector {
+    /// Records `token`, and returns true for the first repetition.
+    pub(crate) fn is_first_repeat(&self, token: &Token) -> bool {
+        let last = self.last.lock().replace(token.clone());
+        last.as_ref() == Some(token) && !self.has_repeated.swap(true, Ordering::Relaxed)
+    }
 }
 
 #[cfg(test)]

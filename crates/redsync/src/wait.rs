@@ -137,6 +137,9 @@ impl Wait {
     /// Polls up to `tries` times, which must be at least 1, with a random pause of 50 to 250 ms
     /// between tries. Go's redsync makes 32 tries.
     ///
+    /// The wait for servers that have just started does not use up tries, so the call may take one
+    /// expiry longer.
+    ///
     /// Go's redsync: `WithTries`, `SetTries`.
     pub const fn tries(tries: u32) -> Self {
         Self {

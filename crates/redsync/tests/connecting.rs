@@ -421,7 +421,7 @@ fn assert_error_keeps_secret(error: &Error) {
     assert_secret_kept(&format!("{error:?} {error:#?}"));
     let mut cause = error.source();
     while let Some(error) = cause {
-        assert_secret_kept(&format!("{error:?}"));
+        assert_secret_kept(&format!("{error:?} {error:#?}"));
         cause = error.source();
     }
 }

@@ -45,7 +45,7 @@ async fn errors_omit_a_password_that_the_server_quotes() {
 
     let error = Redsync::connect([url]).await.unwrap_err();
 
-    let shown = format!("{}\n{error:?}", with_causes(&error));
+    let shown = format!("{}\n{error:?}\n{error:#?}", with_causes(&error));
     assert!(!shown.contains("hunter2"), "{shown}");
     assert_contains(&error.to_string(), &["unknown command"]);
 }
@@ -60,7 +60,7 @@ async fn errors_omit_a_token_that_the_server_quotes() {
 
     let error = mutex.try_lock().await.unwrap_err();
 
-    let shown = format!("{}\n{error:?}", with_causes(&error));
+    let shown = format!("{}\n{error:?}\n{error:#?}", with_causes(&error));
     assert!(!shown.contains("hunter2"), "{shown}");
     assert_contains(&error.to_string(), &["unknown command"]);
 }

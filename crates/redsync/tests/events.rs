@@ -273,6 +273,25 @@ fn a_task_that_waits_for_its_own_lock_is_reported() {
 }
 
 #[test]
+fn a_token_function_that_repeats_itself_is_reported_once() {
+    for (tokens, warnings) in [(["a", "b", "c"], 0), (["a", "a", "a"], 1)] {
+        let redsync = over(["memory:".to_owned()]);
+
+        let log = log_of(|| async {
+            for token in tokens {
+                let mutex = redsync.mutex("orders").token_fn(|| token.into());
+                mutex.run(async {}).await.unwrap();
+            }
+        });
+
+        assert_eq!(
+            log.named("token_fn returned the same token twice").len(),
+            warnings
+        );
+    }
+}
+
+#[test]
 fn a_name_cannot_forge_a_line_of_the_log() {
     let redsync = over(["memory:".to_owned()]);
     let name = "a\nERROR \u{1b}[2Jb";

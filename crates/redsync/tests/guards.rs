@@ -194,7 +194,7 @@ async fn extending_an_expired_guard_asks_no_server() {
         );
         assert_eq!(
             error.to_string(),
-            "lock \"name\" was lost: its time ran out"
+            "lock \"name\" was lost: its time ran out, because renewal is off"
         );
         assert_eq!(
             server.command_count("evalsha") + server.command_count("eval"),
@@ -245,7 +245,7 @@ async fn unlocking_a_lost_guard_fails_at_once() {
     assert_eq!(error.kind(), ErrorKind::Lost);
     assert_eq!(
         error.to_string(),
-        "lock \"name\" was lost: its time ran out"
+        "lock \"name\" was lost: its time ran out, because renewal is off"
     );
     assert!(
         took < Duration::from_millis(500),

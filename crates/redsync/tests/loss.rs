@@ -613,7 +613,10 @@ async fn a_loss_without_a_renewal_has_no_cause() {
     let lost = guard.lost().await;
 
     assert!(lost.cause().is_none());
-    assert_eq!(lost.to_string(), "lock \"name\" was lost: its time ran out");
+    assert_eq!(
+        lost.to_string(),
+        "lock \"name\" was lost: its time ran out, because renewal is off"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

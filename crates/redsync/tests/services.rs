@@ -142,7 +142,10 @@ async fn a_loss_is_not_its_own_cause() {
     let (late, ()) =
         tokio::join!(biased; guard.extend(), async { clock.advance(Duration::from_millis(100)) });
     for error in [late.unwrap_err(), guard.extend().await.unwrap_err()] {
-        assert_eq!(error.to_string(), "lock \"b\" was lost: its time ran out");
+        assert_eq!(
+            error.to_string(),
+            "lock \"b\" was lost: its time ran out, because renewal is off"
+        );
     }
 }
 

@@ -112,7 +112,8 @@ async fn a_word_alone_is_a_password() {
     for wrong in ["simsalabim", "app:"] {
         let error = over([url(wrong)]).mutex("name").lock().await.unwrap_err();
         assert!(
-            error.remedy().is_some() && !format!("{error} {error:?}").contains("simsalabim"),
+            error.remedy().is_some()
+                && !format!("{error} {error:?} {error:#?}").contains("simsalabim"),
             "{error}"
         );
     }

@@ -87,7 +87,7 @@ async fn refused(redsync: &Redsync) -> Error {
 
 async fn refused_by(url: &str) -> (String, Option<Remedy>) {
     let error = refused(&over([url.to_owned()])).await;
-    let shown = format!("{}\n{error:?}", with_causes(&error));
+    let shown = format!("{}\n{error:?}\n{error:#?}", with_causes(&error));
     assert!(!shown.contains("hunter2"), "{shown}");
     (error.to_string(), error.remedy())
 }
@@ -179,7 +179,7 @@ async fn errors_escape_and_shorten_server_text_and_omit_the_password() {
     ] {
         let server = OtherService::that_sends(text_sent.clone(), ANSWERS);
         let error = Redsync::connect([server.url()]).await.unwrap_err();
-        let shown = format!("{}\n{error:?}", with_causes(&error));
+        let shown = format!("{}\n{error:?}\n{error:#?}", with_causes(&error));
         let begins = &text_sent[..text_sent.len().min(60)];
         assert!(
             !shown.to_lowercase().contains("hunter2"),

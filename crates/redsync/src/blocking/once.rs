@@ -306,7 +306,7 @@ impl Turn {
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
         self.guard
             .run(work)
-            .inspect_err(|lost| self.record.note_loss(&self.guard.guard, lost))
+            .inspect_err(|lost| self.record.note_loss(lost))
     }
 
     /// Records that the job has run, and releases the lock; see

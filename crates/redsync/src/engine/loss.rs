@@ -31,12 +31,7 @@ impl TokenState {
             Standing::Lost if self.config.settings.is_passed_door() => {}
             Standing::Lost => {
                 let lost = self.lost();
-                events::lost(
-                    lost.name(),
-                    self.loss_reason(&lost),
-                    lost.cause(),
-                    self.held_for(),
-                );
+                events::lost(lost.name(), lost.reason, lost.cause(), self.held_for());
                 events::held(|| self.held_for());
                 if let Some(hook) = &self.config.options().on_lost {
                     hook.call(&lost);
@@ -49,13 +44,13 @@ impl TokenState {
         drop(reported);
     }
 
-    /// Returns why the guard was lost, for logs and metrics.
-    pub(crate) fn loss_reason(&self, lost: &Lost) -> LossReason {
+    /// Returns why the guard was lost.
+    fn loss_reason(&self, cause: Option<&Error>) -> LossReason {
         let options = self.config.options();
         let inner = self.lock();
         let end = inner.leases.valid_until().unwrap_or_default();
 
-        match lost.cause() {
+        match cause {
             Some(Error::Taken { .. } | Error::AlreadyExpired { .. }) => LossReason::Gone,
             Some(Error::NoQuorum { .. }) => LossReason::NoQuorum,
             _ if !options.renew => LossReason::RenewalOff,
@@ -72,7 +67,13 @@ impl TokenState {
             Standing::Held => Some(Arc::new(Error::ShutDown)),
             Standing::Lost | Standing::Released => self.lock().renewal.last_error.clone(),
         };
-        Lost::new(self.name(), self.standing() == Standing::Released, cause)
+        let reason = self.loss_reason(cause.as_deref());
+        Lost::new(
+            self.name(),
+            self.standing() == Standing::Released,
+            cause,
+            reason,
+        )
     }
 
     /// Records the error of the last extension, or clears it after a success. [`lost`](Self::lost)

@@ -90,6 +90,7 @@ use crate::protocol::{Instant, LockName, Quorum};
 use crate::runtime::closed::finish_closed_runtime;
 use crate::runtime::tasks::TaskTracker;
 use crate::settings::Defaults;
+use crate::tokens::RepeatDetector;
 
 /// The state that all locks of one [`Redsync`](crate::Redsync) share.
 #[derive(Debug)]
@@ -110,6 +111,7 @@ pub(crate) struct Engine {
     /// One for each node.
     pub(crate) latencies: Box<[Arc<LatencyEstimate>]>,
     pub(crate) defaults: Defaults,
+    pub(crate) custom_tokens: RepeatDetector,
     /// True once the first call has described the metrics again. The program may have installed its
     /// recorder after it built the client.
     pub(crate) is_described: AtomicBool,

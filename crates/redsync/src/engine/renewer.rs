@@ -19,9 +19,11 @@ use tokio::sync::Notify;
 use tracing::instrument::WithSubscriber;
 
 use crate::clock::{Clock, timeout_at};
+use crate::engine::caller::Caller;
 use crate::engine::loss::PendingLoss;
 use crate::engine::renew::Due;
 use crate::engine::state::TokenState;
+use crate::error::Error;
 use crate::events;
 use crate::protocol::Instant;
 use crate::runtime::closed::mark_dropping_thread;
@@ -189,6 +191,40 @@ impl Renewer {
             .guards
             .values()
             .any(|guard| predicate(guard))
+    }
+
+    /// Marks an [`Error::Taken`] if its caller holds the lock itself.
+    pub(crate) fn mark_if_held_by_caller(&self, mut error: Error) -> Error {
+        // Each refused call pays for this, so it checks only the guards that are due last. They
+        // include those that were just acquired.
+        const MAX_CHECKED: usize = 256;
+
+        if let Error::Taken {
+            name,
+            is_semaphore,
+            is_held_by_caller,
+            ..
+        } = &mut error
+        {
+            let caller = Caller::waiting();
+            let is_own = |guard: &Arc<TokenState>| {
+                let held = &guard.config.claim.name;
+                let wanted = match &guard.config.settings.offers {
+                    Some(offers) if *is_semaphore => &offers.door,
+                    _ => held,
+                };
+                wanted == name && guard.is_held_by(caller, held)
+            };
+
+            let deadlines = self.deadlines.lock();
+            *is_held_by_caller = deadlines
+                .guards
+                .values()
+                .rev()
+                .take(MAX_CHECKED)
+                .any(is_own);
+        }
+        error
     }
 
     pub(crate) fn guards(&self) -> usize {

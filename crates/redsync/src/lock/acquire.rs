@@ -124,6 +124,12 @@ impl Attempt {
             return Err(Error::ShutDown);
         }
 
+        if config.options().token_fn.is_some()
+            && engine.custom_tokens.is_first_repeat(&config.claim.token)
+        {
+            events::token_repeats(&config.claim.name);
+        }
+
         let course = Course::new(engine.quorum, waits, config.claim.fence.is_some());
         Ok(Self {
             guard: Guard::new(TokenState::new(Arc::clone(engine), config)),

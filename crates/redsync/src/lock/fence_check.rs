@@ -4,6 +4,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::error::debug_error;
 use crate::protocol::Fence;
 
 /// Tracks the largest fence that a resource has seen. It refuses reads and writes with smaller
@@ -93,7 +94,7 @@ impl FenceCheck {
 }
 
 /// The error for a former holder: its fence is smaller than an earlier one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct StaleFence {
     fence: Fence,
     highest: Fence,
@@ -117,6 +118,17 @@ impl fmt::Display for StaleFence {
             f,
             "fence {} is stale: {} was seen before",
             self.fence, self.highest
+        )
+    }
+}
+
+impl fmt::Debug for StaleFence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        debug_error(
+            f,
+            self,
+            "StaleFence",
+            &[("fence", &self.fence), ("highest", &self.highest)],
         )
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
+use crate::error::debug_error;
 use crate::node::Claim;
 use crate::protocol::{Expiry, Fence, InvalidOption, LockName, Token};
 
@@ -159,7 +160,7 @@ impl fmt::Display for Lease {
 }
 
 /// The error for a text that is not a valid lease.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct InvalidLease {
     reason: String,
 }
@@ -167,6 +168,12 @@ pub struct InvalidLease {
 impl fmt::Display for InvalidLease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "invalid lease: {}", self.reason)
+    }
+}
+
+impl fmt::Debug for InvalidLease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        debug_error(f, self, "InvalidLease", &[("reason", &self.reason)])
     }
 }
 

@@ -121,8 +121,10 @@ impl Mutex {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// match redsync.mutex("lock:cleanup").try_run(async { 17 }).await? {
-    ///     Some(rows) => println!("removed {rows} rows"),
+    /// let clean_up = async { Ok::<_, std::io::Error>(17) };
+    /// match redsync.mutex("lock:cleanup").try_run(clean_up).await? {
+    ///     // The first `?` covers only the lock. This one covers the work's own error.
+    ///     Some(rows) => println!("removed {} rows", rows?),
     ///     None => println!("another process cleans up"),
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -246,7 +248,8 @@ impl<F: MaybeFence> Mutex<F> {
         let span = tracing::debug_span!("lock", lock = %events::EscapedName(&settings.name));
         let locked = wait_and_lock(&self.redsync.waiters, &settings, None, &mut acquiring)
             .instrument(span)
-            .await;
+            .await
+            .map_err(|error| self.redsync.engine.renewer.mark_if_held_by_caller(error));
         acquiring.end(locked)?.fenced()
     }
 

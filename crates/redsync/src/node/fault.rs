@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::error::debug_error;
 use crate::protocol::Quorum;
 use crate::protocol::words::clean;
 
@@ -108,7 +109,7 @@ pub(crate) enum Refusal {
 ///
 /// The message may quote the node. It is safe to print on a terminal: one line without control
 /// characters, of at most [`MESSAGE_CHARS`](NodeFault::MESSAGE_CHARS) characters.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct NodeFault {
     applied: Applied,
     kind: FaultKind,
@@ -300,6 +301,24 @@ impl NodeFault {
 impl fmt::Display for NodeFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
+    }
+}
+
+impl fmt::Debug for NodeFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        debug_error(
+            f,
+            self,
+            "NodeFault",
+            &[
+                ("applied", &self.applied),
+                ("kind", &self.kind),
+                ("remedy", &self.remedy),
+                ("code", &self.code),
+                ("message", &self.message),
+                ("source", &self.source),
+            ],
+        )
     }
 }
 

@@ -515,6 +515,7 @@ impl OrderedAcquisition {
                 guards.map(Guards::new)
             }
             Err(error) => {
+                let error = self.call.engine.renewer.mark_if_held_by_caller(error);
                 for acquiring in acquiring {
                     drop(acquiring.end(Err(error.clone())));
                 }

@@ -768,7 +768,7 @@ impl Turn {
         self.guard
             .run(work)
             .await
-            .inspect_err(|lost| self.record.note_loss(&self.guard, lost))
+            .inspect_err(|lost| self.record.note_loss(lost))
     }
 
     /// Records that the job has run, and releases the lock.
@@ -918,11 +918,11 @@ impl PendingRecord {
         }
     }
 
-    /// Notes in the background that the attempt has failed, because `guard` was lost.
-    pub(crate) fn note_loss(&self, guard: &Guard, lost: &Lost) {
+    /// Notes in the background that the attempt has failed, because its lock was lost.
+    pub(crate) fn note_loss(&self, lost: &Lost) {
         let Some(log) = self.log.clone() else { return };
 
-        let reason = loss_note(guard, lost);
+        let reason = loss_note(lost);
         self.records
             .engine
             .tasks
@@ -940,9 +940,6 @@ impl PendingRecord {
 }
 
 /// Returns the failure reason that is noted when a job's lock is lost.
-fn loss_note(guard: &Guard, lost: &Lost) -> String {
-    format!(
-        "its lock was lost: {}",
-        guard.state.loss_reason(lost).text()
-    )
+fn loss_note(lost: &Lost) -> String {
+    format!("its lock was lost: {}", lost.reason.text())
 }

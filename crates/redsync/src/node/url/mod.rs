@@ -22,9 +22,10 @@ use self::host::{is_host, is_host_name};
 use self::scheme::{Kind, Scheme};
 use self::secret::{HIDDEN, has_password};
 use self::server::ServerUrl;
+use crate::error::debug_error;
 
 /// A node URL that cannot be used, and the reason. Shows no password.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct InvalidUrl {
     url: String,
     reason: String,
@@ -42,6 +43,17 @@ impl InvalidUrl {
 impl fmt::Display for InvalidUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "invalid node URL {:?}: {}", self.url, self.reason)
+    }
+}
+
+impl fmt::Debug for InvalidUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        debug_error(
+            f,
+            self,
+            "InvalidUrl",
+            &[("url", &self.url), ("reason", &self.reason)],
+        )
     }
 }
 

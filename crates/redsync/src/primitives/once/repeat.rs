@@ -271,7 +271,7 @@ impl RepeatLoop {
         let (error, reason) = match failure {
             RunFailure::Error(error) => (error, Turn::ERROR.to_owned()),
             RunFailure::Panic => ("it panicked".to_owned(), "it panicked".to_owned()),
-            RunFailure::Lost(lost) => (lost.to_string(), loss_note(&turn.guard, &lost)),
+            RunFailure::Lost(lost) => (lost.to_string(), loss_note(&lost)),
         };
         events::scheduled_run_failed(&self.labels, turn.scheduled(), &error);
 

@@ -216,6 +216,7 @@ impl PermitAcquisition {
             Ok(held) => held,
             Err(error) => {
                 let error = self.to_semaphore_error(error);
+                let error = self.call.engine.renewer.mark_if_held_by_caller(error);
                 return self.acquiring.end(Err(error)).map(Guards::from);
             }
         };
@@ -391,6 +392,7 @@ impl PermitAcquisition {
             operation: Operation::Lock,
             nodes: Vec::new(),
             is_semaphore: true,
+            is_held_by_caller: false,
         }
     }
 
