@@ -67,9 +67,7 @@ pub(crate) fn explain(error: &Error) -> String {
 
     for answer in error.nodes() {
         let what = match answer {
-            NodeError::Taken { holder, .. } => {
-                format!("held by {}", holder.owner().unwrap_or("another program"))
-            }
+            NodeError::Taken { .. } => "held by someone else".to_owned(),
             NodeError::Withheld { .. } => {
                 "may have just started, so its vote does not count".to_owned()
             }

@@ -34,9 +34,6 @@ async fn it_gives_the_answers_of_the_nodes() {
     let said = example::explain(&example::charge(&urls).await.unwrap_err());
 
     for url in &urls[..2] {
-        assert_contains(
-            &said,
-            &["someone else", &format!("{url}: held by web-2:311")],
-        );
+        assert_contains(&said, &["someone else", &format!("{url}: held by")]);
     }
 }

@@ -195,8 +195,8 @@ impl Renewer {
 
     /// Marks an [`Error::Taken`] if its caller holds the lock itself.
     pub(crate) fn mark_if_held_by_caller(&self, mut error: Error) -> Error {
-        // Each refused call pays for this, so it checks only the guards that are due last. They
-        // include those that were just acquired.
+        // Each refused call pays for this, so it checks only the guards that are due last. With
+        // equal expiries, they include those that were just acquired.
         const MAX_CHECKED: usize = 256;
 
         if let Error::Taken {

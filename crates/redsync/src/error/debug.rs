@@ -23,6 +23,15 @@ pub(crate) fn debug_error(
     structure.finish()
 }
 
+/// Formats a variant that wraps an error type of the same `name`.
+fn debug_wrapper(f: &mut Formatter<'_>, name: &str, inner: &dyn Debug) -> fmt::Result {
+    if f.alternate() {
+        f.debug_tuple(name).field(inner).finish()
+    } else {
+        inner.fmt(f)
+    }
+}
+
 /// Labels each variable with its name.
 macro_rules! fields {
     ($($field:ident),*) => { &[$((stringify!($field), $field)),*] };
@@ -62,10 +71,9 @@ impl Debug for Error {
             Self::DuplicateNode { first, second } => show("DuplicateNode", fields![first, second]),
             Self::ShutDown => show("ShutDown", &[]),
             Self::Runtime { reason } => show("Runtime", fields![reason]),
-            // These types have the names of their variants.
-            Self::Lost(lost) => Debug::fmt(lost, f),
-            Self::InvalidOption(invalid) => Debug::fmt(invalid, f),
-            Self::InvalidUrl(invalid) => Debug::fmt(invalid, f),
+            Self::Lost(lost) => debug_wrapper(f, "Lost", lost),
+            Self::InvalidOption(invalid) => debug_wrapper(f, "InvalidOption", invalid),
+            Self::InvalidUrl(invalid) => debug_wrapper(f, "InvalidUrl", invalid),
         }
     }
 }
