@@ -17,7 +17,7 @@ fn each_provider_serves_all_commands_or_both_doctor_and_run_refuse_it() {
 }
 
 #[test]
-#[ignore = "needs Kvrocks and twemproxy: scripts/real-servers"]
+#[ignore = "needs Kvrocks and twemproxy: scripts/test-other-servers"]
 fn real_servers_serve_the_commands_as_their_imitations_do() {
     let (kvrocks, twemproxy) = (Kvrocks::start(), Twemproxy::start());
     for (provider, url) in [

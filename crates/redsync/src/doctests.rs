@@ -1,7 +1,7 @@
 //! Compiles the Rust examples of the manual as doc tests. Each page is included as the
 //! documentation of an empty module.
 //!
-//! `docs/fencing.md` is not here: `tests/recipes/` runs its code.
+//! `docs/fencing.md` is not here: `tests/extended/fencing/recipes/` runs its code.
 
 #[doc = include_str!("../../../README.md")]
 mod readme {}

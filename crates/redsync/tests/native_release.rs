@@ -1,5 +1,5 @@
-//! Releases without a script. They need Redis 8.4 or Valkey 9, which `scripts/real-servers` and
-//! `scripts/compatibility` provide.
+//! Releases without a script. They need Redis 8.4 or Valkey 9, which `scripts/test-other-servers` and
+//! `scripts/test-redis-versions` provide.
 
 use std::time::Duration;
 
@@ -30,13 +30,13 @@ fn modern_server() -> (RedisServer, &'static str) {
     (
         server,
         command.expect(
-            "the server needs DELIFEQ or DELEX; install Valkey and run this test with: scripts/real-servers",
+            "the server needs DELIFEQ or DELEX; install Valkey and run this test with: scripts/test-other-servers",
         ),
     )
 }
 
 #[tokio::test]
-#[ignore = "needs Valkey 9: scripts/real-servers"]
+#[ignore = "needs Valkey 9: scripts/test-other-servers"]
 async fn a_client_whose_locks_are_free_uses_the_servers_own_command() {
     let (server, command) = modern_server();
     often_free(&server).await;
@@ -45,7 +45,7 @@ async fn a_client_whose_locks_are_free_uses_the_servers_own_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Valkey 9: scripts/real-servers"]
+#[ignore = "needs Valkey 9: scripts/test-other-servers"]
 async fn a_waiter_gets_the_lock_at_once_and_later_releases_run_the_script() {
     let (server, command) = modern_server();
     let (mutex, other) = (often_free(&server).await, often_free(&server).await);
@@ -72,7 +72,7 @@ async fn a_waiter_gets_the_lock_at_once_and_later_releases_run_the_script() {
 }
 
 #[tokio::test]
-#[ignore = "needs Valkey 9: scripts/real-servers"]
+#[ignore = "needs Valkey 9: scripts/test-other-servers"]
 async fn another_tokens_lease_stays() {
     let (server, command) = modern_server();
     let guard = often_free(&server).await.lock().await.unwrap();
@@ -84,7 +84,7 @@ async fn another_tokens_lease_stays() {
 }
 
 #[tokio::test]
-#[ignore = "needs Valkey 9: scripts/real-servers"]
+#[ignore = "needs Valkey 9: scripts/test-other-servers"]
 async fn a_user_without_the_permission_releases_by_the_script() {
     let (server, command) = modern_server();
     server.command(&["ACL", "SETUSER", "default", &format!("-{command}")]);

@@ -1,4 +1,4 @@
-//! Servers and proxies that lack commands, and old versions of Redis. `scripts/real-servers` runs
+//! Servers and proxies that lack commands, and old versions of Redis. `scripts/test-other-servers` runs
 //! these tests on Redis 6.2.5 too.
 
 use std::time::Duration;

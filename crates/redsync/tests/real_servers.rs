@@ -1,4 +1,4 @@
-//! Clients contend on real programs other than Redis. `scripts/real-servers` installs them and runs
+//! Clients contend on real programs other than Redis. `scripts/test-other-servers` installs them and runs
 //! these tests.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -11,14 +11,14 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Kvrocks: scripts/real-servers"]
+#[ignore = "needs Kvrocks: scripts/test-other-servers"]
 async fn clients_take_turns_on_kvrocks() {
     let server = Kvrocks::start();
     contend(&server.url()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs twemproxy: scripts/real-servers"]
+#[ignore = "needs twemproxy: scripts/test-other-servers"]
 async fn clients_take_turns_through_twemproxy() {
     let proxy = Twemproxy::start();
     contend(&proxy.url()).await;
@@ -31,7 +31,7 @@ async fn clients_take_turns_through_twemproxy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Valkey 9: scripts/real-servers"]
+#[ignore = "needs Valkey 9: scripts/test-other-servers"]
 async fn clients_take_turns_on_valkey() {
     let server = valkey().start();
     contend(&server.url()).await;

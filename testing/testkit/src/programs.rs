@@ -1,4 +1,4 @@
-//! Real programs other than Redis. They must be on the `PATH`; `scripts/real-servers` installs
+//! Real programs other than Redis. They must be on the `PATH`; `scripts/test-other-servers` installs
 //! them.
 
 use std::path::PathBuf;
@@ -154,7 +154,7 @@ fn find(program: &str) -> PathBuf {
         .find(|file| file.is_file())
         .unwrap_or_else(|| {
             panic!(
-                "there is no `{program}` on the PATH; install it and run this test with: scripts/real-servers"
+                "there is no `{program}` on the PATH; install it and run this test with: scripts/test-other-servers"
             )
         })
 }

@@ -3,7 +3,7 @@
 //!
 //! Dropping a current-thread runtime first drops its tasks, and then waits for its blocking
 //! threads, all on the calling thread. So if that thread later calls redsync or ends, the work is
-//! over. Tokio does not document this order; `tests/tokio_drop_order.rs` checks it.
+//! over. Tokio does not document this order; `tests/runtime/tokio_drop_order.rs` checks it.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
