@@ -12,7 +12,7 @@ use std::{env, io, thread};
 use redsync::clock::DrivenClock;
 use redsync::node::MemoryNode;
 use redsync::{Mutex, Redsync};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, child_test, servers, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -208,11 +208,12 @@ struct Player(Child, Lines<BufReader<ChildStdout>>);
 impl Player {
     fn start(row: &str) -> Self {
         let mut command = Command::new(env::current_exe().unwrap());
-        command.args([
-            "--exact",
-            "endings::the_next_holder_may_start_when_the_table_says",
-            "--nocapture",
-        ]);
+        command
+            .args(child_test(
+                module_path!(),
+                "the_next_holder_may_start_when_the_table_says",
+            ))
+            .arg("--nocapture");
         command
             .env(ROW, row)
             .stdin(Stdio::piped())

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use crate::support::{DEADLINE, over};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Fence, LockOptions, Redsync};
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, child_test};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -183,13 +183,8 @@ struct Worker {
 impl Worker {
     fn start(kind: &str, report: &Path, urls: &str) -> Self {
         let child = Command::new(env::current_exe().unwrap())
-            .args([
-                "--exact",
-                "histories::worker",
-                "--ignored",
-                "--nocapture",
-                "--test-threads=1",
-            ])
+            .args(child_test(module_path!(), "worker"))
+            .args(["--ignored", "--nocapture", "--test-threads=1"])
             .envs([("KIND", kind), ("URLS", urls)])
             .current_dir(report.parent().unwrap())
             .stdout(Stdio::null())

@@ -14,7 +14,7 @@ use crate::support::warnings::{all_warnings, warnings_during};
 use crate::support::{DEADLINE, connect, connect_to};
 use redsync::clock::{Clock, DrivenClock, SystemClock};
 use redsync::{Guard, blocking};
-use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, child_test, servers, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
@@ -353,11 +353,8 @@ fn assert_ends(way: &str, test: &str) {
     let server = RedisServer::start();
     let mut command = Command::new(std::env::current_exe().unwrap());
     command
-        .args([
-            "--exact",
-            &format!("runtime_shutdown::{test}"),
-            "--nocapture",
-        ])
+        .args(child_test(module_path!(), test))
+        .arg("--nocapture")
         .env(ENDING, format!("{} {way}", server.url()));
     let mut process = Process(command.stdout(Stdio::piped()).spawn().unwrap());
     let mut written = BufReader::new(process.0.stdout.take().unwrap()).lines();

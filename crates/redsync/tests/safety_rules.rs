@@ -13,6 +13,7 @@ use crate::support::scripted::{Kind, Scripted};
 use redsync::clock::{Clock, DrivenClock, SystemClock};
 use redsync::node::{Succession, Uptime};
 use redsync::{Error, ErrorKind, Guard, LockName, NodeError, Redsync, Wait};
+use redsync_testkit::child_test;
 use tokio::sync::Semaphore;
 
 const NANOSECOND: Duration = Duration::from_nanos(1);
@@ -85,7 +86,10 @@ fn the_clock_counts_suspended_time() {
             &DAY.to_string(),
         ])
         .arg(test)
-        .args(["--exact", "safety_rules::the_clock_counts_suspended_time"])
+        .args(child_test(
+            module_path!(),
+            "the_clock_counts_suspended_time",
+        ))
         .env(INSIDE, now.to_string())
         .output();
     let output = run.expect("unshare(1) runs; install it with: apt-get install util-linux");

@@ -17,7 +17,7 @@ use rand::{RngExt, SeedableRng};
 use redsync::clock::{Clock, DrivenClock};
 use redsync::node::MemoryNode;
 use redsync::{ErrorKind, Guards, LockAll, LockOptions, Redsync, Wait};
-use redsync_testkit::{Client, RedisServer, servers, wait_until};
+use redsync_testkit::{Client, RedisServer, child_test, servers, wait_until};
 use tokio::task::yield_now;
 
 /// Tells the child process that it is a worker: its number, how many sets it locks, the seed, and
@@ -126,12 +126,8 @@ impl Worker {
     fn start(order: &str) -> Self {
         let mut worker = Command::new(env::current_exe().unwrap());
         worker
-            .args([
-                "--exact",
-                "several_locks::worker",
-                "--ignored",
-                "--test-threads=1",
-            ])
+            .args(child_test(module_path!(), "worker"))
+            .args(["--ignored", "--test-threads=1"])
             .env(WORKER, order);
         Self(worker.stdout(Stdio::null()).spawn().unwrap())
     }

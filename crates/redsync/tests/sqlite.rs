@@ -9,7 +9,7 @@ use crate::support::{DEADLINE, assert_contains, assert_near_floor, timed};
 use redsync::clock::{Clock, SystemClock};
 use redsync::node::SqliteNode;
 use redsync::{Error, ErrorKind, Guard, Redsync};
-use redsync_testkit::wait_until;
+use redsync_testkit::{child_test, wait_until};
 use rusqlite::Connection;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -243,10 +243,10 @@ fn a_release_skips_a_waiter_whose_process_was_killed() {
         let (ours, theirs) = (connect(&path).await, connect(&path).await);
         let holder = ours.mutex("name").expiry(LONG).lock().await.unwrap();
         let mut killed = Command::new(std::env::current_exe().unwrap())
-            .args([
-                "--exact",
-                "sqlite::a_release_skips_a_waiter_whose_process_was_killed",
-            ])
+            .args(child_test(
+                module_path!(),
+                "a_release_skips_a_waiter_whose_process_was_killed",
+            ))
             .env(WAITER, &path)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -567,10 +567,10 @@ fn a_process_killed_at_any_moment_leaves_a_usable_store() {
     let path = directory.path().join("locks.db");
     let start = || {
         Command::new(std::env::current_exe().unwrap())
-            .args([
-                "--exact",
-                "sqlite::a_process_killed_at_any_moment_leaves_a_usable_store",
-            ])
+            .args(child_test(
+                module_path!(),
+                "a_process_killed_at_any_moment_leaves_a_usable_store",
+            ))
             .env(WORKER, &path)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -629,11 +629,11 @@ fn the_error_names_a_full_disk_and_the_store_grants_nothing() {
     let output = Command::new("sh")
         .args(["-c", "trap '' XFSZ; ulimit -f 0; exec \"$0\" \"$@\""])
         .arg(std::env::current_exe().unwrap())
-        .args([
-            "--exact",
-            "sqlite::the_error_names_a_full_disk_and_the_store_grants_nothing",
-            "--nocapture",
-        ])
+        .args(child_test(
+            module_path!(),
+            "the_error_names_a_full_disk_and_the_store_grants_nothing",
+        ))
+        .arg("--nocapture")
         .env(NO_DISK, &path)
         .output()
         .expect("sh runs");

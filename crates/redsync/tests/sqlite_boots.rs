@@ -12,7 +12,7 @@ use crate::support::assert_contains;
 use redsync::Redsync;
 use redsync::clock::{Clock, Instant, Sleep, SystemClock};
 use redsync::node::SqliteNode;
-use redsync_testkit::wait_until;
+use redsync_testkit::{child_test, wait_until};
 use rusqlite::Connection;
 use tempfile::TempDir;
 
@@ -50,12 +50,8 @@ impl Machine {
             .arg("mount --bind \"$0\" /proc/sys/kernel/random/boot_id && exec \"$@\"")
             .arg(boot_id)
             .arg(std::env::current_exe().unwrap())
-            .args([
-                "--ignored",
-                "--exact",
-                "sqlite_boots::in_a_container",
-                "--nocapture",
-            ])
+            .args(child_test(module_path!(), "in_a_container"))
+            .args(["--ignored", "--nocapture"])
             .envs([
                 ("REDSYNC_TEST_STORE", self.path().as_os_str()),
                 ("REDSYNC_TEST_NAME", name.as_ref()),
@@ -270,12 +266,8 @@ fn a_process_with_a_shifted_clock_is_refused_and_deletes_nothing() {
     let output = Command::new("unshare")
         .args(["--user", "--map-root-user", "--time", "--boottime", "86400"])
         .arg(std::env::current_exe().unwrap())
-        .args([
-            "--ignored",
-            "--exact",
-            "sqlite_boots::in_a_container",
-            "--nocapture",
-        ])
+        .args(child_test(module_path!(), "in_a_container"))
+        .args(["--ignored", "--nocapture"])
         .envs([
             ("REDSYNC_TEST_STORE", machine.path().as_os_str()),
             ("REDSYNC_TEST_NAME", "job".as_ref()),

@@ -11,6 +11,7 @@ use std::time::Duration;
 use crate::support::assert_contains;
 use redsync::node::{Acquired, Claim, Expiry, Extended, IfFree, Node, Sharing, SqliteNode};
 use redsync::{LockName, Redsync};
+use redsync_testkit::child_test;
 use rusqlite::Connection;
 use tempfile::TempDir;
 
@@ -316,11 +317,11 @@ fn renewals_succeed_on_a_full_disk() {
         .args(["--mount", "sh", "-c"])
         .arg("mount -t tmpfs -o size=3m disk \"$DISK\" || exit 99; DISK= exec \"$0\" \"$@\"")
         .arg(std::env::current_exe().unwrap())
-        .args([
-            "--exact",
-            "sqlite_files::renewals_succeed_on_a_full_disk",
-            "--nocapture",
-        ])
+        .args(child_test(
+            module_path!(),
+            "renewals_succeed_on_a_full_disk",
+        ))
+        .arg("--nocapture")
         .env("DISK", disk.path())
         .env(SMALL_DISK, disk.path())
         .output();

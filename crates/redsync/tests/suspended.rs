@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use crate::support::{DEADLINE, over};
 use redsync::clock::{Clock, SystemClock};
-use redsync_testkit::{RedisServer, wait_until};
+use redsync_testkit::{RedisServer, child_test, wait_until};
 use tokio::time::MissedTickBehavior;
 
 const ROUNDS: usize = 5;
@@ -97,11 +97,9 @@ impl Holder {
 fn run_round(server: &RedisServer, round: usize) -> Round {
     let name = format!("round {round}");
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args([
-        "--exact",
-        "suspended::run_does_no_work_after_the_end",
-        "--nocapture",
-    ]);
+    command
+        .args(child_test(module_path!(), "run_does_no_work_after_the_end"))
+        .arg("--nocapture");
     command
         .env(HOLDER, format!("{} {name}", server.url()))
         .stdout(Stdio::piped());

@@ -6,6 +6,7 @@ use std::process::Command;
 use redsync::Redsync;
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::node::SqliteNode;
+use redsync_testkit::child_test;
 
 #[test]
 fn all_processes_read_one_clock() {
@@ -92,7 +93,7 @@ fn a_path_that_depends_on_the_current_drive_is_refused() {
 fn tell_another_process(test: &str, text: &str) {
     let mut command = Command::new(std::env::current_exe().unwrap());
     let output = command
-        .args(["--exact", &format!("systems::{test}")])
+        .args(child_test(module_path!(), test))
         .env(TOLD, text)
         .output()
         .unwrap();

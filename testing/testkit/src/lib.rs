@@ -63,6 +63,7 @@
 mod address;
 mod builder;
 mod certificates;
+mod child_test;
 mod client;
 mod clock;
 mod cluster;
@@ -93,6 +94,7 @@ mod wait;
 mod watchdog;
 
 pub use builder::{SERVER_BINARY_VARIABLE, ServerBuilder};
+pub use child_test::child_test;
 pub use client::Client;
 pub use clock::faketime_library;
 pub use cluster::{Cluster, SlotMove};

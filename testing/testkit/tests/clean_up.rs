@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{env, fs, thread};
 
-use redsync_testkit::{PostgresServer, RedisServer, process_state, wait_until};
+use redsync_testkit::{PostgresServer, RedisServer, child_test, process_state, wait_until};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -78,11 +78,11 @@ fn a_killed_test_process_leaves_nothing_behind() {
     }
 
     let mut victim = Command::new(env::current_exe().unwrap())
-        .args([
-            "--exact",
-            "clean_up::a_killed_test_process_leaves_nothing_behind",
-            "--nocapture",
-        ])
+        .args(child_test(
+            module_path!(),
+            "a_killed_test_process_leaves_nothing_behind",
+        ))
+        .arg("--nocapture")
         .env(VICTIM_VARIABLE, "1")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

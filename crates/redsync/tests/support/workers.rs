@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guard, Redsync};
-use redsync_testkit::{Client, RedisServer};
+use redsync_testkit::{Client, RedisServer, child_test};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc;
 
@@ -290,13 +290,8 @@ struct Worker {
 impl Worker {
     fn start(urls: &str, sender: Sender<Event>) -> Self {
         let mut child = Command::new(env::current_exe().expect("this is a program"))
-            .args([
-                "--exact",
-                "support::workers::worker",
-                "--ignored",
-                "--nocapture",
-                "--test-threads=1",
-            ])
+            .args(child_test(module_path!(), "worker"))
+            .args(["--ignored", "--nocapture", "--test-threads=1"])
             .env(WORKER, urls)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
