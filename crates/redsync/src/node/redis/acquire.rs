@@ -8,10 +8,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::client::{Command, Effect, Reply};
-use super::connect::capabilities::Proof;
+use super::connect::capabilities::Probe;
 use super::keys::Keys;
 use super::queue::RepeatedCalls;
-use super::replies::{holder_with_time, millis, numbers, parse_fence, parse_holder, unexpected};
+use super::replies::{
+    fence_arguments, holder_with_time, millis, parse_fence, parse_holder, unexpected,
+};
 use super::scripts::Script;
 use super::{RedisNode, scripts};
 use crate::node::{Acquired, Answer, Applied, Claim, Extended, IfFree, NodeFault, TimeLeft};
@@ -82,12 +84,12 @@ impl RedisNode {
     /// Sets the lease if the name is free, and reads the holder in the same round trip.
     async fn set(&self, claim: &Claim) -> Result<SetOutcome, NodeFault> {
         match self.capabilities(&claim.name, |capabilities| capabilities.set_get.get()) {
-            Proof::Holds => match self.execute(set_command(claim).arg("GET")).await? {
+            Probe::Passed => match self.execute(set_command(claim).arg("GET")).await? {
                 Reply::Nil => Ok(SetOutcome::Free),
                 Reply::Text(holder) => Ok(SetOutcome::Value(holder)),
                 reply => Err(unexpected("SET", &reply)),
             },
-            proof => Box::pin(self.set_and_read(claim, proof == Proof::Open)).await,
+            probe => Box::pin(self.set_and_read(claim, probe == Probe::Untested)).await,
         }
     }
 
@@ -234,7 +236,7 @@ impl RedisNode {
         script: &'static Script,
     ) -> Result<Acquired, NodeFault> {
         let keys = Keys::new(&claim.name).all();
-        let (fence, retention) = numbers(claim.fence);
+        let (fence, retention) = fence_arguments(claim.fence);
         let arguments = |command: Command| {
             let command = command
                 .arg(claim.token.as_str())
@@ -280,7 +282,7 @@ impl RedisNode {
             return Ok(extended);
         }
 
-        let (fence, retention) = numbers(claim.fence);
+        let (fence, retention) = fence_arguments(claim.fence);
         let arguments = |command: Command| {
             command
                 .arg(claim.token.as_str())
@@ -327,7 +329,7 @@ impl RedisNode {
             return Ok(None);
         }
 
-        let (fence, retention) = numbers(claim.fence);
+        let (fence, retention) = fence_arguments(claim.fence);
         let batch = self.batch(&claim.name, Effect::Grants, |keys, arguments| {
             let lock_keys = Keys::new(&claim.name);
             let keys = keys.joined(&lock_keys.lease());

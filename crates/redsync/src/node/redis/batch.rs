@@ -10,10 +10,10 @@
 use std::sync::Arc;
 
 use super::client::{Command, Effect};
-use super::connect::capabilities::Proof;
+use super::connect::capabilities::Probe;
 use super::connect::connection::Connection;
 use super::connect::exchange::{Exchange, Executing};
-use super::connect::link::ReconnectingConnection;
+use super::connect::reconnecting::ReconnectingConnection;
 use super::scripts::BATCH;
 use super::wire::Value;
 use super::{RedisNode, Server, keys, scripts};
@@ -29,11 +29,15 @@ impl RedisNode {
         effect: Effect,
         add: impl FnOnce(Command, Command) -> (Command, Command),
     ) -> Option<Executing<'_>> {
-        let (link, live) = self.plain_connection(effect)?;
-        let begin = |is_uncached| BATCH.head(is_uncached || live.capabilities.needs_sources);
-        let reply = live.wire.send_in_batch(name.as_str(), begin, add)?;
+        let (link, connection) = self.plain_connection(effect)?;
+        let begin = |is_uncached| BATCH.head(is_uncached || connection.capabilities.needs_sources);
+        let reply = connection.wire.send_in_batch(name.as_str(), begin, add)?;
 
-        Some(Executing::Direct(Exchange::sent(&link.shared, live, reply)))
+        Some(Executing::Direct(Exchange::sent(
+            &link.shared,
+            connection,
+            reply,
+        )))
     }
 
     /// Returns the open connection, if a request with `effect` may be written to it directly.
@@ -47,24 +51,28 @@ impl RedisNode {
             return None;
         };
 
-        let live = link.live()?;
-        let is_direct =
-            live.capabilities.has_all_keys() && (effect == Effect::None || !live.checks_grants());
-        if is_direct { Some((link, live)) } else { None }
+        let connection = link.current()?;
+        let is_direct = connection.capabilities.has_all_keys()
+            && (effect == Effect::None || !connection.checks_grants());
+        if is_direct {
+            Some((link, connection))
+        } else {
+            None
+        }
     }
 
     /// Returns true if the server has proved that it stores all keys. Starts that proof when the
     /// connection is first busy enough for batches.
     pub(crate) fn is_unsharded(&self, name: &LockName) -> bool {
         match self.capabilities(name, |capabilities| capabilities.unsharded.get()) {
-            Proof::Open => {}
-            proof => return proof == Proof::Holds,
+            Probe::Untested => {}
+            probe => return probe == Probe::Passed,
         }
 
-        if let Some((_, live)) = self.plain_connection(Effect::Grants)
-            && live.wire.is_busy()
+        if let Some((_, connection)) = self.plain_connection(Effect::Grants)
+            && connection.wire.is_busy()
         {
-            Self::prove_unsharded(&live, name);
+            Self::prove_unsharded(&connection, name);
         }
         false
     }
@@ -73,27 +81,27 @@ impl RedisNode {
     ///
     /// One script sets keys in many slots, and one `DEL` per key deletes them. Behind a sharding
     /// proxy, some of these `DEL`s go to another shard and find nothing.
-    pub(crate) fn prove_unsharded(live: &Arc<Connection>, name: &LockName) {
-        if !live.capabilities.unsharded.begin() {
+    pub(crate) fn prove_unsharded(connection: &Arc<Connection>, name: &LockName) {
+        if !connection.capabilities.unsharded.begin() {
             return;
         }
 
         let keys = keys::spread(name, KEYS);
         let parts: Vec<_> = keys.iter().map(|key| [key.as_str(), "", ""]).collect();
-        drop(live.wire.send(&scripts::SPREAD.by_source(&parts)));
+        drop(connection.wire.send(&scripts::SPREAD.by_source(&parts)));
         let deleted: Vec<_> = keys
             .iter()
-            .map(|key| live.wire.send(&Command::new("DEL").arg(key)))
+            .map(|key| connection.wire.send(&Command::new("DEL").arg(key)))
             .collect();
 
-        let connection = Arc::downgrade(live);
-        live.runtime.spawn(async move {
+        let weak = Arc::downgrade(connection);
+        connection.runtime.spawn(async move {
             let mut has_all = true;
             for reply in deleted {
                 has_all &= matches!(reply.await, Ok(Value::Int(1)));
             }
-            if let Some(live) = connection.upgrade() {
-                live.capabilities.unsharded.settle(has_all);
+            if let Some(connection) = weak.upgrade() {
+                connection.capabilities.unsharded.settle(has_all);
             }
         });
     }

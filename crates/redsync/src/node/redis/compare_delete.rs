@@ -54,11 +54,11 @@ impl RedisNode {
         if !is_uncontended {
             return Ok(Remaining::Everything);
         }
-        let Some((link, live)) = self.plain_connection(Effect::None) else {
+        let Some((link, connection)) = self.plain_connection(Effect::None) else {
             return Ok(Remaining::Everything);
         };
 
-        let delete = match live.capabilities.delete_if {
+        let delete = match connection.capabilities.delete_if {
             Some(DeleteIf::Delifeq) => Command::new("DELIFEQ").arg(name.as_str()),
             Some(DeleteIf::Delex) => Command::new("DELEX").arg(name.as_str()).arg("IFEQ"),
             None => return Ok(Remaining::Everything),
@@ -70,9 +70,9 @@ impl RedisNode {
             &delete.arg(token.as_str()),
             &Command::new("ZCARD").joined(&Keys::new(name).queue()),
         ];
-        let [deleted, waiting] = live.wire.send_all(commands);
-        let deleted = Exchange::sent(&link.shared, Arc::clone(&live), deleted).await?;
-        let waiting = Exchange::sent(&link.shared, live, waiting).await;
+        let [deleted, waiting] = connection.wire.send_all(commands);
+        let deleted = Exchange::sent(&link.shared, Arc::clone(&connection), deleted).await?;
+        let waiting = Exchange::sent(&link.shared, connection, waiting).await;
 
         let (remaining, must_stop) = match (deleted, waiting) {
             (Value::Int(1), Ok(Value::Int(0))) => (Remaining::Nothing, false),

@@ -13,7 +13,7 @@ use std::sync::{Arc, LazyLock};
 
 use super::client::{Command, Reply};
 use super::connect::account::Account;
-use super::connect::capabilities::Proof;
+use super::connect::capabilities::Probe;
 use super::connect::connection::Connection;
 use super::faults::{is_denied, is_denied_command};
 use super::keys::Keys;
@@ -40,7 +40,7 @@ pub(crate) struct PermittedNames {
     /// How often the client has asked for a pattern.
     queries: u32,
     is_querying: bool,
-    has_tried_proof: bool,
+    has_tried_probe: bool,
 }
 
 impl RedisNode {
@@ -86,10 +86,10 @@ impl RedisNode {
 
     /// Records that `name` has passed a check.
     pub(crate) fn record_permitted(&self, name: &LockName) {
-        if let Some(live) = self.open_connection(name)
+        if let Some(connection) = self.open_connection(name)
             && !self.matches_permitted_pattern(name)
         {
-            Self::learn_pattern(&live, name);
+            Self::learn_pattern(&connection, name);
         }
 
         let mut permitted = self.permitted.lock();
@@ -100,8 +100,8 @@ impl RedisNode {
     }
 
     /// Asks the server in the background for a pattern that covers `name`, if that is worthwhile.
-    fn learn_pattern(live: &Arc<Connection>, name: &LockName) {
-        let capabilities = &live.capabilities;
+    fn learn_pattern(connection: &Arc<Connection>, name: &LockName) {
+        let capabilities = &connection.capabilities;
         let is_tagged = name.has_hash_tag();
         let enough = if capabilities.is_cluster {
             CHECKS_IN_CLUSTER
@@ -117,11 +117,11 @@ impl RedisNode {
         }
 
         // Behind a proxy, another shard may have other rules.
-        if !capabilities.is_cluster && capabilities.unsharded.get() != Proof::Holds {
+        if !capabilities.is_cluster && capabilities.unsharded.get() != Probe::Passed {
             // The keys of the proof resemble only a name without a tag.
-            if !is_tagged && !std::mem::replace(&mut names.has_tried_proof, true) {
+            if !is_tagged && !std::mem::replace(&mut names.has_tried_probe, true) {
                 drop(names);
-                Self::prove_unsharded_if_permitted(live, name);
+                Self::prove_unsharded_if_permitted(connection, name);
             }
             return;
         }
@@ -131,18 +131,18 @@ impl RedisNode {
 
         let [lease, [opening, _, queue], [.., fence], [.., readers]] = Keys::new(name).all();
         let query = scripts::PERMITTED_NAMES.by_source(&[lease]);
-        let reply = live
+        let reply = connection
             .wire
             .send(&query.arg(opening).arg(queue).arg(fence).arg(readers));
 
-        let connection = Arc::downgrade(live);
-        live.runtime.spawn(async move {
+        let weak = Arc::downgrade(connection);
+        connection.runtime.spawn(async move {
             let reply = reply.await;
-            let Some(live) = connection.upgrade() else {
+            let Some(connection) = weak.upgrade() else {
                 return;
             };
 
-            let mut names = live.capabilities.permitted_names.lock();
+            let mut names = connection.capabilities.permitted_names.lock();
             names.is_querying = false;
             match reply {
                 Ok(Value::Text(text)) => {
@@ -159,22 +159,22 @@ impl RedisNode {
 
     /// Tries one key of the proof first, because each denied key enters the ACL log. The keys of
     /// checked names would prove nothing: they may have passed because they are on one shard.
-    fn prove_unsharded_if_permitted(live: &Arc<Connection>, name: &LockName) {
+    fn prove_unsharded_if_permitted(connection: &Arc<Connection>, name: &LockName) {
         let key = keys::spread(name, 1).concat();
-        let reply = live.wire.send(&Command::new("DEL").arg(key));
+        let reply = connection.wire.send(&Command::new("DEL").arg(key));
 
-        let (connection, name) = (Arc::downgrade(live), name.clone());
-        live.runtime.spawn(async move {
-            if let (Ok(Value::Int(_)), Some(live)) = (reply.await, connection.upgrade()) {
-                Self::prove_unsharded(&live, &name);
+        let (weak, name) = (Arc::downgrade(connection), name.clone());
+        connection.runtime.spawn(async move {
+            if let (Ok(Value::Int(_)), Some(connection)) = (reply.await, weak.upgrade()) {
+                Self::prove_unsharded(&connection, &name);
             }
         });
     }
 
     pub(super) fn open_connection(&self, name: &LockName) -> Option<Arc<Connection>> {
         match &self.server {
-            Server::Single(link) => link.live(),
-            Server::Cluster(cluster) => cluster.known_lock_link(name)?.live(),
+            Server::Single(link) => link.current(),
+            Server::Cluster(cluster) => cluster.known_lock_link(name)?.current(),
             Server::Client { .. } => None,
         }
     }

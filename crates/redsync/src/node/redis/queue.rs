@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::client::{Command, Messages, Reply};
-use super::connect::capabilities::Proof;
+use super::connect::capabilities::Probe;
 use super::keys::Keys;
-use super::replies::{numbers, parse_entered, unexpected};
+use super::replies::{fence_arguments, parse_entered, unexpected};
 use super::servers::slots::slot_of;
 use super::{RedisNode, Server, keys, scripts};
 use crate::node::messages::no_places;
@@ -43,7 +43,7 @@ impl RedisNode {
         let arguments = |command: Command| {
             let command = command.arg(&channel).number(is_yielding.into());
             places.iter().fold(command, |command, place| {
-                let (fence, retention) = numbers(place.claim.fence);
+                let (fence, retention) = fence_arguments(place.claim.fence);
                 command
                     .arg(place.claim.token.as_str())
                     .number(place.claim.expiry.as_millis())
@@ -86,7 +86,7 @@ impl RedisNode {
     pub(super) fn may_lose_pushes(&self, name: &LockName) -> bool {
         !matches!(self.server, Server::Client { .. })
             && self.capabilities(name, |capabilities| {
-                capabilities.counts_receivers.get() != Proof::Holds
+                capabilities.counts_receivers.get() != Probe::Passed
             })
     }
 

@@ -98,7 +98,7 @@ pub(crate) fn parse_fence(counter: i64) -> Option<Fence> {
 
 /// Returns the proposed fence, or 0, and the counter's retention in milliseconds, as scripts take
 /// them.
-pub(crate) fn numbers(proposal: Option<Proposal>) -> (u64, u64) {
+pub(crate) fn fence_arguments(proposal: Option<Proposal>) -> (u64, u64) {
     proposal.map_or((0, 0), |proposal| {
         (proposal.fence.as_u64(), millis(proposal.retention))
     })

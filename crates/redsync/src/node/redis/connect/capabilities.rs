@@ -103,41 +103,53 @@ pub(crate) struct ProbedCapability(AtomicU8);
 
 /// The state of a capability's test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Proof {
+pub(crate) enum Probe {
     /// The server lacks the capability, or is not trusted to have it.
-    Fails,
+    Failed,
     /// Not tested yet.
-    Open,
+    Untested,
     /// A caller is running the test.
-    Begun,
+    Running,
     /// The test has passed.
-    Holds,
+    Passed,
 }
 
 impl ProbedCapability {
     const fn untested_if(may_hold: bool) -> Self {
-        Self(AtomicU8::new(
-            if may_hold { Proof::Open } else { Proof::Fails } as u8,
-        ))
+        Self(AtomicU8::new(if may_hold {
+            Probe::Untested
+        } else {
+            Probe::Failed
+        } as u8))
     }
 
-    pub(crate) fn get(&self) -> Proof {
-        [Proof::Fails, Proof::Open, Proof::Begun, Proof::Holds][usize::from(self.0.load(Relaxed))]
+    pub(crate) fn get(&self) -> Probe {
+        [
+            Probe::Failed,
+            Probe::Untested,
+            Probe::Running,
+            Probe::Passed,
+        ][usize::from(self.0.load(Relaxed))]
     }
 
     /// Returns true for the first caller, which then runs the test.
     pub(crate) fn begin(&self) -> bool {
         self.0
-            .compare_exchange(Proof::Open as u8, Proof::Begun as u8, Relaxed, Relaxed)
+            .compare_exchange(
+                Probe::Untested as u8,
+                Probe::Running as u8,
+                Relaxed,
+                Relaxed,
+            )
             .is_ok()
     }
 
     /// Records the result. The first one is final.
     pub(crate) fn settle(&self, holds: bool) {
-        let result = if holds { Proof::Holds } else { Proof::Fails } as u8;
-        let is_open = |proof| proof == Proof::Open as u8 || proof == Proof::Begun as u8;
+        let result = if holds { Probe::Passed } else { Probe::Failed } as u8;
+        let is_open = |probe| probe == Probe::Untested as u8 || probe == Probe::Running as u8;
         _ = self
             .0
-            .fetch_update(Relaxed, Relaxed, |proof| is_open(proof).then_some(result));
+            .fetch_update(Relaxed, Relaxed, |probe| is_open(probe).then_some(result));
     }
 }

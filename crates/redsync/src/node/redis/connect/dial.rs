@@ -19,7 +19,7 @@ use crate::node::latency::LatencyEstimate;
 use crate::node::redis::client::{Command, Reply};
 use crate::node::redis::connect::address::{Address, Failover, Target};
 use crate::node::redis::connect::auth::Login;
-use crate::node::redis::connect::capabilities::{Capabilities, Proof};
+use crate::node::redis::connect::capabilities::{Capabilities, Probe};
 use crate::node::redis::connect::connection::{Connection, ConnectionDriver};
 use crate::node::redis::connect::credentials::Credentials;
 use crate::node::redis::connect::handshake::{
@@ -341,7 +341,7 @@ impl Dialler {
                 Value::Text(channel),
                 Value::Text(payload),
             ] if matches!(&**kind, b"message" | b"smessage") => {
-                let is_trusted = counts_receivers.get() == Proof::Holds && !checks_each_grant;
+                let is_trusted = counts_receivers.get() == Probe::Passed && !checks_each_grant;
                 pushes.message(&String::from_utf8_lossy(channel), payload, is_trusted);
             }
             // The client never unsubscribes. If the server does, the channel's slot has moved.

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use crate::node::redis::client::{Command, Reply};
 use crate::node::redis::connect::connection::Connection;
-use crate::node::redis::connect::link::Shared;
+use crate::node::redis::connect::reconnecting::Shared;
 use crate::node::redis::wire::{Pending, Value};
 use crate::node::{Answer, NodeFault};
 use crate::{clock, protocol};
@@ -43,7 +43,7 @@ impl Future for Executing<'_> {
 /// One command and its reply.
 pub(crate) struct Exchange<'a> {
     shared: &'a Arc<Shared>,
-    live: Arc<Connection>,
+    connection: Arc<Connection>,
     since: protocol::Instant,
     stage: Stage,
 }
@@ -56,20 +56,28 @@ enum Stage {
 }
 
 impl<'a> Exchange<'a> {
-    pub(crate) fn begin(shared: &'a Arc<Shared>, live: Arc<Connection>, command: Command) -> Self {
+    pub(crate) fn begin(
+        shared: &'a Arc<Shared>,
+        connection: Arc<Connection>,
+        command: Command,
+    ) -> Self {
         Self {
             shared,
-            live,
+            connection,
             since: clock::coarse_now(),
             stage: Stage::Unsent(command),
         }
     }
 
     /// Creates an exchange whose command has already been sent.
-    pub(crate) fn sent(shared: &'a Arc<Shared>, live: Arc<Connection>, reply: Pending) -> Self {
+    pub(crate) fn sent(
+        shared: &'a Arc<Shared>,
+        connection: Arc<Connection>,
+        reply: Pending,
+    ) -> Self {
         Self {
             shared,
-            live,
+            connection,
             since: clock::coarse_now(),
             stage: Stage::Sent(reply),
         }
@@ -82,7 +90,7 @@ impl Future for Exchange<'_> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
         if let Stage::Unsent(command) = &this.stage {
-            this.stage = Stage::Sent(this.live.wire.send(command));
+            this.stage = Stage::Sent(this.connection.wire.send(command));
         }
 
         let Stage::Sent(reply) = &mut this.stage else {
@@ -91,14 +99,14 @@ impl Future for Exchange<'_> {
         let reply = ready!(Pin::new(reply).poll(context));
 
         this.stage = Stage::Answered;
-        Poll::Ready(this.shared.on_reply(&this.live, this.since, reply))
+        Poll::Ready(this.shared.on_reply(&this.connection, this.since, reply))
     }
 }
 
 impl Drop for Exchange<'_> {
     fn drop(&mut self) {
         if matches!(self.stage, Stage::Sent(_)) {
-            self.shared.on_timeout(&self.live, self.since);
+            self.shared.on_timeout(&self.connection, self.since);
         }
     }
 }

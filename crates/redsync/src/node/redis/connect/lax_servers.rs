@@ -9,7 +9,7 @@ use crate::node::NodeFault;
 use crate::node::redis::client::{Command, Reply};
 use crate::node::redis::connect::connection::Connection;
 use crate::node::redis::connect::exchange::Exchange;
-use crate::node::redis::connect::link::ReconnectingConnection;
+use crate::node::redis::connect::reconnecting::ReconnectingConnection;
 use crate::node::redis::faults::refused;
 use crate::node::redis::keys::Keys;
 use crate::node::redis::replies;
@@ -21,22 +21,25 @@ impl ReconnectingConnection {
     /// writes.
     ///
     /// SAFETY RULE (protocol §10): its primary does not see those writes, and grants the same lock.
-    pub(super) async fn refuse_replica(&self, live: &Arc<Connection>) -> Result<(), NodeFault> {
-        if !live.capabilities.was_replica.load(Relaxed) {
+    pub(super) async fn refuse_replica(
+        &self,
+        connection: &Arc<Connection>,
+    ) -> Result<(), NodeFault> {
+        if !connection.capabilities.was_replica.load(Relaxed) {
             return Ok(());
         }
 
         let reply = Exchange::begin(
             &self.shared,
-            Arc::clone(live),
+            Arc::clone(connection),
             Command::new("INFO").arg("replication"),
         );
         let replication = replies::text(Ok(Reply::read(reply.await?, self.account())?))?;
 
         if field(&replication, "role") != Some("slave") {
-            live.capabilities.was_replica.store(false, Relaxed);
+            connection.capabilities.was_replica.store(false, Relaxed);
         } else if !info::is_read_only(&replication) {
-            self.shared.refused_to_write(live);
+            self.shared.refused_to_write(connection);
             let message = "this server is a replica that accepts writes; name its primary instead; \
                            with ?failover=off in the URL, it grants locks, but its primary grants \
                            the same ones";
@@ -52,11 +55,11 @@ impl ReconnectingConnection {
     /// SAFETY RULE (protocol §10): no script's grant counts where `SET NX` would be refused.
     pub(super) async fn exchange_if_writable(
         &self,
-        live: &Arc<Connection>,
+        connection: &Arc<Connection>,
         command: Command,
     ) -> Result<Value, NodeFault> {
-        let begin = |command| Exchange::begin(&self.shared, Arc::clone(live), command);
-        if !live.capabilities.has_lax_scripts {
+        let begin = |command| Exchange::begin(&self.shared, Arc::clone(connection), command);
+        if !connection.capabilities.has_lax_scripts {
             return begin(command).await;
         }
         let Some(write) = noop_write(&command) else {

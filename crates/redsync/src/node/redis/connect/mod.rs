@@ -1,5 +1,5 @@
 //! Manages connections to one server. `address` reads the URL, `dial` opens a connection by way of
-//! `stream` and `handshake`, and `link` keeps it open and sends requests on it.
+//! `stream` and `handshake`, and `reconnecting` keeps it open and sends requests on it.
 
 pub(crate) mod account;
 pub(crate) mod address;
@@ -12,10 +12,10 @@ pub(crate) mod endpoint;
 pub(crate) mod exchange;
 pub(crate) mod handshake;
 mod lax_servers;
-pub(crate) mod link;
 pub(crate) mod lookups;
 #[cfg(feature = "tls")]
 pub(crate) mod pem;
+pub(crate) mod reconnecting;
 pub(crate) mod stream;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;

@@ -11,14 +11,14 @@ use crate::clock::{Clock, SystemClock};
 use crate::node::redis::client::{Command, Reply};
 use crate::node::redis::connect::address::Failover;
 use crate::node::redis::connect::dial::MAX_FAILED_SUBSCRIPTIONS;
-use crate::node::redis::connect::link::SUBSCRIBED;
+use crate::node::redis::connect::reconnecting::SUBSCRIBED;
 use crate::node::redis::doctor::finding::{Finding, Severity};
 use crate::node::redis::faults::is_denied;
 use crate::node::redis::keys::{self, Keys};
 use crate::node::redis::permissions::Permission;
 use crate::node::redis::servers::cluster::Cluster;
-use crate::node::redis::servers::flaws::{self, Flaw};
 use crate::node::redis::servers::info;
+use crate::node::redis::servers::risky_settings::{self, RiskySetting};
 use crate::node::redis::{RedisNode, Server, faults, replies};
 use crate::node::{Claim, ClientId, FaultKind, IfFree, Node, NodeFault, Remedy, Succession};
 use crate::protocol::words::{clean, in_words};
@@ -216,7 +216,7 @@ impl RedisNode {
 
         let is_guard_off =
             link.is_some_and(|link| link.shared.dialler.address.failover == Failover::Off);
-        if let Some(replica) = flaws::replica(info)
+        if let Some(replica) = risky_settings::replica(info)
             && (!is_guard_off || info::is_read_only(info))
         {
             return Ok(Some(finding(Severity::Error, replica)));
@@ -501,24 +501,24 @@ async fn primaries(cluster: &Cluster) -> Result<Vec<Finding>, NodeFault> {
 
 /// Finds what makes a server lose locks while it runs.
 fn lock_loss_risks(info: &str, replicas_needed: &str, is_under_sentinel: bool) -> Vec<Finding> {
-    let cut_off = flaws::cut_off(info).filter(|_| is_under_sentinel);
-    let flaws = flaws::replica(info)
+    let cut_off = risky_settings::cut_off(info).filter(|_| is_under_sentinel);
+    let risks = risky_settings::replica(info)
         .into_iter()
-        .chain(flaws::risks(info))
+        .chain(risky_settings::risks(info))
         .chain(cut_off);
 
     // Under Sentinel, the warning replaces the note.
     let replica_findings = replicas(info, replicas_needed).into_iter();
     let replica_findings =
-        replica_findings.filter(|it| !is_under_sentinel || it.kind != flaws::CUT_OFF.kind);
-    flaws
-        .map(|flaw| finding(Severity::Warning, flaw))
+        replica_findings.filter(|it| !is_under_sentinel || it.kind != risky_settings::CUT_OFF.kind);
+    risks
+        .map(|risk| finding(Severity::Warning, risk))
         .chain(replica_findings)
         .collect()
 }
 
-fn finding(severity: Severity, flaw: Flaw) -> Finding {
-    Finding::new(severity, flaw.kind, flaw.message).with_fix(flaw.fix)
+fn finding(severity: Severity, risk: RiskySetting) -> Finding {
+    Finding::new(severity, risk.kind, risk.message).with_fix(risk.fix)
 }
 
 /// Reads the reply to `TIME`.
@@ -660,9 +660,9 @@ fn replicas(info: &str, needed: &str) -> Vec<Finding> {
         let message = "after a failover, it may still grant locks until it notices";
         findings.push(finding(
             Severity::Note,
-            Flaw {
+            RiskySetting {
                 message: message.into(),
-                ..flaws::CUT_OFF
+                ..risky_settings::CUT_OFF
             },
         ));
     }

@@ -26,14 +26,14 @@ impl RedisNode {
         expiry: Expiry,
         max_expiry: Expiry,
     ) -> Option<Finding> {
-        let (detector, silence, live) = match &self.server {
+        let (detector, silence, connection) = match &self.server {
             Server::Single(link) => match &link.shared.dialler.address.target {
                 Target::SentinelPrimary(watched) => (
                     Detector::Sentinels,
                     query_down_after(watched).await?,
-                    link.live()?,
+                    link.current()?,
                 ),
-                Target::Server(_) => (Detector::Provider, Duration::ZERO, link.live()?),
+                Target::Server(_) => (Detector::Provider, Duration::ZERO, link.current()?),
             },
             Server::Cluster(cluster) => {
                 let command = Command::new("CONFIG")
@@ -41,13 +41,13 @@ impl RedisNode {
                     .arg(Detector::Cluster.setting());
                 let shown = self.execute(command).await;
                 let silence = Duration::from_millis(text(shown).ok()?.parse().ok()?);
-                let live = cluster.link(None).await.ok()?.1.live()?;
-                (Detector::Cluster, silence, live)
+                let connection = cluster.link(None).await.ok()?.1.current()?;
+                (Detector::Cluster, silence, connection)
             }
             Server::Client { .. } => return None,
         };
 
-        let cut_off = live.epoch.as_ref()?.present().cut_off;
+        let cut_off = connection.epoch.as_ref()?.present().cut_off;
         detector.check_expiry(
             silence,
             cut_off,

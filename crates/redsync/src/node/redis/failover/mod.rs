@@ -33,7 +33,7 @@ use self::predecessor::{Predecessor, Predecessors};
 use super::client::Command;
 use super::connect::address::{Address, Failover, Target};
 use super::connect::connection::Connection;
-use super::connect::link::ReconnectingConnection;
+use super::connect::reconnecting::ReconnectingConnection;
 use super::doctor::failover_time::{Detector, query_down_after};
 use super::keys::Keys;
 use super::servers::info::field;
@@ -81,17 +81,17 @@ impl RedisNode {
         match extended {
             Ok(extended @ (Extended::Extended(_) | Extended::Retaken)) => {
                 self.takeovers.lock().record_arrival(claim);
-                let live = self
+                let connection = self
                     .lock_connection(&claim.name)
                     .await
                     .map_err(NodeFault::perhaps_applied)?;
                 self.confirm_replicas(&claim.name).await?;
 
-                let epoch = live.epoch.as_ref().map(PrimaryEpoch::present);
+                let epoch = connection.epoch.as_ref().map(PrimaryEpoch::present);
                 match epoch.filter(|epoch| epoch.contested().is_some()) {
                     None => Ok(extended),
                     Some(epoch) => {
-                        Err(Box::pin(self.contested_fault(&live, claim, sent, epoch)).await)
+                        Err(Box::pin(self.contested_fault(&connection, claim, sent, epoch)).await)
                     }
                 }
             }
@@ -130,13 +130,16 @@ impl RedisNode {
     /// Returns the fault of an extension on a primary whose `epoch` is contested.
     async fn contested_fault(
         &self,
-        live: &Connection,
+        connection: &Connection,
         claim: &Claim,
         sent: Instant,
         epoch: Epoch,
     ) -> NodeFault {
-        let predecessor = live.epoch.as_ref().and_then(PrimaryEpoch::predecessor);
-        let status = self.check_predecessor(live, claim).await;
+        let predecessor = connection
+            .epoch
+            .as_ref()
+            .and_then(PrimaryEpoch::predecessor);
+        let status = self.check_predecessor(connection, claim).await;
         if let Some(status) = &status {
             self.takeovers
                 .lock()
@@ -174,10 +177,10 @@ impl RedisNode {
             return false;
         }
 
-        let Ok(live) = self.lock_connection(&claim.name).await else {
+        let Ok(connection) = self.lock_connection(&claim.name).await else {
             return false;
         };
-        let status = self.check_predecessor(&live, claim).await;
+        let status = self.check_predecessor(&connection, claim).await;
         let Some(status) = status.filter(|status| progress.was_left_behind(status.lease)) else {
             return false;
         };
@@ -194,17 +197,24 @@ impl RedisNode {
     ///
     /// Other libraries ignore the pause and trust their grants, so their leases stay.
     async fn displace(&self, claim: &Claim, other: &Holder) -> bool {
-        let Some(live) = self.sentinel_link().and_then(ReconnectingConnection::live) else {
+        let Some(connection) = self
+            .sentinel_link()
+            .and_then(ReconnectingConnection::current)
+        else {
             return false;
         };
-        let Some(epoch) = live.epoch.as_ref().filter(|_| other.owner().is_some()) else {
+        let Some(epoch) = connection
+            .epoch
+            .as_ref()
+            .filter(|_| other.owner().is_some())
+        else {
             return false;
         };
 
         let script =
             scripts::DISPLACE.by_source(&[Keys::new(&claim.name).lease(), [epoch.key(), "", ""]]);
         let pause = u64::try_from(epoch.present().cut_off.as_micros()).unwrap_or_default();
-        let reply = live
+        let reply = connection
             .wire
             .send(&script.arg(other.token()).number(pause))
             .await;
@@ -237,15 +247,15 @@ impl RedisNode {
     /// off also refuses writes, and its successor's pause may be over.
     async fn carry(&self, claim: &Claim, sent: Instant) -> Option<Duration> {
         let link = self.sentinel_link()?;
-        let live = link.connection().await.ok()?;
-        let epoch = live.epoch.as_ref()?;
+        let connection = link.connection().await.ok()?;
+        let epoch = connection.epoch.as_ref()?;
         let predecessor = epoch.predecessor()?;
 
         let sentinels = epoch.sentinels.as_ref()?;
-        link.poll_sentinels(sentinels, &live);
+        link.poll_sentinels(sentinels, &connection);
         let (probe, text) = tokio::join!(
-            LeaseProbe::send(&live, claim),
-            live.wire.send(&epoch.read_command())
+            LeaseProbe::send(&connection, claim),
+            connection.wire.send(&epoch.read_command())
         );
         let probe = probe.filter(|probe| probe.is_successor(&predecessor))?;
 
@@ -279,14 +289,14 @@ impl RedisNode {
         status.rivals
     }
 
-    /// Queries the predecessor of the contested primary behind `live`. `None` if there is none, or
-    /// if it cannot be the only rival.
+    /// Queries the predecessor of the contested primary behind `connection`. `None` if there is
+    /// none, or if it cannot be the only rival.
     async fn check_predecessor(
         &self,
-        live: &Connection,
+        connection: &Connection,
         claim: &Claim,
     ) -> Option<PredecessorStatus> {
-        let primary = live.epoch.as_ref()?;
+        let primary = connection.epoch.as_ref()?;
         let epoch = primary.known_epoch()?;
         let predecessor = primary.predecessor()?;
         epoch.contested()?;
@@ -298,7 +308,7 @@ impl RedisNode {
             return None;
         }
 
-        let info = into_string(live.wire.send(&Command::new("INFO")).await.ok()?)?;
+        let info = into_string(connection.wire.send(&Command::new("INFO")).await.ok()?)?;
         let probe = LeaseProbe {
             info,
             lease: ProbedLease::Unknown,
@@ -479,8 +489,8 @@ struct LeaseProbe {
 impl LeaseProbe {
     /// Extends the lease without checking the server's epoch. The script writes only if the token
     /// holds the lease, so a refused write also proves that it does.
-    async fn send(live: &Connection, claim: &Claim) -> Option<Self> {
-        let [info, reply] = live
+    async fn send(connection: &Connection, claim: &Claim) -> Option<Self> {
+        let [info, reply] = connection
             .wire
             .send_all([&Command::new("INFO"), &acquire::plain_extension(claim)]);
         let info = into_string(info.await.ok()?)?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::clock::{Clock, SystemClock};
 use crate::node::Claim;
 use crate::node::redis::connect::address::Address;
-use crate::node::redis::connect::link::ReconnectingConnection;
+use crate::node::redis::connect::reconnecting::ReconnectingConnection;
 use crate::node::redis::failover::predecessor::Predecessor;
 use crate::protocol::failover::Progress;
 use crate::protocol::{Instant, LockName, Token};

@@ -6,7 +6,7 @@
 
 use super::Script;
 use crate::node::redis::client::{Command, Reply};
-use crate::node::redis::connect::link::{DEMOTED, LOGGED_OUT, SUBSCRIBED};
+use crate::node::redis::connect::reconnecting::{DEMOTED, LOGGED_OUT, SUBSCRIBED};
 use crate::node::redis::keys::Key;
 use crate::node::redis::{RedisNode, Server};
 use crate::node::{Applied, NodeFault};
@@ -95,6 +95,6 @@ impl RedisNode {
         let is_retryable = fault.code().is_some_and(|code| {
             DEMOTED.contains(&code) || [SUBSCRIBED, LOGGED_OUT].contains(&code)
         });
-        is_retryable && matches!(&self.server, Server::Single(link) if link.live().is_none())
+        is_retryable && matches!(&self.server, Server::Single(link) if link.current().is_none())
     }
 }

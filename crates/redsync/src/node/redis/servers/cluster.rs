@@ -20,7 +20,7 @@ use crate::node::redis::client::{Command, Effect, Reply};
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::address::{Address, Members, Target};
 use crate::node::redis::connect::endpoint::Endpoint;
-use crate::node::redis::connect::link::ReconnectingConnection;
+use crate::node::redis::connect::reconnecting::ReconnectingConnection;
 use crate::node::redis::failover::predecessor::Predecessors;
 use crate::node::redis::pushes::Pushes;
 use crate::node::redis::servers::discovery::{Replies, most_useful_fault, query_all};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::node::redis::client::Command;
-use crate::node::redis::servers::flaws;
+use crate::node::redis::servers::risky_settings;
 use crate::node::{NodeFault, Remedy, Uptime};
 use crate::protocol::ServerRun;
 use crate::sync::Mutex;
@@ -82,7 +82,7 @@ impl ServerInfo {
             }),
             took_over: None,
             needs_replicas: field(replication, "min_slaves_good_slaves").is_some(),
-            grants_when_cut_off: flaws::cut_off(replication).is_some(),
+            grants_when_cut_off: risky_settings::cut_off(replication).is_some(),
             health_warnings: health_warnings(&answers.join("\n")),
         })
     }
@@ -206,7 +206,8 @@ impl ServerInfo {
     /// by itself, and a provider's settings are not the user's to change.
     pub(crate) fn warn_under_sentinel(&mut self) {
         if self.grants_when_cut_off {
-            self.health_warnings.push(flaws::CUT_OFF.in_words());
+            self.health_warnings
+                .push(risky_settings::CUT_OFF.in_words());
         }
     }
 
@@ -393,10 +394,10 @@ pub(crate) fn is_read_only(replication: &str) -> bool {
 }
 
 fn health_warnings(info: &str) -> Vec<String> {
-    flaws::replica(info)
+    risky_settings::replica(info)
         .into_iter()
-        .chain(flaws::risks(info))
-        .map(|flaw| flaw.in_words())
+        .chain(risky_settings::risks(info))
+        .map(|risk| risk.in_words())
         .collect()
 }
 

@@ -2,14 +2,14 @@
 //!
 //! `info` detects restarts. `sentinel` and `cluster` find the primary through `discovery`, and
 //! `slots` maps keys to cluster members. `replicas` waits for replication. `shards` detects a proxy
-//! that hides several servers. `flaws` finds settings that put locks at risk. `uptime` shares
-//! readings of the uptime.
+//! that hides several servers. `risky_settings` finds settings that put locks at risk. `uptime`
+//! shares readings of the uptime.
 
 pub(crate) mod cluster;
 pub(crate) mod discovery;
-pub(crate) mod flaws;
 pub(crate) mod info;
 pub(crate) mod replicas;
+pub(crate) mod risky_settings;
 pub(crate) mod sentinel;
 pub(crate) mod shards;
 pub(crate) mod slots;

@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 
 use crate::node::NodeFault;
 use crate::node::redis::client::{Command, Reply};
-use crate::node::redis::connect::link::ReconnectingConnection;
+use crate::node::redis::connect::reconnecting::ReconnectingConnection;
 use crate::node::redis::replies::unexpected;
 
 /// Confirms leases on a server's replicas.
@@ -42,11 +42,11 @@ impl Replicas {
     /// If too few replicas have it in time. The lease remains on the server nevertheless.
     pub(crate) async fn confirm(&self, primary: &ReconnectingConnection) -> Result<(), NodeFault> {
         // A key in the marker's slot stays on this server while the lock's slot moves.
-        let live = primary.live();
-        let key = live
+        let connection = primary.current();
+        let key = connection
             .as_ref()
-            .and_then(|live| Some(live.epoch.as_ref()?.beside("replicated")));
-        let (Some(live), Some(key)) = (live, key) else {
+            .and_then(|connection| Some(connection.epoch.as_ref()?.beside("replicated")));
+        let (Some(connection), Some(key)) = (connection, key) else {
             return Err(NodeFault::disconnected("the connection broke"));
         };
 
@@ -56,8 +56,10 @@ impl Replicas {
             .map_or("", |server_info| server_info.run_id());
         let count = async {
             // While this caller waited for its turn, another one may have given the connection up.
-            match primary.live() {
-                Some(present) if Arc::ptr_eq(&present, &live) => self.count(&key, run_id).await,
+            match primary.current() {
+                Some(present) if Arc::ptr_eq(&present, &connection) => {
+                    self.count(&key, run_id).await
+                }
                 _ => Err(NodeFault::disconnected("the connection broke")),
             }
         };
@@ -67,7 +69,7 @@ impl Replicas {
             Err(fault) => {
                 if fault.code() == Some(TAKEN_OVER) {
                     // Either connection may be the one that still leads to the former server.
-                    primary.shared.replace(&live, Some(&fault));
+                    primary.shared.replace(&connection, Some(&fault));
                 }
                 return Err(fault.perhaps_applied());
             }

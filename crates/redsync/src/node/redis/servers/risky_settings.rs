@@ -7,21 +7,21 @@ use crate::node::redis::servers::info::{SHOWN, field, is_read_only};
 use crate::protocol::words::clean;
 
 /// One reason why a server is unfit to hold locks.
-pub(crate) struct Flaw {
+pub(crate) struct RiskySetting {
     /// The name of `doctor`'s finding.
     pub(crate) kind: &'static str,
     pub(crate) message: Cow<'static, str>,
     pub(crate) fix: &'static str,
 }
 
-impl Flaw {
+impl RiskySetting {
     pub(crate) fn in_words(&self) -> String {
         format!("{}; {}", self.message, self.fix)
     }
 }
 
-/// Returns a flaw if the server is a replica.
-pub(crate) fn replica(info: &str) -> Option<Flaw> {
+/// Returns a risk if the server is a replica.
+pub(crate) fn replica(info: &str) -> Option<RiskySetting> {
     if field(info, "role") != Some("slave") {
         return None;
     }
@@ -40,7 +40,7 @@ pub(crate) fn replica(info: &str) -> Option<Flaw> {
     };
 
     let message = format!("it is a replica of {primary}{port}, {effect}").into();
-    Some(Flaw {
+    Some(RiskySetting {
         kind: "replica",
         message,
         fix: "name an independent server instead",
@@ -48,7 +48,7 @@ pub(crate) fn replica(info: &str) -> Option<Flaw> {
 }
 
 /// Finds what may let a server that grants locks lose one, or grant one twice.
-pub(crate) fn risks(info: &str) -> impl Iterator<Item = Flaw> {
+pub(crate) fn risks(info: &str) -> impl Iterator<Item = RiskySetting> {
     let active_replica = (field(info, "role") == Some("active-replica")).then_some(ACTIVE_REPLICA);
     let garnet = field(info, "garnet_version").map(|_| GARNET);
     [eviction(info), active_replica, garnet]
@@ -56,7 +56,7 @@ pub(crate) fn risks(info: &str) -> impl Iterator<Item = Flaw> {
         .flatten()
 }
 
-fn eviction(info: &str) -> Option<Flaw> {
+fn eviction(info: &str) -> Option<RiskySetting> {
     // If a provider hides the limit, assume that there is one.
     let is_limited = field(info, "maxmemory") != Some("0");
     let policy =
@@ -65,7 +65,7 @@ fn eviction(info: &str) -> Option<Flaw> {
     let policy = clean(policy, SHOWN);
     let message =
         format!("it evicts keys when its memory is full, even locks (maxmemory-policy {policy})");
-    Some(Flaw {
+    Some(RiskySetting {
         kind: "evicts_keys",
         message: message.into(),
         fix: "set noeviction",
@@ -74,19 +74,19 @@ fn eviction(info: &str) -> Option<Flaw> {
 
 /// Finds a primary that accepts writes although its replicas are unreachable. That is serious under
 /// Sentinel.
-pub(crate) fn cut_off(info: &str) -> Option<Flaw> {
+pub(crate) fn cut_off(info: &str) -> Option<RiskySetting> {
     let has_replicas = field(info, "connected_slaves").is_some_and(|number| number != "0");
     // The server shows this field if min-replicas-to-write is set.
     (has_replicas && field(info, "min_slaves_good_slaves").is_none()).then_some(CUT_OFF)
 }
 
-pub(crate) const CUT_OFF: Flaw = Flaw {
+pub(crate) const CUT_OFF: RiskySetting = RiskySetting {
     kind: "failover",
     message: Cow::Borrowed("if it is cut off and replaced, it goes on granting locks"),
     fix: "set min-replicas-to-write 1 and min-replicas-max-lag 1",
 };
 
-const ACTIVE_REPLICA: Flaw = Flaw {
+const ACTIVE_REPLICA: RiskySetting = RiskySetting {
     kind: "active_replica",
     message: Cow::Borrowed(
         "it is an active replica of KeyDB: its peers may grant the same lock, and are not \
@@ -96,7 +96,7 @@ const ACTIVE_REPLICA: Flaw = Flaw {
 };
 
 /// INFO does not show whether the option is set.
-const GARNET: Flaw = Flaw {
+const GARNET: RiskySetting = RiskySetting {
     kind: "scripts_not_atomic",
     message: Cow::Borrowed(
         "Garnet's scripts are not atomic by default, so two clients may hold a lock",

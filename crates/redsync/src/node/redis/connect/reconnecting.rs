@@ -24,7 +24,7 @@ use crate::node::latency::LatencyEstimate;
 use crate::node::redis::client::{Command, Effect, Reply};
 use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::address::{Address, Failover, Target};
-use crate::node::redis::connect::capabilities::{Capabilities, Proof};
+use crate::node::redis::connect::capabilities::{Capabilities, Probe};
 use crate::node::redis::connect::connection::Connection;
 use crate::node::redis::connect::dial::{
     CONNECT_TIMEOUT, DIAL_AGAIN, Dialled, Dialler, MAX_FAILED_SUBSCRIPTIONS,
@@ -205,9 +205,9 @@ impl ReconnectingConnection {
     }
 
     /// Returns the open connection, if there is one.
-    pub(crate) fn live(&self) -> Option<Arc<Connection>> {
+    pub(crate) fn current(&self) -> Option<Arc<Connection>> {
         match &*self.shared.state.lock() {
-            State::Up(live) => Some(Arc::clone(live)),
+            State::Up(connection) => Some(Arc::clone(connection)),
             State::Idle | State::Connecting { .. } | State::Down { .. } => None,
         }
     }
@@ -215,7 +215,7 @@ impl ReconnectingConnection {
     /// Applies `read` to the capabilities of the open connection, if there is one.
     pub(crate) fn capabilities<T>(&self, read: impl FnOnce(&Capabilities) -> T) -> Option<T> {
         match &*self.shared.state.lock() {
-            State::Up(live) => Some(read(&live.capabilities)),
+            State::Up(connection) => Some(read(&connection.capabilities)),
             State::Idle | State::Connecting { .. } | State::Down { .. } => None,
         }
     }
@@ -258,7 +258,7 @@ impl ReconnectingConnection {
             let (mut connecting, failed) = {
                 let mut state = self.shared.state.lock();
                 match &*state {
-                    State::Up(live) => return Ok(Arc::clone(live)),
+                    State::Up(connection) => return Ok(Arc::clone(connection)),
                     State::Down {
                         fault, retry_at, ..
                     } if Instant::now() < *retry_at => {
@@ -342,11 +342,12 @@ impl ReconnectingConnection {
 
     /// Sends `command` once; see [`Client::execute`](crate::redis::Client::execute).
     pub(crate) fn execute(&self, command: Command) -> Executing<'_> {
-        let is_plain =
-            |live: &Connection| !live.checks_grants() && !live.capabilities.has_lax_scripts;
-        match self.live() {
-            Some(live) if command.effect() == Effect::None || is_plain(&live) => {
-                Executing::Direct(Exchange::begin(&self.shared, live, command))
+        let is_plain = |connection: &Connection| {
+            !connection.checks_grants() && !connection.capabilities.has_lax_scripts
+        };
+        match self.current() {
+            Some(connection) if command.effect() == Effect::None || is_plain(&connection) => {
+                Executing::Direct(Exchange::begin(&self.shared, connection, command))
             }
             _ => Executing::Boxed(Box::pin(async move {
                 Reply::read(self.exchange(command).await?, self.account())
@@ -356,18 +357,18 @@ impl ReconnectingConnection {
 
     /// As [`execute`](Self::execute), but returns an error reply as a value, not as a fault.
     pub(crate) async fn exchange(&self, command: Command) -> Result<Value, NodeFault> {
-        let mut live = self.connection().await?;
+        let mut connection = self.connection().await?;
         if command.effect() == Effect::None {
-            return Exchange::begin(&self.shared, live, command).await;
+            return Exchange::begin(&self.shared, connection, command).await;
         }
 
-        if let Some(refusal) = self.refresh_epoch(&mut live).await? {
+        if let Some(refusal) = self.refresh_epoch(&mut connection).await? {
             return Ok(refusal);
         }
-        self.refuse_replica(&live).await?;
-        let request = || self.exchange_if_writable(&live, command);
-        match &live.epoch {
-            Some(epoch) => self.exchange_with_epoch(&live, epoch, request).await,
+        self.refuse_replica(&connection).await?;
+        let request = || self.exchange_if_writable(&connection, command);
+        match &connection.epoch {
+            Some(epoch) => self.exchange_with_epoch(&connection, epoch, request).await,
             None => request().await,
         }
     }
@@ -375,45 +376,54 @@ impl ReconnectingConnection {
     /// Follows an ASK redirection: sends `command` to the member of a cluster that is importing its
     /// slot.
     pub(crate) async fn exchange_with_asking(&self, command: Command) -> Result<Value, NodeFault> {
-        let mut live = self.connection().await?;
-        if let Some(refusal) = self.refresh_epoch(&mut live).await? {
+        let mut connection = self.connection().await?;
+        if let Some(refusal) = self.refresh_epoch(&mut connection).await? {
             return Ok(refusal);
         }
 
         // ASKING applies only to the next command, so both are sent together.
         let request = || {
-            let [_, reply] = live.wire.send_all([&Command::new("ASKING"), &command]);
-            Exchange::sent(&self.shared, Arc::clone(&live), reply)
+            let [_, reply] = connection
+                .wire
+                .send_all([&Command::new("ASKING"), &command]);
+            Exchange::sent(&self.shared, Arc::clone(&connection), reply)
         };
-        match &live.epoch {
-            Some(epoch) => self.exchange_with_epoch(&live, epoch, request).await,
+        match &connection.epoch {
+            Some(epoch) => self.exchange_with_epoch(&connection, epoch, request).await,
             None => request().await,
         }
     }
 
     /// Refreshes the epoch if it is stale. Returns the server's error if the server must not grant
     /// leases. Reconnects if the marker key's slot has moved to another server.
-    async fn refresh_epoch(&self, live: &mut Arc<Connection>) -> Result<Option<Value>, NodeFault> {
-        if let Some(sentinels) = live
+    async fn refresh_epoch(
+        &self,
+        connection: &mut Arc<Connection>,
+    ) -> Result<Option<Value>, NodeFault> {
+        if let Some(sentinels) = connection
             .epoch
             .as_ref()
             .and_then(|epoch| epoch.sentinels.as_ref())
         {
-            self.poll_sentinels(sentinels, live);
+            self.poll_sentinels(sentinels, connection);
         }
 
-        let Some(epoch) = live.epoch.as_ref().filter(|epoch| epoch.is_stale()) else {
+        let Some(epoch) = connection.epoch.as_ref().filter(|epoch| epoch.is_stale()) else {
             return Ok(None);
         };
 
         let asked = SystemClock.now();
-        let reply =
-            Exchange::begin(&self.shared, Arc::clone(live), epoch.refresh_command()).await?;
+        let reply = Exchange::begin(
+            &self.shared,
+            Arc::clone(connection),
+            epoch.refresh_command(),
+        )
+        .await?;
         epoch.record_refresh(&reply, asked);
 
         if has_moved(&reply) {
-            self.shared.replace(live, None);
-            *live = self.connection().await?;
+            self.shared.replace(connection, None);
+            *connection = self.connection().await?;
             return Ok(None);
         }
         Ok(matches!(reply, Value::Error(_)).then_some(reply))
@@ -422,8 +432,9 @@ impl ReconnectingConnection {
     /// True if the next reply of the server might have to wait for the sentinels.
     pub(crate) fn must_wait_for_sentinels(&self) -> bool {
         self.may_fail_over()
-            && self.live().is_some_and(|live| {
-                live.epoch
+            && self.current().is_some_and(|connection| {
+                connection
+                    .epoch
                     .iter()
                     .flat_map(|it| &it.sentinels)
                     .any(|it| it.is_awaited())
@@ -433,8 +444,10 @@ impl ReconnectingConnection {
     /// Waits for the sentinels before a request, so that unresponsive sentinels do not use up the
     /// request's deadline.
     pub(crate) async fn wait_for_sentinels(&self) {
-        let Some(live) = self.live() else { return };
-        let Some(sentinels) = live
+        let Some(connection) = self.current() else {
+            return;
+        };
+        let Some(sentinels) = connection
             .epoch
             .as_ref()
             .and_then(|epoch| epoch.sentinels.as_ref())
@@ -442,20 +455,20 @@ impl ReconnectingConnection {
             return;
         };
 
-        self.poll_sentinels(sentinels, &live);
+        self.poll_sentinels(sentinels, &connection);
         if sentinels.prepare().await.is_err() {
-            self.shared.replace(&live, None);
+            self.shared.replace(&connection, None);
         }
     }
 
-    /// Polls the sentinels in the background if that is due, and replaces `live` if they name
-    /// another primary.
-    pub(crate) fn poll_sentinels(&self, sentinels: &Arc<Sentinels>, live: &Arc<Connection>) {
+    /// Polls the sentinels in the background if that is due, and replaces `connection` if they
+    /// name another primary.
+    pub(crate) fn poll_sentinels(&self, sentinels: &Arc<Sentinels>, connection: &Arc<Connection>) {
         let shared = Arc::clone(&self.shared);
-        let weak_live = Arc::downgrade(live);
-        sentinels.poll_if_due(&live.runtime, move || {
-            if let Some(live) = weak_live.upgrade() {
-                shared.replace(&live, None);
+        let weak = Arc::downgrade(connection);
+        sentinels.poll_if_due(&connection.runtime, move || {
+            if let Some(connection) = weak.upgrade() {
+                shared.replace(&connection, None);
             }
         });
     }
@@ -467,11 +480,11 @@ impl ReconnectingConnection {
     /// between, the marker differs.
     async fn exchange_with_epoch<F: Future<Output = Result<Value, NodeFault>>>(
         &self,
-        live: &Arc<Connection>,
+        connection: &Arc<Connection>,
         epoch: &PrimaryEpoch,
         request: impl FnOnce() -> F,
     ) -> Result<Value, NodeFault> {
-        let begin = |command| Exchange::begin(&self.shared, Arc::clone(live), command);
+        let begin = |command| Exchange::begin(&self.shared, Arc::clone(connection), command);
         let sent = SystemClock.now();
         let (value, shown) = tokio::join!(biased; request(), begin(epoch.read_command()));
         let value = value?;
@@ -485,13 +498,13 @@ impl ReconnectingConnection {
             let reply = begin(epoch.refresh_command()).await.unwrap_or(Value::Nil);
             epoch.record_refresh(&reply, asked);
             if has_moved(&reply) {
-                self.shared.replace(live, None);
+                self.shared.replace(connection, None);
             }
         }
 
         if let Some(sentinels) = &epoch.sentinels {
             // The last poll may be much older than this reply.
-            self.poll_sentinels(sentinels, live);
+            self.poll_sentinels(sentinels, connection);
             sentinels.confirm().await?;
         }
         if !matches!(value, Value::Error(_)) {
@@ -511,24 +524,24 @@ impl ReconnectingConnection {
         verb: &str,
         channel: &str,
     ) -> Result<bool, NodeFault> {
-        let live = match self.live() {
-            Some(live) => live,
+        let connection = match self.current() {
+            Some(connection) => connection,
             None => Box::pin(self.connection()).await?,
         };
-        if !live.capabilities.has_pushes {
+        if !connection.capabilities.has_pushes {
             return Ok(false);
         }
 
         let subscribing = || async {
             let subscribe = Command::new(verb).arg(channel);
-            let begin = |command| Exchange::begin(&self.shared, Arc::clone(&live), command);
+            let begin = |command| Exchange::begin(&self.shared, Arc::clone(&connection), command);
             // Tests whether `PUBLISH` in a script counts this subscriber.
             let proving = async {
-                let proof = &live.capabilities.counts_receivers;
-                if proof.get() == Proof::Open {
+                let probe = &connection.capabilities.counts_receivers;
+                if probe.get() == Probe::Untested {
                     let keys = keys::spread(name, 2);
                     let keys: Vec<_> = keys.iter().map(|key| [key.as_str(), "", ""]).collect();
-                    proof.settle(matches!(
+                    probe.settle(matches!(
                         begin(ECHO.by_source(&keys).arg(channel)).await,
                         Ok(Value::Int(1..))
                     ));
@@ -547,7 +560,7 @@ impl ReconnectingConnection {
             Ok(!matches!(reply?, Value::Error(_)))
         };
 
-        live.channels.subscribe(channel, subscribing).await
+        connection.channels.subscribe(channel, subscribing).await
     }
 
     /// Waits until enough replicas have the lease that the server has just granted, if the URL sets
@@ -573,8 +586,8 @@ impl ReconnectingConnection {
     /// Closes the connection, so that the next request reconnects and reads INFO again. A replica
     /// may have been promoted meanwhile.
     pub(crate) fn disconnect(&self) {
-        if let Some(live) = self.live() {
-            self.shared.replace(&live, None);
+        if let Some(connection) = self.current() {
+            self.shared.replace(&connection, None);
         }
     }
 
@@ -588,7 +601,7 @@ impl ReconnectingConnection {
     pub(crate) fn known_uptime(&self) -> Option<Uptime> {
         if self.may_fail_over() {
             return self
-                .live()?
+                .current()?
                 .epoch
                 .as_ref()
                 .map(PrimaryEpoch::uptime)
@@ -612,7 +625,7 @@ impl ReconnectingConnection {
     }
 
     async fn read_uptime(&self) -> Result<Uptime, NodeFault> {
-        let live = self.connection().await?;
+        let connection = self.connection().await?;
         if let Some(uptime) = self.known_uptime() {
             return Ok(uptime);
         }
@@ -626,14 +639,17 @@ impl ReconnectingConnection {
         // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the
         // server. So the client sends INFO each time.
         let [server, replication, memory] = ServerInfo::commands();
-        let [pending @ .., stats] =
-            live.wire
-                .send_all([&server, &replication, &memory, &ServerInfo::command_stats()]);
+        let [pending @ .., stats] = connection.wire.send_all([
+            &server,
+            &replication,
+            &memory,
+            &ServerInfo::command_stats(),
+        ]);
         let mut answers = [const { String::new() }; 3];
         for (answer, reply) in answers.iter_mut().zip(pending) {
             let value = self
                 .shared
-                .on_reply(&live, clock::coarse_now(), reply.await)?;
+                .on_reply(&connection, clock::coarse_now(), reply.await)?;
             match Reply::read(value, self.account()) {
                 Err(fault) if !is_lasting_refusal(&fault) => return Err(fault),
                 reply => *answer = replies::text(reply)?,
@@ -643,7 +659,7 @@ impl ReconnectingConnection {
         // The statistics are optional, so a proxy may refuse them in any words.
         let stats = self
             .shared
-            .on_reply(&live, clock::coarse_now(), stats.await)?;
+            .on_reply(&connection, clock::coarse_now(), stats.await)?;
         let stats = replies::text(Reply::read(stats, self.account())).unwrap_or_default();
 
         let Some(server_info) = ServerInfo::read(&answers, Instant::now()) else {
@@ -713,7 +729,7 @@ impl Shared {
             // too, and gives the connection up.
             let end = ReplaceOnDrop {
                 shared: Arc::downgrade(&self),
-                live: Arc::downgrade(&connection),
+                connection: Arc::downgrade(&connection),
             };
             tokio::spawn(replace_when_closed(end, is_gone));
         }
@@ -739,28 +755,28 @@ impl Shared {
     /// Replaces the connection if it is broken, logged out, or leads to a demoted server.
     pub(crate) fn on_reply(
         &self,
-        live: &Arc<Connection>,
+        connection: &Arc<Connection>,
         since: protocol::Instant,
         reply: Result<Value, RequestError>,
     ) -> Result<Value, NodeFault> {
         match reply {
             Ok(value) => {
-                if live.silent_requests.load(Ordering::Relaxed) > 0 {
-                    live.silent_requests.store(0, Ordering::Relaxed);
+                if connection.silent_requests.load(Ordering::Relaxed) > 0 {
+                    connection.silent_requests.store(0, Ordering::Relaxed);
                 }
-                live.used.store(since.as_nanos(), Ordering::Relaxed);
+                connection.used.store(since.as_nanos(), Ordering::Relaxed);
 
                 match &value {
                     Value::Error(error) if is_demotion(error) => {
-                        if let Some(epoch) = &live.epoch
+                        if let Some(epoch) = &connection.epoch
                             && error.code() == "READONLY"
                         {
                             epoch.record_replica(error);
                         }
-                        self.refused_to_write(live);
+                        self.refused_to_write(connection);
                     }
                     Value::Error(error) if error.code() == "NOAUTH" => {
-                        self.replace(live, None);
+                        self.replace(connection, None);
                         return Err(NodeFault::refused(
                             LOGGED_OUT,
                             "the server has logged this connection out",
@@ -770,7 +786,7 @@ impl Shared {
                         self.dialler
                             .failed_subscriptions
                             .store(MAX_FAILED_SUBSCRIPTIONS, Ordering::Relaxed);
-                        self.replace(live, None);
+                        self.replace(connection, None);
                         let message = "it refuses lock commands on a connection with a \
                                        subscription; waiters poll it from now on";
                         return Err(NodeFault::refused(SUBSCRIBED, message));
@@ -781,7 +797,7 @@ impl Shared {
             }
             Err(broken) => {
                 let fault = disconnect_fault(&broken);
-                self.replace(live, Some(&fault));
+                self.replace(connection, Some(&fault));
                 Err(fault)
             }
         }
@@ -790,25 +806,25 @@ impl Shared {
     /// Counts a request, sent at `since`, that its caller has dropped, if the server had time to
     /// answer. Without this count, a half-open connection would time out forever, and never be
     /// replaced.
-    pub(crate) fn on_timeout(&self, live: &Arc<Connection>, since: protocol::Instant) {
+    pub(crate) fn on_timeout(&self, connection: &Arc<Connection>, since: protocol::Instant) {
         let waited = clock::coarse_now().saturating_since(since);
         if waited < SILENCE {
             return;
         }
 
-        let silent = live.silent_requests.fetch_add(1, Ordering::Relaxed) + 1;
-        let used = protocol::Instant::from_nanos(live.used.load(Ordering::Relaxed));
+        let silent = connection.silent_requests.fetch_add(1, Ordering::Relaxed) + 1;
+        let used = protocol::Instant::from_nanos(connection.used.load(Ordering::Relaxed));
         let was_idle = since.saturating_since(used) >= IDLE;
         let is_long_silent = used <= since && waited >= LONG_SILENCE;
         if silent >= SILENT_REQUESTS || was_idle || is_long_silent {
-            self.replace(live, None);
+            self.replace(connection, None);
         }
     }
 
     /// Gives up the connection to a server that refused to write. It may have been demoted, and its
     /// connections can stay open although its name, or a proxy's address, leads to a new primary.
-    pub(super) fn refused_to_write(&self, live: &Arc<Connection>) {
-        let age = live.since.elapsed();
+    pub(super) fn refused_to_write(&self, connection: &Arc<Connection>) {
+        let age = connection.since.elapsed();
         let demotions = if age >= DEMOTED_BACKOFF_RESET {
             0
         } else {
@@ -822,21 +838,21 @@ impl Shared {
         };
 
         if age < pause
-            || !matches!(&*self.state.lock(), State::Up(present) if Arc::ptr_eq(present, live))
+            || !matches!(&*self.state.lock(), State::Up(open) if Arc::ptr_eq(open, connection))
         {
             return;
         }
 
         self.demotions
             .store(demotions.saturating_add(1), Ordering::Relaxed);
-        self.replace(live, None);
+        self.replace(connection, None);
     }
 
     /// Gives a connection up, for the reason `why` if it is known. The next caller opens a new one.
     pub(crate) fn replace(&self, gone: &Arc<Connection>, why: Option<&NodeFault>) {
         {
             let mut state = self.state.lock();
-            if !matches!(&*state, State::Up(live) if Arc::ptr_eq(live, gone)) {
+            if !matches!(&*state, State::Up(connection) if Arc::ptr_eq(connection, gone)) {
                 return;
             }
 
@@ -886,10 +902,10 @@ impl ConnectionOwner for Shared {
         let mut state = self.state.lock();
         match &*state {
             State::Connecting { runtime, .. } if *runtime == ending => *state = State::Idle,
-            State::Up(live) if live.runtime.id() == ending => {
-                let live = Arc::clone(live);
+            State::Up(connection) if connection.runtime.id() == ending => {
+                let connection = Arc::clone(connection);
                 drop(state);
-                self.replace(&live, None);
+                self.replace(&connection, None);
             }
             _ => {}
         }
@@ -906,13 +922,14 @@ async fn replace_when_closed(_end: ReplaceOnDrop, mut is_gone: watch::Receiver<b
 /// Replaces a connection when dropped.
 struct ReplaceOnDrop {
     shared: Weak<Shared>,
-    live: Weak<Connection>,
+    connection: Weak<Connection>,
 }
 
 impl Drop for ReplaceOnDrop {
     fn drop(&mut self) {
-        if let (Some(shared), Some(live)) = (self.shared.upgrade(), self.live.upgrade()) {
-            shared.replace(&live, None);
+        if let (Some(shared), Some(connection)) = (self.shared.upgrade(), self.connection.upgrade())
+        {
+            shared.replace(&connection, None);
         }
     }
 }
@@ -947,7 +964,7 @@ impl fmt::Display for ReconnectingConnection {
 
 impl fmt::Debug for ReconnectingConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Link({self})")
+        write!(f, "ReconnectingConnection({self})")
     }
 }
 
