@@ -25,13 +25,13 @@
 //! done, take the lock.
 
 pub use crate::admin::inspect::{HealthWarning, Inspection, LockState, NodeReport};
-pub use crate::admin::job_state::{Job, JobAttempt, JobOutcome, JobState};
 pub use crate::admin::list::{ListedLock, Listing};
 pub use crate::admin::semaphore::SemaphoreInspection;
 pub use crate::node::list::Search;
 pub use crate::node::messages::QueueEntry;
 pub use crate::primitives::election::{Leader, LeaderState, Observer};
 pub use crate::primitives::once::LastRun;
+pub use crate::primitives::once::job_state::{Job, JobAttempt, JobOutcome, JobState};
 #[doc(hidden)]
 pub use crate::primitives::once::notes::is_job_note;
 #[cfg(feature = "schedule")]

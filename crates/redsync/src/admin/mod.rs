@@ -4,8 +4,6 @@
 // The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting
 // them.
 pub(crate) mod inspect;
-pub(crate) mod job_state;
-mod jobs;
 pub(crate) mod list;
 pub(crate) mod semaphore;
 

@@ -4,10 +4,12 @@
 //! The job runs under the exclusive lock of its name. A caller reads the job's run records, takes
 //! the lock if the job is due, and reads them again under the lock. `run_records` reads and writes
 //! the records on the nodes. A job with a schedule also leaves `notes` about each attempt, which
-//! only operators read.
+//! only operators read: `jobs` fetches them, and `job_state` interprets them.
 
 #[cfg(feature = "schedule")]
 mod cron;
+pub(crate) mod job_state;
+mod jobs;
 pub(crate) mod notes;
 mod period_records;
 #[cfg(feature = "schedule")]
@@ -23,10 +25,10 @@ use std::time::Duration;
 use self::notes::AttemptLog;
 use self::run_records::{Arrival, JobStatus, Rule, RunRecords, Undecided};
 pub use self::run_records::{Guess, LastRun};
+use crate::admin::inspect::LockState;
 use crate::clock::timeout_at;
 use crate::error::{Error, Lost};
 use crate::events;
-use crate::inspect::LockState;
 use crate::lock::guard::Guard;
 use crate::lock::lost::LostSignal;
 use crate::lock::mutex::Mutex;

@@ -12,12 +12,12 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::run_records::{Rule, RunRecords, or_name_fault};
-use crate::admin::job_state::JobNotes;
 use crate::engine::Engine;
 use crate::engine::broadcast::NodeResult;
 use crate::error::Error;
 use crate::events::RequestKind;
 use crate::node::{Acquired, Claim, Holder, Node, NodeFault, Succession, drawn_token};
+use crate::primitives::once::job_state::JobNotes;
 use crate::protocol::{
     Expiry, Instant, InvalidOption, LockName, OwnerLabel, Payload, ScheduledTime, Token,
 };

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::admin::inspect::LockState;
-use crate::admin::job_state::{Job, JobNotes, is_in_future};
 use crate::admin::list::Listing;
 use crate::engine::Engine;
 use crate::error::{Error, NodeError, Operation};
 use crate::node::{Look, Search};
+use crate::primitives::once::job_state::{Job, JobNotes, is_in_future};
 use crate::primitives::once::notes::{Note, NoteKind, NoteWriter, is_job_note};
 use crate::protocol::{InvalidOption, LockName, ScheduledTime};
 use crate::redsync::Redsync;
