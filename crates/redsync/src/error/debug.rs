@@ -3,7 +3,8 @@
 
 use std::fmt::{self, Debug, Display, Formatter};
 
-use super::{Error, HolderName, Lost, NodeError};
+use super::messages::HolderName;
+use super::{Error, Lost, NodeError};
 
 /// Formats the `error` whose type or variant is called `name`.
 pub(crate) fn debug_error(

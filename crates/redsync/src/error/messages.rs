@@ -1,0 +1,447 @@
+//! Words the errors: the sentences that `Display` prints.
+
+use std::fmt;
+use std::time::Duration;
+
+use super::{Error, Lost, NodeError, Operation};
+use crate::node::Holder;
+use crate::protocol::{Quorum, words};
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Taken {
+                name,
+                is_semaphore: true,
+                is_held_by_caller,
+                ..
+            } => {
+                write!(f, "semaphore {name:?} does not have enough free slots")?;
+                if *is_held_by_caller {
+                    f.write_str("; this task or thread itself holds one of its permits")?;
+                }
+                Ok(())
+            }
+            Self::Taken {
+                name,
+                operation,
+                nodes,
+                is_held_by_caller: true,
+                ..
+            } => {
+                let taken = Self::taken(name.clone(), *operation, nodes.clone());
+                write!(
+                    f,
+                    "{taken}; this task or thread itself acquired it, and locks are not re-entrant"
+                )
+            }
+            Self::Taken {
+                name,
+                operation,
+                nodes,
+                ..
+            } => match (operation, only_holder(nodes)) {
+                (Operation::Lock, _) if nodes.is_empty() => {
+                    write!(
+                        f,
+                        "the wait for lock {name:?} ended before the nodes had granted it"
+                    )
+                }
+                (Operation::Lock, Some(holder)) => {
+                    write!(f, "lock {name:?} is held by {}", HolderName(holder))
+                }
+                (Operation::Lock, None) => write!(f, "lock {name:?} is taken{}", Nodes(nodes)),
+                (_, Some(holder)) => {
+                    write!(
+                        f,
+                        "cannot {operation} lock {name:?}: it is now held by {}",
+                        HolderName(holder)
+                    )
+                }
+                (_, None) => {
+                    write!(
+                        f,
+                        "cannot {operation} lock {name:?}: another client holds it{}",
+                        Nodes(nodes)
+                    )
+                }
+            },
+            Self::NoQuorum {
+                name: Some(name),
+                nodes,
+                is_job_in_doubt: true,
+                ..
+            } => {
+                let (restarted, failed): (Vec<_>, Vec<_>) =
+                    nodes.iter().cloned().partition(NodeError::is_withheld);
+                let restarted = restarted
+                    .iter()
+                    .map(NodeError::node)
+                    .collect::<Vec<_>>()
+                    .join(", ");
+
+                write!(
+                    f,
+                    "job {name:?} is in doubt: new or restarted nodes ({restarted}) may have forgotten its last run"
+                )?;
+                if !failed.is_empty() {
+                    write!(f, ", and others failed{}", Nodes(&failed))?;
+                }
+                f.write_str("; use run_if_unknown to run or skip it")
+            }
+            Self::NoQuorum {
+                name: Some(name),
+                nodes,
+                is_about_record: false,
+                ..
+            } if self.is_about_clock() => {
+                write!(
+                    f,
+                    "a wrong clock keeps job {name:?} from running{}",
+                    Nodes(nodes)
+                )
+            }
+            Self::NoQuorum {
+                name,
+                operation,
+                total,
+                nodes,
+                is_about_record,
+                ..
+            } => {
+                match name {
+                    Some(name) if *is_about_record => {
+                        write!(f, "no quorum to record a run of job {name:?}")?;
+                    }
+                    Some(name) => write!(f, "no quorum to {operation} lock {name:?}")?,
+                    // Every other inspection is about one lock, and has a name.
+                    None if *operation == Operation::Inspect => {
+                        f.write_str("no quorum to list the jobs")?;
+                    }
+                    None => write!(f, "no quorum to {operation}")?,
+                }
+
+                let needed = Quorum::majority_of(*total);
+                let failed = nodes.iter().filter(|node| !node.is_answer()).count();
+                let is_withheld = nodes.iter().any(NodeError::is_withheld);
+                match (total, operation) {
+                    (1, _) if is_withheld => {}
+                    (1, _) if nodes.iter().any(NodeError::has_denied_access) => {
+                        f.write_str(": the only node denied access")?;
+                    }
+                    (1, _) => f.write_str(": the only node failed")?,
+                    (_, Operation::Lock) if is_withheld && self.remedy().is_none() => {
+                        if let Some(wait) = wait_if_all_restarted(nodes) {
+                            let names: Vec<_> = nodes.iter().map(NodeError::node).collect();
+                            return write!(
+                                f,
+                                ": {failed} of {total} nodes ({}) recently restarted or took over, \
+                                 and cannot vote for up to {}",
+                                names.join(", "),
+                                words::in_words(wait)
+                            );
+                        }
+                        write!(
+                            f,
+                            ": {failed} of {total} nodes cannot vote yet, but {needed} votes are \
+                             needed"
+                        )?;
+                    }
+                    (_, Operation::Lock | Operation::Connect | Operation::Inspect) => {
+                        write!(
+                            f,
+                            ": {failed} of {total} nodes failed, but {needed} must answer"
+                        )?;
+                    }
+                    (_, Operation::Extend | Operation::Unlock) => {
+                        write!(
+                            f,
+                            ": {needed} of {total} nodes must confirm, but {} did not",
+                            nodes.len()
+                        )?;
+                    }
+                }
+
+                Nodes(nodes).fmt(f)
+            }
+            Self::ValidityExhausted { name, took } => {
+                write!(
+                    f,
+                    "lock {name:?} was granted too late: it took {took:.1?}, which used up its \
+                     expiry; check the network, or use a longer expiry"
+                )
+            }
+            Self::AlreadyExpired {
+                name,
+                operation,
+                nodes,
+            } => {
+                let ended = "its lease has ended (expired, released or deleted)";
+                write!(f, "cannot {operation} lock {name:?}: {ended}")?;
+                match nodes.as_slice() {
+                    [NodeError::NotHeld { .. }] => Ok(()),
+                    nodes => Nodes(nodes).fmt(f),
+                }
+            }
+            Self::Lost(lost) => lost.fmt(f),
+            Self::Cancelled { name } => write!(f, "waiting for lock {name:?} was cancelled"),
+            Self::WouldDeadlock { name } => {
+                write!(
+                    f,
+                    "waiting for lock {name:?} would deadlock: the same task or thread already \
+                     holds it"
+                )
+            }
+            Self::ShutDown => f.write_str("redsync was shut down"),
+            Self::InvalidOption(invalid) => invalid.fmt(f),
+            Self::InvalidUrl(invalid) => invalid.fmt(f),
+            Self::DuplicateNode { first, second } if first == second => {
+                write!(f, "node {first} is listed twice; list each server once")
+            }
+            Self::DuplicateNode { first, second } => {
+                write!(
+                    f,
+                    "nodes {first} and {second} are the same server; list each server once"
+                )
+            }
+            Self::Runtime { reason } => write!(f, "no runtime: {reason}"),
+        }
+    }
+}
+
+/// Returns the time until all of `nodes` vote again, or `None` if one failed for another reason.
+fn wait_if_all_restarted(nodes: &[NodeError]) -> Option<Duration> {
+    nodes
+        .iter()
+        .try_fold(Duration::ZERO, |longest, node| match node {
+            NodeError::Withheld { wait, .. } => wait.map(|wait| wait.max(longest)),
+            _ => None,
+        })
+}
+
+/// Returns the holder, if all nodes report the same one.
+fn only_holder(nodes: &[NodeError]) -> Option<&Holder> {
+    let mut holders = nodes.iter().map(|node| match node {
+        NodeError::Taken { holder, .. } => Some(holder),
+        _ => None,
+    });
+
+    let first = holders.next()??;
+    holders
+        .all(|other| other.is_some_and(|other| other.token() == first.token()))
+        .then_some(first)
+}
+
+/// Displays a holder, but not a value that may be the application's data.
+pub(super) struct HolderName<'a>(pub(super) &'a Holder);
+
+impl fmt::Display for HolderName<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0.seems_no_lock() && !self.0.has_redsync_token() {
+            f.write_str("a value that seems to be no lock")
+        } else {
+            fmt::Display::fmt(self.0, f)
+        }
+    }
+}
+
+/// Displays the nodes' errors after a colon, grouped by cause. Displays nothing if there are no
+/// errors.
+struct Nodes<'a>(&'a [NodeError]);
+
+impl fmt::Display for Nodes<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut groups: Vec<Vec<&NodeError>> = Vec::new();
+        for node in self.0 {
+            match groups
+                .iter_mut()
+                .find(|group| group[0].has_same_cause(node))
+            {
+                Some(group) => group.push(node),
+                None => groups.push(vec![node]),
+            }
+        }
+
+        for (index, group) in groups.iter().enumerate() {
+            f.write_str(if index == 0 { ": " } else { "; " })?;
+
+            // For a group of restarted nodes, the message shows the longest wait.
+            let wait = |node: &&&NodeError| match node {
+                NodeError::Withheld { wait, .. } => *wait,
+                _ => None,
+            };
+            let Some(last) = group.iter().max_by_key(wait) else {
+                continue;
+            };
+
+            let names: Vec<&str> = group.iter().map(|node| node.node()).collect();
+            let each = if group.len() > 1 { "each of " } else { "" };
+            write!(f, "{each}{}{}", names.join(", "), last.message_after_name())?;
+        }
+        Ok(())
+    }
+}
+
+impl NodeError {
+    /// Returns the part of the message that follows the node's name.
+    fn message_after_name(&self) -> String {
+        self.to_string().split_off(self.node().len())
+    }
+
+    fn has_same_cause(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Withheld { wait: Some(_), .. }, Self::Withheld { wait: Some(_), .. }) => true,
+            _ => self.message_after_name() == other.message_after_name(),
+        }
+    }
+}
+
+impl fmt::Display for NodeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Taken { node, holder } => write!(f, "{node} is held by {}", HolderName(holder)),
+            Self::NotHeld { node } => write!(f, "{node} has no such lease"),
+            Self::Withheld {
+                node,
+                wait: Some(wait),
+            } => write!(
+                f,
+                "{node} restarted or took over, and may have forgotten the holder; it votes again in {}",
+                words::in_words(*wait)
+            ),
+            Self::Withheld { node, wait: None } => write!(
+                f,
+                "{node} does not report its uptime, so it does not vote; permit INFO, or pass --restart-guard off \
+                 (restart_guard(false)), which risks a second holder after a server has restarted"
+            ),
+            Self::Timeout { node, after } => write!(f, "{node} did not answer within {after:.0?}"),
+            Self::Failed { node, source } => write!(f, "{node}: {source}"),
+        }
+    }
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Connect => "connect",
+            Self::Lock => "take",
+            Self::Extend => "extend",
+            Self::Unlock => "release",
+            Self::Inspect => "inspect",
+        })
+    }
+}
+
+impl fmt::Display for Lost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.cause, self.was_released) {
+            (_, true) => write!(f, "lock {:?} was released", self.name),
+            (None, false) => write!(
+                f,
+                "lock {:?} was lost: its time ran out, because {}",
+                self.name,
+                self.reason.text()
+            ),
+            (Some(cause), false) => write!(f, "lock {:?} was lost: {cause}", self.name),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::error::Error as _;
+    use std::io;
+
+    use super::*;
+    use crate::node::{NodeFault, TimeLeft};
+
+    #[test]
+    fn a_message_names_node_and_cause_once_and_the_cause_is_kept_as_a_value() {
+        let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
+        let fault = NodeFault::unreachable("cannot connect").with_source(refused);
+        let nodes = vec![NodeError::Failed {
+            node: "redis://a".into(),
+            source: fault,
+        }];
+        let error = Error::no_quorum(None, Operation::Connect, 1, nodes);
+
+        assert_eq!(
+            error.to_string(),
+            "no quorum to connect: the only node failed: redis://a: cannot connect"
+        );
+        assert!(error.source().is_none());
+        let cause = error.nodes()[0]
+            .source()
+            .and_then(|cause| cause.downcast_ref::<io::Error>());
+        assert_eq!(
+            cause.map(io::Error::kind),
+            Some(io::ErrorKind::ConnectionRefused)
+        );
+    }
+
+    #[test]
+    fn a_message_names_a_holder_but_quotes_no_data() {
+        const DATA: &str = "a value that seems to be no lock";
+        let hour = TimeLeft::For(Duration::from_secs(3600));
+
+        for (value, time_left, shown) in [
+            ("secret", TimeLeft::Forever, DATA),
+            ("ann@example.com", TimeLeft::Forever, DATA),
+            ("ann.miller@example.com", hour, DATA),
+            (r#"{"mail":"ann@example.com"}"#, TimeLeft::Unknown, DATA),
+            ("5f1c@web-2:311", TimeLeft::Forever, "web-2:311"),
+            ("job-7@web-2 nightly backup", hour, "web-2"),
+            ("0123456789abcdef", hour, "token 0123456789abcdef"),
+        ] {
+            let error = NodeError::Taken {
+                node: "a".into(),
+                holder: Holder::new(value, time_left),
+            };
+            assert_eq!(
+                error.to_string(),
+                format!("a is held by {shown}"),
+                "{value}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_message_says_each_cause_once() {
+        let restarted = |node: &str, seconds| NodeError::Withheld {
+            node: node.into(),
+            wait: Some(Duration::from_secs(seconds)),
+        };
+        let late = |node: &str| NodeError::Timeout {
+            node: node.into(),
+            after: Duration::from_secs(1),
+        };
+        let nodes = [
+            restarted("a", 7),
+            late("b"),
+            restarted("c", 8),
+            late("d"),
+            NodeError::NotHeld { node: "e".into() },
+        ];
+        assert_eq!(
+            Nodes(&nodes).to_string(),
+            ": each of a, c restarted or took over, and may have forgotten the holder; it votes again in 8 s; \
+             each of b, d did not answer within 1s; e has no such lease"
+        );
+    }
+
+    #[test]
+    fn a_long_wait_for_a_vote_is_given_in_hours_and_minutes() {
+        for (seconds, said) in [(8, "8 s"), (57_395, "15 h 56 min")] {
+            let wait = Some(Duration::from_secs(seconds));
+            let message = NodeError::Withheld {
+                node: "redis://a".into(),
+                wait,
+            }
+            .to_string();
+            assert!(
+                message.ends_with(&format!("it votes again in {said}")),
+                "{message}"
+            );
+        }
+    }
+}
