@@ -1,0 +1,213 @@
+//! Implements one run of a job, from the caller's turn to the record of its outcome.
+
+use std::time::Duration;
+
+use super::notes::AttemptLog;
+use super::run_records::{Guess, RunRecords};
+use crate::error::{Error, Lost};
+use crate::events;
+use crate::lock::guard::Guard;
+use crate::protocol::Instant;
+
+/// The right to do one run of a job, returned by [`Once::begin`](crate::Once::begin).
+///
+/// It holds the job's lock. If it is dropped without [`finish`](Turn::finish), the job is not done,
+/// and the next caller gets the turn. For a job with a schedule, operators then see a
+/// [crash](crate::inspect::JobOutcome::Crashed), so also finish a turn that runs at most once.
+#[derive(Debug)]
+#[must_use = "a turn that is dropped leaves the job to the next caller"]
+pub struct Turn {
+    pub(super) guard: Guard,
+    pub(super) record: PendingRecord,
+}
+
+/// # Working and finishing
+impl Turn {
+    /// Runs `work` while the lock is held; see [`Guard::run`].
+    ///
+    /// # Errors
+    ///
+    /// [`Lost`] if the lock is lost before `work` completes. Another caller may then do the job.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`.
+    pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
+        self.guard
+            .run(work)
+            .await
+            .inspect_err(|lost| self.record.note_loss(lost))
+    }
+
+    /// Records that the job has run, and releases the lock.
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::NoQuorum`] if the job cannot be recorded for as long as the lock's expiry. The
+    ///   next caller may do it again.
+    /// * [`Error::Lost`] and others as [`Guard::unlock`]. The job is recorded, but another caller
+    ///   may have done it too.
+    ///
+    /// # Cancel safety
+    ///
+    /// If dropped midway, the job may be recorded or not. The lock is released.
+    pub async fn finish(self) -> Result<(), Error> {
+        self.record.write().await?;
+
+        // The note must not delay the release, or the lock could be lost meanwhile.
+        let (released, ()) = tokio::join!(self.guard.unlock(), self.record.note_success());
+        released
+    }
+
+    /// The failure reason that is noted when the work returns an error. The error's own text may
+    /// contain secrets.
+    pub(super) const ERROR: &str = "it returned an error";
+
+    /// Releases the lock after work that has failed.
+    pub(super) async fn fail(self, reason: &str) -> Result<(), Error> {
+        let Some(log) = &self.record.log else {
+            return self.guard.unlock().await;
+        };
+
+        let (released, ()) = tokio::join!(self.guard.unlock(), log.failed(None, reason));
+        released
+    }
+
+    /// Leaves it to the caller to note the outcome. The `redsync` command uses this, because it
+    /// knows the exit code.
+    #[doc(hidden)]
+    pub const fn take_log(&mut self) -> Option<AttemptLog> {
+        self.record.log.take()
+    }
+
+    /// Releases the lock after the work, and records the job if it `has_succeeded`. The caller gets
+    /// the work's result in any case.
+    pub(crate) async fn end(self, has_succeeded: bool) {
+        let ended = if has_succeeded {
+            self.finish().await
+        } else {
+            events::job_failed(self.guard.name());
+            self.fail(Self::ERROR).await
+        };
+
+        if let Err(error) = ended {
+            events::release_failed_after_work(&error);
+        }
+    }
+}
+
+/// # About this run
+impl Turn {
+    /// Returns the scheduled time of this run, as the time since 1970 in UTC. With a schedule, it
+    /// is the run's id.
+    ///
+    /// With a period, it is the caller's arrival, rounded down to a multiple of the period. A
+    /// caller that is slightly early, by up to 1/11 of the period, gets the next multiple instead.
+    /// So for an hourly job, each arrival from 09:55 to 10:54 gives 10:00.
+    ///
+    /// It is the same for all callers that arrive together. Two runs may have the same time, as on
+    /// the day when clocks go forward. The [fence](crate::Mutex::fenced) of the lock distinguishes
+    /// them.
+    pub fn scheduled(&self) -> Duration {
+        self.record.scheduled
+    }
+
+    /// Returns why the caller got the turn although the job may have run, or `None` if the nodes
+    /// know that it is due.
+    pub const fn guess(&self) -> Option<Guess> {
+        self.record.guess
+    }
+
+    /// Returns the lock that the job runs under.
+    pub const fn guard(&self) -> &Guard {
+        &self.guard
+    }
+}
+
+/// # Taking the turn apart
+impl Turn {
+    /// Ends the turn without recording anything, and returns the lock.
+    pub fn into_guard(self) -> Guard {
+        self.guard
+    }
+
+    /// Splits the turn into its lock and a future that records the job as done. So the lock can
+    /// move into [`Guards`](crate::Guards), for example.
+    ///
+    /// Await the future after the work and before you release the lock. It has the same errors and
+    /// cancel safety as [`finish`](Turn::finish). If you drop it, nothing is recorded.
+    pub fn split(self) -> (Guard, impl Future<Output = Result<(), Error>> + Send) {
+        let Self { guard, record } = self;
+        (guard, record.write_and_note())
+    }
+
+    #[cfg(feature = "blocking")]
+    pub(crate) fn into_parts(self) -> (Guard, PendingRecord) {
+        (self.guard, self.record)
+    }
+
+    #[cfg(feature = "blocking")]
+    pub(crate) const fn from_parts(guard: Guard, record: PendingRecord) -> Self {
+        Self { guard, record }
+    }
+}
+
+/// A run that is to be recorded after the work.
+#[derive(Debug)]
+pub(crate) struct PendingRecord {
+    pub(super) records: RunRecords,
+    pub(super) began: Instant,
+    pub(crate) scheduled: Duration,
+    pub(crate) guess: Option<Guess>,
+    /// With `at_most_once`: until when the record that was written before the work keeps the job
+    /// from being due.
+    pub(super) recorded_until: Option<Instant>,
+    pub(super) log: Option<AttemptLog>,
+}
+
+impl PendingRecord {
+    /// As [`write`](Self::write), for a caller that releases the lock itself. Notes the success in
+    /// the background.
+    pub(crate) async fn write_and_note(self) -> Result<(), Error> {
+        self.write().await?;
+
+        if let Some(log) = self.log {
+            self.records
+                .engine
+                .tasks
+                .run(async move { log.succeeded().await });
+        }
+        Ok(())
+    }
+
+    async fn note_success(&self) {
+        if let Some(log) = &self.log {
+            log.succeeded().await;
+        }
+    }
+
+    /// Notes in the background that the attempt has failed, because its lock was lost.
+    pub(crate) fn note_loss(&self, lost: &Lost) {
+        let Some(log) = self.log.clone() else { return };
+
+        let reason = loss_note(lost);
+        self.records
+            .engine
+            .tasks
+            .run(async move { log.failed(None, &reason).await });
+    }
+
+    /// Records the job after the work, unless a record from before the work still keeps it from
+    /// being due.
+    pub(crate) async fn write(&self) -> Result<(), Error> {
+        match self.recorded_until {
+            Some(end) if self.records.engine.clock.now() < end => Ok(()),
+            _ => self.records.write(self.began).await,
+        }
+    }
+}
+
+/// Returns the failure reason that is noted when a job's lock is lost.
+pub(super) fn loss_note(lost: &Lost) -> String {
+    format!("its lock was lost: {}", lost.reason.text())
+}
