@@ -209,16 +209,17 @@ impl Job {
                 self.command.send(Signal::CONT);
             }
 
+            let listens_from = self.listens_from.unwrap_or_else(Instant::now);
             let signal = tokio::select! {
-                            biased;
-                            signal = self.signals.next() => signal,
-                            () = sleep_until(self.listens_from.unwrap_or_else(Instant::now)), if self.listens_from.is_some() => {
-            self.listener = TerminalSignalListener::start(self.command);
-            self.listens_from = None;
-                                continue;
-                            }
-            never = self.daemons.scan() => match never {},
-                        };
+                biased;
+                signal = self.signals.next() => signal,
+                () = sleep_until(listens_from), if self.listens_from.is_some() => {
+                    self.listener = TerminalSignalListener::start(self.command);
+                    self.listens_from = None;
+                    continue;
+                }
+                never = self.daemons.scan() => match never {},
+            };
 
             match signal {
                 JobSignal::WindowChanged if self.is_command_only => {

@@ -27,12 +27,11 @@ pub(crate) fn warn_if_setuid(command: &[OsString], report: &Report) {
     } else {
         format!("user {owner}")
     };
-    report.note(
-"other_rights",
-&format!(
-"command {program:?} runs as {user} (setuid): redsync may be unable to end it if the lock is lost; run redsync itself as {user} instead"
-),
-);
+    let message = format!(
+        "command {program:?} runs as {user} (setuid): redsync may be unable to end it if the lock \
+         is lost; run redsync itself as {user} instead"
+    );
+    report.note("other_rights", &message);
 }
 
 /// Returns the user that a setuid program becomes, or `None` if redsync may signal that user's

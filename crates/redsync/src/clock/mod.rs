@@ -79,10 +79,10 @@ pub(crate) async fn timeout_at<W: Future>(
     };
 
     tokio::select! {
-            biased;
-            output = work => Some(output),
-    () = timeout => None,
-        }
+        biased;
+        output = work => Some(output),
+        () = timeout => None,
+    }
 }
 
 /// The tasks that sleep on a clock, in the order of their deadlines.

@@ -119,7 +119,7 @@ impl Drop for ThreadState {
 thread_local! {
     static CLOSING: ThreadState = const { ThreadState(RefCell::new(None)) };
 
-/// Lets all other calls skip `CLOSING`, whose first use registers a destructor.
+    /// Lets all other calls skip `CLOSING`, whose first use registers a destructor.
     static HAS_CLOSING: Cell<bool> = const { Cell::new(false) };
 
     /// The last runtime whose tasks this thread has dropped.

@@ -201,9 +201,10 @@ impl PermitAcquisition {
                 Ok(held) => renewing.await.map(|()| held),
                 // A mismatch in the number of slots is the more useful error, so it takes
                 // precedence.
-                Err(taken @ Error::Taken { .. }) => {
-                    Err(renewing.await.err().filter(|error| error.kind() == ErrorKind::Invalid).unwrap_or(taken))
-                }
+                Err(taken @ Error::Taken { .. }) => match renewing.await {
+                    Err(error) if error.kind() == ErrorKind::Invalid => Err(error),
+                    _ => Err(taken),
+                },
                 Err(error) => Err(error),
             },
         }

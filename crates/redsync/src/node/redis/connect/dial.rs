@@ -115,9 +115,11 @@ impl Dialler {
                         biased;
                         Some(dialled) = dialling.join_next() => match dialled {
                             Ok(dialled) => return dialled,
-                            Err(error) if error.is_cancelled() && attempts.len() == MAX_PARALLEL_DIALS => {}
-                            Err(_) => return Err(NodeFault::unreachable("the runtime is shutting \
-                                down")),
+                            Err(error)
+                                if error.is_cancelled() && attempts.len() == MAX_PARALLEL_DIALS => {}
+                            Err(_) => {
+                                return Err(NodeFault::unreachable("the runtime is shutting down"));
+                            }
                         },
                         () = &mut again => {
                             if !self.lookups.is_pending() {

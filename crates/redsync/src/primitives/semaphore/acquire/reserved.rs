@@ -131,7 +131,9 @@ impl PermitAcquisition {
             biased;
             () = self.call.waiters.shutdown() => Err(Error::ShutDown),
             _ = door.lost() => Ok(false),
-            ended = timeout_at(clock, self.call.end, searching) => ended.ok_or_else(|| self.taken()),
+            ended = timeout_at(clock, self.call.end, searching) => {
+                ended.ok_or_else(|| self.taken())
+            }
         }
     }
 
