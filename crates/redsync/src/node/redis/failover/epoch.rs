@@ -18,6 +18,7 @@ use crate::node::redis::connect::endpoint::Endpoint;
 use crate::node::redis::failover::predecessor::{Predecessor, Predecessors};
 use crate::node::redis::faults::{disconnect_before_use, is_denial, is_denied, refused};
 use crate::node::redis::keys::{MARKER, marker_in_slot};
+use crate::node::redis::scripts;
 use crate::node::redis::servers::info::earliest;
 use crate::node::redis::servers::sentinel::{LEFT_WITHIN, Sentinels};
 use crate::node::redis::servers::shards::{self, Shards};
@@ -312,7 +313,8 @@ impl PrimaryEpoch {
     /// Returns the call of `marker.lua`, which reads the marker and starts a new epoch if
     /// necessary.
     pub(crate) fn refresh_command(&self) -> Command {
-        let script = Command::new("EVAL").arg(include_str!("../scripts/marker.lua"));
+        // By its source, because a new primary may not have cached it.
+        let script = scripts::MARKER.head(true);
         let script = if self.has_counters {
             script
                 .number(2)

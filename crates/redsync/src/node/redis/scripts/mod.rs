@@ -54,6 +54,7 @@ scripts! {
     PROBE, None: "probe.lua";
     DENIALS, None: "denials.lua";
     PERMITTED_NAMES, None: "permitted_names.lua";
+    MARKER, None: "marker.lua";
     RUN_ID, None: "run_id.lua";
 }
 
