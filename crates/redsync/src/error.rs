@@ -15,7 +15,7 @@ use crate::protocol::{InvalidOption, LockName, Quorum};
 
 /// Why a lock could not be acquired, extended, released or inspected.
 ///
-/// [`Display`](fmt::Display) prints one complete, human-readable line. It names each node that did
+/// [`Display`](std::fmt::Display) prints one complete, human-readable line. It names each node that did
 /// not agree, and says why, so there is no [`source`](StdError::source) that would repeat it. In
 /// code, match on [`kind`](Error::kind), and get each node's error from [`nodes`](Error::nodes).
 ///
@@ -401,7 +401,7 @@ impl StdError for NodeError {
 
 /// A guard is no longer exclusive, and never will be again.
 ///
-/// [`Display`](fmt::Display) says why, with the error of the last renewal if it failed.
+/// [`Display`](std::fmt::Display) says why, with the error of the last renewal if it failed.
 #[derive(Clone)]
 pub struct Lost {
     name: LockName,

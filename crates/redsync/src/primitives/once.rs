@@ -9,7 +9,6 @@
 #[cfg(feature = "schedule")]
 mod cron;
 pub(crate) mod job_state;
-mod jobs;
 pub(crate) mod notes;
 mod period_records;
 #[cfg(feature = "schedule")]
@@ -19,6 +18,9 @@ mod run_records;
 mod schedule;
 mod schedule_records;
 mod turn;
+
+// Last, because the reference lists methods in the order of the modules.
+mod jobs;
 
 use std::sync::Arc;
 use std::time::Duration;
