@@ -14,6 +14,7 @@ local function fails(...)
   local reply = redis.pcall(...)
   return type(reply) == 'table' and reply.err and string.find(reply.err, "can't run this command")
 end
+
 local lacks_command = not redis.acl_check_cmd and (fails('GET', KEYS[1]) or fails('ZCARD', KEYS[2])
   or fails('ZRANK', KEYS[2], '') or fails('ZRANGE', KEYS[2], '1', '0')
   or fails('ZREMRANGEBYRANK', KEYS[2], '1', '0')

@@ -1,5 +1,5 @@
--- Grants the lease if the name is free, and raises the fence counter. If this token already has the lease, restarts its
--- expiry.
+-- Grants the lease if the name is free, and raises the fence counter. If this token already has the
+-- lease, restarts its expiry.
 --
 -- KEYS[1]  the lease: the lock's name
 -- KEYS[2]  the fence counter
@@ -14,9 +14,11 @@
 --#include lib/fence.lua: is_fence, counter_at, next_fence
 
 local call, lease, key = redis.call, KEYS[1], KEYS[2]
--- The clock is read before any write: the user may lack the permission for it, and a script that fails is not rolled
--- back.
+
+-- The clock is read before any write: the user may lack the permission for it, and a script that
+-- fails is not rolled back.
 local now = now_micros(key)
+
 local is_new, fence, text = call('SET', lease, ARGV[1], 'NX', 'PX', ARGV[2]), 0, nil
 if not is_new then
   local holder = call('GET', lease)
@@ -25,6 +27,7 @@ if not is_new then
   end
   fence = counter_at(key)
 end
+
 if fence == 0 then
   fence, text = next_fence(key, ARGV[3], now)
 end
@@ -34,7 +37,9 @@ if not is_fence(fence) then
   end
   return redis.error_reply('FENCE the counter in ' .. key .. ' cannot be raised: it is not a number, or has reached its maximum')
 end
+
 call('SET', key, text or string.format('%.0f', fence), 'PX', ARGV[4])
+
 -- A delayed request must not shorten a lease that was extended since.
 if not is_new and call('PTTL', lease) < tonumber(ARGV[2]) then
   call('PEXPIRE', lease, ARGV[2])

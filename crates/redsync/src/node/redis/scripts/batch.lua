@@ -1,14 +1,14 @@
--- Serves the requests of many callers in one call. It handles only the usual case of each kind. Any other request
--- changes nothing, and its caller repeats it individually.
+-- Serves the requests of many callers in one call. It handles only the usual case of each kind. Any
+-- other request changes nothing, and its caller repeats it individually.
 --
 -- KEYS   for each request: the lease, and for f and x the fence counter, for r the queue
 -- ARGV   for each request: its kind, the token, and for
---        f  acquire a fence:  expiry in milliseconds, the proposed fence, its retention in milliseconds
---        e  extend:           expiry
---        x  extend a fence:   expiry, the fence, retention
+--        f  acquire a fence:  expiry in milliseconds, the proposed fence, its retention in
+--        milliseconds e  extend:           expiry x  extend a fence:   expiry, the fence, retention
 --        r  release:          nothing more
--- Reply  for each request: nil: repeat it individually; {holder's token, milliseconds left or -1}: another token has the lease;
---        a number: done. For f the number is the fence counter, for x minus the counter.
+-- Reply  for each request: nil: repeat it individually; {holder's token, milliseconds left or -1}:
+--        another token has the lease; a number: done. For f the number is the fence counter, for x
+--        minus the counter.
 -- Called by RedisNode::batch.
 --
 -- Each command is a pcall. So the failure of one request does not affect the others.
@@ -17,6 +17,7 @@
 
 local call, replies, at, at_key, now = redis.pcall, {}, 1, 1, nil
 
+-- Returns the holder and its time left if another token has the lease, or else false.
 local function taken(lease, token)
   local holder = call('GET', lease)
   return type(holder) == 'string' and holder ~= token and {string.sub(holder, 1, 512), call('PTTL', lease)}
@@ -25,6 +26,7 @@ end
 while ARGV[at] do
   local kind, token, lease, key = ARGV[at], ARGV[at + 1], KEYS[at_key], KEYS[at_key + 1]
   local reply = false
+
   if kind == 'r' then
     at, at_key = at + 2, at_key + 2
     if call('GET', lease) == token and call('ZCARD', key) == 0 and call('DEL', lease) == 1 then
@@ -36,6 +38,7 @@ while ARGV[at] do
   else
     local expiry, proposal, retention = ARGV[at + 2], ARGV[at + 3], ARGV[at + 4]
     at, at_key = at + 5, at_key + 2
+
     if kind == 'x' then
       local counter = counter_at(key)
       if is_fence(counter) and counter >= tonumber(proposal) and call('GET', lease) == token
@@ -47,10 +50,12 @@ while ARGV[at] do
         local time = call('TIME')
         now = time[1] and time[1] * 1000000 + time[2]
       end
+
       local fence, text
       if now then
         fence, text = next_fence(key, proposal, now)
       end
+
       if is_fence(fence) then
         local set = call('SET', lease, token, 'NX', 'PX', expiry)
         if not set then
@@ -66,6 +71,7 @@ while ARGV[at] do
       end
     end
   end
+
   replies[#replies + 1] = reply
 end
 return replies

@@ -1,15 +1,17 @@
--- Queues tokens, or renews their queue entries. If the name is then free, grants it to the first live waiter.
--- A token that already has the lease keeps it, and its expiry restarts. If it yields instead, its lease ends and it is queued.
+-- Queues tokens, or renews their queue entries. If the name is then free, grants it to the first
+-- live waiter. A token that already has the lease keeps it, and its expiry restarts. If it yields
+-- instead, its lease ends and it is queued.
 --
 -- KEYS     as in lib/queue.lua
 -- ARGV[1]  the waiters' contact; see lib/queue.lua
 -- ARGV[2]  '1': a token that has the lease yields it; '0': it keeps the lease
--- ARGV[3…] six for each token: token, expiry in milliseconds, ticket, round, proposed fence or 0, retention of the
---          fence counter in milliseconds
--- Reply    {holder's token, milliseconds left or -1, microseconds of this server's clock, and one number for each token}
---          The number is the position in the queue, from 1. For the holder, it is 0, or with a fence, minus the counter.
---          1: more waiters may be dead, or may get the lease; the client calls again. Unless readers have the lease, the
---          name is free meanwhile.
+-- ARGV[3…] six for each token: token, expiry in milliseconds, ticket, round, proposed fence or 0,
+--          retention of the fence counter in milliseconds
+-- Reply    {holder's token, milliseconds left or -1, microseconds of this server's clock, and one
+--          number for each token} The number is the position in the queue, from 1. For the holder,
+--          it is 0, or with a fence, minus the counter.
+--          1: more waiters may be dead, or may get the lease; the client calls again. Unless
+--          readers have the lease, the name is free meanwhile.
 -- Called by RedisNode::enter_queue.
 
 --#include lib/queue.lua: LEASE, QUEUE, FENCE, leave
@@ -22,9 +24,11 @@ local holder = redis.call('GET', LEASE)
 local function join(i)
   local token, expiry, ticket = ARGV[i], ARGV[i + 1], ARGV[i + 2]
   leave(token)
+
   local deadline = string.format('%.0f', now + expiry * 1000)
   local entry = deadline .. ':' .. ARGV[i + 3] .. ':' .. expiry .. ':' .. ARGV[i + 4] .. ':' .. ARGV[i + 5] .. ':' .. ARGV[1]
   redis.call('ZADD', QUEUE, ticket, token, ticket, token .. '\0' .. entry)
+
   -- The queue expires with the last deadline.
   if redis.call('PTTL', QUEUE) < tonumber(expiry) then
     redis.call('PEXPIRE', QUEUE, expiry)
@@ -34,13 +38,16 @@ end
 -- Returns the token's position in the queue, from 1, or false if it is not there.
 local function position(token)
   local rank = redis.call('ZRANK', QUEUE, token)
+  -- Each waiter has two members.
   return rank and math.floor(rank / 2) + 1
 end
 
 -- Readers share a lease with this value, READERS in lib/readers.lua.
 local is_read = holder == '0000000000000000000000000000000000000000@readers'
--- Fast path for the most frequent request: one token enters, and another has the lease. It precedes the other includes, because
--- defining their functions costs the server a fifth of this request (docs/internals/decisions.md#fast-paths).
+
+-- Fast path for the most frequent request: one token enters, and another has the lease. It precedes
+-- the other includes, because defining their functions costs the server a fifth of this request
+-- (docs/internals/decisions.md#fast-paths).
 if now and holder and not is_read and #ARGV == 8 and holder ~= ARGV[3] then
   join(3)
   -- Another program may keep a longer value under this name. No token is longer.
@@ -54,12 +61,14 @@ end
 
 now = now or now_micros(FENCE)
 local yields = ARGV[2] == '1'
+
 -- The tokens of this request. They get the reply, so they need no push.
 local callers, has_value = {}, holder
 for i = 3, #ARGV, 6 do
   local token, expiry = ARGV[i], ARGV[i + 1]
   callers[token] = true
   local reads = is_read and is_shared(token) and reads_until(token, now)
+
   if (token == holder or reads) and not yields then
     if reads then
       grant_to_reader(token, expiry, now, false)
@@ -68,6 +77,7 @@ for i = 3, #ARGV, 6 do
     else
       redis.call('PEXPIRE', LEASE, expiry)
     end
+
     if ARGV[i + 4] ~= '0' and counter_at(FENCE) then
       redis.call('PEXPIRE', FENCE, ARGV[i + 5])
     end
@@ -80,15 +90,18 @@ for i = 3, #ARGV, 6 do
     join(i)
   end
 end
+
 if not holder or is_read or (yields and callers[holder]) then
   holder = hand_over(callers, now, is_read, has_value)
   if holder == true then
     if redis.call('GET', LEASE) ~= READERS or not is_read and last_end() <= now then
       redis.call('DEL', LEASE)
     end
+    -- The hand-over is unfinished, so the client calls again.
     return 1
   end
 end
+
 local reply = {holder and string.sub(holder, 1, 512), redis.call('PTTL', LEASE), now}
 for i = 3, #ARGV, 6 do
   local token = ARGV[i]
@@ -96,6 +109,7 @@ for i = 3, #ARGV, 6 do
   -- A holder may still have a queue entry.
   local waits_at = not has_lease and position(token)
   local fence = not waits_at and ARGV[i + 4] ~= '0' and counter_at(FENCE)
+  -- A waiter's position; for a holder, minus the counter, or 0 without a fence.
   reply[#reply + 1] = waits_at or -(fence or 0)
 end
 return reply

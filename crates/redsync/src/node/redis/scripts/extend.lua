@@ -7,8 +7,9 @@
 -- ARGV[3]  '1': if the name is free, grant it to this token; '0': leave it free
 -- ARGV[4]  the fence, or 0; if this token has the lease afterwards, a lower counter is raised to it
 -- ARGV[5]  retention of the fence counter, milliseconds
--- Reply    1: extended without a fence; minus the counter: extended with a fence; 2: granted again; 0: the name is free;
---          {holder's token, milliseconds left or -1}: another token has the lease
+-- Reply    1: extended without a fence; minus the counter: extended with a fence; 2: granted again;
+--          0: the name is free; {holder's token, milliseconds left or -1}: another token has the
+--          lease
 -- Called by RedisNode::extend_lease.
 
 --#include lib/fence.lua
@@ -17,11 +18,13 @@
 local holder = redis.call('GET', KEYS[1])
 if holder == ARGV[1] then
   redis.call('PEXPIRE', KEYS[1], ARGV[2])
+  -- The counter is negated, so that it differs from the replies 1 and 2.
   return ARGV[4] == '0' and 1 or -raised(KEYS[2], ARGV[4], ARGV[5])
 end
 if holder then
   return {string.sub(holder, 1, 512), redis.call('PTTL', KEYS[1])}
 end
+
 if ARGV[3] == '1' then
   redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
   if ARGV[4] ~= '0' then

@@ -16,11 +16,17 @@ local token = ARGV[1]
 local now = now_micros(KEYS[3] or KEYS[1])
 local holder = redis.call('GET', KEYS[1])
 local is_read = holder == READERS
--- A client of an earlier version grants a reader an exclusive lease, whose value is the reader's token.
+
+-- A client of an earlier version grants a reader an exclusive lease, whose value is the reader's
+-- token.
 local has_lease = holder == token or is_read and reads_until(token, now)
 if not has_lease and (holder and not is_read or ARGV[3] ~= '1') then
+  -- Another token has the lease, or (0) the name is free and stays so.
   return holder and {string.sub(holder, 1, 512), redis.call('PTTL', KEYS[1])} or 0
 end
+
 grant_to_reader(token, ARGV[2], now, not is_read)
 local fence = ARGV[4] ~= '0' and raised(KEYS[3], ARGV[4], ARGV[5])
+
+-- 2: granted again. Otherwise extended: minus the counter, or 1 without a fence.
 return not has_lease and 2 or fence and -fence or 1

@@ -2,9 +2,9 @@
 --
 -- KEYS     as in lib/queue.lua
 -- ARGV[1]  the largest number of waiters, and of readers, to return
--- Reply    {holder's token or nil, milliseconds left or -1, number of waiters, fence counter or 0, microseconds of this
---          server's clock or 0, {a token and the milliseconds left for each reader, the next to end first}, and a token
---          and a ticket for each waiter}
+-- Reply    {holder's token or nil, milliseconds left or -1, number of waiters, fence counter or 0,
+--          microseconds of this server's clock or 0, {a token and the milliseconds left for each
+--          reader, the next to end first}, and a token and a ticket for each waiter}
 -- Called by RedisNode::inspect.
 
 --#include lib/clock.lua: now_micros
@@ -13,14 +13,16 @@
 --#include lib/queue.lua: LEASE, QUEUE, FENCE, waiter_in
 
 local holder = redis.call('GET', LEASE)
--- Another program may keep a longer value under this name. No token is longer than 512 bytes, so a 513th byte shows
--- that the value is no token.
+-- Another program may keep a longer value under this name. No token is longer than 512 bytes, so a
+-- 513th byte shows that the value is no token.
 local reply = {holder and string.sub(holder, 1, 513), redis.call('PTTL', LEASE), math.ceil(redis.call('ZCARD', QUEUE) / 2)}
 reply[#reply + 1] = counter_at(FENCE) or 0
+
 -- The user may lack the permissions for this, and may still inspect locks.
 local has_clock, now = pcall(now_micros, FENCE)
 now = has_clock and now or 0
 reply[#reply + 1] = now
+
 local readers = {}
 if holder == READERS and now > 0 then
   local after = '(' .. string.format('%.0f', now)
@@ -30,6 +32,7 @@ if holder == READERS and now > 0 then
   end
 end
 reply[#reply + 1] = readers
+
 local members = redis.call('ZRANGE', QUEUE, 0, ARGV[1] * 2 - 1, 'WITHSCORES')
 local token = false
 for i = 1, #members, 2 do

@@ -1,13 +1,13 @@
 -- Returns those of the given keys that are held locks. Changes nothing.
 --
--- A key is a lock if its value is a token of this library, or if the lock has a queue or a fence counter. On request, any
--- text with an expiry that is no longer than a token counts as a lock too.
+-- A key is a lock if its value is a token of this library, or if the lock has a queue or a fence
+-- counter. On request, any text with an expiry that is no longer than a token counts as a lock too.
 --
 -- KEYS     three for each name: the lease, the queue, the fence counter
 -- ARGV[1]  the longest token, bytes
 -- ARGV[2]  '1': include texts that may be locks of other libraries; '0': leave them out
--- Reply    five for each lock: its number among the names, from 1; holder's token; milliseconds left or -1; number of
---          waiters; fence counter or 0
+-- Reply    five for each lock: its number among the names, from 1; holder's token; milliseconds
+--          left or -1; number of waiters; fence counter or 0
 -- Called by RedisNode::page.
 
 --#include lib/fence.lua: counter_at
@@ -15,6 +15,7 @@
 local most, others = tonumber(ARGV[1]), ARGV[2] == '1'
 local ours = '^' .. string.rep('[0-9a-f]', 40) .. '[@.]'
 local reply = {}
+
 for i = 1, #KEYS, 3 do
   -- One byte more than a token has, to notice longer values.
   local holder = redis.pcall('GETRANGE', KEYS[i], 0, most)
@@ -22,6 +23,7 @@ for i = 1, #KEYS, 3 do
     local is_beside = redis.call('EXISTS', KEYS[i + 1], KEYS[i + 2]) > 0
     local is_known = is_beside or string.find(holder, ours)
     local left = (is_known or others) and redis.call('PTTL', KEYS[i]) or -2
+
     if left >= 0 or (left == -1 and is_known) then
       local members = is_beside and redis.pcall('ZCARD', KEYS[i + 1])
       local waiting = type(members) == 'number' and math.ceil(members / 2) or 0

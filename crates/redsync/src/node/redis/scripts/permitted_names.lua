@@ -28,6 +28,7 @@ end
 local function widen(first, last)
   local wider = string.sub(pattern, -1) == GAP and pattern or pattern .. GAP
   local candidate = wider .. string.sub(name, last + 1)
+
   if permits(candidate, '') and permits(candidate, '\195') then
     pattern = wider
   elseif first == last then
@@ -52,4 +53,5 @@ for byte = 32, 126 do
 end
 
 local escaped = string.gsub(pattern, '[%*%?%[\\]', '\\%0')
+-- The parentheses drop gsub's second result, the count.
 return (string.gsub(escaped, GAP, '*'))

@@ -3,4 +3,5 @@
 -- KEYS[1]  any key, because some providers refuse a script without one
 -- Reply    1
 -- Called by the handshake with a server that does not know SCRIPT, and by RedisNode::missing.
+
 return 1

@@ -1,4 +1,5 @@
--- Releases a reader's lease. It is release.lua without the fast path, because readers share the lease's key.
+-- Releases a reader's lease. It is release.lua without the fast path, because readers share the
+-- lease's key.
 --
 -- KEYS, ARGV and reply as in release.lua
 -- Called by RedisNode::release_by_script.

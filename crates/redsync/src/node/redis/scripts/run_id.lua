@@ -3,4 +3,5 @@
 -- KEYS[1]  the key, by which a proxy chooses the shard
 -- Reply    the run id; nil if INFO has none
 -- Called by servers::shards.
+
 return string.match(redis.call('INFO', 'server'), 'run_id:(%w+)')

@@ -5,10 +5,12 @@
 -- The list is empty on a server that cannot tell.
 local function denials(lease, queue, fence, readers)
   local denied = {}
+
   local function is_denied(...)
     local is_known, is_permitted = pcall(redis.acl_check_cmd, ...)
     return is_known and not is_permitted
   end
+
   local function need(verb, key, ...)
     if is_denied(verb, key, ...) then
       denied[#denied + 1] = verb
@@ -19,6 +21,7 @@ local function denials(lease, queue, fence, readers)
   if not redis.acl_check_cmd then
     return denied
   end
+
   -- One selector must permit the script to read and write all of its keys.
   if is_denied('evalsha', '', '4', lease, queue, fence, readers) then
     return {'evalsha', lease, 'evalsha', queue}

@@ -9,7 +9,7 @@ local function raised(key, fence, retention)
     redis.call('PEXPIRE', key, retention)
     return counter
   end
+
   redis.call('SET', key, fence, 'PX', retention)
   return tonumber(fence)
 end
-

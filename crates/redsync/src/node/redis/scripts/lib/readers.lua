@@ -4,18 +4,23 @@
 --
 -- KEYS     as in lib/queue.lua; or with ENDS instead of the queue
 --
--- While readers hold the lock, the value of the lease is READERS, and the lease expires with the last reader's. One more key is a sorted
--- set, ENDS: each reader's token, with the end of its own lease in microseconds of this server's clock. It also has the member
--- COUNTED, with the score 0, if a reader's grant has raised the fence counter since the first of them got the lease.
+-- While readers hold the lock, the value of the lease is READERS, and the lease expires with the
+-- last reader's. One more key is a sorted set, ENDS: each reader's token, with the end of its own
+-- lease in microseconds of this server's clock. It also has the member COUNTED, with the score 0,
+-- if a reader's grant has raised the fence counter since the first of them got the lease.
+
 local READERS = '0000000000000000000000000000000000000000@readers'
 local ENDS = KEYS[4] or KEYS[2]
 local COUNTED = 'counted'
 
--- Returns true if the token is of a reader, as Token::is_shared in redsync-proto does. Ignores the letters of later versions.
+-- Returns true if the token is of a reader, as Token::is_shared in redsync-proto does. Ignores the
+-- letters of later versions.
 local DRAWN = '^[0-9a-f]*()%.[0-9a-z][0-9a-z][0-9a-z][0-9a-z][0-9a-z][0-9a-z][0-9a-z][0-9a-z][0-9a-z][A-Za-z]+@'
 local function is_shared(token)
-  -- A cheap test first: few other tokens have letters at this offset, and the whole pattern would slow each hand-over.
+  -- A cheap test first: few other tokens have letters at this offset, and the whole pattern would
+  -- slow each hand-over.
   local letters = string.match(token, '^[A-Za-z]+@', 51)
+  -- The match gives the dot's position, which must follow 40 hex digits.
   return letters and string.find(letters, 's', 1, true) and string.match(token, DRAWN) == 41
 end
 
@@ -30,15 +35,17 @@ local function last_end()
   return tonumber(redis.call('ZRANGE', ENDS, -1, -1, 'WITHSCORES')[2] or 0)
 end
 
--- Lets the lease expire with the last reader's. Returns false if no reader is left; the lease then stays as it is.
+-- Lets the lease expire with the last reader's. Returns false if no reader is left; the lease then
+-- stays as it is.
 local function expire_with_readers(now)
   local left = math.ceil((last_end() - now) / 1000)
   if left <= 0 then
     return false
   end
+
   local expiry = string.format('%.0f', left)
-  -- Not PEXPIRE: with a millisecond left, that can delete the key at once. The script may go on and grant the next reader a lease, and
-  -- the name would be free.
+  -- Not PEXPIRE: with a millisecond left, that can delete the key at once. The script may go on and
+  -- grant the next reader a lease, and the name would be free.
   redis.call('SET', KEYS[1], READERS, 'PX', expiry)
   redis.call('PEXPIRE', ENDS, expiry)
   return true
@@ -48,16 +55,20 @@ end
 local function grant_to_reader(token, expiry, now, is_first)
   if is_first then
     redis.call('SET', KEYS[1], READERS, 'PX', expiry)
-    -- SAFETY RULE (protocol §14): the set never becomes empty on the way. While a cluster moves the slot, a script can write to a key
-    -- that exists, but cannot create it again. The reader may have its push by now.
+    -- SAFETY RULE (protocol §14): the set never becomes empty on the way. While a cluster moves the
+    -- slot, a script can write to a key that exists, but cannot create it again. The reader may
+    -- have its push by now.
     redis.call('ZADD', ENDS, '+inf', token)
     redis.call('ZREMRANGEBYRANK', ENDS, 0, -2)
   end
+
   redis.call('ZADD', ENDS, string.format('%.0f', now + expiry * 1000), token)
+
   -- Removes expired leases, such as those of crashed readers.
   for _, dead in ipairs(redis.call('ZRANGEBYSCORE', ENDS, 1, string.format('%.0f', now), 'LIMIT', 0, 16)) do
     redis.call('ZREM', ENDS, dead)
   end
+
   expire_with_readers(now)
 end
 
@@ -73,4 +84,3 @@ local function shared_fence()
   local counter = redis.call('ZSCORE', ENDS, COUNTED) and counter_at(KEYS[3])
   return is_fence(counter) and counter
 end
-
