@@ -15,8 +15,8 @@ use crate::protocol::{InvalidOption, LockName, Quorum};
 
 /// Why a lock could not be acquired, extended, released or inspected.
 ///
-/// [`Display`](std::fmt::Display) prints one complete, human-readable line. It names each node that did
-/// not agree, and says why, so there is no [`source`](StdError::source) that would repeat it. In
+/// [`Display`](std::fmt::Display) prints one complete, human-readable line. It names each node that
+/// did not agree, and says why, so there is no [`source`](StdError::source) that would repeat it. In
 /// code, match on [`kind`](Error::kind), and get each node's error from [`nodes`](Error::nodes).
 ///
 /// `{:?}` prints the variant's name and the same line, and `{:#?}` prints the fields.

@@ -116,7 +116,8 @@ impl Dialler {
                         Some(dialled) = dialling.join_next() => match dialled {
                             Ok(dialled) => return dialled,
                             Err(error)
-                                if error.is_cancelled() && attempts.len() == MAX_PARALLEL_DIALS => {}
+                                if error.is_cancelled()
+                                    && attempts.len() == MAX_PARALLEL_DIALS => {}
                             Err(_) => {
                                 return Err(NodeFault::unreachable("the runtime is shutting down"));
                             }

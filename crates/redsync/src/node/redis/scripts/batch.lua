@@ -3,8 +3,9 @@
 --
 -- KEYS   for each request: the lease, and for f and x the fence counter, for r the queue
 -- ARGV   for each request: its kind, the token, and for
---        f  acquire a fence:  expiry in milliseconds, the proposed fence, its retention in
---        milliseconds e  extend:           expiry x  extend a fence:   expiry, the fence, retention
+--        f  acquire a fence:  expiry, the proposed fence, its retention; times in milliseconds
+--        e  extend:           expiry
+--        x  extend a fence:   expiry, the fence, retention
 --        r  release:          nothing more
 -- Reply  for each request: nil: repeat it individually; {holder's token, milliseconds left or -1}:
 --        another token has the lease; a number: done. For f the number is the fence counter, for x

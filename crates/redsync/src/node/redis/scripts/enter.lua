@@ -8,7 +8,7 @@
 -- ARGV[3…] six for each token: token, expiry in milliseconds, ticket, round, proposed fence or 0,
 --          retention of the fence counter in milliseconds
 -- Reply    {holder's token, milliseconds left or -1, microseconds of this server's clock, and one
---          number for each token} The number is the position in the queue, from 1. For the holder,
+--          number for each token}. The number is the position in the queue, from 1. For the holder,
 --          it is 0, or with a fence, minus the counter.
 --          1: more waiters may be dead, or may get the lease; the client calls again. Unless
 --          readers have the lease, the name is free meanwhile.
