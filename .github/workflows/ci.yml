@@ -42,6 +42,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: brew install redis postgresql@17 groff prometheus coreutils util-linux
       - run: scripts/test
+      - run: scripts/test --extended
 
   windows:
     name: the library on Windows
@@ -54,7 +55,8 @@ jobs:
       - run: cargo build --locked
       - run: cargo build --locked -p redsync-lock --all-features
       # The other tests need the testkit, which needs Unix.
-      - run: cargo test --locked -p redsync-proto -p redsync-guest
+      - run: cargo test --locked -p redsync-proto
+      - run: cargo test --locked -p redsync-guest --test extended-guest
 
   emulated:
     name: the library in Wine, in qemu for arm64, and with musl

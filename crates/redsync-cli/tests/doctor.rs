@@ -3,71 +3,14 @@
 
 use std::time::Duration;
 
-use crate::support::{Machine, Outcome, SOON, finish};
-use redsync::clock::{Clock, SystemClock};
+use crate::support::doctor::{doctor, in_json, sound, without_facts};
+use crate::support::{Machine, SOON, finish};
 use redsync_testkit::{
-    Cluster, Front, Provider, Proxy, Quirk, RedisServer, Sentinels, ServerBuilder, Stopwatch,
-    servers, wait_until,
+    Cluster, Front, Provider, Proxy, Quirk, RedisServer, Sentinels, Stopwatch, servers, wait_until,
 };
-use serde_json::Value;
 
 const SERVERS: &str = include_str!("../../../docs/servers.md");
 const TROUBLESHOOTING: &str = include_str!("../../../docs/troubleshooting.md");
-
-/// A server that forgets no lock in a restart, because the tests turn the restart guard off.
-fn sound() -> ServerBuilder {
-    RedisServer::builder().persistent()
-}
-
-/// Runs `doctor`, and leaves out the version, the uptime and the answer time of each node.
-#[track_caller]
-fn doctor(machine: &Machine) -> (Option<i32>, String) {
-    let outcome = machine.redsync(["doctor"]);
-    assert_eq!(outcome.stderr, "", "{outcome}");
-    (outcome.code, without_facts(&outcome.stdout))
-}
-
-fn without_facts(text: &str) -> String {
-    let line = |line: &str| match line.split_once(" (") {
-        Some((node, facts)) if !line.starts_with(' ') => {
-            format!(
-                "{node}{}\n",
-                facts.split_once(')').map_or("", |(_, rest)| rest)
-            )
-        }
-        _ => format!("{line}\n"),
-    };
-    text.trim_start_matches("nodes from REDSYNC_NODES\n")
-        .lines()
-        .map(line)
-        .collect()
-}
-
-/// Runs `doctor --json`. Returns the whole object, and the kinds of all findings on nodes.
-#[track_caller]
-fn in_json(machine: &Machine) -> (Value, Vec<String>) {
-    let outcome = machine.redsync(["doctor", "--json"]);
-    let object = object(&outcome);
-    let findings = object["nodes"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .flat_map(|node| node["findings"].as_array().unwrap());
-    let kinds = findings.map(|finding| {
-        format!(
-            "{} {}",
-            finding["severity"].as_str().unwrap(),
-            finding["kind"].as_str().unwrap()
-        )
-    });
-    let kinds = kinds.collect();
-    (object, kinds)
-}
-
-#[track_caller]
-fn object(outcome: &Outcome) -> Value {
-    serde_json::from_str(&outcome.stdout).unwrap_or_else(|error| panic!("{error}: {outcome}"))
-}
 
 #[test]
 fn three_sound_servers_exit_with_0() {
@@ -250,50 +193,6 @@ fn restarted_servers_exit_with_69_until_they_vote() {
     assert!(
         (1..8100).contains(&object["nodes"][2]["withheld_for_ms"].as_u64().unwrap()),
         "{object}"
-    );
-}
-
-#[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: libfaketime")]
-fn a_clock_that_is_an_hour_ahead_is_a_warning() {
-    // The clock stands still, so the test has half a minute.
-    let ahead = sound()
-        .driven_clock(SystemClock.wall_micros() + 3_630_000_000)
-        .start();
-    let servers = [sound().start(), sound().start(), ahead];
-    let machine = Machine::with_nodes(&servers);
-    let (code, text) = doctor(&machine);
-    let warning = format!(
-        "{}\n  warning: its clock is 1 h 0 min ahead of this machine's: when it is corrected, locks last longer\n    \
-         fix: synchronise the clocks (NTP)\n",
-        servers[2].url()
-    );
-    assert!(text.starts_with(&warning), "{text}");
-    assert_eq!(
-        (code, text.matches(": ok\n").count()),
-        (Some(1), 2),
-        "{text}"
-    );
-    let (object, kinds) = in_json(&machine);
-    assert_eq!(kinds, ["warning clock"]);
-    assert!(
-        (3_500_000..3_640_000).contains(&object["nodes"][0]["clock_ahead_ms"].as_i64().unwrap()),
-        "{object}"
-    );
-}
-
-#[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: libfaketime")]
-fn if_all_clocks_are_ahead_this_machines_is_wrong() {
-    let micros = SystemClock.wall_micros() + 3_630_000_000;
-    let servers = [0, 1].map(|_| sound().driven_clock(micros).start());
-    let (code, text) = doctor(&Machine::with_nodes(&servers));
-    let note = "this machine\n  note: its clock is 1 h 0 min behind all nodes: locks work, but `status` shows wrong times\n";
-    assert!(text.contains(note), "{text}");
-    assert_eq!(
-        (code, text.matches(": ok\n").count()),
-        (Some(0), 2),
-        "{text}"
     );
 }
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::support::{Machine, SOON, finish, is_alive, locks_on};
+use crate::support::{Machine, SOON, is_alive, locks_on};
 use redsync_testkit::{Liar, Lie, RedisServer, Stage, wait_until};
 use rustix::process::Signal;
 
@@ -40,32 +40,6 @@ fn run_kills_a_command_at_its_maximum_hold_before_another_client_holds() {
     let next = machine.run_sh("backup", &format!("! kill -0 {pid}"));
     assert_eq!(next.code, Some(0), "{next}");
     assert_eq!(running.outcome().code, Some(74));
-}
-
-/// strace delays the search for processes outside the group until the clean-up runs.
-#[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: strace")]
-fn a_clean_up_in_another_session_gets_no_sigterm() {
-    let machine = Machine::new();
-    let mut run = machine.shell(
-        "exec strace -o /dev/null -e trace=getdents64 -e inject=getdents64:delay_enter=200ms:when=1 \
-         $redsync run -q --expiry 12s --max-hold 12s backup -- sh -c \"$WRAPPER\"",
-    );
-    run.env(
-        "WRAPPER",
-        "setsid sh -c \"$WORK\" & trap 'kill $!' TERM; wait; wait",
-    );
-    run.env(
-        "WORK",
-        "trap 'sleep 0.4 && echo cleaned; exit' TERM; sleep 60 & while :; do wait; done",
-    );
-    let outcome = finish(&mut run);
-    assert_eq!(outcome.code, Some(74), "{outcome}");
-    // The shell may get two signals: that of the wrapper, and that of redsync.
-    assert!(
-        outcome.stdout.starts_with("cleaned\n") && !outcome.stderr.contains("Terminated"),
-        "{outcome}"
-    );
 }
 
 #[test]

@@ -1,59 +1,44 @@
-//! All tests in one program, which links once. `scripts/test quorum::` runs those of one file.
+//! The command's core tests, in one program that links once. They need only `redis-server`.
+//! `scripts/test --test command doctor::` runs those of one file.
 #![cfg(unix)]
 
-mod asking;
+mod argument_splitting;
+mod ask;
 mod at_least;
 mod completions;
-mod container;
-mod counter;
 mod doctor;
-mod examples;
 mod failover;
 mod fences;
-mod fitness;
 mod flock;
-mod forcing;
-mod full_stderr;
+mod force_unlock;
 mod getting_started;
 mod help;
 mod hold;
-mod hung_nodes;
 mod jobs;
 mod lead;
 mod leases;
-mod liars;
 mod limits;
-mod local_stores;
 mod lock_delay;
-mod looking;
 mod loss;
-mod man;
 mod messages;
 mod nesting;
 mod nodes_file;
 mod once;
-mod orphans;
-mod outlasting;
+mod pasted_input;
 mod prefix;
-mod providers;
-mod queue;
 mod refusals;
-mod rights;
 mod risks;
 mod run;
 mod schedule;
-mod secrets;
 mod semaphore;
-mod services;
 mod several_locks;
 mod shared;
+mod status_and_ls;
 mod stopping;
 mod stores;
 mod support;
-mod terminal;
-mod typed_text;
+mod unhealthy_nodes;
 mod urls;
 mod usage;
 mod waiting;
 mod warn_signal;
-mod words;

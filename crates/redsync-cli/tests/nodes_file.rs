@@ -111,19 +111,6 @@ fn a_faulty_file_runs_no_command_and_shows_no_password() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
-fn options_and_variables_override_the_file() {
-    // A mount namespace keeps the test from the machine's own store.
-    let script = r#"unshare --mount sh -ec 'mount -t tmpfs none /run/lock
-        $redsync run --machine job true
-        REDSYNC_MACHINE=1 $redsync run job true
-        $redsync run --node sqlite://$PWD/a.db job true
-        REDSYNC_NODES=sqlite://$PWD/a.db $redsync run job true'"#;
-    let outcome = with_file("", script);
-    assert_eq!(outcome.code, Some(0), "{outcome}");
-}
-
-#[test]
 fn a_command_uses_the_file_without_a_password_in_its_environment() {
     let server = RedisServer::builder().password("hunter2").start();
     for script in [

@@ -94,28 +94,67 @@ fn every_rust_block_of_a_page_is_compiled() {
 
 #[test]
 fn every_file_of_tests_is_in_a_program() {
-    for package in [
-        "crates/redsync",
-        "crates/redsync-cli",
-        "crates/redsync-conformance",
-        "testing/model",
-        "testing/testkit",
-    ]
-    .map(|package| Path::new(ROOT).join(package))
-    {
-        let (main, manifest) = (
-            read(package.join("tests/main.rs")),
-            read(package.join("Cargo.toml")),
-        );
-        for file in fs::read_dir(package.join("tests")).unwrap() {
-            let file = file.unwrap().file_name().into_string().unwrap();
-            let Some(name) = file.strip_suffix(".rs").filter(|name| *name != "main") else {
-                continue;
-            };
+    for manifest in files_of_packages("toml") {
+        let (package, manifest) = (manifest.parent().unwrap(), read(&manifest));
+        if !manifest.contains("autotests = false") {
+            continue;
+        }
+
+        let mut compiled = Vec::new();
+        for table in manifest
+            .split("\n\n")
+            .filter(|table| table.contains("[[test]]"))
+        {
+            let (_, path) = table.split_once("path = \"").expect("each test has a path");
+            let root = package.join(path.split('"').next().unwrap());
+            add_modules(&root, root.parent().unwrap(), &mut compiled);
+        }
+        for file in files(&package.join("tests"), "rs") {
             assert!(
-                main.contains(&format!("mod {name};"))
-                    || manifest.contains(&format!("[[test]]\nname = \"{name}\"")),
-                "add {name} to tests/main.rs"
+                compiled.contains(&file),
+                "declare {} in its main.rs",
+                file.display()
+            );
+        }
+    }
+}
+
+/// Adds the formatted `file` to `found`, with all modules that it declares below `folder`.
+fn add_modules(file: &Path, folder: &Path, found: &mut Vec<PathBuf>) {
+    let Ok(code) = fs::read_to_string(file) else {
+        return;
+    };
+    found.push(file.to_owned());
+
+    let mut parent = folder.to_owned();
+    for line in code.lines() {
+        let item = line.trim_start().trim_start_matches("pub(crate) ");
+        let module = item.strip_prefix("mod ").unwrap_or_default();
+        if let Some(name) = module.strip_suffix(';') {
+            let folder = parent.join(name);
+            add_modules(&folder.with_extension("rs"), &folder, found);
+            add_modules(&folder.join("mod.rs"), &folder, found);
+        } else if let Some(name) = module.strip_suffix(" {") {
+            parent.push(name);
+        } else if line == "}" {
+            folder.clone_into(&mut parent);
+        }
+    }
+}
+
+#[test]
+fn every_test_program_is_in_exactly_one_suite() {
+    for manifest in files_of_packages("toml") {
+        let text = read(&manifest);
+        for table in text
+            .split("\n\n")
+            .filter(|table| table.contains("[[test]]"))
+        {
+            assert_eq!(
+                table.contains("\ntest = false"),
+                table.contains("name = \"extended-"),
+                "{}: only the programs called extended-* have `test = false`",
+                manifest.display()
             );
         }
     }
@@ -218,10 +257,14 @@ fn is_test_name(text: &str) -> bool {
 
 /// The code of the published crates, and of those that test them.
 fn rust_files() -> Vec<PathBuf> {
+    files_of_packages("rs")
+}
+
+fn files_of_packages(extension: &str) -> Vec<PathBuf> {
     let folders = ["crates", "recipes", "testing"].map(|folder| Path::new(ROOT).join(folder));
     folders
         .iter()
-        .flat_map(|folder| files(folder, "rs"))
+        .flat_map(|folder| files(folder, extension))
         .collect()
 }
 

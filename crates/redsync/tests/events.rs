@@ -16,7 +16,7 @@ use redsync_testkit::{Proxy, RedisServer, servers};
 use support::calendar::{Calendar, START};
 use support::crowd::{Ending, Primitive, WORK, call, crowd, distant_clients};
 use support::scripted::Kind;
-use support::{DEADLINE, over};
+use support::{DEADLINE, client_for};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
@@ -156,7 +156,7 @@ fn log_of<F: Future<Output = ()>>(story: impl FnOnce() -> F) -> EventLog {
 
 fn one_server() -> (RedisServer, Redsync) {
     let server = RedisServer::start();
-    let redsync = over([server.url()]);
+    let redsync = client_for([server.url()]);
     (server, redsync)
 }
 
@@ -208,7 +208,7 @@ fn taking_and_releasing_a_lock_is_logged_at_debug_level() {
 
 #[test]
 fn a_job_that_fails_is_reported_and_one_that_succeeds_is_not() {
-    let redsync = over(["memory:".to_owned()]);
+    let redsync = client_for(["memory:".to_owned()]);
 
     let log = log_of(|| async {
         let job = redsync.once("report", Duration::from_secs(60));
@@ -254,7 +254,7 @@ fn a_thread_that_waits_for_its_own_lock_is_reported() {
 
 #[test]
 fn a_task_that_waits_for_its_own_lock_is_reported() {
-    let redsync = over(["memory:".to_owned()]);
+    let redsync = client_for(["memory:".to_owned()]);
 
     let log = log_of(|| async {
         let _held = redsync.mutex("orders").lock().await.unwrap();
@@ -275,7 +275,7 @@ fn a_task_that_waits_for_its_own_lock_is_reported() {
 #[test]
 fn a_token_function_that_repeats_itself_is_reported_once() {
     for (tokens, warnings) in [(["a", "b", "c"], 0), (["a", "a", "a"], 1)] {
-        let redsync = over(["memory:".to_owned()]);
+        let redsync = client_for(["memory:".to_owned()]);
 
         let log = log_of(|| async {
             for token in tokens {
@@ -293,7 +293,7 @@ fn a_token_function_that_repeats_itself_is_reported_once() {
 
 #[test]
 fn a_name_cannot_forge_a_line_of_the_log() {
-    let redsync = over(["memory:".to_owned()]);
+    let redsync = client_for(["memory:".to_owned()]);
     let name = "a\nERROR \u{1b}[2Jb";
 
     let log = log_of(|| async {
@@ -332,7 +332,7 @@ fn a_waiter_behind_other_data_warns_once_and_one_behind_a_lock_does_not() {
     server.command(&["SET", "cached", r#"{"id":42}"#, "EX", "50"]);
     server.command(&["SET", "counter", "7"]);
     server.command(&["SET", "foreign", "q0Zl3n1d+8uJm2Yx/TbA9w==", "EX", "600"]);
-    let redsync = over([server.url()]);
+    let redsync = client_for([server.url()]);
 
     let log = log_of(|| async {
         let wait =
@@ -452,7 +452,7 @@ fn failed_renewals_cause_one_warning_and_the_loss_an_error() {
 fn dropping_a_guard_during_renewal_is_logged_at_debug_level() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
-    let redsync = over([proxy.url()]);
+    let redsync = client_for([proxy.url()]);
 
     let log = log_of(|| async {
         // The renewal's request deadline is longer than this test.
@@ -562,7 +562,7 @@ fn dropping_or_unlocking_a_lost_guard_logs_one_loss() {
 #[test]
 fn a_failed_attempt_logs_no_release() {
     let servers = servers(3);
-    let redsync = over(servers.iter().map(RedisServer::url));
+    let redsync = client_for(servers.iter().map(RedisServer::url));
     for server in &servers[..2] {
         server.set("orders", "another-holder", Some(60_000));
     }
@@ -729,7 +729,7 @@ fn a_server_that_evicts_keys_causes_a_warning() {
         .config("maxmemory", "64mb")
         .config("maxmemory-policy", "allkeys-lru")
         .start();
-    let redsync = over([server.url()]);
+    let redsync = client_for([server.url()]);
 
     let log = log_of(|| async {
         redsync
@@ -756,7 +756,7 @@ fn a_server_that_evicts_keys_causes_a_warning() {
 #[test]
 fn retaking_a_lease_is_logged() {
     let servers = servers(3);
-    let redsync = over(servers.iter().map(RedisServer::url));
+    let redsync = client_for(servers.iter().map(RedisServer::url));
 
     let log = log_of(|| async {
         let guard = redsync
@@ -780,7 +780,7 @@ fn retaking_a_lease_is_logged() {
 #[test]
 fn differing_fence_counters_are_logged_and_counted() {
     let servers = servers(3);
-    let redsync = over(servers.iter().map(RedisServer::url));
+    let redsync = client_for(servers.iter().map(RedisServer::url));
     // The two remaining nodes must agree. The counter of one is ahead of its clock.
     servers[2].stop();
     servers[0].set("{orders}:redsync:fence", "8000000000000000", None);
@@ -1261,7 +1261,7 @@ fn a_note_that_the_user_may_not_read_is_no_error_of_the_node() {
     server.command(&rule.split(' ').collect::<Vec<_>>());
 
     let metrics = metrics_of(|| async {
-        let client = over([format!("redis://app:secret@{}", server.address())]);
+        let client = client_for([format!("redis://app:secret@{}", server.address())]);
         let error = client.job("dump").await.unwrap_err();
         assert_eq!(error.remedy(), Some(Remedy::Access));
     });

@@ -1,106 +1,102 @@
-//! All tests in one program, which links once. `scripts/test quorum::` runs those of one file.
+//! The library's core tests, in one program that links once. They need only `redis-server`.
+//! `scripts/test --test library lock::quorum::` runs those of one file.
 
-mod at_risk;
-mod batches;
-mod blocking;
-mod blocking_parity;
-mod broken_links;
-mod cancellation;
-mod cancelled_waits;
-mod certificate_files;
-mod certificate_names;
-mod clusters;
-mod connecting;
-mod connection_faults;
-mod credentials;
-mod dead_waiters;
 mod documentation;
-mod dropped_futures;
-mod election;
-mod endings;
-mod error_messages;
-mod failing_nodes;
-mod failovers;
-mod fence_agreement;
-mod fencing;
-mod forged_grants;
-mod guards;
-mod histories;
-mod hold_at_least;
-mod inspection;
-mod job_histories;
-mod jobs;
-mod late_messages;
-mod leases;
-mod listing;
-mod lock_delay;
-mod lock_options;
-mod loss;
-mod lost_pushes;
-mod lying_nodes;
-mod many_dead_waiters;
-mod native_release;
-mod old_servers;
-mod once;
-mod once_on_failovers;
-mod outages;
-mod overload;
-mod own_client;
-mod patience;
-mod paused_holder;
-mod paused_time;
-mod permission_checks;
-mod permissions;
-mod prefix;
-mod program_end;
-mod providers;
-mod queue_order;
-mod quorum;
-mod read_write;
-mod real_servers;
-mod recipes;
-mod redis_queue;
-mod redis_rs;
-mod redlock_example;
-mod refusing_nodes;
-mod release_requests;
-mod renewer_take_over;
-mod renewing;
-mod replicas;
-mod restarted_nodes;
-mod restarted_single_server;
-mod round_trips;
-mod running;
-mod runtime_shutdown;
-mod safety_rules;
-mod schedule_simulation;
-mod schedules;
-mod secrets;
-mod semaphore;
-mod semaphore_offers;
-mod sent_once;
-mod sentinels;
-mod services;
-mod several_locks;
-mod simulated_time;
-mod simulation;
-mod simultaneous_tries;
-mod slow_minorities;
-mod slow_networks;
-mod socket_options;
-mod sqlite;
-mod sqlite_boots;
-mod sqlite_files;
-mod sqlite_formats;
-mod stalled_runtimes;
 mod support;
-mod suspended;
-mod systems;
-mod takeovers;
-mod tokio_drop_order;
-mod unconfirmed_grants;
-mod unguarded;
-mod unpolled_calls;
-mod urls;
-mod wait_limits;
-mod wrong_servers;
+
+mod connection {
+    mod batches;
+    mod certificate_files;
+    mod certificate_names;
+    mod connect_timeouts;
+    mod connecting;
+    mod credentials;
+    mod faults;
+    mod own_client;
+    mod redis_rs;
+    mod sent_once;
+    mod socket_options;
+    mod urls;
+}
+
+mod failover {
+    mod jobs;
+    mod replicas;
+    mod restarted_nodes;
+    mod restarted_single_server;
+    mod sentinels;
+    mod stable_address;
+    mod unconfirmed_grants;
+}
+
+mod fencing {
+    mod agreement;
+    mod order;
+    mod paused_holder;
+}
+
+mod jobs {
+    mod once;
+    mod outcomes;
+    mod schedules;
+}
+
+mod lock {
+    mod at_risk;
+    mod error_messages;
+    mod guards;
+    mod hold_at_least;
+    mod inspection;
+    mod late_messages;
+    mod leases;
+    mod listing;
+    mod lock_delay;
+    mod loss;
+    mod options;
+    mod prefix;
+    mod quorum;
+    mod redlock_example;
+    mod release_requests;
+    mod renewal;
+    mod run;
+    mod safety_rules;
+    mod services;
+    mod simulated_time;
+    mod wait_limits;
+}
+
+mod primitives {
+    mod election;
+    mod lock_all;
+    mod read_write;
+    mod semaphore;
+    mod semaphore_offers;
+    mod unpolled_calls;
+}
+
+mod queue {
+    mod dead_waiters;
+    mod forged_grants;
+    mod storage;
+}
+
+mod runtime {
+    mod blocking;
+    mod blocking_parity;
+    mod cancellation;
+    mod paused_time;
+    mod platforms;
+    mod program_end;
+    mod tokio_drop_order;
+}
+
+mod servers {
+    mod old_servers;
+    mod permissions;
+    mod refusing_nodes;
+}
+
+mod sqlite {
+    mod formats;
+    mod store;
+}

@@ -1,6 +1,8 @@
 //! Runs the `redsync` command in a test's own directory.
 #![allow(dead_code, reason = "each test file uses its part")]
 
+pub(crate) mod doctor;
+
 use std::borrow::Borrow;
 use std::ffi::OsStr;
 use std::fmt;

@@ -30,7 +30,7 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
 /// Connects a new [`Redsync`] to all `servers`. The restart guard is off, because the testkit's
 /// servers have just started.
 pub(crate) async fn connect(servers: &[RedisServer]) -> Redsync {
-    let redsync = over(servers.iter().map(RedisServer::url));
+    let redsync = client_for(servers.iter().map(RedisServer::url));
     redsync
         .check_nodes()
         .await
@@ -39,7 +39,7 @@ pub(crate) async fn connect(servers: &[RedisServer]) -> Redsync {
 }
 
 /// Returns a [`Redsync`] for `urls` with the restart guard off. It has not connected yet.
-pub(crate) fn over(urls: impl IntoIterator<Item = String>) -> Redsync {
+pub(crate) fn client_for(urls: impl IntoIterator<Item = String>) -> Redsync {
     let builder = Redsync::builder()
         .restart_guard(false)
         .lock_options(patient());

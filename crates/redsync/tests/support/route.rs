@@ -3,7 +3,7 @@
 use redsync::Redsync;
 use redsync_testkit::{Proxy, RedisServer};
 
-use crate::support::over;
+use crate::support::client_for;
 
 /// A server, a proxy before it, and a [`Redsync`] that uses only this server.
 pub(crate) struct Route {
@@ -17,7 +17,7 @@ impl Route {
     pub(crate) async fn open() -> Self {
         let server = RedisServer::start();
         let proxy = Proxy::before(&server);
-        let redsync = over([proxy.url()]);
+        let redsync = client_for([proxy.url()]);
         redsync
             .check_nodes()
             .await

@@ -6,7 +6,7 @@ use redsync::Redsync;
 use redsync_testkit::{RedisServer, servers};
 use tempfile::TempDir;
 
-use crate::support::over;
+use crate::support::client_for;
 
 /// The nodes of one kind. Each client has connections and background work of its own, like another
 /// process.
@@ -53,7 +53,7 @@ impl Stores {
 
     /// A new client of these nodes.
     pub(crate) async fn client(&self) -> Redsync {
-        let redsync = over(self.urls.clone());
+        let redsync = client_for(self.urls.clone());
         redsync.check_nodes().await.expect("the nodes answer");
         redsync
     }

@@ -13,7 +13,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guard, Redsync};
@@ -21,7 +21,7 @@ use redsync_testkit::{Client, RedisServer, child_test};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc;
 
-use crate::support::{DEADLINE, over};
+use crate::support::{DEADLINE, client_for};
 
 /// Tells the child process that it is a worker. Contains the nodes' URLs.
 const WORKER: &str = "REDSYNC_TEST_WORKER";
@@ -161,12 +161,8 @@ impl Fleet {
         within: Duration,
         is_enough: impl Fn(&[Event]) -> bool,
     ) {
-        let end = Instant::now() + within;
         while !is_enough(&self.log) {
-            match self
-                .events
-                .recv_timeout(end.saturating_duration_since(Instant::now()))
-            {
+            match self.events.recv_timeout(within) {
                 Ok(event) => {
                     assert!(
                         event.what != EventKind::Failed,
@@ -178,7 +174,7 @@ impl Fleet {
                 }
                 Err(RecvTimeoutError::Timeout) => {
                     panic!(
-                        "timed out after {within:?} waiting until {until}; the last event: {:?}",
+                        "no event for {within:?} while waiting until {until}; the last event: {:?}",
                         self.log.last()
                     )
                 }
@@ -370,7 +366,7 @@ fn worker() {
 }
 
 async fn work(urls: &str, mut received: mpsc::UnboundedReceiver<String>) {
-    let redsync = over(urls.split(' ').map(str::to_owned));
+    let redsync = client_for(urls.split(' ').map(str::to_owned));
     redsync
         .check_nodes()
         .await

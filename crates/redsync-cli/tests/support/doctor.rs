@@ -1,0 +1,61 @@
+//! Runs `redsync doctor`, and reads its output.
+
+use redsync_testkit::{RedisServer, ServerBuilder};
+use serde_json::Value;
+
+use super::{Machine, Outcome};
+
+/// A server that forgets no lock in a restart, because the tests turn the restart guard off.
+pub(crate) fn sound() -> ServerBuilder {
+    RedisServer::builder().persistent()
+}
+
+/// Runs `doctor`, and leaves out the version, the uptime and the answer time of each node.
+#[track_caller]
+pub(crate) fn doctor(machine: &Machine) -> (Option<i32>, String) {
+    let outcome = machine.redsync(["doctor"]);
+    assert_eq!(outcome.stderr, "", "{outcome}");
+    (outcome.code, without_facts(&outcome.stdout))
+}
+
+pub(crate) fn without_facts(text: &str) -> String {
+    let line = |line: &str| match line.split_once(" (") {
+        Some((node, facts)) if !line.starts_with(' ') => {
+            format!(
+                "{node}{}\n",
+                facts.split_once(')').map_or("", |(_, rest)| rest)
+            )
+        }
+        _ => format!("{line}\n"),
+    };
+    text.trim_start_matches("nodes from REDSYNC_NODES\n")
+        .lines()
+        .map(line)
+        .collect()
+}
+
+/// Runs `doctor --json`. Returns the whole object, and the kinds of all findings on nodes.
+#[track_caller]
+pub(crate) fn in_json(machine: &Machine) -> (Value, Vec<String>) {
+    let outcome = machine.redsync(["doctor", "--json"]);
+    let object = object(&outcome);
+    let findings = object["nodes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .flat_map(|node| node["findings"].as_array().unwrap());
+    let kinds = findings.map(|finding| {
+        format!(
+            "{} {}",
+            finding["severity"].as_str().unwrap(),
+            finding["kind"].as_str().unwrap()
+        )
+    });
+    let kinds = kinds.collect();
+    (object, kinds)
+}
+
+#[track_caller]
+pub(crate) fn object(outcome: &Outcome) -> Value {
+    serde_json::from_str(&outcome.stdout).unwrap_or_else(|error| panic!("{error}: {outcome}"))
+}

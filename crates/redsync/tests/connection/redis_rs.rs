@@ -1,0 +1,143 @@
+//! Locks on connections of the redis crate that a program has already.
+
+use std::time::Duration;
+
+use redis::aio::{ConnectionLike, ConnectionManager, ConnectionManagerConfig};
+use redsync::Redsync;
+use redsync::redis::{RedisNode, RedisRs, RedisRsPushes};
+use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
+use tokio::time::timeout;
+
+use crate::support::{DEADLINE, connect};
+
+/// An expiry with which no lease ends, and no waiter sends a heartbeat, before a test's deadline.
+const LONG: Duration = Duration::from_secs(120);
+
+async fn client_for<C: ConnectionLike + Clone + Send + Sync + 'static>(
+    client: RedisRs<C>,
+) -> Redsync {
+    let redsync = Redsync::new([RedisNode::with_client(client)]).unwrap();
+    redsync.check_nodes().await.unwrap();
+    redsync
+}
+
+async fn manager(server: &RedisServer, pushes: &RedisRsPushes) -> ConnectionManager {
+    let client = redis::Client::open(format!("{}?protocol=resp3", server.url())).unwrap();
+    let config = ConnectionManagerConfig::new().set_push_sender(pushes.sender());
+    client
+        .get_connection_manager_with_config(config)
+        .await
+        .unwrap()
+}
+
+/// Fails unless a waiter of `waiting` gets the lock `name` when another client releases it. The
+/// release comes after `before_release`.
+async fn hand_over(
+    name: &str,
+    servers: &[RedisServer],
+    waiting: &Redsync,
+    before_release: fn(&[RedisServer]),
+) {
+    let holder = connect(servers)
+        .await
+        .mutex(name)
+        .expiry(LONG)
+        .fail_fast(false)
+        .lock()
+        .await
+        .unwrap();
+    let mutex = waiting.mutex(name).expiry(LONG);
+    let waiter = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    wait_until("the waiter is in the queue", DEADLINE, || {
+        servers.iter().all(|server| server.waiting(name) == 1)
+    });
+    before_release(servers);
+
+    holder.unlock().await.unwrap();
+
+    let next = timeout(DEADLINE, waiter)
+        .await
+        .expect("the waiter gets the lock")
+        .unwrap();
+    next.unlock().await.unwrap();
+}
+
+/// Waits until no client polls. From then on, only a push can tell a waiter of its grant.
+fn await_silence(servers: &[RedisServer]) {
+    let scripts = || {
+        servers
+            .iter()
+            .flat_map(|server| server.command_counts(["eval", "evalsha"]))
+            .sum::<u64>()
+    };
+    wait_until("the waiter does not poll", DEADLINE, || {
+        let before = scripts();
+        // A waiter that expects no pushes asks every 50 ms.
+        std::thread::sleep(Duration::from_millis(300));
+        scripts() == before
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_multiplexed_connection_takes_locks_also_without_resp3() {
+    let server = RedisServer::start();
+    let client = redis::Client::open(server.url()).unwrap();
+    let connection = client.get_multiplexed_async_connection().await.unwrap();
+    let redsync =
+        client_for(RedisRs::new("the server", connection).with_pushes(&RedisRsPushes::default()))
+            .await;
+    let guard = redsync.mutex("name").fenced().lock().await.unwrap();
+    assert_eq!(server.get("name").as_deref(), Some(guard.token().as_str()));
+    assert!(redsync.mutex("name").try_lock().await.unwrap().is_none());
+    guard.unlock().await.unwrap();
+    hand_over("name", std::slice::from_ref(&server), &redsync, |_| ()).await;
+
+    server.command(&["RPUSH", "list", "no lock"]);
+    let error = redsync.mutex("list").try_lock().await.unwrap_err();
+    assert!(
+        error
+            .to_string()
+            .contains("the server: the key with this name holds something other than a lock"),
+        "{error}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_manager_is_notified_also_after_its_connection_broke() {
+    let (servers, pushes) = (servers(1), RedisRsPushes::default());
+    let waiting = client_for(
+        RedisRs::new("the server", manager(&servers[0], &pushes).await).with_pushes(&pushes),
+    )
+    .await;
+    hand_over("before", &servers, &waiting, await_silence).await;
+
+    servers[0].command(&["CLIENT", "KILL", "TYPE", "pubsub"]);
+    servers[0].command(&["CLIENT", "KILL", "TYPE", "normal"]);
+    let began = Stopwatch::start();
+    // The first requests may fail until the manager has connected again.
+    while waiting.mutex("name").try_lock().await.is_err() {
+        assert!(began.net() < DEADLINE);
+        tokio::task::yield_now().await;
+    }
+
+    hand_over("after", &servers, &waiting, await_silence).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grant_counts_for_its_own_node_if_connections_share_their_pushes() {
+    let (servers, pushes) = (servers(3), RedisRsPushes::default());
+    let mut builder = Redsync::builder().restart_guard(false);
+    for server in &servers {
+        let client =
+            RedisRs::new(server.url(), manager(server, &pushes).await).with_pushes(&pushes);
+        builder = builder.nodes(RedisNode::with_client(client));
+    }
+
+    hand_over(
+        "name",
+        &servers,
+        &builder.connect().await.unwrap(),
+        await_silence,
+    )
+    .await;
+}

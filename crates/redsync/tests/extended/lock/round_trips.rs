@@ -1,0 +1,492 @@
+//! Counts the round trips and requests of each kind of lock on each kind of deployment. The limits
+//! are the tables in `docs/performance.md`.
+//!
+//! Clients and servers take turns. The clients run until they are idle, and a relay then exchanges
+//! all their requests for the replies: that is one round trip. All clocks stand still, unless a
+//! waiter can only go on by polling. So no renewal, heartbeat or timeout depends on the machine.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::pin::Pin;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+use std::{fmt, fs, future, thread};
+
+use redsync::clock::{Clock, DrivenClock};
+use redsync::redis::{RedisNode, RedisRs};
+use redsync::{Redsync, blocking};
+use redsync_testkit::{RedisServer, Reply, Stopwatch, wait_until};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use tokio::runtime::Handle;
+use tokio::task::{JoinHandle, spawn, yield_now};
+
+/// The name of each row, its number of nodes, and their URL.
+const DEPLOYMENTS: [(&str, usize, &str); 11] = [
+    ("one node", 1, "redis://HOST"),
+    ("three nodes", 3, "redis://HOST"),
+    ("TLS", 1, "rediss://HOST?ca=DIRECTORY/ca.pem"),
+    ("blocking client", 1, "redis://HOST"),
+    ("named ACL user", 1, "redis://app:secret@HOST"),
+    ("user without channels", 1, "redis://polls:secret@HOST"),
+    ("cluster", 1, "redis+cluster://HOST"),
+    ("`failover=on`", 1, "redis://HOST?failover=on"),
+    ("cautious path, one node", 1, "redis://HOST?protocol=2"),
+    ("cautious path, three nodes", 3, "redis://HOST?protocol=2"),
+    ("redis-rs, three nodes", 3, "redis://HOST"),
+];
+
+/// The columns.
+#[derive(Clone, Copy)]
+enum Kind {
+    Mutex,
+    Fenced,
+    Reader,
+    TenNames,
+    Semaphore,
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: libfaketime")]
+async fn no_lock_costs_more_than_the_manual_says() {
+    use Kind::{Fenced, Mutex, Reader, Semaphore, TenNames};
+
+    // Redis 6 acquires with other commands, and servers with compare-and-delete release with others.
+    let server = RedisServer::start();
+    let deletes = server.command(&["COMMAND", "INFO", "DELEX", "DELIFEQ"]);
+    if server.info("server").contains("redis_version:6.")
+        || !deletes.array().iter().all(Reply::is_nil)
+    {
+        return;
+    }
+
+    let page = fs::read_to_string(PAGE).unwrap();
+    let mut tables = [String::new(), String::new()];
+    let mut rises = Vec::new();
+    for (row, nodes, url) in DEPLOYMENTS {
+        let mut network = Network::start(row, nodes, url);
+        // The first client writes the failover marker. An hour later, all nodes may vote.
+        network.connect(row).await;
+        network.advance(Duration::from_secs(3600));
+        let holder = network.connect(row).await;
+        let caller = match row {
+            "blocking client" => network.connect_blocking().await,
+            _ => network.connect(row).await,
+        };
+
+        let head = format!("| {row} |");
+        let mut documented = page.lines().filter_map(|line| line.strip_prefix(&head));
+        for (table, holder) in tables.iter_mut().zip([None, Some(&holder)]) {
+            let mut limits = documented.next().unwrap_or_default().split('|');
+            *table += &format!("\n{head}");
+            for kind in [Mutex, Fenced, Reader, TenNames, Semaphore] {
+                // The first call loads scripts, subscribes, and probes the server.
+                network.measure(kind, &caller, holder).await;
+                let cost = network.measure(kind, &caller, holder).await;
+
+                *table += &format!(" {cost} |");
+                let limit = limits.next().unwrap_or_default().trim();
+                if cost.exceeds(limit) {
+                    rises.push(format!("{row}: from {limit} to {cost}"));
+                }
+            }
+        }
+    }
+
+    let [free, busy] = tables;
+    assert!(
+        rises.is_empty(),
+        "counts in docs/performance.md have risen: {rises:#?}\nfree:{free}\nbusy:{busy}"
+    );
+}
+
+#[derive(Clone, Copy, Default)]
+struct Cost {
+    round_trips: usize,
+    requests: usize,
+    slept: Duration,
+}
+
+impl Cost {
+    fn exceeds(self, cell: &str) -> bool {
+        let mut limits = cell.split(' ').filter_map(|word| word.parse().ok());
+        [
+            self.round_trips,
+            self.requests,
+            self.slept.as_millis() as usize,
+        ]
+        .into_iter()
+        .any(|count| count > limits.next().unwrap_or(0))
+    }
+}
+
+impl fmt::Display for Cost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} / {}", self.round_trips, self.requests)?;
+        match self.slept.as_millis() {
+            0 => Ok(()),
+            millis => write!(f, " + {millis} ms"),
+        }
+    }
+}
+
+#[derive(Clone)]
+enum Client {
+    Async(Redsync),
+    Blocking(blocking::Redsync),
+}
+
+/// Releases a lock when it is awaited.
+type Release = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+impl Client {
+    async fn acquire(self, kind: Kind, name: String) -> Release {
+        macro_rules! hold {
+            ($client:ident => $acquire:expr, $release:ident) => {
+                match self {
+                    Self::Async($client) => {
+                        let held = $acquire.await.unwrap();
+                        Box::pin(async { held.$release().await.unwrap() })
+                    }
+                    Self::Blocking($client) => {
+                        let held = on_thread(move || $acquire.unwrap()).await;
+                        Box::pin(on_thread(|| held.$release().unwrap()))
+                    }
+                }
+            };
+        }
+
+        let names: Vec<_> = (0..10).map(|part| format!("{name}-{part}")).collect();
+        match kind {
+            Kind::Mutex => hold!(client => client.mutex(name).lock(), unlock),
+            Kind::Fenced => hold!(client => client.mutex(name).fenced().lock(), unlock),
+            Kind::Reader => hold!(client => client.mutex(name).shared().lock(), unlock),
+            Kind::TenNames => hold!(client => client.lock_all(names).lock(), unlock),
+            Kind::Semaphore => hold!(client => client.semaphore(name, SLOTS).acquire(), release),
+        }
+    }
+}
+
+/// Unlike `spawn_blocking`, this does not keep a failed test from ending.
+async fn on_thread<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+    let (sender, output) = tokio::sync::oneshot::channel();
+    thread::spawn(|| sender.send(call()));
+    output.await.unwrap()
+}
+
+/// The servers of one deployment, and the relay before them.
+#[derive(Default)]
+struct Network {
+    nodes: Vec<(TcpListener, RedisServer)>,
+    urls: Vec<String>,
+    links: Vec<Link>,
+    clock: DrivenClock,
+    blocking_runtime: Option<Handle>,
+    names: usize,
+    cost: Cost,
+}
+
+impl Network {
+    fn start(row: &str, nodes: usize, url: &str) -> Self {
+        let mut network = Self::default();
+        network.advance(Duration::from_secs(1_800_000_000));
+        for _ in 0..nodes {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            listener.set_nonblocking(true).unwrap();
+            let address = listener.local_addr().unwrap();
+            let builder = RedisServer::builder()
+                .driven_clock(network.clock.wall_micros())
+                .user("app", "secret", "~* &* +@all")
+                .user("polls", "secret", "~* resetchannels +@all");
+            let builder = match row {
+                "TLS" => builder.tls(),
+                "cluster" => builder
+                    .config("cluster-enabled", "yes")
+                    .config("cluster-announce-ip", "127.0.0.1")
+                    .config("cluster-announce-port", address.port().to_string()),
+                _ => builder,
+            };
+
+            let server = builder.start();
+            let url = url.replace("HOST", &address.to_string());
+            network
+                .urls
+                .push(url.replace("DIRECTORY", server.dir().to_str().unwrap()));
+            network.nodes.push((listener, server));
+        }
+
+        if row == "cluster" {
+            let (_, server) = &network.nodes[0];
+            server.command(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+            wait_until("the cluster has all its slots", DEADLINE, || {
+                network.advance(Duration::from_secs(1));
+                server
+                    .command(&["CLUSTER", "INFO"])
+                    .text()
+                    .contains("cluster_state:ok")
+            });
+        }
+        network
+    }
+
+    async fn connect(&mut self, row: &'static str) -> Client {
+        let mut builder = Redsync::builder().clock(self.clock.clone());
+        let urls = self.urls.clone();
+        self.run(async move {
+            for url in urls {
+                builder = if row.starts_with("redis-rs") {
+                    // Nagle's algorithm would hold requests back, for a time that the kernel measures.
+                    let tcp = redis::io::tcp::TcpSettings::default().set_nodelay(true);
+                    let address: redis::ConnectionInfo = url.parse().unwrap();
+                    let client = redis::Client::open(address.set_tcp_settings(tcp)).unwrap();
+                    let connection = client.get_connection_manager().await.unwrap();
+                    builder.nodes([RedisNode::with_client(RedisRs::new(url, connection))])
+                } else {
+                    builder.urls([url])
+                };
+            }
+            Client::Async(builder.connect().await.unwrap())
+        })
+        .await
+    }
+
+    async fn connect_blocking(&mut self) -> Client {
+        let builder = Redsync::builder().clock(self.clock.clone());
+        let client = blocking::Redsync::build(builder.urls(&self.urls)).unwrap();
+
+        // The client polls this future in its own runtime.
+        let (sender, runtime) = mpsc::channel();
+        let never = async move {
+            sender.send(Handle::current()).unwrap();
+            future::pending::<()>().await;
+        };
+        let mutex = client.mutex("first");
+        self.run(on_thread(move || drop(mutex.lock_unless(never))))
+            .await;
+        self.blocking_runtime = Some(runtime.recv().unwrap());
+        Client::Blocking(client)
+    }
+
+    /// Measures a pair on a new name, or with a `holder`, a handover from it to `caller`.
+    async fn measure(&mut self, kind: Kind, caller: &Client, holder: Option<&Client>) -> Cost {
+        self.names += 1;
+        let name = format!("order-{}", self.names);
+        let mut held = Vec::new();
+        if let Some(holder) = holder {
+            let (kind, times) = match kind {
+                Kind::Reader => (Kind::Mutex, 1),
+                Kind::Semaphore => (kind, SLOTS),
+                _ => (kind, 1),
+            };
+            for _ in 0..times {
+                held.push(self.run(holder.clone().acquire(kind, name.clone())).await);
+            }
+        }
+        self.drain().await;
+
+        self.cost = Cost::default();
+        let call = spawn(caller.clone().acquire(kind, name));
+        if let Some(release) = held.pop() {
+            while self.cost.requests == 0 && !call.is_finished() {
+                self.drain().await;
+            }
+            assert!(!call.is_finished(), "the caller did not wait");
+            self.cost.round_trips = 0;
+            spawn(release);
+            held.push(self.finish(call, self.blocking_runtime.is_none()).await);
+        } else {
+            let release = self.finish(call, false).await;
+            self.run(release).await;
+        }
+
+        // Requests in the background count, although nobody waits for them.
+        let mut cost = self.cost;
+        self.drain().await;
+        cost.requests = self.cost.requests.div_ceil(self.nodes.len());
+
+        for release in held {
+            self.run(release).await;
+        }
+        self.drain().await;
+        cost
+    }
+
+    async fn run<T: Send + 'static>(
+        &mut self,
+        call: impl Future<Output = T> + Send + 'static,
+    ) -> T {
+        self.finish(spawn(call), false).await
+    }
+
+    /// Makes round trips until `call` returns. If it `may_poll`, time passes while nothing is sent.
+    async fn finish<T>(&mut self, call: JoinHandle<T>, may_poll: bool) -> T {
+        let stopwatch = Stopwatch::start();
+        loop {
+            assert!(stopwatch.net() < DEADLINE, "a call hangs: {:?}", self.urls);
+            // A thread returns whenever it is scheduled, so its background work always counts.
+            if self.blocking_runtime.is_some() {
+                self.drain().await;
+            }
+            self.collect().await;
+            if call.is_finished() {
+                return call.await.unwrap();
+            }
+
+            if !self.exchange() && may_poll {
+                let sleep = self
+                    .clock
+                    .next_wake()
+                    .unwrap()
+                    .saturating_since(self.clock.now());
+                self.cost.slept += sleep;
+                self.advance(sleep);
+            }
+        }
+    }
+
+    /// Makes round trips until the clients send nothing more.
+    async fn drain(&mut self) {
+        for _ in 0..1_000 {
+            self.collect().await;
+            if !self.exchange() {
+                return;
+            }
+        }
+        panic!("the requests never end: {:?}", self.urls);
+    }
+
+    /// Runs the clients until they are idle, and collects their requests.
+    async fn collect(&mut self) {
+        // At each yield, the runtime polls its sockets and runs the tasks that are ready.
+        let settle = || async {
+            for _ in 0..LONGEST_CHAIN {
+                yield_now().await;
+            }
+        };
+        loop {
+            settle().await;
+            if let Some(runtime) = &self.blocking_runtime {
+                let settled = runtime.spawn(settle());
+                // Awaiting it would let tokio's paused clock jump.
+                while !settled.is_finished() {
+                    thread::yield_now();
+                }
+            }
+
+            let is_tls = self.urls[0].starts_with("rediss:");
+            for (listener, server) in &self.nodes {
+                let clients = listener.incoming().map_while(Result::ok);
+                self.links
+                    .extend(clients.map(|client| Link::new(client, server, is_tls)));
+            }
+            if !self.links.iter_mut().any(Link::receive) {
+                return;
+            }
+        }
+    }
+
+    /// Makes one round trip with the collected requests. Returns false if there are none.
+    fn exchange(&mut self) -> bool {
+        let sent: String = self
+            .links
+            .iter()
+            .map(|link| String::from_utf8_lossy(&link.requests))
+            .collect();
+        if sent.is_empty() {
+            return false;
+        }
+
+        // The failover marker is refreshed once a second, by a clock that no test can stop.
+        let refreshes = sent.matches(MARKER_SCRIPT).count();
+        let requests = sent.split("\r\n").filter(|line| line.starts_with('*'));
+        self.cost.requests += requests.count() - refreshes;
+        self.cost.round_trips += usize::from(refreshes == 0);
+
+        // The second pass fetches the pushes that requests on later links have caused.
+        let replies: Vec<_> = self.links.iter_mut().map(Link::forward).collect();
+        for (link, mut replies) in self.links.iter_mut().zip(replies) {
+            replies.extend(link.forward());
+            // The client may have disconnected.
+            _ = link.client.write_all(&replies);
+        }
+        true
+    }
+
+    fn advance(&self, time: Duration) {
+        self.clock.advance(time);
+        for (_, server) in &self.nodes {
+            server.set_clock(self.clock.wall_micros());
+        }
+    }
+}
+
+/// One connection through the relay. TLS ends here, so that the relay can count requests.
+struct Link {
+    client: Box<dyn Stream>,
+    server: TcpStream,
+    requests: Vec<u8>,
+}
+
+impl Link {
+    fn new(client: TcpStream, server: &RedisServer, is_tls: bool) -> Self {
+        client.set_nonblocking(true).unwrap();
+        client.set_nodelay(true).unwrap();
+        let mut client: Box<dyn Stream> = Box::new(client);
+        if is_tls {
+            let certificate = CertificateDer::from_pem_file(server.dir().join("server.pem"));
+            let key = PrivateKeyDer::from_pem_file(server.dir().join("server.key"));
+            let config = rustls::ServerConfig::builder()
+                .with_no_client_auth()
+                .with_single_cert(vec![certificate.unwrap()], key.unwrap());
+            let session = rustls::ServerConnection::new(Arc::new(config.unwrap()));
+            client = Box::new(rustls::StreamOwned::new(session.unwrap(), client));
+        }
+
+        let server = TcpStream::connect(server.address()).unwrap();
+        Self {
+            client,
+            server,
+            requests: Vec::new(),
+        }
+    }
+
+    /// Returns true if the client has sent more.
+    fn receive(&mut self) -> bool {
+        let before = self.requests.len();
+        _ = self.client.read_to_end(&mut self.requests);
+        self.requests.len() > before
+    }
+
+    /// Sends the requests and a `PING`. Returns all that the server sends before it answers that.
+    fn forward(&mut self) -> Vec<u8> {
+        self.requests.extend(b"PING over\r\n");
+        self.server.write_all(&self.requests).unwrap();
+        self.requests.clear();
+
+        let (mut received, mut buffer) = (Vec::new(), [0; 4096]);
+        loop {
+            let length = self.server.read(&mut buffer).unwrap();
+            assert!(length > 0, "the server has closed the connection");
+            received.extend(&buffer[..length]);
+            if let Some(replies) = received.strip_suffix(b"$4\r\nover\r\n") {
+                // A subscriber in RESP2 gets its answer in an array.
+                return replies
+                    .strip_suffix(b"*2\r\n$4\r\npong\r\n")
+                    .unwrap_or(replies)
+                    .to_vec();
+            }
+        }
+    }
+}
+
+trait Stream: Read + Write {}
+
+impl<T: Read + Write> Stream for T {}
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/performance.md");
+/// A word that only `marker.lua` contains.
+const MARKER_SCRIPT: &str = "cmdstat_slaveof";
+const DEADLINE: Duration = Duration::from_secs(30);
+const SLOTS: u32 = 3;
+
+/// An upper bound on how many tasks wake each other between a reply and the next request.
+const LONGEST_CHAIN: usize = 8;

@@ -1,0 +1,72 @@
+//! The library's long fault scenarios, and its tests that need other programs or root.
+//! `scripts/test --extended` runs them.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod connection {
+    mod broken_connections;
+    mod secrets;
+    mod slow_networks;
+}
+
+mod failover {
+    mod clusters;
+    mod missing_server_features;
+    mod planned;
+}
+
+mod fencing {
+    mod recipes;
+}
+
+mod jobs {
+    mod histories;
+    mod simulation;
+}
+
+mod lock {
+    mod failing_nodes;
+    mod histories;
+    mod load;
+    mod outages;
+    mod round_trips;
+    mod simulation;
+    mod simultaneous_tries;
+    mod slow_minorities;
+    mod suspended;
+}
+
+mod primitives {
+    mod random_sets;
+}
+
+mod queue {
+    mod cancelled_waits;
+    mod lost_pushes;
+    mod many_dead_waiters;
+    mod order;
+    mod overload;
+}
+
+mod runtime {
+    mod dropped_futures;
+    mod end_of_work;
+    mod renewer_take_over;
+    mod shutdown;
+    mod stalled_runtimes;
+}
+
+mod servers {
+    mod lying_nodes;
+    mod native_release;
+    mod permission_checks;
+    mod providers;
+    mod real_servers;
+    mod wrong_servers;
+}
+
+mod sqlite {
+    mod boots;
+    mod files;
+}

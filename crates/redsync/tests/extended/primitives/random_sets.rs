@@ -1,0 +1,140 @@
+//! Many processes call `lock_all` with sets of names that overlap.
+
+use std::env;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::support::seed::seed;
+use crate::support::{DEADLINE, client_for, keys_on};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use redsync_testkit::{Client, RedisServer, child_test, servers, wait_until};
+
+/// Tells the child process that it is a worker: its number, how many sets it locks, the seed, and
+/// the nodes' URLs.
+const WORKER: &str = "REDSYNC_TEST_SETS_WORKER";
+
+const WORKERS: u64 = 16;
+
+/// 16 processes lock random sets of names that overlap. `REDSYNC_SETS` is the number of sets in
+/// all.
+#[test]
+fn random_sets_of_many_processes_neither_deadlock_nor_overlap() {
+    let sets: u64 = env::var("REDSYNC_SETS").map_or(320, |sets| sets.parse().expect("a number"));
+    for servers in [servers(1), servers(3)] {
+        let (seed, _) = seed();
+        println!("REDSYNC_SEED={seed}");
+        let urls: Vec<String> = servers.iter().map(RedisServer::url).collect();
+        let mut workers: Vec<Worker> = (0..WORKERS)
+            .map(|number| {
+                Worker::start(&format!(
+                    "{number} {} {seed} {}",
+                    sets.div_ceil(WORKERS),
+                    urls.join(" ")
+                ))
+            })
+            .collect();
+
+        // Waiting for one lock of a dead process takes 8 s. A deadlock lasts for ever.
+        let within = DEADLINE * 3 + Duration::from_millis(50) * u32::try_from(sets).unwrap();
+        let began = Instant::now();
+        wait_until("all workers end", within, || {
+            workers.iter_mut().all(Worker::has_succeeded)
+        });
+
+        println!(
+            "{sets} sets on {} nodes in {:?}",
+            servers.len(),
+            began.elapsed()
+        );
+        let locks = || {
+            keys_on(&servers)
+                .into_iter()
+                .filter(|(_, key)| !key.ends_with(":fence"))
+                .count()
+        };
+        wait_until("no lock is left", DEADLINE, || locks() == 0);
+    }
+}
+
+#[test]
+#[ignore = "the other processes of the test above, which starts it"]
+fn worker() {
+    let Ok(order) = env::var(WORKER) else { return };
+    let words: Vec<&str> = order.split(' ').collect();
+    let [number, sets, seed] =
+        [0, 1, 2].map(|index| words[index].parse::<u64>().expect("a number"));
+    let urls = words[3..].iter().map(|url| (*url).to_owned());
+    let first = words[3].strip_prefix("redis://").expect("a plain URL");
+    let mut records = Client::connect(first).expect("the testkit's servers answer");
+    let mut random = StdRng::seed_from_u64(seed * WORKERS + number);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    runtime.block_on(async {
+        let redsync = client_for(urls);
+        for _ in 0..sets {
+            let size = random.random_range(1..=4);
+            let names: Vec<&str> = ["a", "b", "c", "d", "e", "f"]
+                .sample(&mut random, size)
+                .copied()
+                .collect();
+            // So many processes keep each other from the processors.
+            let guards = redsync
+                .lock_all(&names)
+                .timeout_factor(0.25)
+                .lock()
+                .await
+                .expect("the nodes answer");
+            for name in &names {
+                let busy = format!("busy:{name}");
+                let reply = records
+                    .ask(&["SET", &busy, &number.to_string(), "NX", "EX", "60"])
+                    .unwrap();
+                assert_eq!(reply.text(), "OK", "{name} has another holder");
+            }
+            // Long enough for others to meet these locks.
+            tokio::time::sleep(Duration::from_micros(random.random_range(0..2_000))).await;
+            assert!(guards.is_valid());
+            for name in &names {
+                records.ask(&["DEL", &format!("busy:{name}")]).unwrap();
+            }
+            guards
+                .unlock()
+                .await
+                .expect("the locks were held until now");
+        }
+    });
+}
+
+struct Worker(Child);
+
+impl Worker {
+    fn start(order: &str) -> Self {
+        let mut worker = Command::new(env::current_exe().unwrap());
+        worker
+            .args(child_test(module_path!(), "worker"))
+            .args(["--ignored", "--test-threads=1"])
+            .env(WORKER, order);
+        Self(worker.stdout(Stdio::null()).spawn().unwrap())
+    }
+
+    fn has_succeeded(&mut self) -> bool {
+        let ended = self.0.try_wait().unwrap();
+        assert!(
+            ended.is_none_or(|status| status.success()),
+            "a worker failed"
+        );
+        ended.is_some()
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        // Both return an error if the process is already reaped.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}

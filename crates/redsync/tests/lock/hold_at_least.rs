@@ -1,0 +1,258 @@
+//! `hold_at_least`: a lock that stays closed after its release.
+
+use std::time::{Duration, Instant};
+
+use crate::support::stores::Stores;
+use crate::support::{DEADLINE, client_for, connect, keys_on, timed};
+use redsync::{ErrorKind, Mutex, NodeError, Redsync};
+use redsync_testkit::{RedisServer, servers, wait_until};
+
+const HOLD: Duration = Duration::from_millis(1500);
+
+/// Longer than restarted servers do not vote for a lock of this expiry.
+const LONG_HOLD: Duration = Duration::from_secs(6);
+const EXPIRY: Duration = Duration::from_millis(500);
+
+fn held(redsync: &Redsync) -> Mutex {
+    redsync
+        .mutex("report")
+        .expiry(Duration::from_secs(3))
+        .timeout_factor(0.25)
+        .hold_at_least(HOLD)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_gets_the_lock_only_when_the_least_hold_is_over() {
+    for stores in Stores::of_each_kind() {
+        let (first, second) = (stores.client().await, stores.client().await);
+        let began = Instant::now();
+        let guard = held(&first).lock().await.unwrap();
+        let waiting = tokio::spawn(async move {
+            held(&second)
+                .lock()
+                .await
+                .map(|guard| (began.elapsed(), guard))
+        });
+        let is_waiting = async || first.inspect("report").await.unwrap().waiting() == 1;
+        while !is_waiting().await {
+            tokio::task::yield_now().await;
+        }
+
+        let (took, unlocked) = timed(guard.unlock()).await;
+
+        unlocked.unwrap();
+        assert!(
+            took < HOLD,
+            "{}: the caller waited for {took:?}",
+            stores.kind
+        );
+        let (after, _guard) = waiting.await.unwrap().unwrap();
+        assert!(
+            after >= HOLD,
+            "{}: the waiter got the lock after {after:?}",
+            stores.kind
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_least_hold_may_be_longer_than_the_expiry() {
+    for stores in Stores::of_each_kind() {
+        let (first, second) = (stores.client().await, stores.client().await);
+        let short = Duration::from_millis(500);
+        let began = Instant::now();
+        drop(
+            held(&first)
+                .expiry(short)
+                .timeout_factor(0.5)
+                .lock()
+                .await
+                .unwrap(),
+        );
+
+        let guard = second
+            .mutex("report")
+            .expiry(short)
+            .timeout_factor(0.5)
+            .lock()
+            .await
+            .unwrap();
+
+        assert!(
+            began.elapsed() >= HOLD,
+            "{}: free after {:?}",
+            stores.kind,
+            began.elapsed()
+        );
+        guard.unlock().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_after_the_least_hold_frees_the_lock_at_once() {
+    for stores in Stores::of_each_kind() {
+        let redsync = stores.client().await;
+        let mutex = redsync
+            .mutex("report")
+            .hold_at_least(Duration::from_millis(1));
+        let guard = mutex.lock().await.unwrap();
+        // The least hold must be over.
+        tokio::time::sleep(Duration::from_millis(5)).await;
+
+        guard.unlock().await.unwrap();
+
+        assert!(mutex.try_lock().await.unwrap().is_some(), "{}", stores.kind);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cancelled_release_still_keeps_the_lock_closed() {
+    let servers = servers(3);
+    let redsync = connect(&servers).await;
+    let mutex = held(&redsync)
+        .expiry(Duration::from_secs(60))
+        .hold_at_least(Duration::from_secs(30));
+    let guard = mutex.lock().await.unwrap();
+    let mut unlocking = Box::pin(guard.unlock());
+    // One poll begins the release. Without the pause, another thread may finish it during that
+    // poll.
+    servers.iter().for_each(RedisServer::pause);
+    assert!(polled_once(&mut unlocking).is_pending());
+    drop(unlocking);
+    servers.iter().for_each(RedisServer::resume);
+
+    wait_until("the leases are shorter than the expiry", DEADLINE, || {
+        servers
+            .iter()
+            .all(|server| (1..=30_001).contains(&server.pttl("report")))
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_least_hold_keeps_the_fence_counter() {
+    for stores in Stores::of_each_kind() {
+        let redsync = stores.client().await;
+        let mutex = redsync
+            .mutex("report")
+            .hold_at_least(Duration::from_millis(300))
+            .fenced();
+        let first = mutex.lock().await.unwrap();
+        let fence = first.fence();
+        first.unlock().await.unwrap();
+
+        let second = mutex
+            .expiry(Duration::from_millis(900))
+            .timeout_factor(0.5)
+            .lock()
+            .await
+            .unwrap();
+
+        assert!(fence < second.fence(), "{}", stores.kind);
+        second.unlock().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_attempt_keeps_nothing_closed() {
+    let servers = servers(3);
+    let redsync = connect(&servers).await;
+    for server in &servers[..2] {
+        server.set("report", "another client's token", None);
+    }
+
+    let refused = held(&redsync).try_lock().await.unwrap();
+
+    assert!(refused.is_none());
+    redsync.drain(DEADLINE).await;
+    assert_eq!(keys_on(&servers[2..]), []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_lock_is_not_kept_closed() {
+    let servers = servers(3);
+    let redsync = connect(&servers).await;
+    let guard = held(&redsync).lock().await.unwrap();
+    servers.iter().for_each(|server| server.flushall());
+    guard.extend().await.unwrap_err();
+
+    let error = guard.unlock().await.unwrap_err();
+
+    assert_eq!(error.kind(), ErrorKind::Lost);
+    assert!(redsync.mutex("report").try_lock().await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_servers_keep_a_closed_lock_closed() {
+    let servers = servers(3);
+    let redsync = connect(&servers).await;
+    let short = |redsync: &Redsync| {
+        redsync
+            .mutex("report")
+            .expiry(EXPIRY)
+            .timeout_factor(0.5)
+            .hold_at_least(LONG_HOLD)
+    };
+    let began = Instant::now();
+    // The servers have started a moment ago, and no lease is older.
+    short(&redsync)
+        .restart_guard(false)
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
+    wait_until("all servers have closed the lock", DEADLINE, || {
+        servers.iter().all(|server| server.pttl("report") > 1_000)
+    });
+
+    // A majority forgets the lock.
+    for server in &servers[..2] {
+        server.kill();
+        server.restart();
+    }
+    let urls = servers.iter().map(RedisServer::url);
+    let next = Redsync::builder()
+        .restart_guard(true)
+        .urls(urls)
+        .connect()
+        .await
+        .unwrap();
+    let refused = short(&next).try_lock().await.unwrap_err();
+    let guard = short(&next).lock().await.unwrap();
+
+    assert!(
+        began.elapsed() >= LONG_HOLD,
+        "the lock was open after {:?}",
+        began.elapsed()
+    );
+    let said = refused.nodes().iter().filter_map(|node| match node {
+        NodeError::Withheld { wait, .. } => *wait,
+        _ => None,
+    });
+    assert!(said.min().unwrap() > LONG_HOLD / 2, "{refused}");
+    guard.unlock().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_least_hold_beyond_the_longest_hold_is_refused() {
+    let redsync = client_for(["memory:".to_owned()]);
+    let mutex = redsync.mutex("report").max_hold(Duration::from_secs(20));
+
+    let error = mutex
+        .hold_at_least(Duration::from_secs(30))
+        .lock()
+        .await
+        .unwrap_err();
+
+    assert_eq!(
+        error.to_string(),
+        "invalid hold_at_least: 30s is longer than max_hold (20s); shorten it, or raise max_hold"
+    );
+}
+
+/// Polls `future` once.
+fn polled_once<F: Future + Unpin>(future: &mut F) -> std::task::Poll<F::Output> {
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    std::pin::Pin::new(future).poll(&mut context)
+}

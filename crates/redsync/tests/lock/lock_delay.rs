@@ -1,0 +1,165 @@
+//! `lock_delay`: a lock that stays closed after its holder has lost it.
+
+use std::time::{Duration, Instant};
+
+use crate::support::stores::Stores;
+use crate::support::{client_for, connect};
+use redsync::{Error, Lease, Mutex, Redsync};
+use redsync_testkit::servers;
+
+const EXPIRY: Duration = Duration::from_millis(600);
+const DELAY: Duration = Duration::from_millis(1200);
+
+fn delayed(redsync: &Redsync) -> Mutex {
+    redsync
+        .mutex("mail")
+        .expiry(EXPIRY)
+        .timeout_factor(0.5)
+        .lock_delay(DELAY)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_lock_stays_closed_for_the_delay() {
+    for (stores, unlocks) in Stores::of_each_kind()
+        .into_iter()
+        .zip([false, true].into_iter().cycle())
+    {
+        let (first, second) = (stores.client().await, stores.client().await);
+        let guard = delayed(&first).renew(false).lock().await.unwrap();
+        let waiting = tokio::spawn(async move {
+            delayed(&second)
+                .lock()
+                .await
+                .map(|guard| (Instant::now(), guard))
+        });
+        let lost = guard.lost().await;
+        let lost_at = Instant::now();
+        assert!(!lost.was_released());
+
+        // Not even the former holder may open the lock.
+        match unlocks {
+            true => assert!(matches!(guard.unlock().await, Err(Error::Lost(_)))),
+            false => drop(guard),
+        }
+
+        let (next_at, _next) = waiting.await.unwrap().unwrap();
+        let closed = next_at - lost_at;
+        // The loss may be noticed late on a busy machine, but not by more than the expiry.
+        assert!(
+            closed + EXPIRY / 2 >= DELAY,
+            "{}: closed for {closed:?}",
+            stores.kind
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_lock_is_free_at_once() {
+    for stores in Stores::of_each_kind() {
+        let (first, second) = (stores.client().await, stores.client().await);
+        let guard = first
+            .mutex("mail")
+            .lock_delay(Duration::from_secs(600))
+            .lock()
+            .await
+            .unwrap();
+
+        guard.unlock().await.unwrap();
+
+        assert!(
+            second.mutex("mail").try_lock().await.unwrap().is_some(),
+            "{}",
+            stores.kind
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_that_gets_the_lock_by_a_hand_over_has_its_own_delay() {
+    let servers = servers(3);
+    let (first, second) = (connect(&servers).await, connect(&servers).await);
+    let guard = first.mutex("mail").lock().await.unwrap();
+    let waiting = tokio::spawn(async move {
+        second
+            .mutex("mail")
+            .renew(false)
+            .lock_delay(Duration::from_secs(600))
+            .lock()
+            .await
+    });
+    while first.inspect("mail").await.unwrap().waiting() == 0 {
+        tokio::task::yield_now().await;
+    }
+
+    guard.unlock().await.unwrap();
+    let next = waiting.await.unwrap().unwrap();
+
+    assert!(next.remaining() <= Duration::from_secs(8));
+    let long = servers
+        .iter()
+        .filter(|server| server.pttl("mail") > 590_000)
+        .count();
+    assert!(
+        long >= 2,
+        "{long} of 3 servers keep the lease for the delay"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_adopted_lease_keeps_its_delay() {
+    let servers = servers(3);
+    let (first, second) = (connect(&servers).await, connect(&servers).await);
+    let lease = first
+        .mutex("mail")
+        .lock_delay(Duration::from_secs(600))
+        .lock()
+        .await
+        .unwrap()
+        .into_lease();
+    let line = lease.to_string();
+    assert!(line.starts_with("redsync:8000+600000:mail:"), "{line}");
+
+    let lease: Lease = line.parse().unwrap();
+    let guard = second.adopt(&lease).await.unwrap();
+
+    assert_eq!(guard.lease().lock_delay(), Duration::from_secs(600));
+    assert!(guard.remaining() <= Duration::from_secs(8));
+    assert!(
+        servers
+            .iter()
+            .filter(|server| server.pttl("mail") > 590_000)
+            .count()
+            >= 2
+    );
+}
+
+#[tokio::test]
+async fn the_longest_expiry_includes_the_delay() {
+    let builder = Redsync::builder()
+        .urls(["memory:"])
+        .restart_guard(true)
+        .max_expiry(Duration::from_secs(10));
+    let redsync = builder.build().unwrap();
+    let mutex = redsync.mutex("mail");
+    mutex
+        .clone()
+        .lock_delay(Duration::from_secs(2))
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
+
+    let error = mutex
+        .lock_delay(Duration::from_secs(3))
+        .lock()
+        .await
+        .unwrap_err();
+
+    crate::support::assert_contains(
+        &error.to_string(),
+        &["11s with lock_delay is longer than max_expiry (10s)"],
+    );
+    drop(client_for(["memory:".to_owned()]));
+}

@@ -1,0 +1,446 @@
+//! The permissions that docs/servers.md gives to a user are sufficient, and each is necessary.
+
+use std::time::{Duration, Instant};
+
+use redsync::Redsync;
+use redsync_testkit::RedisServer;
+use tokio::time::timeout;
+
+use crate::documentation::files;
+use crate::support::{DEADLINE, assert_contains, client_for, cluster};
+
+const SERVERS: &str = include_str!("../../../../docs/servers.md");
+
+/// The commands that the manual of the first release allows: for all locks, and for clusters,
+/// failovers, replicas, databases and `ls`.
+///
+/// Never add to them, because users have exactly these rights. A new command needs a way that works
+/// without it.
+const RELEASED: &str = "hello info subscribe publish script|load eval evalsha get set del pttl pexpire time zadd zrem zrank zscore \
+                        zrange zrangebyscore zcard zremrangebyrank";
+const RELEASED_FOR_SOME: &str = "ssubscribe spublish asking cluster|slots cluster|myid config|get wait select scan getrange exists";
+
+/// Returns the rules for a user from `docs/servers.md`.
+fn documented_rules() -> String {
+    let (_, rules) = SERVERS
+        .split_once("ACL SETUSER redsync on >PASSWORD")
+        .expect("the page has the rules");
+    let (rules, _) = rules.split_once("```").expect("the rules end");
+    rules.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Starts a server with one more user, which has these permissions.
+fn server_with(rules: &str) -> RedisServer {
+    let server = RedisServer::start();
+    // The manual says what to leave out on Redis 6.0.
+    let has_channels = !server.info("server").contains("redis_version:6.0.");
+    let rules = rules
+        .split(' ')
+        .filter(|it| has_channels || !it.starts_with('&') && !it.ends_with("channels"));
+    let command: Vec<&str> = ["ACL", "SETUSER", "redsync", "on", ">secret"]
+        .into_iter()
+        .chain(rules)
+        .collect();
+    assert_eq!(server.command(&command).error(), None);
+    server
+}
+
+fn is_before_7(server: &RedisServer) -> bool {
+    server.info("server").contains("redis_version:6.")
+}
+
+fn as_user(server: &RedisServer) -> Redsync {
+    client_for([format!("redis://redsync:secret@{}", server.address())])
+}
+
+/// Returns how long a hand-over of this lock from `first` to `second` takes.
+async fn hand_over(first: &Redsync, second: &Redsync, name: &str) -> Duration {
+    let holder = first.mutex(name).lock().await.unwrap();
+    let mutex = second.mutex(name);
+    let waiter = tokio::spawn(async move { (mutex.lock().await.unwrap(), Instant::now()) });
+    while first.inspect(name).await.unwrap().waiting() == 0 {
+        tokio::task::yield_now().await;
+    }
+    let released = Instant::now();
+    holder.unlock().await.unwrap();
+    let (guard, acquired_at) = timeout(DEADLINE, waiter)
+        .await
+        .expect("the lock is handed over")
+        .unwrap();
+    guard.unlock().await.unwrap();
+    acquired_at.saturating_duration_since(released)
+}
+
+#[test]
+fn the_manual_lists_the_permissions_of_the_first_release() {
+    let rules = documented_rules();
+    let commands: Vec<&str> = rules
+        .split(' ')
+        .filter_map(|rule| rule.strip_prefix('+'))
+        .collect();
+    assert_eq!(commands, RELEASED.split_whitespace().collect::<Vec<_>>());
+    let keys: Vec<&str> = rules
+        .split(' ')
+        .filter(|rule| rule.starts_with(['~', '&']))
+        .collect();
+    assert_eq!(
+        keys,
+        ["~lock:*", "~{lock:*}:redsync:*", "&redsync:grants:*"]
+    );
+}
+
+/// Finds commands that the other tests here do not happen to send.
+#[test]
+fn scripts_and_requests_use_only_commands_of_the_first_release() {
+    // Sentinels have users of their own. The others are for a login, and for a slot that is moving.
+    let mut allowed = vec!["sentinel", "hello", "auth", "select", "asking"];
+    let released = [RELEASED, RELEASED_FOR_SOME]
+        .into_iter()
+        .flat_map(str::split_whitespace);
+    allowed.extend(released.map(|command| command.split('|').next().unwrap_or(command)));
+    let mut found = 0;
+    let folder = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/src/node/redis"));
+    // `native_release` shows that a release works without these.
+    allowed.extend(["delifeq", "delex"]);
+    // The folder `wire` knows no command.
+    let is_of_wire = |path: &std::path::PathBuf| path.starts_with(folder.join("wire"));
+    for path in [files(folder, "rs"), files(folder, "lua")]
+        .concat()
+        .into_iter()
+        .filter(|path| !is_of_wire(path))
+    {
+        let text = std::fs::read_to_string(&path).unwrap();
+        // A script may try any command by `pcall`, and go on without it.
+        for before in ["redis.call('", "Command::new(\""] {
+            for call in text.split(before).skip(1) {
+                let command = call.split(['\'', '"']).next().unwrap().to_lowercase();
+                assert!(
+                    allowed.contains(&&*command),
+                    "{command} in {} is a new right",
+                    path.display()
+                );
+                found += 1;
+            }
+        }
+    }
+    assert!(
+        found > 50,
+        "{found} commands: they are written in another way now"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_documented_permissions_suffice_for_locks() {
+    let server = server_with(&documented_rules());
+    let (first, second) = (as_user(&server), as_user(&server));
+    first.check_nodes().await.unwrap();
+    assert!(first.health_warnings().await.unwrap().is_empty());
+
+    let guard = first.mutex("lock:a").lock().await.unwrap();
+    guard.extend().await.unwrap();
+    assert!(second.mutex("lock:a").try_lock().await.unwrap().is_none());
+    assert!(second.inspect("lock:a").await.unwrap().holder().is_some());
+    let lease = guard.into_lease();
+    second.adopt(&lease).await.unwrap().unlock().await.unwrap();
+    hand_over(&first, &second, "lock:a").await;
+    assert_eq!(
+        server.command_count("publish"),
+        2,
+        "the subscription's proof, and the grant"
+    );
+    assert_eq!(server.keys(), Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_documented_permissions_suffice_for_fenced_locks() {
+    let server = server_with(&documented_rules());
+    let (first, second) = (as_user(&server), as_user(&server));
+    let guard = first.mutex("lock:a").fenced().lock().await.unwrap();
+    let fence = guard.fence();
+    guard.extend().await.unwrap();
+    assert!(
+        second
+            .mutex("lock:a")
+            .fenced()
+            .try_lock()
+            .await
+            .unwrap()
+            .is_none()
+    );
+    let lease = guard.into_lease();
+    let holder = second.mutex("lock:a").fenced().adopt(&lease).await.unwrap();
+    assert_eq!(holder.fence(), fence);
+
+    let mutex = first.mutex("lock:a").fenced();
+    let waiter = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    while second.inspect("lock:a").await.unwrap().waiting() == 0 {
+        tokio::task::yield_now().await;
+    }
+    holder.unlock().await.unwrap();
+    let next = timeout(DEADLINE, waiter)
+        .await
+        .expect("the lock is handed over")
+        .unwrap();
+    assert!(next.fence() > fence);
+    assert_eq!(
+        server.command_count("publish"),
+        2,
+        "the subscription's proof, and the grant"
+    );
+    next.unlock().await.unwrap();
+    assert_eq!(server.keys(), ["{lock:a}:redsync:fence"]);
+}
+
+/// SAFETY RULE (protocol §7): the script notifies no waiter of a grant that the server refuses to
+/// write.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_that_may_not_write_leases_hands_no_lock_over() {
+    let server = server_with(&format!("{} -set", documented_rules()));
+    hands_no_lock_over(&server, &as_user(&server)).await;
+}
+
+/// redsync does not check the default user's permissions.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restricted_default_user_hands_no_lock_over() {
+    let server = server_with("+@all ~* &*");
+    let restricted = client_for([server.url()]);
+    assert!(
+        restricted
+            .mutex("lock:b")
+            .try_lock()
+            .await
+            .unwrap()
+            .is_some()
+    );
+    server.command(&["ACL", "SETUSER", "default", "-set"]);
+    hands_no_lock_over(&server, &restricted).await;
+}
+
+/// Lets this client, which may not `SET`, release a lock that another client waits for.
+async fn hands_no_lock_over(server: &RedisServer, restricted: &Redsync) {
+    let all = client_for([format!("redis://all:secret@{}", server.address())]);
+    server.command(&[
+        "ACL", "SETUSER", "all", "on", ">secret", "+@all", "~*", "&*",
+    ]);
+    let holder = all.mutex("lock:a").lock().await.unwrap();
+    let mutex = all.mutex("lock:a");
+    let mut waiter = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    while all.inspect("lock:a").await.unwrap().waiting() == 0 {
+        tokio::task::yield_now().await;
+    }
+    let lease = holder.into_lease();
+
+    let error = restricted
+        .mutex("lock:a")
+        .release(&lease)
+        .await
+        .unwrap_err();
+
+    assert_contains(&error.to_string(), &["+set"]);
+    assert_eq!(
+        server.command_count("publish"),
+        1,
+        "more than the subscription's proof: the waiter was notified"
+    );
+    assert!(
+        timeout(Duration::from_millis(100), &mut waiter)
+            .await
+            .is_err(),
+        "two clients hold the lock"
+    );
+    all.mutex("lock:a").release(&lease).await.unwrap();
+    timeout(DEADLINE, waiter)
+        .await
+        .expect("the waiter kept its place")
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_documented_permissions_suffice_for_readers() {
+    let server = server_with(&documented_rules());
+    let (first, second) = (as_user(&server), as_user(&server));
+    let writer = first.rw_mutex("lock:a").write().lock().await.unwrap();
+    let mutex = second.rw_mutex("lock:a").read().fenced();
+    let waiter = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    while first.inspect("lock:a").await.unwrap().waiting() == 0 {
+        tokio::task::yield_now().await;
+    }
+    writer.unlock().await.unwrap();
+    let one = timeout(DEADLINE, waiter)
+        .await
+        .expect("the lock is handed over")
+        .unwrap();
+    let other = first.rw_mutex("lock:a").read().lock().await.unwrap();
+    one.extend().await.unwrap();
+    one.unlock().await.unwrap();
+    other.unlock().await.unwrap();
+    assert_eq!(server.keys(), ["{lock:a}:redsync:fence"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_documented_permissions_suffice_for_barging() {
+    let server = server_with(&documented_rules());
+    let (first, second) = (as_user(&server), as_user(&server));
+    let holder = first.mutex("lock:a").barging(true).lock().await.unwrap();
+    let mutex = second.mutex("lock:a").barging(true);
+    let waiter = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    while first.inspect("lock:a").await.unwrap().waiting() == 0 {
+        tokio::task::yield_now().await;
+    }
+    holder.unlock().await.unwrap();
+    timeout(DEADLINE, waiter)
+        .await
+        .expect("the waiter gets the lock")
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_documented_permissions_suffice_for_semaphores() {
+    let server = server_with(&documented_rules());
+    let (first, second) = (as_user(&server), as_user(&server));
+    let both = first.semaphore("lock:a", 2).acquire_many(2).await.unwrap();
+    let semaphore = second.semaphore("lock:a", 2).fenced();
+    let waiter = tokio::spawn(async move { semaphore.acquire().await.unwrap() });
+    while first
+        .inspect("{lock:a}:redsync:slot:1")
+        .await
+        .unwrap()
+        .waiting()
+        == 0
+    {
+        tokio::task::yield_now().await;
+    }
+    both.release().await.unwrap();
+    timeout(DEADLINE, waiter)
+        .await
+        .expect("a slot is handed over")
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_documented_permissions_allow_nothing_else() {
+    let server = server_with(&documented_rules());
+    let redsync = as_user(&server);
+    let error = redsync
+        .mutex("other:a")
+        .try_lock()
+        .await
+        .unwrap_err()
+        .to_string();
+    assert_contains(&error, &["NOPERM"]);
+    for command in [
+        "FLUSHALL",
+        "KEYS *",
+        "CONFIG GET *",
+        "SET other:a b",
+        "PUBLISH news b",
+    ] {
+        let words: Vec<&str> = command.split(' ').collect();
+        let denied = server.command_as("redsync", "secret", &words);
+        assert!(
+            format!("{denied:?}").contains("NOPERM"),
+            "{command}: {denied:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_documented_command_is_necessary() {
+    // Clients send these rarely: `eval` after the server lost its scripts, `zrange` to release with
+    // barging.
+    const SELDOM: [&str; 2] = ["eval", "zrange"];
+    let rules = match is_before_7(&RedisServer::start()) {
+        // Redis 6 has no permissions for subcommands.
+        true => documented_rules().replace("+script|load", "+script"),
+        false => documented_rules(),
+    };
+    let commands: Vec<&str> = rules
+        .split(' ')
+        .filter_map(|rule| rule.strip_prefix('+'))
+        .collect();
+    for command in commands.iter().filter(|command| !SELDOM.contains(command)) {
+        let server = server_with(&format!("{rules} -{command}"));
+        let (first, second) = (as_user(&server), as_user(&server));
+        let works = timeout(Duration::from_secs(1), async {
+            let guard = first
+                .mutex("lock:a")
+                .restart_guard(true)
+                .try_lock()
+                .await
+                .ok()??;
+            guard.extend().await.ok()?;
+            second.inspect("lock:a").await.ok()?.nodes()[0]
+                .answer
+                .as_ref()
+                .ok()?;
+            guard.unlock().await.ok()?;
+            Some(hand_over(&first, &second, "lock:a").await)
+        });
+        let works = matches!(works.await, Ok(Some(took)) if took < Duration::from_millis(40));
+        let denied = server.command(&["ACL", "LOG", "COUNT", "1"]);
+        assert!(
+            !works || format!("{denied:?}").contains(command),
+            "{command} is not needed"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_without_the_right_to_subscribe_polls_and_gets_the_lock() {
+    let server = server_with(&documented_rules().replace("&redsync:grants:*", ""));
+    let (first, second) = (as_user(&server), as_user(&server));
+    let took = hand_over(&first, &second, "lock:a").await;
+    assert!(took < Duration::from_secs(1), "{took:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn in_a_cluster_the_keys_and_the_channel_of_a_lock_share_its_slot() {
+    let server = cluster();
+    let (first, second) = (client_for([server.url()]), client_for([server.url()]));
+    for name in ["orders", "{orders}:42", "a{b}c", "{", "é"] {
+        let took = hand_over(&first, &second, name).await;
+        assert!(took < Duration::from_secs(1), "{name}: {took:?}");
+    }
+    // Redis 6 has no sharded channels.
+    let pushes = if is_before_7(&server) { 0 } else { 5 };
+    assert_eq!(server.command_counts(["spublish", "publish"]), [pushes, 0]);
+    assert_eq!(server.keys(), Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_another_may_replace_needs_the_documented_key_too() {
+    const RULES: &str = "~{}:redsync:* +config|get";
+    assert_contains(SERVERS, &[&format!("`{RULES}`")]);
+    let connect = |server: &RedisServer| {
+        let url = format!("redis://redsync:secret@{}?failover=0s", server.address());
+        Redsync::builder()
+            .urls([url])
+            .max_expiry(Duration::from_secs(1))
+            .connect()
+    };
+    let server = server_with(&documented_rules());
+    let error = connect(&server).await.unwrap_err().to_string();
+    assert_contains(&error, &["add: ACL SETUSER redsync ~{}:redsync:*"]);
+
+    let server = server_with(&format!("{} {RULES}", documented_rules()));
+    let redsync = connect(&server).await.unwrap();
+    redsync
+        .mutex("lock:a")
+        .expiry(Duration::from_secs(1))
+        .timeout_factor(0.5)
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
+}
