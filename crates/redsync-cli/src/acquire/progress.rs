@@ -217,7 +217,7 @@ impl Waiting<'_> {
             (0, _) => {}
             (_, 1) => faults.push(format!("cannot reach {names}")),
             (count, total) => {
-                faults.insert(0, format!("cannot reach {count} of {total} nodes: {names}"))
+                faults.insert(0, format!("cannot reach {count} of {total} nodes: {names}"));
             }
         }
         Some(faults.join("; "))

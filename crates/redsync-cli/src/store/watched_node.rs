@@ -112,7 +112,7 @@ impl Node for WatchedNode {
     }
 
     fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
-        self.node.listen(client, listener)
+        self.node.listen(client, listener);
     }
 
     fn server_run(&self) -> Option<ServerRun> {
