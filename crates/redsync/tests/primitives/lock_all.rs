@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{DEADLINE, assert_contains, connect, connect_to, keys_on, wait_until_empty};
-use rand::seq::IndexedRandom;
 use redsync::clock::{Clock, DrivenClock};
 use redsync::node::MemoryNode;
 use redsync::{ErrorKind, Guards, LockAll, LockOptions, Redsync, Wait};
