@@ -9,6 +9,9 @@ mod readme {}
 #[doc = include_str!("../../../docs/library.md")]
 mod library {}
 
+#[doc = include_str!("../../../docs/kinds-of-lock.md")]
+mod kinds_of_lock {}
+
 #[doc = include_str!("../../../docs/in-a-service.md")]
 mod in_a_service {}
 

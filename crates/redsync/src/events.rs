@@ -1,6 +1,6 @@
 //! Defines events for operators (`tracing`) and metrics (feature `metrics`).
 //!
-//! All names are here and in `docs/troubleshooting.md`. Names and fields are stable. Events contain
+//! All names are here and in `docs/monitoring.md`. Names and fields are stable. Events contain
 //! the lock's name. Only the metrics of a job's loop have it as a label, because there may be
 //! millions of locks.
 //!

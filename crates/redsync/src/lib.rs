@@ -95,7 +95,7 @@
 //! | `blocking` | the module `blocking`: the same interface without async | |
 //! | `schedule` | jobs with a cron schedule: `Redsync::once_at`, `Once::repeat` | |
 //! | `serde` | `Serialize` and `Deserialize` for [`Lease`] and [`Fence`] | |
-//! | `metrics` | metrics through the `metrics` facade, 0.24 and 0.25; `docs/troubleshooting.md` lists their names | |
+//! | `metrics` | metrics through the `metrics` facade, 0.24 and 0.25; `docs/monitoring.md` lists their names | |
 //!
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
 

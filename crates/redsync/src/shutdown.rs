@@ -28,11 +28,29 @@ impl Redsync {
     /// The one exception is a lock under which a thread is working, as in
     /// [`run_blocking`](crate::Mutex::run_blocking): it is renewed until that thread returns. Its
     /// [`LostSignal`](crate::LostSignal) completes within one expiry, to tell the thread to stop.
+    /// Once it has, the result of `run_blocking` is [`Error::Lost`](crate::Error::Lost).
     ///
     /// Other guards that still exist stay exclusive until their
     /// [`valid_until`](crate::Guard::valid_until). They can be extended and unlocked. Without this
     /// call, the background work ends by itself after the last `Redsync`, `Mutex` and `Guard` are
     /// dropped.
+    ///
+    /// # Ending a runtime without this call
+    ///
+    /// If you drop a multi-thread runtime, call `shutdown_background`, or replace the process with
+    /// `exec`, redsync cannot tell when your threads have finished. Unless the process exits, the
+    /// locks then remain until they expire. A lock held by `run_blocking` is still renewed after
+    /// its runtime has shut down.
+    ///
+    /// `shutdown_background` and `shutdown_timeout` can leave threads running. Those may continue
+    /// without their locks while the exiting process [waits for its releases](Self::drain).
+    ///
+    /// **Do not** drop a runtime inside async code. tokio panics without waiting for the runtime's
+    /// threads, and they keep running without their locks.
+    ///
+    /// By default, each `#[tokio::test]` has its own current-thread runtime, so any locks that its
+    /// tasks held are free for the next test. On Windows, they may be released a moment after the
+    /// test's thread has ended.
     ///
     /// # Cancel safety
     ///

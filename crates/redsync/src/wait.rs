@@ -124,6 +124,10 @@ impl Wait {
     /// * A distant server may finish the first try after the limit, as long as it keeps answering.
     ///   Each answer may take four times its usual round trip, up to the request timeout.
     ///
+    /// Otherwise, a DNS lookup or a first response that exceeds the limit makes the call fail even
+    /// if the lock is free. To avoid that, [`connect`](crate::Redsync::connect) first, or use
+    /// [`with_whole_first_try`](Self::with_whole_first_try).
+    ///
     /// For a deadline without exceptions, use [`lock_unless`](crate::Mutex::lock_unless).
     pub const fn up_to(duration: Duration) -> Self {
         Self {

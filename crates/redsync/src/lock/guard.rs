@@ -230,7 +230,7 @@ impl<F> Guard<F> {
     /// * [`Error::NoQuorum`] if too many nodes fail. The lock ends when they return, or when it
     ///   expires.
     ///
-    /// In each case the caller has nothing left to do.
+    /// In each case the caller has nothing left to do. The call does not wait for an outage to end.
     ///
     /// # Cancel safety
     ///
@@ -410,6 +410,12 @@ impl<F> Guard<F> {
     /// waits for them: for half of the [remaining](Guard::remaining) time, and for 5 s at most. It
     /// never repeats a request that a server may have applied. So it fails if the connection breaks
     /// while the request is under way.
+    ///
+    /// The other half is left for you to stop your work. You may have less if a server does not
+    /// respond at all, because a connection attempt can take 3 s. All calls since the last
+    /// successful extension share the wait, so retries do not use up the lock. On a `DrivenClock`
+    /// that stands still, the wait ends after the same amount of real time. With your own
+    /// connections to several servers, the call fails without waiting.
     ///
     /// # Errors
     ///

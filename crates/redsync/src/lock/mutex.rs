@@ -108,9 +108,36 @@ impl Mutex {
     ///
     /// Dropping the future drops `work`, and releases the lock 20 ms later. Threads that the work
     /// has started, and requests that it has sent, are not stopped. To give them longer, set a
-    /// [`lock_delay`](Mutex::lock_delay). If the runtime shuts down first, the lock stays held
-    /// until the process exits or the lock expires. For all cases, see `docs/in-a-service.md` in
-    /// the repository.
+    /// [`lock_delay`](Mutex::lock_delay).
+    ///
+    /// # When the next holder may start
+    ///
+    /// The table shows when a lock taken with `run` becomes free, and whether it protects a thread
+    /// of `spawn_blocking` or `tokio::fs` that the work was awaiting.
+    /// [`run_blocking`](Mutex::run_blocking) protects its thread in every case.
+    ///
+    /// | how the work ends | when the lock becomes free | is the blocking thread protected? |
+    /// | --- | --- | --- |
+    /// | It returns, fails or panics. | when the work has ended | yes |
+    /// | It is aborted, or loses a `select!`. | after 20 ms | **no** |
+    /// | It is aborted, and you then call `shutdown`. | after 20 ms | **no** |
+    /// | `main` returns. | when the process exits | **only until the lock expires** |
+    /// | Its current-thread runtime is dropped. | when the thread that dropped the runtime ends, or next calls redsync | **only until the lock expires** |
+    /// | Its runtime shuts down in another way, and the process continues. | when the lock expires | **only until the lock expires** |
+    ///
+    /// In the last three cases, nothing renews the lock any more. It becomes free after one expiry
+    /// at the latest, even if the thread is still running. A thread is also unprotected if the work
+    /// returns or panics without awaiting it. For other threads and for a `LocalSet`, see
+    /// `docs/in-a-service.md` in the repository.
+    ///
+    /// With a `lock_delay`, cancelled work keeps its lock for that delay instead of 20 ms, and in
+    /// the last three cases the lock becomes free that much later. A waiter may need another third
+    /// of the expiry to notice that the delay has ended.
+    ///
+    /// The last three rows also apply to a [`Guard`] that is dropped because its runtime shuts
+    /// down, or by a `spawn_blocking` thread after that. If the work loses a `select!` and `main`
+    /// returns within 20 ms, the lock is released when the process exits. See also
+    /// [`Redsync::shutdown`].
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Error> {
         self.lock().await?.run_and_release(work).await
     }

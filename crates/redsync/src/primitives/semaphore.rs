@@ -58,7 +58,9 @@ use crate::redsync::Redsync;
 /// does not support polling.
 ///
 /// **The name.** A caller that waits holds the lock of the semaphore's name. Do not use that name
-/// for a [`Mutex`].
+/// for a [`Mutex`]. While someone holds such a mutex, new callers wait even though slots are free,
+/// and only a try still gets a slot. The mutex does not exclude callers that already have a permit,
+/// and `redsync status` shows its holder as a waiter.
 #[derive(Clone, Debug)]
 pub struct Semaphore<F = ()> {
     /// The lock of the semaphore's own name, with the options for its slots.

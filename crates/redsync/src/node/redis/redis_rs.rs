@@ -19,7 +19,8 @@ use crate::node::{Answer, NodeFault};
 use crate::sync::Mutex;
 
 /// A connection of the [redis crate](https://docs.rs/redis) as a [`Client`]: a
-/// `MultiplexedConnection` or a `ConnectionManager`.
+/// `MultiplexedConnection` or a `ConnectionManager` from version 1 of that crate, not its `Client`
+/// or a pool. The examples need its features `tokio-comp` and `connection-manager`.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -52,6 +53,20 @@ pub struct RedisRs<C> {
 ///
 /// Pass [`sender`](Self::sender) to the connection's `set_push_sender`, and this value to
 /// [`RedisRs::with_pushes`]. The connection must use RESP3 (`?protocol=resp3`).
+///
+/// ```
+/// use redsync::redis::{RedisNode, RedisRs, RedisRsPushes};
+///
+/// async fn locks() -> Result<redsync::Redsync, Box<dyn std::error::Error>> {
+///     let pushes = RedisRsPushes::default();
+///     let config = redis::aio::ConnectionManagerConfig::new().set_push_sender(pushes.sender());
+///     let client = redis::Client::open("redis://127.0.0.1?protocol=resp3")?;
+///     let manager = client.get_connection_manager_with_config(config).await?;
+///
+///     let node = RedisNode::with_client(RedisRs::new("127.0.0.1", manager).with_pushes(&pushes));
+///     Ok(redsync::Redsync::new([node])?)
+/// }
+/// ```
 #[derive(Clone, Default)]
 pub struct RedisRsPushes(Arc<Mutex<Subscribed>>);
 
