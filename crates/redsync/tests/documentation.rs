@@ -228,7 +228,7 @@ fn anchor(heading: &str) -> String {
     anchor.replace(' ', "-")
 }
 
-/// The manual, and the pages in the repository's root.
+/// The manual, and the pages outside of `docs/`.
 fn pages() -> Vec<PathBuf> {
     let mut pages = files(&Path::new(ROOT).join("docs"), "md");
     for name in [
@@ -236,6 +236,9 @@ fn pages() -> Vec<PathBuf> {
         "CHANGELOG.md",
         "CONTRIBUTING.md",
         "SECURITY.md",
+        "recipes/README.md",
+        "scripts/README.md",
+        "testing/bench/README.md",
     ] {
         pages.push(Path::new(ROOT).join(name));
     }

@@ -1,7 +1,7 @@
 //! A service that charges each order once, however many instances run.
 //!
 //! Each order has a lock, and PostgreSQL compares its fences. One instance leads.
-//! `docs/in-a-service.md` explains the parts, and says how to run it.
+//! `recipes/README.md` explains the parts, and says how to run it.
 
 use std::env;
 use std::error::Error;

@@ -108,4 +108,4 @@ pub(crate) const SUPERVISION: Table = &[
 
 pub(crate) const SEE_ALSO: &str = "flock(1), sh(1), redis-server(1), and the manual in the docs/ directory of redsync's \
          source, especially getting-started.md, command.md, scheduled-jobs.md, signals.md, \
-         servers.md, urls.md, troubleshooting.md and glossary.md.";
+         servers.md, failovers.md, urls.md, monitoring.md, troubleshooting.md and glossary.md.";
