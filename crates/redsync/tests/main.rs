@@ -7,8 +7,6 @@ mod support;
 mod connection {
     mod batches;
     mod certificate_files;
-    mod certificate_names;
-    mod connect_timeouts;
     mod connecting;
     mod credentials;
     mod faults;
@@ -24,20 +22,17 @@ mod failover {
     mod replicas;
     mod restarted_nodes;
     mod restarted_single_server;
-    mod sentinels;
     mod stable_address;
     mod unconfirmed_grants;
 }
 
 mod fencing {
     mod agreement;
-    mod order;
     mod paused_holder;
 }
 
 mod jobs {
     mod once;
-    mod outcomes;
     mod schedules;
 }
 
@@ -62,7 +57,6 @@ mod lock {
     mod safety_rules;
     mod services;
     mod simulated_time;
-    mod wait_limits;
 }
 
 mod primitives {
@@ -70,12 +64,9 @@ mod primitives {
     mod lock_all;
     mod read_write;
     mod semaphore;
-    mod semaphore_offers;
-    mod unpolled_calls;
 }
 
 mod queue {
-    mod dead_waiters;
     mod forged_grants;
     mod storage;
 }
@@ -83,7 +74,6 @@ mod queue {
 mod runtime {
     mod blocking;
     mod blocking_parity;
-    mod cancellation;
     mod paused_time;
     mod platforms;
     mod program_end;
@@ -93,7 +83,6 @@ mod runtime {
 mod servers {
     mod old_servers;
     mod permissions;
-    mod refusing_nodes;
 }
 
 mod sqlite {

@@ -18,7 +18,7 @@ pub(crate) type Table = &'static [Row];
 pub(crate) struct Topic {
     pub(crate) name: &'static str,
     pub(crate) group: Group,
-    /// Where or when the examples work, if they do not work on their own. `tests/help.rs` runs such
+    /// Where or when the examples work, if they do not work on their own. `tests/extended/help.rs` runs such
     /// examples, and `tests/extended/examples.rs` runs all others.
     pub(crate) situation: Option<&'static str>,
     /// `-h` shows only the first example.

@@ -6,6 +6,8 @@ mod support;
 
 mod connection {
     mod broken_connections;
+    mod certificate_names;
+    mod connect_timeouts;
     mod secrets;
     mod slow_networks;
 }
@@ -14,14 +16,17 @@ mod failover {
     mod clusters;
     mod missing_server_features;
     mod planned;
+    mod sentinels;
 }
 
 mod fencing {
+    mod order;
     mod recipes;
 }
 
 mod jobs {
     mod histories;
+    mod outcomes;
     mod simulation;
 }
 
@@ -35,14 +40,18 @@ mod lock {
     mod simultaneous_tries;
     mod slow_minorities;
     mod suspended;
+    mod wait_limits;
 }
 
 mod primitives {
     mod random_sets;
+    mod semaphore_offers;
+    mod unpolled_calls;
 }
 
 mod queue {
     mod cancelled_waits;
+    mod dead_waiters;
     mod lost_pushes;
     mod many_dead_waiters;
     mod order;
@@ -50,6 +59,7 @@ mod queue {
 }
 
 mod runtime {
+    mod cancellation;
     mod dropped_futures;
     mod end_of_work;
     mod renewer_take_over;
@@ -63,6 +73,7 @@ mod servers {
     mod permission_checks;
     mod providers;
     mod real_servers;
+    mod refusing_nodes;
     mod wrong_servers;
 }
 
