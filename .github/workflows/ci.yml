@@ -85,6 +85,7 @@ jobs:
           targets: wasm32-unknown-unknown
       - uses: Swatinem/rust-cache@v2
       - run: cargo check --locked --workspace --all-targets
+      - run: cargo check --locked --workspace --test 'extended-*'
       # A target without files, sockets and clocks: the protocol's crate does no I/O.
       - run: cargo build --locked -p redsync-proto --target wasm32-unknown-unknown
 

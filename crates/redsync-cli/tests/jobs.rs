@@ -1,6 +1,6 @@
 //! `redsync jobs` and `redsync schedule`, and the warnings about schedules.
 
-use std::fs::{self};
+use std::fs;
 
 use redsync_testkit::RedisServer;
 use serde_json::{Value, json};

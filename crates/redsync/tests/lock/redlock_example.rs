@@ -34,6 +34,9 @@ async fn it_gives_the_answers_of_the_nodes() {
     let said = example::explain(&example::charge(&urls).await.unwrap_err());
 
     for url in &urls[..2] {
-        assert_contains(&said, &["someone else", &format!("{url}: held by")]);
+        assert_contains(
+            &said,
+            &["someone else holds the lock", &format!("{url}: held by")],
+        );
     }
 }

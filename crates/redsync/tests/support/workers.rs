@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guard, Redsync};
-use redsync_testkit::{Client, RedisServer, child_test};
+use redsync_testkit::{Client, RedisServer, Stopwatch, child_test};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc;
 
@@ -161,8 +161,10 @@ impl Fleet {
         within: Duration,
         is_enough: impl Fn(&[Event]) -> bool,
     ) {
+        // The stopwatch leaves out the time for which the machine stalls.
+        let began = Stopwatch::start();
         while !is_enough(&self.log) {
-            match self.events.recv_timeout(within) {
+            match self.events.recv_timeout(within.saturating_sub(began.net())) {
                 Ok(event) => {
                     assert!(
                         event.what != EventKind::Failed,
@@ -172,9 +174,10 @@ impl Fleet {
                     );
                     self.log.push(event);
                 }
+                Err(RecvTimeoutError::Timeout) if began.net() < within => {}
                 Err(RecvTimeoutError::Timeout) => {
                     panic!(
-                        "no event for {within:?} while waiting until {until}; the last event: {:?}",
+                        "timed out after {within:?} waiting until {until}; the last event: {:?}",
                         self.log.last()
                     )
                 }

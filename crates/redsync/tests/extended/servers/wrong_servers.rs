@@ -457,7 +457,7 @@ async fn the_error_names_a_sentinel() {
     assert_eq!(remedy, Some(Remedy::Node));
 }
 
-/// Returns the path of a file in `tests/certificates`.
+/// Returns the path of a file in `tests/connection/certificates`.
 fn certificate(file: &str) -> String {
     format!(
         "{}/tests/connection/certificates/{file}",
