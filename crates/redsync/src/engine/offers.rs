@@ -17,6 +17,7 @@ use crate::clock::timeout_at;
 use crate::engine::waiters::Waiters;
 use crate::node::{Offer, Offered};
 use crate::protocol::{Fence, Instant, LockName, Slots};
+use crate::sync::Mutex;
 
 /// Sends one client's offers for one semaphore. Its calls and permits share it.
 #[derive(Debug)]
@@ -30,6 +31,8 @@ pub(crate) struct Offers {
     /// Locked while all slots are on offer. In a rush, every caller would send such an offer.
     full_search: tokio::sync::Mutex<()>,
     seems_full: AtomicBool,
+    /// The end of the capacity lease, as this client has last renewed it on a majority.
+    capacity_end: Mutex<Option<Instant>>,
 }
 
 /// A node's fitness as the dispatcher. The lowest is chosen.
@@ -55,6 +58,7 @@ impl Offers {
                 candidates: watch::Sender::new(vec![None; waiters.engine.nodes.len()]),
                 full_search: tokio::sync::Mutex::default(),
                 seems_full: AtomicBool::new(false),
+                capacity_end: Mutex::default(),
             });
             *known = Arc::downgrade(&offers);
             offers
@@ -83,6 +87,17 @@ impl Offers {
             });
             candidate.is_failing |= candidate.last_reply <= sent;
         });
+    }
+
+    pub(crate) fn record_capacity_end(&self, end: Instant) {
+        *self.capacity_end.lock() = Some(end);
+    }
+
+    /// Returns the end of the capacity lease. `None` if a node fails, and so may have lost it.
+    pub(crate) fn capacity_end(&self) -> Option<Instant> {
+        let end = (*self.capacity_end.lock())?;
+        let all = self.candidates.borrow();
+        all.iter().flatten().all(|it| !it.is_failing).then_some(end)
     }
 
     /// Returns the dispatcher's index and epoch, once a node has answered.

@@ -5,6 +5,7 @@
 //! has ended.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::engine::Engine;
 use crate::error::{Error, NodeError};
@@ -59,14 +60,28 @@ impl CapacityLease {
             .await
     }
 
-    /// Renews the lease three times in each expiry while a caller waits. Completes only if the
-    /// nodes have recorded a different number of slots.
-    pub(super) async fn keep_alive(&self, engine: &Arc<Engine>) -> Error {
+    /// Returns the time of the next renewal, if another call's renewal is recent enough for this
+    /// one. A permit that is not renewed needs a whole expiry.
+    pub(super) fn next_shared_renewal(&self, now: Instant) -> Option<Instant> {
+        let end = self.settings.offers.as_ref()?.capacity_end()?;
+        let next = end + self.period() - self.claim.expiry.as_duration();
+        (now < next && self.settings.options.renew).then(|| next.min(now + self.period()))
+    }
+
+    fn period(&self) -> Duration {
+        self.settings.expiry() / 3
+    }
+
+    /// Renews the lease at `first`, and then three times in each expiry while a caller waits.
+    /// Completes only if the nodes have recorded a different number of slots.
+    pub(super) async fn keep_alive(
+        &self,
+        engine: &Arc<Engine>,
+        mut first: Option<Instant>,
+    ) -> Error {
         loop {
-            engine
-                .clock
-                .sleep_until(engine.clock.now() + self.settings.expiry() / 3)
-                .await;
+            let next = first.take().unwrap_or(engine.clock.now() + self.period());
+            engine.clock.sleep_until(next).await;
 
             // If too few nodes answer, the wait itself reports that.
             engine.connect(Some(&self.settings.name)).await;
@@ -118,7 +133,12 @@ impl CapacityLease {
                     _ => None,
                 });
                 other.map_or(error, |other| self.mismatch_error(other).into())
-            })
+            })?;
+
+        if let Some(offers) = &self.settings.offers {
+            offers.record_capacity_end(sent + self.claim.expiry.as_duration());
+        }
+        Ok(())
     }
 
     fn mismatch_error(&self, present: Slots) -> InvalidOption {

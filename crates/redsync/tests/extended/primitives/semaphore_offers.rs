@@ -1,10 +1,11 @@
 //! One node reserves a semaphore's free slots for the waiters, so that many pass at once.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use redsync::clock::TokioClock;
 use redsync::node::{MemoryNode, Node, Succession};
-use redsync::{Permit, Redsync, Semaphore};
+use redsync::{ErrorKind, Permit, Redsync, Semaphore};
 use redsync_testkit::{RedisServer, servers, wait_until};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -87,6 +88,34 @@ async fn a_full_semaphore_uses_its_slots_at_a_cost_that_does_not_grow() {
             "{share:.2} of {slots}, {per_permit} requests"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn under_overload_callers_share_renewals_and_another_size_is_still_refused() {
+    let (semaphore, nodes) = distant_semaphore(8, 1);
+    let expiry = ROUND_TRIP * 100;
+    let semaphore = semaphore.expiry(expiry).wait(ROUND_TRIP * 20);
+    let other = Redsync::builder().nodes([Arc::clone(&nodes[0].direct)]);
+    let other = other.build().unwrap().semaphore("pool", 9);
+
+    // Four callers in each round trip, for three expiries. No call lasts until its own renewal.
+    let mut calls = JoinSet::new();
+    for _ in 0..300 {
+        for semaphore in std::iter::repeat_n(semaphore.clone(), 4) {
+            let work = async { sleep(ROUND_TRIP * 10).await };
+            calls.spawn(async move { semaphore.run(work).await });
+        }
+        sleep(ROUND_TRIP).await;
+    }
+
+    let mut renewals = nodes[0].requests(&[Kind::Acquire]);
+    renewals.retain(|request| request.name.as_str().ends_with(":slots"));
+    assert!(renewals.len() < calls.len() / 3, "{}", renewals.len());
+    for pair in renewals.windows(2) {
+        assert!(pair[1].sent <= pair[0].sent + expiry / 3 + ROUND_TRIP * 2);
+    }
+    let refused = other.try_acquire().await.unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
 }
 
 #[tokio::test(start_paused = true)]
