@@ -57,7 +57,7 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Validates `options`. The result describes an exclusive lock without fences.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn new(
         name: LockName,
         options: LockOptions,

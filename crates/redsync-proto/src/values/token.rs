@@ -126,7 +126,8 @@ impl Token {
         facts: Option<Facts>,
         owner: &OwnerLabel,
     ) -> Self {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
+        // Arithmetic instead of a table, so that the compiler converts many bytes at once.
+        let hex = |half: u8| half + if half < 10 { b'0' } else { b'a' - 10 };
 
         // Aligned and padded, so that `from_utf8` checks whole words.
         #[repr(align(16))]
@@ -134,10 +135,7 @@ impl Token {
 
         let mut digits = Digits([0; 48]);
         for (pair, byte) in digits.0.chunks_exact_mut(2).zip(random) {
-            pair.copy_from_slice(&[
-                DIGITS[usize::from(byte >> 4)],
-                DIGITS[usize::from(byte & 15)],
-            ]);
+            pair.copy_from_slice(&[hex(byte >> 4), hex(byte & 15)]);
         }
         let digits =
             core::str::from_utf8(&digits.0).unwrap_or_else(|_| unreachable!("digits are text"));

@@ -30,12 +30,13 @@ pub(crate) enum Effect {
 
 impl Command {
     /// Creates the command `name`, without arguments.
+    #[inline]
     pub fn new(name: &str) -> Self {
         Self::with_room(name, 8, 160)
     }
 
     /// Creates the command `name`, with capacity for this many arguments and bytes.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn with_room(name: &str, arguments: usize, bytes: usize) -> Self {
         /// The length of a part, and the line ends.
         const FRAME: usize = 8;
@@ -76,7 +77,7 @@ impl Command {
     }
 
     /// Adds one argument that consists of these parts.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn joined(mut self, parts: &[&str]) -> Self {
         self.begin_part(parts.iter().map(|part| part.len()).sum());
         // Most keys have an empty part, and a call of `memcpy` costs more than this test.
@@ -99,6 +100,14 @@ impl Command {
             rest: &self.parts,
             left: self.count,
         }
+    }
+
+    /// Returns true if the command has this name. It rules out most others without parsing.
+    #[inline(always)]
+    pub(super) fn is(&self, name: &str) -> bool {
+        let header = "$\r\n".len() + name.len().ilog10() as usize + 1;
+        self.parts.get(header..header + name.len()) == Some(name.as_bytes())
+            && self.parts().next() == Some(name.as_bytes())
     }
 
     /// Appends a script call that begins with this command, followed by `keys` and `arguments`.

@@ -246,6 +246,10 @@ fn error(line: &[u8]) -> Value {
 }
 
 fn number(line: &[u8]) -> Result<i64, DecodeError> {
+    // Most replies are one digit.
+    if let [digit @ b'0'..=b'9'] = line {
+        return Ok(i64::from(digit - b'0'));
+    }
     std::str::from_utf8(line)
         .ok()
         .and_then(|text| text.parse().ok())

@@ -70,24 +70,22 @@ enum Slot {
 impl Requests {
     /// Adds a request. Returns the slot for its reply.
     pub(super) fn add(&mut self, command: &Command) -> u32 {
-        let mut parts = command.parts();
-        let verb = parts.next();
         if let Some(batch) = &self.batch
-            && (verb != Some(b"SET")
-                || parts
-                    .next()
+            && (!command.is("SET")
+                || command
+                    .parts()
+                    .nth(1)
                     .is_some_and(|name| batch.names.contains(&digest(name))))
         {
             self.close_batch();
         }
 
         let slot = self.allocate_slot();
-        let recipient = match verb {
-            Some(b"SUBSCRIBE" | b"SSUBSCRIBE") => {
-                self.has_subscribed = true;
-                Recipient::Subscriber(slot)
-            }
-            _ => Recipient::One(slot),
+        let recipient = if command.is("SUBSCRIBE") || command.is("SSUBSCRIBE") {
+            self.has_subscribed = true;
+            Recipient::Subscriber(slot)
+        } else {
+            Recipient::One(slot)
         };
         self.append(|out| command.write(out), recipient);
         slot
