@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::clock::timeout_at;
 use crate::engine::waiters::Waiters;
 use crate::node::{Offer, Offered};
-use crate::protocol::{Fence, Instant, LockName, Slots};
+use crate::protocol::{Expiry, Fence, Instant, LockName, Slots};
 use crate::sync::Mutex;
 
 /// Sends one client's offers for one semaphore. Its calls and permits share it.
@@ -31,8 +31,8 @@ pub(crate) struct Offers {
     /// Locked while all slots are on offer. In a rush, every caller would send such an offer.
     full_search: tokio::sync::Mutex<()>,
     seems_full: AtomicBool,
-    /// The end of the capacity lease, as this client has last renewed it on a majority.
-    capacity_end: Mutex<Option<Instant>>,
+    /// The time and the expiry of this client's last renewal of the capacity lease.
+    last_renewal: Mutex<Option<(Instant, Expiry)>>,
 }
 
 /// A node's fitness as the dispatcher. The lowest is chosen.
@@ -58,7 +58,7 @@ impl Offers {
                 candidates: watch::Sender::new(vec![None; waiters.engine.nodes.len()]),
                 full_search: tokio::sync::Mutex::default(),
                 seems_full: AtomicBool::new(false),
-                capacity_end: Mutex::default(),
+                last_renewal: Mutex::default(),
             });
             *known = Arc::downgrade(&offers);
             offers
@@ -89,15 +89,16 @@ impl Offers {
         });
     }
 
-    pub(crate) fn record_capacity_end(&self, end: Instant) {
-        *self.capacity_end.lock() = Some(end);
+    /// Records that a majority has renewed the capacity lease at a request from `sent`.
+    pub(crate) fn record_renewal(&self, sent: Instant, expiry: Expiry) {
+        *self.last_renewal.lock() = Some((sent, expiry));
     }
 
-    /// Returns the end of the capacity lease. `None` if a node fails, and so may have lost it.
-    pub(crate) fn capacity_end(&self) -> Option<Instant> {
-        let end = (*self.capacity_end.lock())?;
+    /// Returns that record. `None` if a node fails, and so may have lost the lease.
+    pub(crate) fn last_renewal(&self) -> Option<(Instant, Expiry)> {
+        let last = *self.last_renewal.lock();
         let all = self.candidates.borrow();
-        all.iter().flatten().all(|it| !it.is_failing).then_some(end)
+        last.filter(|_| all.iter().flatten().all(|it| !it.is_failing))
     }
 
     /// Returns the dispatcher's index and epoch, once a node has answered.

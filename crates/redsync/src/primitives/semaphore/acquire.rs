@@ -170,24 +170,21 @@ impl PermitAcquisition {
         let span = tracing::debug_span!("acquire", semaphore = %crate::events::EscapedName(&self.slot.name));
         let both = async {
             let engine = &self.call.engine;
-            // Under overload, most callers give up. A renewal for each would take the processor
-            // from those that are served.
-            let now = engine.clock.now();
-            let is_overloaded = self.call.waiters.is_overloaded(&self.door.name, now);
-            let shared = self
-                .capacity
-                .next_shared_renewal(now)
-                .filter(|_| is_overloaded);
             let renewing = async {
-                match shared {
-                    Some(_) => Ok(()),
-                    None => self.capacity.renew(engine, until, self.call.limit).await,
+                // Under overload, most callers give up. A renewal for each would take the processor
+                // from those that are served.
+                let now = engine.clock.now();
+                if self.call.waiters.is_overloaded(&self.door.name, now)
+                    && self.capacity.is_fresh(now)
+                {
+                    return Ok(());
                 }
+                self.capacity.renew(engine, until, self.call.limit).await
             };
             tokio::select! {
                 biased;
                 both = Self::join_with_lease(collecting, renewing) => both,
-                error = self.capacity.keep_alive(engine, shared) => Err(error),
+                error = self.capacity.keep_alive(engine) => Err(error),
             }
         };
         self.call

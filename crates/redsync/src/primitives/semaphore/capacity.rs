@@ -5,7 +5,6 @@
 //! has ended.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::engine::Engine;
 use crate::error::{Error, NodeError};
@@ -60,28 +59,27 @@ impl CapacityLease {
             .await
     }
 
-    /// Returns the time of the next renewal, if another call's renewal is recent enough for this
-    /// one. A permit that is not renewed needs a whole expiry.
-    pub(super) fn next_shared_renewal(&self, now: Instant) -> Option<Instant> {
-        let end = self.settings.offers.as_ref()?.capacity_end()?;
-        let next = end + self.period() - self.claim.expiry.as_duration();
-        (now < next && self.settings.options.renew).then(|| next.min(now + self.period()))
+    /// Returns true if another call has just renewed the lease for long enough: until this call or
+    /// its permit renews it.
+    pub(super) fn is_fresh(&self, now: Instant) -> bool {
+        let Settings {
+            options, offers, ..
+        } = &self.settings;
+        let Some((sent, expiry)) = offers.as_ref().and_then(|it| it.last_renewal()) else {
+            return false;
+        };
+        let will_renew = options.renew && options.max_hold.is_none();
+        will_renew && expiry >= self.claim.expiry && now < sent + self.settings.expiry() / 8
     }
 
-    fn period(&self) -> Duration {
-        self.settings.expiry() / 3
-    }
-
-    /// Renews the lease at `first`, and then three times in each expiry while a caller waits.
-    /// Completes only if the nodes have recorded a different number of slots.
-    pub(super) async fn keep_alive(
-        &self,
-        engine: &Arc<Engine>,
-        mut first: Option<Instant>,
-    ) -> Error {
+    /// Renews the lease three times in each expiry while a caller waits. Completes only if the
+    /// nodes have recorded a different number of slots.
+    pub(super) async fn keep_alive(&self, engine: &Arc<Engine>) -> Error {
         loop {
-            let next = first.take().unwrap_or(engine.clock.now() + self.period());
-            engine.clock.sleep_until(next).await;
+            engine
+                .clock
+                .sleep_until(engine.clock.now() + self.settings.expiry() / 3)
+                .await;
 
             // If too few nodes answer, the wait itself reports that.
             engine.connect(Some(&self.settings.name)).await;
@@ -136,7 +134,7 @@ impl CapacityLease {
             })?;
 
         if let Some(offers) = &self.settings.offers {
-            offers.record_capacity_end(sent + self.claim.expiry.as_duration());
+            offers.record_renewal(sent, self.claim.expiry);
         }
         Ok(())
     }

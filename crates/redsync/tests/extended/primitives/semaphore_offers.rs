@@ -108,11 +108,25 @@ async fn under_overload_callers_share_renewals_and_another_size_is_still_refused
         sleep(ROUND_TRIP).await;
     }
 
-    let mut renewals = nodes[0].requests(&[Kind::Acquire]);
-    renewals.retain(|request| request.name.as_str().ends_with(":slots"));
-    assert!(renewals.len() < calls.len() / 3, "{}", renewals.len());
-    for pair in renewals.windows(2) {
-        assert!(pair[1].sent <= pair[0].sent + expiry / 3 + ROUND_TRIP * 2);
+    let renewals = || {
+        let mut all = nodes[0].requests(&[Kind::Acquire]);
+        all.retain(|request| request.name.as_str().ends_with(":slots"));
+        all
+    };
+    assert!(renewals().len() < calls.len() / 3, "{}", renewals().len());
+    for pair in renewals().windows(2) {
+        assert!(pair[1].sent <= pair[0].sent + expiry / 8 + ROUND_TRIP * 2);
+    }
+
+    // These permits could outlast a shared renewal.
+    for own in [
+        semaphore.clone().renew(false),
+        semaphore.clone().max_hold(expiry),
+        semaphore.expiry(expiry * 2),
+    ] {
+        let before = renewals().len();
+        _ = own.try_acquire().await;
+        assert_eq!(renewals().len(), before + 1);
     }
     let refused = other.try_acquire().await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
