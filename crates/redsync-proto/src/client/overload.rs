@@ -174,7 +174,7 @@ impl LoadMonitor {
         // The work takes longer than `worked`. As in a backoff, the estimate doubles until it is
         // enough, and so all clients arrive at the same one. It grows no faster, because this
         // work may have been unusually long.
-        let most = (self.service_time * 2).max(round_up((waited + worked) / 8));
+        let most = (self.service_time * 2).max(round_up((waited + worked) / 4));
         self.service_time = round_up(worked).clamp(self.service_time, most);
         true
     }

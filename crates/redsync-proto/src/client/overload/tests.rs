@@ -163,6 +163,17 @@ fn work_that_hangs_or_takes_seconds_is_no_missed_hand_over() {
 }
 
 #[test]
+fn the_time_for_work_reaches_a_quarter_of_the_patience_at_once_and_then_doubles() {
+    let mut monitor = LoadMonitor::default();
+    let estimates = [(); 3].map(|()| {
+        monitor.record_cancelled_work(millis(600), millis(400), at(10_000));
+        monitor.service_time.as_millis()
+    });
+
+    assert_eq!(estimates, [262, 524, 524]);
+}
+
+#[test]
 fn after_a_short_wait_nobody_leaves_early_until_a_hand_over_is_missed() {
     let mut monitor = overloaded();
     let leaves = |monitor: &LoadMonitor| {
