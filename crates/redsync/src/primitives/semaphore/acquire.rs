@@ -170,21 +170,22 @@ impl PermitAcquisition {
         let span = tracing::debug_span!("acquire", semaphore = %crate::events::EscapedName(&self.slot.name));
         let both = async {
             let engine = &self.call.engine;
+            let now = engine.clock.now();
+
+            // Under overload, most waiters give up. A renewal for each would take the processor
+            // from those that are served. So a waiter acts as if it had made the last one.
+            let may_share = !self.is_try && self.call.waiters.is_overloaded(&self.door.name, now);
+            let shared = self.capacity.fresh_renewal(now).filter(|_| may_share);
             let renewing = async {
-                // Under overload, most callers give up. A renewal for each would take the processor
-                // from those that are served.
-                let now = engine.clock.now();
-                if self.call.waiters.is_overloaded(&self.door.name, now)
-                    && self.capacity.is_fresh(now)
-                {
-                    return Ok(());
+                match shared {
+                    Some(_) => Ok(()),
+                    None => self.capacity.renew(engine, until, self.call.limit).await,
                 }
-                self.capacity.renew(engine, until, self.call.limit).await
             };
             tokio::select! {
                 biased;
                 both = Self::join_with_lease(collecting, renewing) => both,
-                error = self.capacity.keep_alive(engine) => Err(error),
+                error = self.capacity.keep_alive(engine, shared.unwrap_or(now)) => Err(error),
             }
         };
         self.call

@@ -59,26 +59,25 @@ impl CapacityLease {
             .await
     }
 
-    /// Returns true if another call has just renewed the lease for long enough: until this call or
-    /// its permit renews it.
-    pub(super) fn is_fresh(&self, now: Instant) -> bool {
+    /// Returns when another call has renewed the lease, if that lasts until this call or its permit
+    /// renews it.
+    pub(super) fn fresh_renewal(&self, now: Instant) -> Option<Instant> {
         let Settings {
             options, offers, ..
         } = &self.settings;
-        let Some((sent, expiry)) = offers.as_ref().and_then(|it| it.last_renewal()) else {
-            return false;
-        };
+        let (sent, expiry) = offers.as_ref()?.last_renewal()?;
         let will_renew = options.renew && options.max_hold.is_none();
-        will_renew && expiry >= self.claim.expiry && now < sent + self.settings.expiry() / 8
+        let is_fresh = expiry >= self.claim.expiry && now < sent + self.settings.expiry() / 8;
+        (will_renew && is_fresh).then_some(sent)
     }
 
     /// Renews the lease three times in each expiry while a caller waits. Completes only if the
     /// nodes have recorded a different number of slots.
-    pub(super) async fn keep_alive(&self, engine: &Arc<Engine>) -> Error {
+    pub(super) async fn keep_alive(&self, engine: &Arc<Engine>, mut renewed: Instant) -> Error {
         loop {
             engine
                 .clock
-                .sleep_until(engine.clock.now() + self.settings.expiry() / 3)
+                .sleep_until(renewed + self.settings.expiry() / 3)
                 .await;
 
             // If too few nodes answer, the wait itself reports that.
@@ -88,6 +87,7 @@ impl CapacityLease {
             {
                 return error;
             }
+            renewed = engine.clock.now();
         }
     }
 

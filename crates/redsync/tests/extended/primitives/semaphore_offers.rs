@@ -122,12 +122,18 @@ async fn under_overload_callers_share_renewals_and_another_size_is_still_refused
     for own in [
         semaphore.clone().renew(false),
         semaphore.clone().max_hold(expiry),
-        semaphore.expiry(expiry * 2),
+        semaphore.clone().expiry(expiry * 2),
     ] {
         let before = renewals().len();
-        _ = own.try_acquire().await;
+        _ = timeout(ROUND_TRIP, own.acquire()).await;
         assert_eq!(renewals().len(), before + 1);
     }
+
+    // A try always checks the number of slots itself.
+    let before = renewals().len();
+    _ = semaphore.try_acquire().await;
+    assert_eq!(renewals().len(), before + 1);
+
     let refused = other.try_acquire().await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
 }
