@@ -32,6 +32,16 @@ jobs:
       # Some tests need root: they use a second user, PID namespaces and small file systems.
       - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run
 
+  soak:
+    name: the long runs, with all seeds
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: Swatinem/rust-cache@v2
+      - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash scripts/soak
+
   macos:
     name: tests on macOS
     runs-on: macos-15
