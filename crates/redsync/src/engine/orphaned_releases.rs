@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime;
 
 use crate::engine::broadcast::{NodeResult, OnReply, QuorumCall};
-use crate::engine::release::MinimumHold;
+use crate::engine::release::{MIN_RETRY_DELAY, MinimumHold};
 use crate::engine::state::TokenState;
 use crate::error::{Error, Operation};
 use crate::events;
@@ -54,6 +54,7 @@ impl<D: OnOutcome> BackgroundRelease<D> {
             voters,
             until,
             may_be_overtaken: false,
+            is_unanswered: false,
         });
     }
 
@@ -91,11 +92,15 @@ impl<D: OnOutcome> BackgroundRelease<D> {
     ) {
         votes.decide(fail_fast).await;
         let result = votes.result(&self.state.config.claim.name);
+        let is_unanswered = matches!(result, Err(Error::NoQuorum { .. }));
+        if let Some(hold) = &mut self.hold {
+            hold.is_unanswered = is_unanswered;
+        }
 
         // If the outcome was reported before, this is a rescue that goes only to the slow nodes.
         let mut has_answered = true;
         if let Some(on_outcome) = self.on_outcome.take() {
-            has_answered = !matches!(result, Err(Error::NoQuorum { .. }));
+            has_answered = !is_unanswered;
             on_outcome(result);
         }
         if let Some(progress) = &mut progress {
@@ -108,19 +113,18 @@ impl<D: OnOutcome> BackgroundRelease<D> {
     /// Repeats the request for nodes that may have missed it, or may apply an older one after it.
     pub(super) async fn follow_up(&mut self) {
         let state = &self.state;
-        match &self.hold {
-            None => state.retry_release().await,
-            Some(hold) if hold.may_be_overtaken => {
-                // A renewal that a node applies late would set the lease to the usual expiry, which
-                // may end too early.
-                let clock = &state.engine.clock;
-                clock
-                    .sleep_until(clock.now() + state.config.timing.timeout)
-                    .await;
-                hold.send().finish().await;
-            }
-            Some(_) => {}
-        }
+        let (hold, pause) = match &self.hold {
+            None => return state.retry_release().await,
+            // A renewal that a node applies late would set the lease to the usual expiry, which may
+            // end too early.
+            Some(hold) if hold.may_be_overtaken => (hold, state.config.timing.timeout),
+            Some(hold) if hold.is_unanswered => (hold, MIN_RETRY_DELAY),
+            Some(_) => return,
+        };
+
+        let clock = &state.engine.clock;
+        clock.sleep_until(clock.now() + pause).await;
+        hold.send().finish().await;
     }
 }
 

@@ -231,6 +231,7 @@ impl TokenState {
             voters,
             until,
             may_be_overtaken,
+            is_unanswered: false,
         })
     }
 }
@@ -334,6 +335,8 @@ pub(crate) struct MinimumHold {
     pub(super) until: Instant,
     /// True if a node may apply an older request after the client's last one.
     pub(super) may_be_overtaken: bool,
+    /// True if too few nodes have answered the last request.
+    pub(super) is_unanswered: bool,
 }
 
 impl MinimumHold {
@@ -419,7 +422,7 @@ impl Drop for PendingRelease {
 }
 
 /// The backoff between retries of a release doubles within these bounds.
-const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(super) const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Servers count in whole milliseconds, and the lock must not become free early.

@@ -124,6 +124,25 @@ fn a_lock_that_must_stay_closed_is_extended_at_the_end_of_main() {
 }
 
 #[test]
+fn a_minimum_hold_that_fails_just_before_the_end_is_sent_again() {
+    let [runtime, _] = runtimes();
+    let clock = DrivenClock::new();
+    let node = Scripted::with_clock(clock.clone());
+    let redsync = Redsync::builder().clock(clock).nodes(node.clone());
+    let mutex = redsync.build().unwrap().mutex("name").hold_at_least(MINUTE);
+
+    runtime.block_on(async {
+        let guard = mutex.lock().await.unwrap();
+        node.disconnects(&[Kind::Extend]);
+        guard.unlock().await.unwrap_err();
+        node.answers(&[Kind::Extend]);
+    });
+
+    assert_eq!(node.count(Kind::Extend), 1);
+    assert_done_after(|| drop(runtime), || node.count(Kind::Extend) == 2);
+}
+
+#[test]
 fn a_release_that_fails_just_before_the_end_is_sent_again() {
     for runtime in runtimes() {
         let node = Scripted::new();
