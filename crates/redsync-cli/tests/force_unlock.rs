@@ -3,8 +3,9 @@
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::time::Duration;
 
-use crate::support::{Machine, SOON};
+use crate::support::{Machine, SOON, watchdog_of};
 use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 #[test]
@@ -29,6 +30,9 @@ fn force_takes_a_lock_and_its_holder_notices_at_the_next_renewal() {
         .process_group(group.parse().unwrap())
         .spawn()
         .unwrap();
+    // If a busy machine delays SIGTERM by those 20 ms, the watchdog would stop the member first.
+    let watchdog = Pid::from_raw(watchdog_of(&holder).parse().unwrap()).unwrap();
+    kill_process(watchdog, Signal::STOP).unwrap();
     let forced = machine.redsync(["unlock", "--force", "--yes", "backup"]);
     let since = Stopwatch::start();
     assert_eq!(forced.code, Some(0), "{forced}");
@@ -52,7 +56,9 @@ fn force_takes_a_lock_and_its_holder_notices_at_the_next_renewal() {
         "{forced}"
     );
 
-    assert_eq!(member.wait().unwrap().signal(), Some(15));
+    let status = member.wait().unwrap();
+    _ = kill_process(watchdog, Signal::CONT);
+    assert_eq!(status.signal(), Some(15));
     // A third of the expiry, and some time for a busy machine.
     assert!(
         since.net() < Duration::from_secs(4),

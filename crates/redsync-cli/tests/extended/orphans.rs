@@ -7,8 +7,8 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::{Machine, Running, SOON, is_alive, kill_outright};
-use redsync_testkit::{RedisServer, children_of, process_state, wait_until};
+use crate::support::{Machine, Running, SOON, is_alive, kill_outright, watchdog_of};
+use redsync_testkit::{RedisServer, process_state, wait_until};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 /// The kernel signals at once. The rest is for a busy machine.
@@ -448,24 +448,6 @@ fn the_watchdog_finds_a_command_that_started_while_redsync_died() {
         .unwrap();
     assert_eq!(command.wait().unwrap().signal(), Some(9));
     assert!(watchdog.wait().unwrap().success());
-}
-
-/// Waits for the watchdog of a running redsync. /proc shows its arguments only a while after its
-/// start.
-#[track_caller]
-fn watchdog_of(redsync: &Running) -> String {
-    wait_until("it has a watchdog", SOON, || {
-        find_watchdog(redsync).is_some()
-    });
-    find_watchdog(redsync).unwrap()
-}
-
-fn find_watchdog(redsync: &Running) -> Option<String> {
-    let children = children_of(redsync.pid().as_raw_nonzero().get().unsigned_abs());
-    let watchdog = children
-        .into_iter()
-        .find(|(_, line)| line.split(' ').any(|word| word == "__watch"));
-    watchdog.map(|(pid, _)| pid.to_string())
 }
 
 fn kill(pid: &str) {

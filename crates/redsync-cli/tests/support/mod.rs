@@ -421,3 +421,22 @@ pub(crate) fn as_worded_here(message: &str) -> String {
         false => message.to_owned(),
     }
 }
+
+/// Waits for the watchdog of a running redsync. /proc shows its arguments only a while after its
+/// start.
+#[track_caller]
+pub(crate) fn watchdog_of(redsync: &Running) -> String {
+    wait_until("it has a watchdog", SOON, || {
+        find_watchdog(redsync).is_some()
+    });
+    find_watchdog(redsync).unwrap()
+}
+
+fn find_watchdog(redsync: &Running) -> Option<String> {
+    let children =
+        redsync_testkit::children_of(redsync.pid().as_raw_nonzero().get().unsigned_abs());
+    let watchdog = children
+        .into_iter()
+        .find(|(_, line)| line.split(' ').any(|word| word == "__watch"));
+    watchdog.map(|(pid, _)| pid.to_string())
+}
