@@ -124,6 +124,7 @@ mod fuzz;
 pub mod inspect;
 pub mod node;
 mod options;
+mod random;
 #[cfg(feature = "redis")]
 pub mod redis;
 mod restart_detector;
@@ -165,5 +166,8 @@ pub use self::primitives::lock_all::LockAll;
 pub use self::primitives::once::{Guess, JobCall, Once, Turn};
 pub use self::primitives::semaphore::{Permit, Semaphore};
 pub use self::protocol::{Fence, InvalidOption, LockName, Token};
+#[cfg(feature = "_seeded-random")]
+#[doc(hidden)]
+pub use self::random::with_random_seed;
 pub use self::redsync::{Builder, Redsync};
 pub use self::wait::Wait;

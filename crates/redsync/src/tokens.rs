@@ -3,35 +3,27 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rand::Rng;
-
 use crate::protocol::{OwnerLabel, Token};
+use crate::random;
 use crate::sync::Mutex;
 
 /// Returns a new token with `owner` as its label.
 ///
 /// Its 20 random bytes come from this thread's cryptographic generator. Go's redsync: `genValue`.
 pub fn random_token(owner: &OwnerLabel) -> Token {
-    Token::new(random_bytes(), owner)
+    Token::new(random::unique_bytes(), owner)
 }
 
 /// Returns a new token that also contains the time of the request and whether the holder renews its
 /// lease. `unix_millis` counts from 1970. See [`Token::drawn`].
 pub fn drawn_token(owner: &OwnerLabel, unix_millis: u64, renews: bool) -> Token {
-    Token::drawn(random_bytes(), owner, unix_millis, renews)
+    Token::drawn(random::unique_bytes(), owner, unix_millis, renews)
 }
 
 /// Returns a token like [`drawn_token`], but for a reader, which shares the lock with other
 /// readers. See [`Token::drawn_to_share`].
 pub fn drawn_reader_token(owner: &OwnerLabel, unix_millis: u64, renews: bool) -> Token {
-    Token::drawn_to_share(random_bytes(), owner, unix_millis, renews)
-}
-
-fn random_bytes() -> [u8; Token::RANDOM_BYTES] {
-    let mut random = [0; Token::RANDOM_BYTES];
-    rand::rng().fill_bytes(&mut random);
-    crate::fork::salt(&mut random);
-    random
+    Token::drawn_to_share(random::unique_bytes(), owner, unix_millis, renews)
 }
 
 /// Returns `host:pid` of this process. Characters that a label may not contain become `-`.

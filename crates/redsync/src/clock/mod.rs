@@ -64,11 +64,23 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     fn may_be_set(&self) -> bool {
         true
     }
+
+    /// Returns false if every sleep on this clock ends by itself.
+    #[doc(hidden)]
+    fn may_stand_still(&self) -> bool {
+        true
+    }
 }
 
 impl dyn Clock {
     pub(crate) fn sleep(&self, pause: Duration) -> Sleep {
         self.sleep_until(self.now() + pause)
+    }
+
+    /// Returns when a wait of `limit` must end by the [`SystemClock`], in case this clock is a test's
+    /// and stands still.
+    pub(crate) fn system_deadline(&self, limit: Duration) -> Option<Instant> {
+        self.may_stand_still().then(|| SystemClock.now() + limit)
     }
 }
 

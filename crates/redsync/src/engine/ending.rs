@@ -19,7 +19,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::{Clock, SystemClock, timeout_at};
+use crate::clock::{SystemClock, timeout_at};
 use crate::engine::minimum_hold::MinimumHold;
 use crate::engine::orphaned_releases::{BackgroundRelease, OnOutcome, OrphanScope};
 use crate::engine::state::TokenState;
@@ -297,11 +297,10 @@ impl<D: OnOutcome> ReleaseTask<D> {
             return engine.tasks.run(sending);
         };
 
-        // The system clock also ends the pause, because a test's clock may stand still.
         let pause = engine.clock.sleep_until(at + CANCEL_GRACE);
-        let end = SystemClock.now() + CANCEL_GRACE;
+        let end = engine.clock.system_deadline(CANCEL_GRACE);
         engine.tasks.run(async move {
-            timeout_at(&SystemClock, Some(end), pause).await;
+            timeout_at(&SystemClock, end, pause).await;
             sending.await;
         });
     }

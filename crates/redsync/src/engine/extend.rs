@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::{Clock, SystemClock, timeout_at};
+use crate::clock::{SystemClock, timeout_at};
 use crate::engine::Start;
 use crate::engine::broadcast::{Answers, NodeResult, OnReply, QuorumCall, Replies, uptime_if};
 use crate::engine::settings::AttemptConfig;
@@ -33,7 +33,7 @@ impl TokenState {
             known.take_if(|outage| outage.last_call + OUTAGE_MEMORY <= now);
             let outage = known.get_or_insert_with(|| Outage {
                 deadline: now + wait,
-                system_deadline: SystemClock.now() + wait,
+                system_deadline: self.engine.clock.system_deadline(wait),
                 failed_calls: 0,
                 last_call: now,
             });
@@ -64,7 +64,7 @@ impl TokenState {
         let clock = &*self.engine.clock;
         let earliest = outage.last_call + MIN_FAILURE_GAP.min(self.remaining() / 2);
         if outage.failed_calls >= UNPACED_FAILURES && clock.now() < earliest {
-            let system_deadline = Some(SystemClock.now() + MIN_FAILURE_GAP);
+            let system_deadline = clock.system_deadline(MIN_FAILURE_GAP);
             timeout_at(&SystemClock, system_deadline, clock.sleep_until(earliest)).await;
         }
 
@@ -79,7 +79,7 @@ impl TokenState {
         self: &Arc<Self>,
         expiry: Expiry,
         deadline: Instant,
-        system_deadline: Instant,
+        system_deadline: Option<Instant>,
     ) -> Result<(), Error> {
         let clock = &*self.engine.clock;
         self.reconnect().await;
@@ -89,7 +89,7 @@ impl TokenState {
             if !self.engine.is_connected(Some(&self.config.claim.name)) {
                 // Boxed, to keep the future small.
                 let waiting = Box::pin(timeout_at(clock, Some(deadline), self.wait_for_restart()));
-                timeout_at(&SystemClock, Some(system_deadline), waiting).await;
+                timeout_at(&SystemClock, system_deadline, waiting).await;
             }
 
             let extended = self.extend(expiry).await;
@@ -99,7 +99,7 @@ impl TokenState {
                 return extended;
             }
             let pause = clock.sleep_until(retry_at);
-            if timeout_at(&SystemClock, Some(system_deadline), pause)
+            if timeout_at(&SystemClock, system_deadline, pause)
                 .await
                 .is_none()
             {
@@ -426,7 +426,7 @@ pub(super) struct Outage {
     /// When they stop waiting for a restart.
     deadline: Instant,
     /// The same by the system clock, because a test's clock may stand still.
-    system_deadline: Instant,
+    system_deadline: Option<Instant>,
     failed_calls: u32,
     last_call: Instant,
 }

@@ -8,8 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rand::RngExt;
-
 use crate::engine::caller::Caller;
 use crate::engine::loss::{PendingLoss, wake};
 use crate::engine::state::{Inner, TokenState};
@@ -17,6 +15,7 @@ use crate::error::{Error, NodeError, Operation};
 use crate::events;
 use crate::protocol::leases::Standing;
 use crate::protocol::{Expiry, Instant, LockName};
+use crate::random;
 
 impl TokenState {
     /// Starts renewing the guard. Call this when the lock is acquired.
@@ -35,7 +34,7 @@ impl TokenState {
     /// Gives the guards of one `caller` the same schedule, so that their renewals are sent in one
     /// batch.
     pub(crate) fn renew_together(guards: &[Arc<Self>], caller: Caller) {
-        let jitter = rand::random();
+        let jitter = random::number();
         for state in guards {
             state.lock().renewal.jitter = Some(jitter);
             state.start_renewing();
@@ -87,7 +86,7 @@ impl TokenState {
     fn plan_renewal(&self, inner: &mut Inner, now: Instant) {
         let end = inner.leases.valid_until().unwrap_or_default();
         let third = end.saturating_since(now) / 3;
-        let jitter = inner.renewal.jitter.unwrap_or_else(rand::random);
+        let jitter = inner.renewal.jitter.unwrap_or_else(random::number);
         let pause =
             (third - third / JITTER_PARTS * u32::from(jitter)).max(Duration::from_millis(1));
         let at = now + pause;
@@ -470,7 +469,7 @@ impl Drop for Renewal {
             match &result {
                 Some(Err(_)) => {
                     renewal.is_failing = true;
-                    let share = rand::rng().random_range(0.5..=1.0);
+                    let share = 1.0 - random::number::<f64>() / 2.0;
                     let pause = (left / 8)
                         .clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
                         .mul_f64(share);

@@ -2,7 +2,7 @@
 //! [`Queue`], and registers one listener with each node. A pushed grant that no waiter wants is
 //! released at once, so that the lock goes on to the next waiter.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -22,7 +22,7 @@ use crate::protocol::{Instant, LockName, Ticket, Token};
 /// The waiters of one [`Redsync`](crate::Redsync), by lock.
 pub(crate) struct Waiters {
     pub(crate) engine: Arc<Engine>,
-    queues: Ordered<HashMap<LockName, Arc<Queue>>, QUEUES>,
+    queues: Ordered<BTreeMap<LockName, Arc<Queue>>, QUEUES>,
     /// False if `queues` is empty. This lets uncontended locks skip the mutex.
     has_queues: AtomicBool,
     listeners: OnceLock<Vec<Arc<dyn Listener>>>,

@@ -8,8 +8,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::Rng;
-
 use super::{Acquired, Holder, NodeFault, TimeLeft};
 use crate::protocol::node::{self, Lock, NodeToken, Queue, Step};
 pub use crate::protocol::node::{Placed, Succession};
@@ -318,10 +316,7 @@ pub struct ClientId(pub(super) Arc<str>);
 impl ClientId {
     /// Returns a new random id of 16 hexadecimal digits.
     pub fn random() -> Self {
-        let mut random = [0_u8; 8];
-        rand::rng().fill_bytes(&mut random);
-        crate::fork::salt(&mut random);
-        Self(format!("{:016x}", u64::from_be_bytes(random)).into())
+        Self(format!("{:016x}", u64::from_be_bytes(crate::random::unique_bytes())).into())
     }
 
     /// Returns the id as text.

@@ -9,6 +9,7 @@ pub(crate) mod reservation;
 pub(crate) mod unfinished_call;
 
 use std::collections::HashMap;
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Weak};
 
 use self::offers::Offers;
@@ -147,6 +148,8 @@ pub(super) struct SharedByRoles {
     offers: Ordered<HashMap<(LockName, Slots), Weak<Offers>>>,
     /// Their callers that accept offers.
     inboxes: Ordered<HashMap<u32, Weak<Inbox>>>,
+    /// The key of the next one.
+    next_inbox: AtomicU32,
 }
 
 impl SharedByRoles {

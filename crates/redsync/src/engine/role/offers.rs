@@ -10,13 +10,13 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use rand::seq::index;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 use crate::engine::lock_order::Ordered;
 use crate::engine::waiters::Waiters;
 use crate::node::{Offer, Offered};
 use crate::protocol::{Expiry, Fence, Instant, LockName, Slots};
+use crate::random;
 
 /// Sends one client's offers for one semaphore. Its calls and permits share it.
 #[derive(Debug)]
@@ -26,7 +26,9 @@ pub(crate) struct Offers {
     pub(super) slots: Slots,
     created: Instant,
     /// One for each node. `None` until the node has answered or failed.
-    candidates: watch::Sender<Vec<Option<Candidate>>>,
+    candidates: Ordered<Vec<Option<Candidate>>>,
+    /// Wakes the searches that wait for a candidate.
+    candidate_added: Notify,
     /// Locked while all slots are on offer. In a rush, every caller would send such an offer.
     full_search: tokio::sync::Mutex<()>,
     /// Locked while a caller that has lost its reservation waits for all slots.
@@ -58,7 +60,8 @@ impl Offers {
                 door: door.clone(),
                 slots,
                 created: waiters.engine.clock.now(),
-                candidates: watch::Sender::new(vec![None; waiters.engine.nodes.len()]),
+                candidates: Ordered::new(vec![None; waiters.engine.nodes.len()]),
+                candidate_added: Notify::new(),
                 full_search: tokio::sync::Mutex::default(),
                 all_queues: tokio::sync::Mutex::default(),
                 seems_full: AtomicBool::new(false),
@@ -77,21 +80,22 @@ impl Offers {
             epoch,
             last_reply: self.waiters.engine.clock.now(),
         };
-        self.candidates
-            .send_modify(|all| all[index] = Some(candidate));
+        self.candidates.lock()[index] = Some(candidate);
+        self.candidate_added.notify_waiters();
     }
 
     /// Records that node `index` has failed a request from `sent`. If it has answered another one
     /// since, it is merely slow. Two dispatchers would reserve one slot for two callers.
     pub(crate) fn record_failure(&self, index: usize, sent: Instant) {
-        self.candidates.send_modify(|all| {
-            let candidate = all[index].get_or_insert(Candidate {
-                is_failing: true,
-                epoch: Fence::MAX,
-                last_reply: sent,
-            });
-            candidate.is_failing |= candidate.last_reply <= sent;
+        let mut all = self.candidates.lock();
+        let candidate = all[index].get_or_insert(Candidate {
+            is_failing: true,
+            epoch: Fence::MAX,
+            last_reply: sent,
         });
+        candidate.is_failing |= candidate.last_reply <= sent;
+        drop(all);
+        self.candidate_added.notify_waiters();
     }
 
     /// Records that a majority has renewed the capacity lease at a request from `sent`.
@@ -109,13 +113,13 @@ impl Offers {
     /// Returns that record. `None` if a node fails, and so may have lost the lease.
     pub(crate) fn last_renewal(&self) -> Option<(Instant, Expiry)> {
         let last = *self.last_renewal.lock();
-        let all = self.candidates.borrow();
+        let all = self.candidates.lock();
         last.filter(|_| all.iter().flatten().all(|it| !it.is_failing))
     }
 
     /// Returns the dispatcher's index and epoch, once a node has answered.
     pub(super) fn dispatcher(&self) -> Option<(usize, Fence)> {
-        let all = self.candidates.borrow();
+        let all = self.candidates.lock();
         let known = all
             .iter()
             .enumerate()
@@ -171,11 +175,14 @@ impl Offers {
         // The best candidate may be the last to answer.
         let engine = &self.waiters.engine;
         let end = self.created + self.time_step() * PATIENCE_STEPS;
-        let mut candidates = self.candidates.subscribe();
-        let all_known = candidates.wait_for(|all| all.iter().all(Option::is_some));
-        engine
-            .timeout_at(Some(end), async { _ = all_known.await })
-            .await;
+        loop {
+            // Created before the check, so that it misses no candidate.
+            let added = self.candidate_added.notified();
+            let are_all_known = self.candidates.lock().iter().all(Option::is_some);
+            if are_all_known || engine.timeout_at(Some(end), added).await.is_none() {
+                break;
+            }
+        }
 
         self.offer(None, count).await
     }
@@ -219,10 +226,10 @@ impl Offers {
     async fn send(&self, released: Option<u32>, count: usize) -> Option<Offered> {
         let engine = &self.waiters.engine;
         let (index, epoch) = self.dispatcher()?;
-        let random = index::sample(&mut rand::rng(), self.number(), count.min(self.number()));
+        let chosen = random::sample(self.number(), count.min(self.number()));
         let slots = released
             .into_iter()
-            .chain(random.iter().map(|slot| slot as u32));
+            .chain(chosen.into_iter().map(|slot| slot as u32));
         let offer = Offer::new(self.door.clone(), epoch, slots).ok()?;
 
         let sent = engine.clock.now();

@@ -6,7 +6,7 @@
 //! SAFETY RULE (protocol §15): a reservation is no permit. It is only ever released, and the caller
 //! acquires the slot with a new token.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use tokio::sync::oneshot;
@@ -32,17 +32,19 @@ pub(crate) struct Inbox {
 
 impl Inbox {
     pub(crate) fn open(offers: &Arc<Offers>) -> (Arc<Self>, oneshot::Receiver<Reservation>) {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
+        let shared = &offers.waiters.roles;
 
         let (sender, receiver) = oneshot::channel();
         let inbox = Arc::new(Self {
             offers: Arc::clone(offers),
-            number: NEXT.fetch_add(1, Ordering::Relaxed),
+            number: shared.next_inbox.fetch_add(1, Ordering::Relaxed),
             sender: Ordered::new(Some(sender)),
             is_served: AtomicBool::new(false),
         });
-        let inboxes = &offers.waiters.roles.inboxes;
-        inboxes.lock().insert(inbox.number, Arc::downgrade(&inbox));
+        shared
+            .inboxes
+            .lock()
+            .insert(inbox.number, Arc::downgrade(&inbox));
         offers.inboxes.fetch_add(1, Ordering::Relaxed);
         (inbox, receiver)
     }

@@ -7,6 +7,7 @@ use crate::engine::settings::Settings;
 use crate::error::Error;
 use crate::lock::guard::Guard;
 use crate::protocol::{Instant, RetryDelay};
+use crate::random;
 use crate::wait::{TryLimit, WaitLimit};
 
 use super::CallSoFar;
@@ -100,7 +101,7 @@ pub(super) async fn poll(
         }
 
         let pause_end =
-            now + wait.unwrap_or_default() + delay.after(counted_tries.max(1), rand::random());
+            now + wait.unwrap_or_default() + delay.after(counted_tries.max(1), random::number());
         match deadline {
             // A try that starts after the end cannot be answered in time.
             Some(deadline) if pause_end >= deadline => {

@@ -8,6 +8,7 @@ use crate::engine::settings::Settings;
 use crate::error::{Error, NodeError};
 use crate::lock::guard::Guard;
 use crate::protocol::{Instant, Outlook, Race};
+use crate::random;
 use crate::wait::TryLimit;
 
 use super::attempt::attempt;
@@ -96,7 +97,7 @@ impl<'a> SplitVote<'a> {
     /// instead.
     pub(crate) async fn pause(&mut self) -> bool {
         let left = self.engine.time_until(self.deadline);
-        let pause = self.race().pause(rand::random());
+        let pause = self.race().pause(random::number());
         let Some(pause) = pause.filter(|pause| *pause < left) else {
             return false;
         };

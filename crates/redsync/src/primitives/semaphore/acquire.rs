@@ -12,12 +12,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::seq::index;
 use tokio::task::{JoinError, JoinSet};
 use tracing::Instrument;
 
 use super::capacity::CapacityLease;
 use crate::admin::inspect::LockState;
+use crate::random;
 
 use crate::engine::caller::Caller;
 use crate::engine::role::Role;
@@ -403,8 +403,8 @@ impl PermitAcquisition {
 
     /// Picks as many slots as the caller needs, at random.
     fn random_slots(&self) -> Vec<u32> {
-        let chosen = index::sample(&mut rand::rng(), self.slots.number() as usize, self.permits);
-        chosen.iter().map(|slot| slot as u32).collect()
+        let chosen = random::sample(self.slots.number() as usize, self.permits);
+        chosen.into_iter().map(|slot| slot as u32).collect()
     }
 
     /// Scans for free slots, and attempts only as many as are missing, so that it takes none that
@@ -440,10 +440,10 @@ impl PermitAcquisition {
                 break;
             }
 
-            let chosen = index::sample(&mut rand::rng(), free.len(), missing);
+            let chosen = random::sample(free.len(), missing);
             // Others may have been faster.
             let (granted, failed) = self
-                .attempt_slots(chosen.iter().map(|at| free[at]).collect())
+                .attempt_slots(chosen.into_iter().map(|at| free[at]).collect())
                 .await;
             for guard in granted.into_vec() {
                 held.push(guard);
