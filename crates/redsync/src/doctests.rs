@@ -23,3 +23,23 @@ mod migrating {}
 
 #[doc = include_str!("../../README.md")]
 mod package_readme {}
+
+/// The compiler's proof that a future is `Send` has a recursion limit, and redsync's types leave enough
+/// of it for a program's own async functions. In a crate of its own, no earlier proof shortens this one.
+///
+/// ```standalone_crate
+/// macro_rules! nest {
+///     ($inner:ident $outer:ident $($more:ident)*) => {
+///         async fn $outer(locks: &redsync::Redsync) { $inner(locks).await }
+///         nest!($outer $($more)*);
+///     };
+///     ($last:ident) => {};
+/// }
+/// async fn a(locks: &redsync::Redsync) { _ = locks.mutex("a").run(async {}).await }
+/// nest!(a b c d e f g h i j k l m n o p q r s t u v w);
+///
+/// fn spawn(_: impl Future + Send + 'static) {}
+/// fn start(locks: redsync::Redsync) { spawn(async move { w(&locks).await }) }
+/// fn main() {}
+/// ```
+mod deep_call {}

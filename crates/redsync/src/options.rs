@@ -194,6 +194,10 @@ macro_rules! option_methods {
             /// because a caller that comes later still gets the lock. Use [`Once`](crate::Once) for
             /// that.
             ///
+            /// The release has to tell the nodes the new end. If the nodes cannot be reached, or if they
+            /// apply an older request that was delayed after it, the lock ends after one expiry instead.
+            /// redsync repeats the release for as long as that can help.
+            ///
             /// A restarted node may have forgotten such a lock, so the
             /// [`restart_guard`](Self::restart_guard) also covers this time. A client that takes
             /// the same lock without this option needs a [`max_expiry`](crate::Builder::max_expiry)

@@ -59,6 +59,7 @@ mod lock {
     mod safety_rules;
     mod services;
     mod simulated_time;
+    mod waits_and_extensions;
 }
 
 mod primitives {

@@ -4,7 +4,7 @@ use crate::cell::{Cell, Event, Kind, LockOption, Way};
 
 pub(crate) struct Exception {
     #[cfg(test)]
-    pub(crate) source: (&'static str, &'static str),
+    pub(crate) source: redsync_simulation::rules::Quote,
     cells: fn(Cell) -> bool,
 }
 
@@ -18,7 +18,7 @@ macro_rules! exceptions {
     ($($name:ident: $page:literal, $quote:literal, $cells:expr;)*) => {
         $(pub(crate) const $name: Exception = Exception {
             #[cfg(test)]
-            source: ($page, $quote),
+            source: redsync_simulation::rules::Quote { page: $page, words: $quote },
             cells: $cells,
         };)*
 

@@ -13,7 +13,7 @@ struct Arguments {
     /// Selects the cells that have all these words. A whole name, such as
     /// LockAll/Tries/MaxHold/3/Crash, replays one cell.
     words: Vec<String>,
-    /// Varies the durations, and who calls `run`. The library's own jitter stays random.
+    /// Varies the durations, who calls `run`, and the library's random numbers.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Plays only one cell in N.

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use redsync_simulation::rules::Terms;
 use redsync_simulation::{Millis, Random};
 
 use crate::cell::{Cell, Event, Kind, LockOption, PARTS, Way};
@@ -58,8 +59,8 @@ pub(crate) enum Role {
 impl Plan {
     pub(crate) fn new(cell: Cell, seed: u64) -> Self {
         let mix = |sum: u64, byte| sum.wrapping_mul(31).wrapping_add(u64::from(byte));
-        let mut dice = Dice(Random(cell.to_string().bytes().fold(seed, mix)));
-        let (pause, at) = (dice.roll(1_000..1_500), dice.roll(1_500..3_500));
+        let mut random = Random(cell.to_string().bytes().fold(seed, mix));
+        let (pause, at) = (random.within(1_000..1_500), random.within(1_500..3_500));
 
         let mut plan = Self {
             cell,
@@ -69,45 +70,45 @@ impl Plan {
             lock_delay: 0,
             pause,
             limit: match cell.way {
-                Way::Limit | Way::Unless | Way::PollLimit => Some(dice.roll(18_000..21_000)),
-                Way::Tries => Some(dice.roll(18_000..21_000) / pause * pause),
+                Way::Limit | Way::Unless | Way::PollLimit => Some(random.within(18_000..21_000)),
+                Way::Tries => Some(random.within(18_000..21_000) / pause * pause),
                 Way::OneTry | Way::Try => Some(0),
                 Way::Forever | Way::Barging | Way::PollForever => None,
             },
             event_at: at,
             down: None,
-            odd_node: dice.0.index(cell.nodes),
+            odd_node: random.index(cell.nodes),
             // The request timeout is 400 ms, so some slow nodes still answer in time.
-            slow_delay: dice.roll(100..300),
-            waiters_share_client: dice.toss()
+            slow_delay: random.within(100..300),
+            waiters_share_client: random.choose(&[false, true])
                 && !cell.has_shutdown()
                 && cell.event != Event::WaiterCrash,
             callers: Vec::new(),
         };
 
         match cell.option {
-            LockOption::LongExpiry => plan.expiry = dice.roll(30_000..60_000),
+            LockOption::LongExpiry => plan.expiry = random.within(30_000..60_000),
             LockOption::NoRenew => plan.cap = Some(plan.expiry),
-            LockOption::MaxHold => plan.cap = Some(dice.roll(8_000..11_000)),
-            LockOption::AtLeast => plan.at_least = dice.roll(3_600..6_000),
-            LockOption::AtLeastLong => plan.at_least = dice.roll(9_000..12_000),
-            LockOption::LockDelay => plan.lock_delay = dice.roll(1_000..4_000),
+            LockOption::MaxHold => plan.cap = Some(random.within(8_000..11_000)),
+            LockOption::AtLeast => plan.at_least = random.within(3_600..6_000),
+            LockOption::AtLeastLong => plan.at_least = random.within(9_000..12_000),
+            LockOption::LockDelay => plan.lock_delay = random.within(1_000..4_000),
             _ => {}
         }
 
         plan.down = match cell.event {
-            Event::Minority => Some(dice.roll(100..at)..at + dice.roll(500..4_000)),
-            Event::Outage => Some(at..at + dice.roll(500..3_500)),
+            Event::Minority => Some(random.within(100..at)..at + random.within(500..4_000)),
+            Event::Outage => Some(at..at + random.within(500..3_500)),
             Event::OutageAtCall | Event::ShutdownInOutage => Some(100..at + 300),
-            Event::OutageAtRelease => Some(at - 300..at + dice.roll(500..3_000)),
-            Event::LongOutage => Some(at..at + plan.expiry + dice.roll(4_000..14_000)),
+            Event::OutageAtRelease => Some(at - 300..at + random.within(500..3_000)),
+            Event::LongOutage => Some(at..at + plan.expiry + random.within(4_000..14_000)),
             _ => None,
         };
-        plan.callers = plan.draw_callers(&mut dice);
+        plan.callers = plan.draw_callers(&mut random);
         plan
     }
 
-    fn draw_callers(&self, dice: &mut Dice) -> Vec<Caller> {
+    fn draw_callers(&self, random: &mut Random) -> Vec<Caller> {
         let (cell, at) = (self.cell, self.event_at);
         let holds = match cell.event {
             Event::Overrun | Event::Cancel | Event::Crash | Event::Forced | Event::LongOutage => {
@@ -132,10 +133,11 @@ impl Plan {
                 role,
                 part: None,
                 calls_at,
-                works: dice.roll(works),
+                works: random.within(works),
                 cancelled_at: NEVER,
                 ignored_until: 0,
-                uses_run: dice.toss() && !(cell.kind == Kind::Election && may_be_lost),
+                uses_run: random.choose(&[false, true])
+                    && !(cell.kind == Kind::Election && may_be_lost),
             }
         };
         // The second try comes after the event, so that some tries find the lock free.
@@ -153,7 +155,7 @@ impl Plan {
             Event::WaiterCancelled | Event::CancelledAtTurn => first.cancelled_at = at,
             // Its connections are cut first, so that it releases nothing.
             Event::WaiterCrash => first.cancelled_at = at + 1,
-            Event::PolledLate => first.ignored_until = at + dice.roll(500..3 * self.expiry),
+            Event::PolledLate => first.ignored_until = at + random.within(500..3 * self.expiry),
             _ => {}
         }
 
@@ -170,6 +172,15 @@ impl Plan {
         callers
     }
 
+    pub(crate) const fn terms(&self) -> Terms {
+        Terms {
+            expiry: self.expiry,
+            cap: self.cap,
+            at_least: self.at_least,
+            lock_delay: self.lock_delay,
+        }
+    }
+
     /// Returns when a majority of the nodes is down.
     pub(crate) fn outage(&self) -> Option<Range<Millis>> {
         self.down
@@ -180,17 +191,5 @@ impl Plan {
     /// Returns when `caller` is not polled.
     pub(crate) const fn ignored(&self, caller: &Caller) -> Range<Millis> {
         self.event_at - 200..caller.ignored_until
-    }
-}
-
-struct Dice(Random);
-
-impl Dice {
-    fn roll(&mut self, range: Range<Millis>) -> Millis {
-        range.start + self.0.index((range.end - range.start) as usize) as Millis
-    }
-
-    fn toss(&mut self) -> bool {
-        self.0.choose(&[false, true])
     }
 }

@@ -7,7 +7,8 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use redsync::ErrorKind;
-use redsync_simulation::Millis;
+use redsync_simulation::rules::{EARLY, Ending, SOON, Terms};
+use redsync_simulation::{Millis, ensure};
 
 use crate::calls::OWN_TOKEN;
 use crate::cell::{Event, Kind, LockOption, PARTS, Way};
@@ -30,19 +31,8 @@ pub(crate) const PROMISES: [(&str, Check); 9] = [
 /// Fails with what the caller has seen instead.
 type Check = fn(&Play, &Trace) -> Result<(), String>;
 
-/// What "at once" allows.
-const SOON: Millis = 250;
-
 /// How much earlier than its work a lease may begin.
 const GRANT_TIME: Millis = 5;
-
-macro_rules! ensure {
-    ($condition:expr, $($fault:tt)*) => {
-        if !$condition {
-            return Err(format!($($fault)*));
-        }
-    };
-}
 
 fn holders_exclude_each_other(play: &Play, trace: &Trace) -> Result<(), String> {
     let began = trace.wait_end();
@@ -106,10 +96,10 @@ fn work_keeps_its_lock(play: &Play, trace: &Trace) -> Result<(), String> {
     };
     let (plan, at, expiry) = (&play.plan, play.plan.event_at, play.plan.expiry);
 
-    let cap = plan.cap.filter(|_| trace.caller.part.is_none());
-    let by_cap = cap.map_or(NEVER..NEVER, |cap| {
-        worked.start + cap - expiry / 8..worked.start + cap
-    });
+    let by_cap = play
+        .terms(trace)
+        .capped_between(worked.start)
+        .unwrap_or(NEVER..NEVER);
     let loses_lease = plan.cell.event == Event::Forced || plan.cell.loses_all_data();
     let by_event = match plan.cell.event {
         _ if trace.is_waiter() => NEVER..NEVER,
@@ -314,6 +304,18 @@ impl Play {
         })
     }
 
+    /// Returns the options of this caller that decide how long its lock lasts.
+    fn terms(&self, trace: &Trace) -> Terms {
+        let mut terms = self.plan.terms();
+        if trace.caller.part.is_some() {
+            (terms.cap, terms.at_least) = (None, 0);
+        }
+        if self.has(&except::JOBS_HAVE_NO_MINIMUM_HOLD) {
+            terms.at_least = 0;
+        }
+        terms
+    }
+
     fn closed(&self, trace: &Trace) -> Option<Closed> {
         let (plan, Range { start: from, end }) = (&self.plan, trace.worked.clone()?);
         if self.has(&except::FORCING_ADMITS_A_RIVAL) && !trace.is_waiter() {
@@ -326,19 +328,23 @@ impl Play {
             });
         }
 
-        let has_hold = !self.has(&except::JOBS_HAVE_NO_MINIMUM_HOLD) && trace.caller.part.is_none();
-        let held_until = end.max(from + if has_hold { plan.at_least } else { 0 });
+        let ending = match trace.outcome {
+            Err(ErrorKind::Lost) => Ending::Lost,
+            Err(_) => Ending::Cancelled,
+            Ok(()) => Ending::Released,
+        };
+        let at_least = self.terms(trace).closed_until(&(from..end), ending);
         let ends_in_outage = plan
             .outage()
             .is_some_and(|it| (it.start..=it.end).contains(&end));
-        let (at_least, margin) = match trace.outcome {
+        let margin = match ending {
             // The drift allowance: the holder stops before its lease ends.
-            Err(ErrorKind::Lost) => (end + plan.lock_delay, plan.expiry / 100),
-            Err(_) if plan.lock_delay > 0 => (end + plan.lock_delay, 0),
+            Ending::Lost => plan.expiry / 100,
+            Ending::Cancelled if plan.lock_delay > 0 => 0,
             _ if ends_in_outage && self.has(&except::UNLOCK_GIVES_UP_IN_AN_OUTAGE) => {
-                (held_until, plan.expiry + plan.lock_delay)
+                plan.expiry + plan.lock_delay
             }
-            _ => (held_until, 0),
+            _ => 0,
         };
         Some(Closed {
             from,
@@ -400,8 +406,7 @@ impl Play {
     /// Returns when the only node does not vote, because it may have forgotten a lease.
     fn quarantine(&self) -> Option<Range<Millis>> {
         let plan = &self.plan;
-        let longest = plan.at_least.max(plan.expiry + plan.lock_delay);
-        let quarantine = plan.event_at..plan.event_at + longest + longest / 100;
+        let quarantine = plan.event_at..plan.event_at + plan.terms().quarantine();
         self.has(&except::LOCKS_PAUSE_AFTER_A_RESTART)
             .then_some(quarantine)
     }
@@ -414,7 +419,7 @@ impl Play {
         }
 
         let mut by_limit = plan.limit.map_or(NEVER..NEVER, |limit| {
-            (called + limit).saturating_sub(100)..called + limit + self.soon()
+            (called + limit).saturating_sub(EARLY)..called + limit + self.soon()
         });
         if self.campaigns_again(trace) {
             return by_limit.start..NEVER;
@@ -452,7 +457,7 @@ impl Play {
                 latest + plan.expiry
             };
         }
-        by_limit.start.min(earliest - 100)..by_limit.end.min(latest)
+        by_limit.start.min(earliest - EARLY)..by_limit.end.min(latest)
     }
 
     /// Returns true if `trace` is a call of `lead` that may start over, with a new limit.

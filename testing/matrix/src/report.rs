@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use redsync_simulation::simulate;
+use redsync_simulation::simulate_with_seed;
 
 use crate::Cell;
 use crate::plan::Plan;
@@ -23,7 +23,9 @@ impl Report {
     }
 
     pub(crate) fn play(cell: Cell, seed: u64) -> Play {
-        simulate(async |clock| Stage::new(Plan::new(cell, seed), clock).play().await)
+        simulate_with_seed(seed, async |clock| {
+            Stage::new(Plan::new(cell, seed), clock).play().await
+        })
     }
 
     pub(crate) fn of(play: Play) -> Self {

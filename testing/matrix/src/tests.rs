@@ -74,14 +74,7 @@ fn each_promise_notices_when_it_is_broken() {
 #[test]
 fn each_exception_is_stated_on_its_page() {
     for exception in exceptions::ALL {
-        let (page, quote) = exception.source;
-        let text = std::fs::read_to_string(format!("{}/../../{page}", env!("CARGO_MANIFEST_DIR")))
-            .unwrap();
-        let words: Vec<_> = text
-            .split_whitespace()
-            .filter(|word| *word != "///")
-            .collect();
-        assert!(words.join(" ").contains(quote), "{page} lacks {quote:?}");
+        exception.source.assert_is_on_its_page();
     }
 }
 

@@ -14,19 +14,41 @@ pub fn simulate<T>(play: impl AsyncFnOnce(SimulatedClock) -> T) -> T {
         .enable_time()
         .start_paused(true)
         .build();
-    runtime
-        .expect("it needs no I/O")
-        .block_on(async { play(SimulatedClock(tokio::time::Instant::now())).await })
+    runtime.expect("it needs no I/O").block_on(async {
+        play(SimulatedClock {
+            start: tokio::time::Instant::now(),
+            wall_offset: 0,
+        })
+        .await
+    })
+}
+
+/// Like [`simulate`], but the library's random numbers follow from `seed`, so the play repeats exactly.
+pub fn simulate_with_seed<T>(seed: u64, play: impl AsyncFnOnce(SimulatedClock) -> T) -> T {
+    redsync::with_random_seed(seed, || simulate(play))
 }
 
 /// The time since a simulation's start. The date is fixed, because it affects when waiters leave.
 #[derive(Clone, Copy, Debug)]
-pub struct SimulatedClock(tokio::time::Instant);
+pub struct SimulatedClock {
+    start: tokio::time::Instant,
+    /// How many milliseconds the wall clock is ahead.
+    wall_offset: i64,
+}
 
 impl SimulatedClock {
+    /// Returns this clock with a wall clock that is wrong by `millis`.
+    #[must_use]
+    pub const fn with_wall_offset(self, millis: i64) -> Self {
+        Self {
+            wall_offset: millis,
+            ..self
+        }
+    }
+
     /// Returns the current time.
     pub fn millis(self) -> Millis {
-        self.0.elapsed().as_millis() as Millis
+        self.start.elapsed().as_millis() as Millis
     }
 
     /// Sleeps until `time`.
@@ -36,21 +58,26 @@ impl SimulatedClock {
 
     /// Returns `time` on tokio's clock.
     pub fn instant(self, time: Millis) -> tokio::time::Instant {
-        self.0 + Duration::from_millis(time)
+        self.start + Duration::from_millis(time)
     }
 }
 
 impl Clock for SimulatedClock {
     fn now(&self) -> Instant {
-        Instant::default() + self.0.elapsed()
+        Instant::default() + self.start.elapsed()
     }
 
     fn wall_micros(&self) -> u64 {
-        (Duration::from_secs(1_800_000_000) + self.0.elapsed()).as_micros() as u64
+        let right = Duration::from_secs(1_800_000_000) + self.start.elapsed();
+        (right.as_micros() as u64).saturating_add_signed(self.wall_offset * 1_000)
+    }
+
+    fn may_stand_still(&self) -> bool {
+        false
     }
 
     fn sleep_until(&self, deadline: Instant) -> Sleep {
-        let due = self.0 + deadline.saturating_since(Instant::default());
+        let due = self.start + deadline.saturating_since(Instant::default());
         Box::pin(async move { tokio::time::sleep_until(due).await })
     }
 }

@@ -1,6 +1,8 @@
 //! Seeded random numbers, by SplitMix64's mixing steps. The generators of `rand` may change between
 //! versions, which would change the workload of every seed.
 
+use std::ops::Range;
+
 /// A generator with this seed.
 pub struct Random(pub u64);
 
@@ -23,6 +25,16 @@ impl Random {
     /// Returns a number in `0..length`.
     pub fn index(&mut self, length: usize) -> usize {
         (length as f64 * self.fraction()) as usize
+    }
+
+    /// Returns a number in `range`.
+    pub fn within(&mut self, range: Range<u64>) -> u64 {
+        range.start + self.index((range.end - range.start) as usize) as u64
+    }
+
+    /// Returns true in `percent` of the calls.
+    pub fn chance(&mut self, percent: usize) -> bool {
+        self.index(100) < percent
     }
 
     /// Returns one of `options`.

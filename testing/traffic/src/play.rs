@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use redsync::Fence;
-use redsync_simulation::{Random, SimulatedClock, simulate};
+use redsync_simulation::{Random, SimulatedClock, simulate_with_seed};
 use tokio::task::JoinSet;
 
 use crate::Millis;
@@ -29,7 +29,7 @@ pub(crate) struct Play {
 impl Play {
     /// Plays `workload` up to the time `end`. Each `sample` has other random callers.
     pub(crate) fn run<L: Lock>(workload: &Workload, sample: u64, end: Millis) -> Record {
-        simulate(async |clock| {
+        simulate_with_seed(workload.seed ^ sample << 32, async |clock| {
             let play = Arc::new(Self {
                 workload: workload.clone(),
                 clock,

@@ -6,7 +6,7 @@ use crate::play::{Lock, Play};
 use crate::workload::Call;
 use crate::{Fault, Kind, Summary, Verdict, Workload};
 
-// The library draws random numbers of its own, so these seeds must be far from each threshold.
+// Any change of the library's timing changes each play, so these seeds must be far from each threshold.
 #[test]
 fn locks_keep_up_with_the_ideal_lock() {
     for (kind, seeds) in [

@@ -169,7 +169,7 @@ pub struct Setbacks {
 impl Setbacks {
     /// Returns the backoff after attempt number `tries` failed with `setback`. `None` means giving
     /// up: the caller's deadline `end` has passed, or attempts have been failing for longer than
-    /// the `expiry`.
+    /// the `expiry`. A caller with a deadline waits until then for nodes that fail.
     pub fn pause_after(
         &mut self,
         setback: Setback,
@@ -183,10 +183,15 @@ impl Setbacks {
             None => Duration::ZERO,
         };
 
+        let outlasts_failures = setback == Setback::Refused && end.is_some();
         match setback {
             Setback::LostYield => Some(pause),
             _ if end.is_some_and(|end| end <= now) => None,
-            _ if now.saturating_since(*self.since.get_or_insert(now)) > expiry => None,
+            _ if now.saturating_since(*self.since.get_or_insert(now)) > expiry
+                && !outlasts_failures =>
+            {
+                None
+            }
             Setback::Expired => Some(pause),
             // The nodes may disagree for a while.
             Setback::Refused | Setback::Uncounted | Setback::Diverged => {

@@ -165,6 +165,13 @@ impl Leases {
         self.requests.shortest()
     }
 
+    /// Returns true if no unanswered request would limit the trust in a majority of leases of `term`.
+    pub fn would_trust(&self, term: LeaseTerm) -> bool {
+        let trusting =
+            self.nodes_where(|node, _| self.requests.trusted(node, term.trusted) == term.trusted);
+        trusting.len() >= Quorum::majority_of(self.nodes.len())
+    }
+
     /// Returns the newest request.
     pub fn newest(&self) -> RequestNumber {
         self.newest
@@ -274,8 +281,8 @@ struct LeaseRecord {
     last_reply: RequestNumber,
     /// The newest request that a pushed grant named.
     last_push: RequestNumber,
-    /// The newest request when a pushed grant last counted.
-    newest_at_push: RequestNumber,
+    /// The newest request when a grant last counted that may have overtaken a reply.
+    newest_at_grant: RequestNumber,
     /// True if the node's counter is a vote for a fence.
     is_vote: bool,
     /// The node's counter when it granted the lease, or when the client last extended it.

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use super::{
     Acquired, Claim, Entry, Lock, NodeToken, Place, Placed, Push, Queue, Reserved, Succession,
 };
-use crate::{Extended, Fence, IfFree, Instant, Proposal, QueuedWaiter, Released};
+use crate::{Extended, Fence, IfFree, Instant, Proposal, QueuedWaiter, Released, Ticket};
 
 /// One request on one name. It runs alone and at one instant, and fails only if the [`Queue`] does.
 pub struct Step<'a, T, Q: Queue<T>> {
@@ -241,7 +241,7 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
             self.queue.leave(&token)?;
             let fence = waiter
                 .fence
-                .and_then(|proposal| self.count_grant(&token, proposal));
+                .and_then(|proposal| self.count_grant(&token, self.for_new_counter(proposal)));
 
             // A hand-over cannot refuse. If the counter is at its maximum, it grants without a
             // fence.
@@ -261,6 +261,21 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
         }
 
         Ok(())
+    }
+
+    /// Raises a waiter's `proposal` to the node's time if there is no counter.
+    ///
+    /// SAFETY RULE (protocol §9): the proposal is as old as the wait. Callers that have overtaken the
+    /// waiter had larger fences, and the node may have lost that counter.
+    fn for_new_counter(&self, proposal: Proposal) -> Proposal {
+        let time = Fence::from(Ticket::from_micros(self.wall_micros));
+        match self.lock.counter {
+            Some(_) => proposal,
+            None => Proposal {
+                fence: proposal.fence.max(time),
+                ..proposal
+            },
+        }
     }
 
     /// Asks the first live waiter to enter again. The waiter keeps its queue entry.

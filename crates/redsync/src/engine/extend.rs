@@ -11,10 +11,10 @@ use crate::clock::{SystemClock, timeout_at};
 use crate::engine::Start;
 use crate::engine::broadcast::{Answers, NodeResult, OnReply, QuorumCall, Replies, uptime_if};
 use crate::engine::settings::AttemptConfig;
-use crate::engine::state::TokenState;
+use crate::engine::state::{Inner, TokenState};
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
-use crate::node::{Applied, Extended, FaultKind, IfFree, NodeFault};
+use crate::node::{Applied, Claim, Extended, FaultKind, IfFree, NodeFault};
 use crate::protocol::leases::{RequestNumber, Standing};
 use crate::protocol::{Expiry, Fence, Instant, InvalidOption, Withheld, failover};
 
@@ -92,7 +92,7 @@ impl TokenState {
                 timeout_at(&SystemClock, system_deadline, waiting).await;
             }
 
-            let extended = self.extend(expiry).await;
+            let extended = self.extend_in_full(expiry).await;
 
             let retry_at = clock.now() + RESTART_RETRY_DELAY;
             if retry_at > deadline || !extended.as_ref().is_err_and(may_retry) {
@@ -138,14 +138,29 @@ impl TokenState {
         }
 
         let config = self.config.with_expiry(expiry)?;
+        let sent = self.engine.clock.now();
         let extending = self.extend_with(config);
 
         // The request may shorten the leases, and the caller may drop this future before the
         // replies arrive. So the renewal is planned for the new expiry now, and again afterwards.
-        self.set_expiry(expiry);
-        let extended = extending.await;
-        self.set_expiry(expiry);
-        extended
+        let promise = self.promise(expiry, sent);
+        extending.await.map(|()| promise.confirm())
+    }
+
+    /// Extends like [`extend`](Self::extend). The guard trusts no more than an older request allows that
+    /// was still unanswered. If that has been answered since, a second request gives the caller its
+    /// whole `expiry`.
+    async fn extend_in_full(self: &Arc<Self>, expiry: Expiry) -> Result<(), Error> {
+        let sent = self.engine.clock.now();
+        self.extend(expiry).await?;
+
+        let term = self.config.with_expiry(expiry)?.term();
+        let is_short = self.valid_until() < Some(sent + term.trusted);
+        if is_short && self.expiry() == expiry && self.lock().leases.would_trust(term) {
+            // Boxed, to keep the future small.
+            _ = Box::pin(self.extend(expiry)).await;
+        }
+        Ok(())
     }
 
     /// Adopts the leases and the fence that another process acquired with this token.
@@ -273,9 +288,11 @@ impl TokenState {
                     self.lock().outage = None;
                     if self.needs_repair() {
                         if config.options().fail_fast {
-                            self.engine.tasks.run(Arc::clone(self).repair(config));
+                            self.engine
+                                .tasks
+                                .run(Arc::clone(self).repair(config, number));
                         } else {
-                            Arc::clone(self).repair(config).await;
+                            Arc::clone(self).repair(config, number).await;
                         }
                     }
                     Ok(())
@@ -293,8 +310,12 @@ impl TokenState {
     ///
     /// SAFETY RULE (protocol §3): a guard does this only after a majority has confirmed its leases.
     /// So a retaken lease adds a vote, and never replaces a lost one.
-    async fn repair(self: Arc<Self>, config: AttemptConfig) {
-        if !self.is_valid() {
+    async fn repair(self: Arc<Self>, config: AttemptConfig, extension: RequestNumber) {
+        // A request with an outdated expiry would limit the guard's validity to that.
+        let is_outdated = |inner: &Inner| {
+            inner.leases.newest() != extension && inner.renewal.expiry != config.timing.expiry
+        };
+        if !self.is_valid() || is_outdated(&self.lock()) {
             return;
         }
 
@@ -341,11 +362,7 @@ impl TokenState {
         if_free: IfFree,
     ) -> Answers<Extended> {
         let timeout = config.timing.timeout;
-        let mut claim = config.claim.clone();
-        if let (Some(proposal), Some(fence)) = (&mut claim.fence, self.fence()) {
-            // Proposes the agreed fence, which restores a counter that a node has lost.
-            proposal.fence = fence;
-        }
+        let claim = self.with_agreed_fence(config.claim.clone());
 
         self.engine
             .broadcast(RequestKind::Extend, voters, timeout, move |node| {
@@ -356,6 +373,17 @@ impl TokenState {
                     extended
                 }
             })
+    }
+
+    /// Makes `claim` propose the agreed fence, which restores a counter that a node has lost.
+    ///
+    /// SAFETY RULE (protocol §9): a node limits the proposal of a grant, but not that of an extension. So
+    /// no extension carries the client's own time.
+    pub(super) fn with_agreed_fence(&self, mut claim: Claim) -> Claim {
+        if let (Some(proposal), Some(fence)) = (&mut claim.fence, self.fence()) {
+            proposal.fence = fence;
+        }
+        claim
     }
 
     fn record_extend_reply(

@@ -86,7 +86,8 @@ impl MinimumHold {
     /// adopted it by now. redsync's nodes check that in the same step. For any other node, the client
     /// looks first.
     pub(super) fn send_again(&self, timeout: Duration) -> Answers<Extended> {
-        let (engine, mut claim) = (&self.state.engine, self.config().claim);
+        let engine = &self.state.engine;
+        let mut claim = self.state.with_agreed_fence(self.config().claim);
         claim.purpose = Purpose::HoldRetry;
 
         engine.broadcast(RequestKind::Extend, self.voters.clone(), timeout, |node| {

@@ -4,6 +4,7 @@
 //! due, and spawns a [`Renewal`], which plans the next one when it ends. If the guard's validity
 //! ends first, [`loss`](super::loss) reports that.
 
+use std::mem::replace;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -103,7 +104,6 @@ impl TokenState {
             return Some(inner.renewal.expiry);
         }
         self.capped_expiry(inner, now)
-            .filter(|_| self.config.options().renew)
     }
 
     fn is_being_collected(&self) -> bool {
@@ -111,17 +111,23 @@ impl TokenState {
         call.is_some_and(|call| !call.is_complete())
     }
 
-    /// Returns the expiry that a renewal at `now` may ask for under `max_hold`, or `None` if the
-    /// renewal would not prolong the guard.
+    /// Returns the expiry that a renewal at `now` may ask for under `max_hold` and `renew(false)`, or
+    /// `None` if the renewal would not prolong the guard.
+    ///
+    /// Neither option limits what an extension has promised. The guard may trust less than that at
+    /// first, if an older request with a shorter expiry is unanswered. Renewals then make up for it.
     pub(super) fn capped_expiry(&self, inner: &Inner, now: Instant) -> Option<Expiry> {
         let Inner {
             leases, renewal, ..
         } = inner;
-        let Some(max_hold) = self.config.options().max_hold else {
-            return Some(renewal.expiry);
+        let options = self.config.options();
+        let cap = match (options.renew, options.max_hold) {
+            (true, None) => return Some(renewal.expiry),
+            (true, Some(max_hold)) => renewal.promised_until.max(renewal.since + max_hold),
+            (false, _) => renewal.promised_until,
         };
 
-        let left = (renewal.since + max_hold).saturating_since(now);
+        let left = cap.saturating_since(now);
         if left >= renewal.expiry.as_duration() {
             return Some(renewal.expiry);
         }
@@ -130,8 +136,8 @@ impl TokenState {
         let end = now + self.config.with_expiry(expiry).ok()?.trusted();
         // A shorter expiry has a smaller drift allowance, so each renewal near the cap would gain a
         // little. That is not worth a request.
-        let is_worthwhile =
-            end > leases.valid_until()? + self.config.timing.drift.as_duration() * 2;
+        let drift = self.config.with_expiry(renewal.expiry).ok()?.timing.drift;
+        let is_worthwhile = end > leases.valid_until()? + drift.as_duration() * 2;
         is_worthwhile.then_some(expiry)
     }
 
@@ -208,19 +214,36 @@ impl TokenState {
         if is_about_to_end || (has_unconfirmed && !is_confirming()) {
             let _ = self.extend(expiry).await;
         } else if !self.config.options().renew && has_waited_long() {
+            // Sent now, so that an extension by the caller comes after it.
             let state = Arc::clone(self);
             self.engine
                 .tasks
-                .run(async move { _ = state.extend(expiry).await });
+                .poll_then_run(async move { _ = state.extend(expiry).await });
         }
     }
 
-    /// Plans the next renewal after the caller extended the guard to `expiry`.
-    pub(super) fn set_expiry(self: &Arc<Self>, expiry: Expiry) {
+    /// Records that the caller has asked at `sent` to extend the guard to `expiry`. From now on, no
+    /// renewal asks for an earlier end.
+    pub(super) fn promise(self: &Arc<Self>, expiry: Expiry, sent: Instant) -> Promise<'_> {
+        let until = sent + expiry.as_duration();
+        let mut promise = Promise {
+            state: self,
+            until,
+            if_failed: until,
+        };
+        self.change_schedule(|renewal| {
+            renewal.expiry = expiry;
+            promise.if_failed = replace(&mut renewal.promised_until, until).min(until);
+        });
+        promise
+    }
+
+    /// Applies what an extension has changed, and plans the next renewal anew.
+    fn change_schedule(self: &Arc<Self>, change: impl FnOnce(&mut RenewalState)) {
         let now = self.engine.clock.now();
         {
             let mut inner = self.lock();
-            inner.renewal.expiry = expiry;
+            change(&mut inner.renewal);
             // After a shutdown, an extension by the program still prolongs its work.
             inner.renewal.stop_at.take_if(|stop| now < *stop);
             if inner.renewal.in_flight.is_none() {
@@ -319,6 +342,30 @@ impl TokenState {
     }
 }
 
+/// The end that an extension in flight asks for. It is taken back on drop, unless it is confirmed.
+pub(super) struct Promise<'a> {
+    state: &'a Arc<TokenState>,
+    until: Instant,
+    if_failed: Instant,
+}
+
+impl Promise<'_> {
+    pub(super) fn confirm(mut self) {
+        self.if_failed = self.until;
+    }
+}
+
+impl Drop for Promise<'_> {
+    fn drop(&mut self) {
+        self.state.change_schedule(|renewal| {
+            // A later extension wins.
+            if renewal.promised_until == self.until {
+                renewal.promised_until = self.if_failed;
+            }
+        });
+    }
+}
+
 /// Exists while a thread works under a guard. The guard is then renewed even through a shutdown,
 /// and through the end of its runtime.
 pub(crate) struct BlockingWork(Arc<TokenState>);
@@ -357,7 +404,9 @@ pub(super) struct RenewalState {
     /// True if the last renewal failed.
     is_failing: bool,
     /// The last expiry that the caller asked for. Renewals ask for the same.
-    expiry: Expiry,
+    pub(super) expiry: Expiry,
+    /// The end that the caller's last extension has asked for, unless that has failed.
+    promised_until: Instant,
     /// When the guard was acquired.
     since: Instant,
     /// The task or thread that holds the guard.
@@ -381,6 +430,7 @@ impl RenewalState {
             last_number: 0,
             is_failing: false,
             expiry,
+            promised_until: Instant::from_nanos(0),
             since: Instant::from_nanos(0),
             caller: Caller::NONE,
             jitter: None,

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
+use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -22,25 +23,25 @@ use crate::protocol::{Instant, LockName, Ticket, Token};
 /// The waiters of one [`Redsync`](crate::Redsync), by lock.
 pub(crate) struct Waiters {
     pub(crate) engine: Arc<Engine>,
-    queues: Ordered<BTreeMap<LockName, Arc<Queue>>, QUEUES>,
+    queues: Opaque<Ordered<BTreeMap<LockName, Arc<Queue>>, QUEUES>>,
     /// False if `queues` is empty. This lets uncontended locks skip the mutex.
     has_queues: AtomicBool,
     listeners: OnceLock<Vec<Arc<dyn Listener>>>,
     /// Tokens that were handed on to another process. A late grant for them must not be released.
     handed_on: Ordered<VecDeque<Token>>,
-    pub(super) roles: SharedByRoles,
+    pub(super) roles: Opaque<SharedByRoles>,
 }
 
 impl Waiters {
     pub(crate) fn new(engine: Arc<Engine>) -> Arc<Self> {
         Arc::new(Self {
             engine,
-            queues: Ordered::default(),
+            queues: opaque(Ordered::default()),
             has_queues: AtomicBool::new(false),
             listeners: OnceLock::new(),
             handed_on: Ordered::default(),
 
-            roles: SharedByRoles::default(),
+            roles: opaque(SharedByRoles::default()),
         })
     }
 
@@ -184,6 +185,14 @@ impl Waiters {
     pub(super) fn queue(&self, name: &LockName) -> Option<Arc<Queue>> {
         self.queues.lock().get(name).cloned()
     }
+}
+
+/// A box that the compiler does not look into when it proves that a program's future is `Send`. That
+/// proof has a recursion limit, which the program's own nested async functions need.
+type Opaque<T> = Box<dyn Deref<Target = T> + Send + Sync>;
+
+fn opaque<T: Send + Sync + 'static>(value: T) -> Opaque<T> {
+    Box::new(Box::new(value))
 }
 
 /// Receives the pushes of one node.

@@ -443,6 +443,10 @@ impl<F> Guard<F> {
     /// Extends or shortens the lock: it lasts for `expiry` from now on. Later renewals also use
     /// `expiry`.
     ///
+    /// If an older request with a shorter expiry is unanswered, a node may still apply it and shorten
+    /// the lease. [`remaining`](Guard::remaining) then shows that shorter time, and the guard renews
+    /// itself until the new end, even with [`renew(false)`](crate::Mutex::renew).
+    ///
     /// Clients that wait for the lock know only their own expiry. Their [restart
     /// guard](crate::Mutex::restart_guard) does not cover a longer lease on a node that restarts.
     ///

@@ -253,6 +253,9 @@ impl<F: MaybeFence> Mutex<F> {
     /// clocks. Callers on different machines that arrive within milliseconds of each other may be
     /// served in either order.
     ///
+    /// If the call is polled late, the guard has less time left, because its leases count from the
+    /// request. [`Guard::remaining`] shows how much, and the first renewal restores the full expiry.
+    ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;

@@ -83,19 +83,23 @@ impl MultiLockCall {
 
     /// Makes one attempt at one lock, without queueing.
     pub(crate) async fn attempt(&self, settings: &Arc<Settings>) -> Result<Guard, Error> {
-        let ticket = || self.ticket;
-        let guard = attempt(&self.engine, settings, ticket, self.if_taken, self.limit).await?;
+        let fence = || self.proposed_fence();
+        let guard = attempt(&self.engine, settings, fence, self.if_taken, self.limit).await?;
         self.waiters.record_grant(&settings.name, self.began);
         Ok(guard)
     }
 
-    /// Makes such an attempt after a wait. It proposes the current time as the fence, because a
-    /// node may have lost its counter since the ticket was drawn.
+    /// Makes such an attempt after a wait.
     pub(crate) async fn attempt_later(&self, settings: &Arc<Settings>) -> Result<Guard, Error> {
-        let engine = &self.engine;
-        let fence = || engine.draw_ticket(engine.clock.now()).max(self.ticket);
-        let limit = TryLimit::later(self.deadline);
-        attempt(engine, settings, fence, self.if_taken, limit).await
+        let (fence, limit) = (|| self.proposed_fence(), TryLimit::later(self.deadline));
+        attempt(&self.engine, settings, fence, self.if_taken, limit).await
+    }
+
+    /// Returns the current time, because a node may have lost its counter since the ticket was drawn.
+    fn proposed_fence(&self) -> Ticket {
+        self.engine
+            .draw_ticket(self.engine.clock.now())
+            .max(self.ticket)
     }
 
     /// Begins the wait for a lock that the call has asked for `since` then.

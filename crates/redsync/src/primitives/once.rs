@@ -205,6 +205,9 @@ impl Once {
     /// Waits for the caller's turn. Returns `None` if the job has run, and was not due again when
     /// the caller arrived.
     ///
+    /// A caller that has got the lock reads the job's records again. If the nodes fail just then, it
+    /// retries that for up to one expiry. Only a [limit](Wait::up_to) of 50 ms or more ends that earlier.
+    ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;

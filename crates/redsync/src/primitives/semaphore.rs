@@ -220,7 +220,7 @@ impl<F: MaybeFence> Semaphore<F> {
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. It changes no lock.
+    /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn taken_permits(&self) -> Result<u32, Error> {
         let name = self.mutex.settings_without_lease()?.name;
         self.mutex

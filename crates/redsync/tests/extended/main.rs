@@ -36,7 +36,6 @@ mod lock {
     mod load;
     mod outages;
     mod round_trips;
-    mod simulation;
     mod simultaneous_tries;
     mod slow_minorities;
     mod suspended;

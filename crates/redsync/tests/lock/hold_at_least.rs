@@ -256,3 +256,15 @@ fn polled_once<F: Future + Unpin>(future: &mut F) -> std::task::Poll<F::Output> 
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     std::pin::Pin::new(future).poll(&mut context)
 }
+
+#[tokio::test]
+async fn a_user_without_the_queues_keys_keeps_the_minimum_hold() {
+    let server = RedisServer::start();
+    server.command(&["ACL", "SETUSER", "default", "resetkeys", "~report"]);
+    let mutex = client_for([server.url()]).mutex("report");
+    let guard = mutex.hold_at_least(DEADLINE * 60).lock().await.unwrap();
+
+    guard.unlock().await.unwrap();
+
+    assert!(server.command(&["PTTL", "report"]).int() > 500_000);
+}

@@ -160,7 +160,9 @@ async fn callers_get_permits_in_the_order_of_arrival() {
         let mut waiting = JoinSet::new();
         for number in 0..5 {
             let (semaphore, order) = (
-                [&ann, &bob][number % 2].semaphore("render", 2),
+                [&ann, &bob][number % 2]
+                    .semaphore("render", 2)
+                    .owner(format!("caller-{number}")),
                 Arc::clone(&order),
             );
             waiting.spawn(async move {
@@ -186,6 +188,22 @@ async fn callers_get_permits_in_the_order_of_arrival() {
         }
 
         for number in 0..5 {
+            // A node that lags can send a caller to a slot that is taken, and the manual lets the next
+            // caller overtake it until it has noticed. So no slot is freed before that.
+            wait_until("the next caller waits for both slots", DEADLINE, || {
+                (0..2).all(|slot| {
+                    let queue = format!("{{render}}:redsync:slot:{slot}:redsync:tagged:line");
+                    let has_caller = |server: &&RedisServer| {
+                        let waiters = server.command(&["ZRANGE", &queue, "0", "-1"]);
+                        let label = format!("@caller-{number}");
+                        waiters
+                            .array()
+                            .iter()
+                            .any(|token| token.text().ends_with(&label))
+                    };
+                    servers.iter().filter(has_caller).count() > servers.len() / 2
+                })
+            });
             held.remove(0).release().await.unwrap();
             held.push(waiting.join_next().await.unwrap().unwrap());
             assert_eq!(order.lock().unwrap().len(), number + 1);

@@ -41,10 +41,8 @@ async fn an_observer_counts_the_permits_without_a_script_for_each_slot() {
     let server = RedisServer::start();
     let _held = take(&connect_to(&server).await, 7).await;
     let observer = connect_to(&server).await;
-    // The first call finds out that the server is not sharded. The second one follows its replies.
-    for _ in 0..2 {
-        pool(&observer).taken_permits().await.unwrap();
-    }
+    // The first call finds out that the server is not sharded.
+    pool(&observer).taken_permits().await.unwrap();
     let before = scripts(&server);
 
     assert_eq!(pool(&observer).taken_permits().await.unwrap(), 7);
@@ -63,4 +61,21 @@ async fn slots_on_several_shards_are_read_one_by_one() {
     assert_eq!(pool(&redsync).taken_permits().await.unwrap(), 40);
 
     assert!(shards.iter().map(scripts).sum::<u64>() - before >= u64::from(SLOTS));
+}
+
+#[tokio::test]
+async fn counting_permits_writes_nothing() {
+    let server = RedisServer::start();
+    let observer = connect_to(&server).await;
+
+    for _ in 0..3 {
+        pool(&observer).taken_permits().await.unwrap();
+    }
+
+    let persistence = server.command(&["INFO", "persistence"]);
+    assert!(
+        persistence
+            .text()
+            .contains("rdb_changes_since_last_save:0\r")
+    );
 }

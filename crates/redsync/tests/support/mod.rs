@@ -6,7 +6,6 @@ pub(crate) mod calendar;
 pub(crate) mod crowd;
 pub(crate) mod delayed_node;
 pub(crate) mod in_flight;
-pub(crate) mod network;
 #[path = "../../examples/own_client.rs"]
 pub(crate) mod own_client;
 pub(crate) mod route;

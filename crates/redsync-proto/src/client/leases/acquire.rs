@@ -214,9 +214,11 @@ impl Leases {
         }
 
         if self.grant(node, number, request, now) {
+            if self.requests.has(node, Kind::Enter) {
+                self.nodes[node].newest_at_grant = self.newest;
+            }
             self.count_fence(node, fence);
         }
-
         vote
     }
 
@@ -241,9 +243,9 @@ impl Leases {
         let record = &self.nodes[node];
 
         // The node may have granted the lease after this reply: to the same entry, or to an older
-        // request that this one overtook. The client then handled the push first.
+        // request that this one overtook. The client then handled that grant first.
         let has_newer_lease =
-            number <= record.newest_at_push && self.ends.end_on(node).is_some_and(|end| now < end);
+            number <= record.newest_at_grant && self.ends.end_on(node).is_some_and(|end| now < end);
         let is_overtaken =
             record.state == NodeState::Granted && (record.last_push == number || has_newer_lease);
         if !is_overtaken && self.advance_last_reply(node, number) {
@@ -374,7 +376,7 @@ impl Leases {
         }
 
         if self.grant(node, number, Some(request), now) {
-            self.nodes[node].newest_at_push = self.newest;
+            self.nodes[node].newest_at_grant = self.newest;
             self.count_fence(node, fence);
         }
         match self.ends.end_on(node) {

@@ -146,10 +146,7 @@ impl Requests {
             }
         }
 
-        let trusted = self
-            .unanswered(node)
-            .map(|older| older.trusted)
-            .fold(trusted, Duration::min);
+        let trusted = self.trusted(node, trusted);
         let end = sent + trusted;
 
         self.insert(Request {
@@ -161,6 +158,13 @@ impl Requests {
             trusted,
             end,
         });
+    }
+
+    /// Limits `trusted` to what the unanswered requests to `node` allow.
+    pub(super) fn trusted(&self, node: usize, trusted: Duration) -> Duration {
+        self.unanswered(node)
+            .map(|older| older.trusted)
+            .fold(trusted, Duration::min)
     }
 
     /// Takes request `number` off the list, because `node` has answered it.

@@ -253,7 +253,10 @@ impl QueueWait<'_> {
         let engine = &self.waiters.engine;
         let refusal = attempt.result.take().and_then(Result::err);
 
-        if let Some(error) = refusal.as_ref().filter(|error| error.is_permanent()) {
+        // If a try has found no quorum and used up the time, the queue cannot add to its error.
+        let is_over = engine.time_until(self.deadline).is_zero();
+        let is_final = |error: &&Error| error.is_permanent() || (is_over && error.is_outage());
+        if let Some(error) = refusal.as_ref().filter(is_final) {
             return Err(error.clone());
         }
 
@@ -304,7 +307,7 @@ impl QueueWait<'_> {
                     .warn_of_data(&self.settings.name, &waiter.error(self.asking_since, now));
             }
 
-            let mut check_at = waiter.next_check(self.began, now)?;
+            let mut check_at = waiter.next_check(self.asking_since, now)?;
             if !waiter.ensure_running() {
                 return Err(Error::runtime(
                     "the tokio runtime that waited for the lock has shut down",

@@ -15,7 +15,8 @@ use super::replies::{fence_arguments, holder_with_time, millis, parse_fence, une
 use super::scripts::Script;
 use super::{RedisNode, scripts};
 use crate::node::{
-    Acquired, Answer, Applied, Claim, Extended, Holder, IfFree, NodeFault, Purpose, TimeLeft,
+    Acquired, Answer, Applied, Claim, Extended, Holder, IfFree, NodeFault, Purpose, Remedy,
+    TimeLeft,
 };
 use crate::protocol::Proposal;
 
@@ -315,7 +316,13 @@ impl RedisNode {
             reply = match Box::pin(self.run_on_primary(&claim.name, script, &with_queue, waking))
                 .await
             {
-                Err(fault) if fault.code() == Some("TRYAGAIN") => None,
+                // The hold does not depend on the queue's keys, which may be moving, or denied.
+                Err(fault)
+                    if fault.code() == Some("TRYAGAIN")
+                        || fault.remedy() == Some(Remedy::Access) =>
+                {
+                    None
+                }
                 other => Some(other?),
             };
         }

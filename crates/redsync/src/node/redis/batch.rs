@@ -11,8 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tokio::task::JoinHandle;
-
 use super::client::{Command, Effect};
 use super::connect::capabilities::Probe;
 use super::connect::connection::{Connection, Preloaded};
@@ -100,13 +98,9 @@ impl RedisNode {
     ///
     /// One script sets keys in many slots, and one `DEL` per key deletes them. Behind a sharding
     /// proxy, some of these `DEL`s go to another shard and find nothing.
-    pub(crate) fn prove_unsharded(
-        &self,
-        connection: &Arc<Connection>,
-        name: &LockName,
-    ) -> Option<JoinHandle<()>> {
+    pub(crate) fn prove_unsharded(&self, connection: &Arc<Connection>, name: &LockName) {
         if !connection.capabilities.unsharded.begin() {
-            return None;
+            return;
         }
 
         let keys = keys::spread(name, PROOF_KEYS);
@@ -124,7 +118,7 @@ impl RedisNode {
         };
 
         let weak = Arc::downgrade(connection);
-        Some(connection.runtime.spawn(async move {
+        connection.runtime.spawn(async move {
             let mut is_undecided = false;
             let mut read = |reply| {
                 is_undecided |= matches!(&reply, Ok(Value::Error(error)) if passes(error.code()));
@@ -154,12 +148,12 @@ impl RedisNode {
                 Some(connection) => connection.capabilities.unsharded.settle(has_all),
                 None => {}
             }
-        }))
+        });
     }
 }
 
 /// How many keys the proof uses. With two shards, the chance that all are on one is 2⁻³¹.
-pub(super) const PROOF_KEYS: usize = 32;
+const PROOF_KEYS: usize = 32;
 
 /// After a refusal that passes, the proof is not repeated for this long.
 const PROOF_RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -1,20 +1,22 @@
 //! Reads the holders of a semaphore's slots, by `holders.lua`.
 //!
 //! Behind a proxy, the slots may be on several shards, and the script would report some as free. So
-//! it needs a cluster, or the same proof as a batch.
+//! it needs a cluster, or a proof that one server has them all. That proof only reads, because a
+//! dashboard that counts permits may have no right to write.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::batch::PROOF_KEYS;
 use super::client::{Command, Reply};
 use super::connect::capabilities::{Capabilities, Probe};
 use super::connect::connection::Connection;
-use super::keys::Keys;
+use super::keys::{self, Keys};
 use super::replies::unexpected;
+use super::wire::Value;
 use super::{RedisNode, scripts};
+use crate::node::fault::passes;
 use crate::node::{Answer, Holder, NodeFault, TimeLeft};
-use crate::protocol::{LockName, RequestTimeout};
+use crate::protocol::LockName;
 
 impl RedisNode {
     pub(super) fn read_holders<'a>(
@@ -25,7 +27,7 @@ impl RedisNode {
         let capabilities = &connection.capabilities;
 
         // The proof begins once reading slots one by one would cost more than it does.
-        let is_proof_due = capabilities.unsharded.get() == Probe::Untested
+        let is_proof_due = capabilities.keeps_hash_tags.get() == Probe::Untested
             && capabilities.slots_read.load(Ordering::Relaxed) + names.len() > PROOF_KEYS;
         if !reaches_all(capabilities) && !is_proof_due {
             capabilities
@@ -36,15 +38,25 @@ impl RedisNode {
         Some(Box::pin(self.run_holders_script(connection, names)))
     }
 
-    /// Fails if the proof is not there in time, and while a cluster's slot moves.
+    /// Returns keys with different hash tags, which expose any sharding. A named user's keys keep the tag
+    /// of `slot`, because each denied key would enter the ACL log.
+    fn proof_keys(&self, slot: &LockName) -> Vec<String> {
+        if self.account().names_a_user() {
+            return (0..PROOF_KEYS)
+                .map(|number| format!("{slot}{number}"))
+                .collect();
+        }
+        keys::spread(slot, PROOF_KEYS)
+    }
+
+    /// Fails if the proof fails, and while a cluster's slot moves.
     async fn run_holders_script(
         &self,
         connection: Arc<Connection>,
         names: &[LockName],
     ) -> Result<Vec<Option<Holder>>, NodeFault> {
-        if let Some(proof) = self.prove_unsharded(&connection, &names[0]) {
-            // The caller's timeout must leave time to read the slots one by one.
-            _ = tokio::time::timeout(RequestTimeout::LEAST, proof).await;
+        if !reaches_all(&connection.capabilities) {
+            test_hash_tags(&connection, &self.proof_keys(&names[0])).await;
         }
         if !reaches_all(&connection.capabilities) {
             return Err(NodeFault::nonsense("the server may be sharded"));
@@ -69,8 +81,41 @@ impl RedisNode {
     }
 }
 
+/// Tests whether all `keys` lead to one server, by asking for its run id.
+async fn test_hash_tags(connection: &Connection, keys: &[String]) {
+    let ask = |key: &String| {
+        connection
+            .wire
+            .send(&scripts::RUN_ID.by_source(&[[key, "", ""]]))
+    };
+    let mut run_ids = Vec::new();
+    for reply in keys.iter().map(ask).collect::<Vec<_>>() {
+        run_ids.push(reply.await);
+    }
+
+    let is_undecided = |reply: &Result<_, _>| match reply {
+        Ok(Value::Error(error)) => passes(error.code()),
+        reply => reply.is_err(),
+    };
+    if run_ids.iter().any(is_undecided) {
+        return connection
+            .capabilities
+            .slots_read
+            .store(0, Ordering::Relaxed);
+    }
+    let is_same = |pair: &[_]| matches!(pair, [Ok(Value::Text(a)), Ok(Value::Text(b))] if a == b);
+    connection
+        .capabilities
+        .keeps_hash_tags
+        .settle(run_ids.windows(2).all(is_same));
+}
+
 /// Returns true if one script reaches all keys that share a hash tag.
 fn reaches_all(capabilities: &Capabilities) -> bool {
     (capabilities.is_genuine && capabilities.is_cluster)
         || capabilities.unsharded.get() == Probe::Passed
+        || capabilities.keeps_hash_tags.get() == Probe::Passed
 }
+
+/// If a proxy spreads these keys over two shards, the chance that all are on one is 2⁻³¹.
+const PROOF_KEYS: usize = 32;

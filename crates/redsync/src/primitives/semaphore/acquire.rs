@@ -430,9 +430,11 @@ impl PermitAcquisition {
             holders.clear();
             for (slot, state) in (0..).zip(reading.states) {
                 match state {
-                    LockState::Free | LockState::Contended => free.push(slot),
+                    LockState::Free => free.push(slot),
+                    // A waiter's attempt would end at a split vote. The queue waits for a slow node.
+                    LockState::Contended if self.is_try => free.push(slot),
                     LockState::Held(holder) => holders.push(Some(holder)),
-                    LockState::Unknown => holders.push(None),
+                    LockState::Contended | LockState::Unknown => holders.push(None),
                 }
             }
 

@@ -16,7 +16,7 @@ use crate::node::redis::servers::slots::field_value;
 use crate::node::redis::wire::Value;
 use crate::sync::Mutex;
 
-/// What one connection may use. The handshake decides most of it. The three [`ProbedCapability`]
+/// What one connection may use. The handshake decides most of it. The [`ProbedCapability`]
 /// fields are tested at their first use.
 #[derive(Debug, Default)]
 pub(crate) struct Capabilities {
@@ -45,10 +45,12 @@ pub(crate) struct Capabilities {
     pub(crate) set_get: ProbedCapability,
     /// Whether one script reaches all keys; see `batch`.
     pub(crate) unsharded: ProbedCapability,
+    /// How many fenced locks were acquired one by one, for lack of that proof.
+    pub(crate) unbatched_grants: AtomicUsize,
+    /// Whether one script reaches all keys with one hash tag; see `holders`.
+    pub(crate) keeps_hash_tags: ProbedCapability,
     /// How many slots of semaphores were read one by one, for lack of that proof.
     pub(crate) slots_read: AtomicUsize,
-    /// How many fenced locks were acquired one by one, for the same reason.
-    pub(crate) unbatched_grants: AtomicUsize,
     /// Whether `PUBLISH` in a script counts every client that receives the message. If not, the
     /// script may withdraw a grant that the waiter has already received. The first subscription
     /// tests it. In a cluster, the channel is in the lock's slot, so no test is needed.
@@ -95,6 +97,7 @@ impl Capabilities {
                 .and_then(|server_info| server_info.delete_if),
             set_get: ProbedCapability::untested_if(is_genuine),
             unsharded: ProbedCapability::untested_if(is_genuine && !says_cluster),
+            keeps_hash_tags: ProbedCapability::untested_if(is_genuine),
             slots_read: AtomicUsize::new(0),
             unbatched_grants: AtomicUsize::new(0),
         }

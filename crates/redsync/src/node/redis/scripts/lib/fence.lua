@@ -20,18 +20,18 @@ local function counter_at(key)
 end
 
 -- Returns the counter after a grant: at least one more than before, and up to the proposed fence.
--- The proposal takes it at most a second ahead of this server's clock. A new counter is at most a
--- second behind that clock.
+-- The proposal takes it at most a second ahead of this server's clock. A new counter is at least
+-- `start`, or without that at most a second behind the clock.
 -- 2^53: the counter is exhausted. nil: the key holds something else.
 -- Also returns the number as a text. That is usually the proposal, which saves the server a
 -- microsecond.
-local function next_fence(key, proposal, now)
+local function next_fence(key, proposal, now, start)
   local counter = counter_at(key)
   if not counter then
     return nil
   end
 
-  local least, wanted = counter == 0 and math.max(now - 1000000, 1) or counter + 1, tonumber(proposal)
+  local least, wanted = counter == 0 and math.max(start or now - 1000000, 1) or counter + 1, tonumber(proposal)
   if least <= wanted and wanted <= now + 1000000 then
     return wanted, proposal
   end

@@ -104,7 +104,8 @@ local function hand_over(callers, now, is_read, has_value)
       return false
     end
 
-    local fence = proposal ~= '0' and (is_read and shared_fence() or next_fence(FENCE, proposal, now))
+    -- SAFETY RULE (protocol §9): a waiter's proposal is old, so a new counter starts at the time.
+    local fence = proposal ~= '0' and (is_read and shared_fence() or next_fence(FENCE, proposal, now, now))
 
     -- SAFETY RULE (protocol §7): the script notifies no waiter of a grant that the server then
     -- refuses to write (NOPERM, READONLY, NOREPLICAS, MISCONF). So it tries each write first, in a

@@ -1,0 +1,21 @@
+//! Holds each kind of lock to the promises of the manual, under random faults that overlap.
+//!
+//! A seed gives a `scenario`: nodes, clients, a kind of lock, options and faults. In the `world`,
+//! each `caller` locks, works and releases in a loop, in simulated time. The `history` records its
+//! calls, and the leases that the nodes really have. Then the `promises` judge that history. The
+//! `exceptions` are those that the manual states.
+//!
+//! A seed replays exactly, as long as the code stays the same.
+
+mod caller;
+mod exceptions;
+mod history;
+mod link;
+mod promises;
+mod report;
+mod scenario;
+#[cfg(test)]
+mod tests;
+mod world;
+
+pub use report::Report;
