@@ -94,6 +94,11 @@ impl Caller {
         let limit = random.choose(&[5, 50, expiry / 4, expiry, expiry * 3]);
         let wait = match (random.index(10), scenario.kind) {
             _ if !scenario.has_limits => WaitMode::Forever,
+            (_, Kind::Mutex | Kind::ReadWrite | Kind::LockAll | Kind::Election)
+                if self.client == 0 && scenario.has_polling_client =>
+            {
+                WaitMode::Tries(4)
+            }
             (0..=2, _) => WaitMode::Forever,
             (3..=5, _) | (6 | 7, Kind::Semaphore { .. }) => WaitMode::UpTo(limit),
             (6, _) => WaitMode::PollUpTo(limit),
@@ -108,7 +113,7 @@ impl Caller {
                 && random.chance(35),
             time: self.world.now()..NEVER,
             outcome: Outcome::Pending,
-            was_polled_late: false,
+            ignored_from: NEVER,
             refused_at: None,
             reported_losses: 0,
             recorded_at: None,
@@ -242,7 +247,7 @@ impl Caller {
             }
             let ignored = expiry * random.choose(&[1, 5, 9, 10, 30]) / 10;
             world.trace(format_args!("call {call} is not polled for {ignored} ms"));
-            world.history().calls[call].was_polled_late = true;
+            world.history().calls[call].ignored_from = world.now();
             world.sleep(ignored).await;
         }
 

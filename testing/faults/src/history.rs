@@ -24,8 +24,10 @@ pub(crate) struct History {
     pub(crate) requests_at_data_loss: Vec<(LockName, Millis)>,
     /// The tokens for which a node applied a request after a later one.
     pub(crate) reordered_tokens: Vec<Token>,
-    /// The furthest that a fence counter was ahead of its node's clock.
+    /// The furthest that a fence counter, or an extension's fence, was ahead of the node's clock.
     pub(crate) counter_lead: Millis,
+    /// The furthest that the proposed fence of a grant was behind the time in its token.
+    pub(crate) proposal_lag: Millis,
     /// What the clients have left behind.
     pub(crate) leftovers: Vec<String>,
     /// A line for each event, if it was asked for.
@@ -40,7 +42,8 @@ pub(crate) struct Call {
     pub(crate) is_reader: bool,
     pub(crate) time: Range<Millis>,
     pub(crate) outcome: Outcome,
-    pub(crate) was_polled_late: bool,
+    /// When the caller stopped polling it for a while, or [`NEVER`].
+    pub(crate) ignored_from: Millis,
     /// When a node first refused the call because of another holder.
     pub(crate) refused_at: Option<Millis>,
     /// How often `on_lost` was called.
@@ -122,6 +125,7 @@ impl History {
             requests_at_data_loss: Vec::new(),
             reordered_tokens: Vec::new(),
             counter_lead: 0,
+            proposal_lag: 0,
             leftovers: Vec::new(),
             trace,
         }
@@ -143,6 +147,12 @@ impl History {
                 .filter(excludes)
                 .map(move |earlier| (earlier, later))
         })
+    }
+}
+
+impl Call {
+    pub(crate) const fn was_polled_late(&self) -> bool {
+        self.ignored_from != NEVER
     }
 }
 

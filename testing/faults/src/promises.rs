@@ -127,7 +127,7 @@ fn work_keeps_its_lock(history: &History) -> Result<(), String> {
             || except::A_BARE_MAJORITY_HAS_NO_RESERVE
                 .applies_if(!faulty.is_empty() && !was_renewed_on_healthy_majority)
             || except::LATE_CALLS_GET_LESS_TIME.applies_if(
-                call.was_polled_late
+                call.was_polled_late()
                     && hold.samples[0].valid_until < hold.time.start + scenario.round_trip() * 3,
             );
         ensure!(
@@ -248,12 +248,22 @@ fn fences_grow(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// No client's clock takes a counter more than a second ahead of the node's time.
+/// No client's clock takes a counter more than a second ahead of the node's time, and each attempt
+/// proposes the time at which it begins.
 fn counters_follow_the_time(history: &History) -> Result<(), String> {
     ensure!(
         history.counter_lead <= 1_000 || history.scenario.has_far_counters(),
         "a counter was {} ms ahead",
         history.counter_lead
+    );
+    // A new token that proposes an old time would get a low fence after a loss of data.
+    let scenario = &history.scenario;
+    ensure!(
+        history.proposal_lag <= scenario.request_timeout()
+            || scenario.wrong_clock.is_some()
+            || scenario.polls_calls_late,
+        "a token proposed a time {} ms before its own",
+        history.proposal_lag
     );
     Ok(())
 }
@@ -319,22 +329,22 @@ fn limits_are_kept(history: &History) -> Result<(), String> {
         } else {
             timeout
         };
-        let rereads = history.scenario.kind == Kind::Once
-            && limit < 50
-            && history.lacks_majority(call.client, call.time.clone());
-        let rereading = if except::JOBS_REREAD_THEIR_RECORDS.applies_if(rereads) {
+        let rereads = except::JOBS_REREAD_THEIR_RECORDS.applies_if(
+            history.scenario.kind == Kind::Once && !history.is_calm(call.client, call.time.clone()),
+        );
+        let rereading = if rereads {
             history.scenario.terms.expiry
         } else {
             0
         };
         ensure!(
-            took <= limit + SOON + first_try + rereading || call.was_polled_late,
+            took <= limit + SOON + first_try + rereading || call.was_polled_late(),
             "call {index} took {took} ms, with a limit of {limit} ms"
         );
         let is_exhausted = call.outcome == Outcome::Failed(ErrorKind::ValidityExhausted)
             && history.lacks_majority(call.client, call.time.clone());
         ensure!(
-            took + EARLY >= limit
+            took + EARLY >= if rereads { limit.min(rereading) } else { limit }
                 || !matches!(call.outcome, Outcome::Failed(_))
                 || history.is_job_in_doubt(call)
                 || except::LATE_GRANTS_END_THE_WAIT.applies_if(is_exhausted),
@@ -350,7 +360,7 @@ fn errors_tell_the_truth(history: &History) -> Result<(), String> {
             continue;
         };
         let is_disturbed =
-            call.was_polled_late || history.lacks_majority(call.client, call.time.clone());
+            call.was_polled_late() || history.lacks_majority(call.client, call.time.clone());
         let is_hurried = matches!(call.wait, WaitMode::UpTo(_) | WaitMode::PollUpTo(_));
         let is_true = match kind {
             ErrorKind::Taken => call.wait != WaitMode::Forever || is_disturbed,
@@ -433,11 +443,15 @@ fn waiters_start_promptly(history: &History) -> Result<(), String> {
         })
         .collect();
 
+    let may_step_aside = |call| {
+        except::OVERLOAD_DELAYS_WAITERS
+            .applies_if(scenario.cancels_calls && history.may_assume_overload(call))
+    };
     for (index, call) in history
         .calls
         .iter()
         .enumerate()
-        .filter(|(_, call)| call.wait.queues())
+        .filter(|(_, call)| call.wait.queues() && !may_step_aside(call))
     {
         // The fewest locks are taken when the wait begins to count, or just after a lock has ended.
         let waiting = call.time.start + slack..call.time.end;
@@ -559,12 +573,11 @@ impl History {
 
         self.data_losses(since..later.time.start).any(|loss| {
             // Without the restart guard, a call distrusts a restart only if it has seen a holder before.
-            let has_seen_holder = !call.was_polled_late
-                && call.refused_at.is_some_and(|at| {
-                    let reply = at..at + scenario.latency + 1;
-                    reply.end < loss.during.start
-                        && self.is_calm(call.client, call.time.start..reply.end)
-                });
+            let has_seen_holder = call.refused_at.is_some_and(|at| {
+                let reply = at..at + scenario.latency + 1;
+                reply.end < loss.during.start.min(call.ignored_from)
+                    && self.is_calm(call.client, call.time.start..reply.end)
+            });
             except::KEYS_DISAPPEAR_UNNOTICED.applies_if(loss.effect == Effect::Flush)
                 || except::RESTARTS_GO_UNNOTICED
                     .applies_if(!scenario.has_restart_guard && !has_seen_holder)
@@ -582,7 +595,7 @@ impl History {
         let margin = scenario.terms.expiry / 8 + scenario.round_trip() * 3;
         let by_cap = capped.start.saturating_sub(scenario.round_trip() * 3);
         let by_cap = if except::LATE_CALLS_GET_LESS_TIME
-            .applies_if(self.call_of(hold).was_polled_late && !scenario.renew)
+            .applies_if(self.call_of(hold).was_polled_late() && !scenario.renew)
         {
             0
         } else {

@@ -29,6 +29,8 @@ pub(crate) struct Scenario {
     pub(crate) work: Millis,
     /// False if each caller waits in the queue for as long as it takes.
     pub(crate) has_limits: bool,
+    /// True if the first client never queues, and so never learns the nodes' time.
+    pub(crate) has_polling_client: bool,
     pub(crate) cancels_calls: bool,
     pub(crate) polls_calls_late: bool,
     pub(crate) extends: bool,
@@ -146,6 +148,7 @@ impl Scenario {
             has_restart_guard: nodes > 1 || random.chance(30),
             work: expiry / random.choose(&[20, 8, 2]),
             has_limits: random.chance(60),
+            has_polling_client: random.chance(40),
             cancels_calls: random.chance(50),
             polls_calls_late: random.chance(25),
             extends: random.chance(60),
@@ -189,21 +192,25 @@ impl Scenario {
             Effect::Crash,
         ];
         // The fewer kinds of fault a seed has, the more promises apply to it.
-        let (effects, hits_one_node) = match random.index(10) {
+        let (effects, hits_one_node) = match random.index(12) {
             0 | 1 => return Vec::new(),
             2 => (network.to_vec(), self.nodes > 2),
             3..=5 => (network.to_vec(), false),
-            6 => (vec![Effect::Restart], false),
-            7 => (vec![Effect::Flush], false),
+            6 => (vec![Effect::Down, Effect::Resets], false),
+            7 => (vec![Effect::Restart], false),
+            8 | 9 => (vec![Effect::Flush], false),
             _ => ([&network[..], &others, &others].concat(), false),
         };
 
-        let count = random.within(2..8);
+        // Many short faults are more likely to hit one particular request.
+        let are_short = random.chance(40) && effects != [Effect::Restart];
+        let count = random.within(if are_short { 15..40 } else { 2..8 });
         let fault = |_| {
             let effect = random.choose(&effects);
             let start = random.within(0..self.duration());
             let length = match effect {
                 Effect::Restart | Effect::Flush | Effect::Crash => 0,
+                _ if are_short => expiry / 20,
                 _ => expiry * random.choose(&[1, 5, 10, 20, 30]) / 20,
             };
             let clients = match effect {
@@ -228,7 +235,8 @@ impl Scenario {
 
     /// Returns for how long calls and faults begin.
     pub(crate) const fn duration(&self) -> Millis {
-        self.terms.expiry * 5
+        // A crowd takes more processor time.
+        self.terms.expiry * if self.callers > 8 { 2 } else { 5 }
     }
 
     /// Returns the period of the job.

@@ -12,10 +12,11 @@ fn a_sample_of_seeds_keeps_the_promises() {
     assert_pass(0..30);
 }
 
-/// Each of these seeds has found a fault that few others find.
+/// These seeds find faults that few others find: in the retry of a minimum hold, in a counter that a
+/// waiter creates, and in a renewal beside `extend_by`.
 #[test]
 fn rare_seeds_keep_the_promises() {
-    assert_pass([229]);
+    assert_pass([32, 146, 165, 354, 368]);
 }
 
 #[test]

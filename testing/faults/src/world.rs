@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use redsync::clock::Clock;
-use redsync::inspect::TimeLeft;
+use redsync::inspect::{Holder, TimeLeft};
 use redsync::node::{Claim, Expiry, IfFree, Look, Node, Proposal, Succession};
 use redsync::{Fence, LockName, Redsync, Token};
 use redsync_simulation::{Connection, Millis, Random, Request, Server, SimulatedClock};
@@ -320,15 +320,21 @@ impl World {
 
         let (now, look) = (self.now(), self.servers[node].look(name));
         let mut history = self.history();
-        if let Some((counter, micros)) = look.fence.zip(look.micros) {
-            let lead = counter.as_u64().saturating_sub(micros) / 1_000;
-            history.counter_lead = history.counter_lead.max(lead);
-        }
-        if matches!(request, Request::Extend(..)) {
-            return;
-        }
+        let lead = |fence: Fence| fence.as_u64().saturating_sub(look.micros.unwrap_or(0)) / 1_000;
+        history.counter_lead = history.counter_lead.max(look.fence.map_or(0, lead));
 
-        for Claim { token, .. } in request.claims() {
+        for Claim { token, fence, .. } in request.claims() {
+            let proposed = fence.map(|proposal| proposal.fence);
+            if matches!(request, Request::Extend(..)) {
+                history.counter_lead = history.counter_lead.max(proposed.map_or(0, lead));
+                continue;
+            }
+
+            let drawn = Holder::new(token.as_str(), TimeLeft::Unknown).since();
+            if let Some((drawn, proposed)) = drawn.zip(proposed) {
+                let lag = drawn.saturating_sub(proposed.as_u64() / 1_000);
+                history.proposal_lag = history.proposal_lag.max(lag);
+            }
             for loss in self
                 .scenario
                 .faults

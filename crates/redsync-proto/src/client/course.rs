@@ -218,3 +218,67 @@ impl Setbacks {
 const TRIES_WITHOUT_BACKOFF: u32 = 16;
 const MIN_BACKOFF: Duration = Duration::from_millis(2);
 const MAX_BACKOFF: Duration = Duration::from_millis(250);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn at(seconds: u32) -> Instant {
+        Instant::default() + SECOND * seconds
+    }
+
+    /// Returns the backoff after a second failure at `now`. The first one was at zero, and the expiry is 8 s.
+    fn second_pause(setback: Setback, end: Option<Instant>, now: Instant) -> Option<Duration> {
+        let mut setbacks = Setbacks::default();
+        setbacks.pause_after(setback, 1, SECOND * 8, end, at(0));
+        setbacks.pause_after(setback, 2, SECOND * 8, end, now)
+    }
+
+    #[test]
+    fn a_waiter_gives_up_after_failing_for_an_expiry() {
+        for setback in [Setback::Refused, Setback::Expired, Setback::Diverged] {
+            assert!(second_pause(setback, None, at(8)).is_some());
+            assert_eq!(second_pause(setback, None, at(9)), None);
+        }
+    }
+
+    #[test]
+    fn a_waiter_with_a_limit_outlasts_failing_nodes_until_then() {
+        assert!(second_pause(Setback::Refused, Some(at(60)), at(59)).is_some());
+        assert_eq!(second_pause(Setback::Refused, Some(at(60)), at(60)), None);
+        assert_eq!(second_pause(Setback::Expired, Some(at(60)), at(9)), None);
+    }
+
+    #[test]
+    fn the_backoff_doubles_after_disagreements_and_after_many_attempts() {
+        let pause =
+            |setback, tries| Setbacks::default().pause_after(setback, tries, SECOND, None, at(0));
+
+        assert_eq!(
+            second_pause(Setback::Diverged, None, at(1)),
+            Some(MIN_BACKOFF * 2)
+        );
+        assert_eq!(pause(Setback::Expired, 15), Some(Duration::ZERO));
+        assert_eq!(pause(Setback::Expired, 18), Some(MIN_BACKOFF * 4));
+        assert_eq!(pause(Setback::Diverged, 18), Some(MIN_BACKOFF * 5));
+        assert_eq!(pause(Setback::LostYield, 100), Some(MAX_BACKOFF));
+    }
+
+    #[test]
+    fn a_long_wait_in_the_queue_forgives_earlier_failures_three_times() {
+        let mut setbacks = Setbacks::default();
+        let mut fails_after = |waited, now| {
+            setbacks.has_waited(waited, SECOND * 8);
+            setbacks
+                .pause_after(Setback::Expired, 1, SECOND * 8, None, at(now))
+                .is_none()
+        };
+
+        assert!(!fails_after(SECOND * 9, 0));
+        assert!(fails_after(SECOND * 8, 10));
+        let failures = [20, 30, 40, 50].map(|now| fails_after(SECOND * 9, now));
+        assert_eq!(failures, [false, false, false, true]);
+    }
+}

@@ -4,7 +4,7 @@
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use redsync::{Error, Guard, Mutex, Redsync, Wait};
+use redsync::{Error, Guard, LockOptions, Mutex, Redsync, Wait};
 use redsync_testkit::{Proxy, RedisServer, wait_until};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -300,4 +300,31 @@ async fn the_same_holder_ends_the_doubt_of_a_waiter_that_reconnects_slowly() {
     holder.unlock().await.unwrap();
 
     drop(timeout(DEADLINE, waiter).await.unwrap().unwrap().unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lock_all_distrusts_a_restart_for_a_name_whose_holder_it_has_not_seen() {
+    let server = RedisServer::start();
+    let options = LockOptions::new().expiry(LONG).timeout_factor(0.4);
+    let builder = Redsync::builder().urls(server.url()).lock_options(options);
+    let redsync = builder.connect().await.unwrap();
+    let first = redsync.mutex("a").lock().await.unwrap();
+    let mut call = Box::pin(redsync.lock_all(["a", "b"]).wait(LONG).lock());
+    while server.waiting("a") == 0 || server.get("b").is_some() {
+        assert!(timeout(Duration::from_millis(1), &mut call).await.is_err());
+    }
+
+    // The call gets "a" while it is not polled, and another caller takes "b".
+    first.unlock().await.unwrap();
+    let _holder = redsync.mutex("b").lock().await.unwrap();
+    server.restart();
+    while redsync.mutex("other").try_lock().await.is_err() {
+        tokio::task::yield_now().await;
+    }
+    let waiter = tokio::spawn(call);
+
+    wait_until("the server grants the second name", DEADLINE, || {
+        server.get("b").is_some()
+    });
+    assert_waits(&waiter).await;
 }

@@ -130,3 +130,99 @@ fn a_leftover_lease_costs_a_permit_two_round_trips_of_a_slow_node() {
         sleep(MINUTE).await;
     });
 }
+
+#[test]
+fn a_waiter_that_was_overtaken_gets_a_larger_fence_after_a_loss_of_data() {
+    simulate(async |clock| {
+        let servers = Server::start(1, clock);
+        let mutex = client(&servers, clock, |_, _| 1).mutex("report");
+        let mutex = mutex.expiry(SECOND).barging(true).fenced();
+        let first = mutex.lock().await.unwrap();
+        let waiter = tokio::spawn(mutex.lock());
+        sleep(SECOND / 10).await;
+        let (released, overtaker) = tokio::join!(biased; first.unlock(), mutex.lock_now());
+        let overtaker = released.and(overtaker).unwrap();
+        sleep(SECOND / 10).await;
+
+        servers[0].flush();
+
+        assert!(waiter.await.unwrap().unwrap().fence() > overtaker.fence());
+        drop(overtaker);
+        sleep(MINUTE).await;
+    });
+}
+
+#[test]
+fn a_call_that_is_polled_too_late_for_an_extension_gets_no_lost_guard() {
+    simulate(async |clock| {
+        let slow_later = |_, now| {
+            if (7_000..8_000).contains(&now) {
+                300
+            } else {
+                1
+            }
+        };
+        let mutex = client(&Server::start(1, clock), clock, slow_later).mutex("report");
+        let holder = mutex.lock().await.unwrap();
+        let mut call = Box::pin(mutex.lock());
+        assert!(timeout(SECOND / 100, &mut call).await.is_err());
+        holder.unlock().await.unwrap();
+        clock.until(7_800).await;
+
+        let guard = call.await.unwrap();
+
+        assert!(guard.remaining() > SECOND, "{guard:?}");
+        drop(guard);
+        sleep(MINUTE).await;
+    });
+}
+
+#[test]
+fn an_outage_that_has_ended_does_not_end_a_later_wait() {
+    simulate(async |clock| {
+        let servers = Server::start(1, clock);
+        let (ours, theirs) = (
+            client(&servers, clock, |_, _| 1),
+            client(&servers, clock, |_, _| 1),
+        );
+        // This guard comes from the queue, so the client keeps what it has seen there.
+        let holder = guard_after_a_wait(&ours).await;
+        holder.extend_by(MINUTE).await.unwrap();
+        servers[0].set_down(true);
+        assert!(ours.mutex("report").wait(SECOND).lock().await.is_err());
+        servers[0].set_down(false);
+        let first = tokio::spawn(theirs.mutex("first").run(sleep(20 * SECOND)));
+        sleep(SECOND).await;
+
+        let both = tokio::spawn(ours.lock_all(["first", "report"]).run(async {}));
+        sleep(30 * SECOND).await;
+        holder.unlock().await.unwrap();
+
+        first.await.unwrap().unwrap();
+        both.await.unwrap().unwrap();
+        sleep(MINUTE).await;
+    });
+}
+
+#[test]
+fn the_repair_after_an_extension_does_not_limit_a_later_one() {
+    simulate(async |clock| {
+        let servers = Server::start(3, clock);
+        servers[2].set_down(true);
+        let guard = client(&servers, clock, |_, _| 1)
+            .mutex("report")
+            .lock()
+            .await
+            .unwrap();
+        servers[2].set_down(false);
+        guard.extend().await.unwrap();
+        let began = clock.millis();
+
+        guard.extend_by(MINUTE).await.unwrap();
+
+        assert_eq!(clock.millis() - began, 2, "one round trip");
+        assert!(guard.remaining() > 59 * SECOND);
+        guard.unlock().await.unwrap();
+        sleep(MINUTE).await;
+    });
+}

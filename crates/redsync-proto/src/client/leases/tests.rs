@@ -464,3 +464,17 @@ fn a_place_that_comes_of_a_yield_is_known_though_the_lease_was_told_of_meanwhile
     leases.queued(0, yielded, at(22));
     assert!(!leases.is_granted_on(0), "it is in the queue there");
 }
+
+#[test]
+fn a_late_queued_does_not_revoke_a_lease_that_an_overtaken_request_has_got() {
+    let mut leases = over(1);
+    let (older, newer) = (
+        enter(&mut leases, 0, 0, 1_000),
+        enter(&mut leases, 0, 1, 1_000),
+    );
+
+    grant(&mut leases, 0, older, None, at(2));
+    leases.queued(0, newer, at(3));
+
+    assert_eq!(leases.standing(at(3)), Standing::Held);
+}
