@@ -16,7 +16,7 @@ use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
 use crate::node::{Applied, Claim, Extended, FaultKind, IfFree, NodeFault};
 use crate::protocol::leases::{RequestNumber, Standing};
-use crate::protocol::{Expiry, Fence, Instant, InvalidOption, Withheld, failover};
+use crate::protocol::{Expiry, Fence, Instant, InvalidOption, RequestTimeout, Withheld, failover};
 
 impl TokenState {
     /// Extends the leases for a caller, and waits for servers that are restarting. The wait takes
@@ -143,8 +143,8 @@ impl TokenState {
 
         // The request may shorten the leases, and the caller may drop this future before the
         // replies arrive. So the renewal is planned for the new expiry now, and again afterwards.
-        let promise = self.promise(expiry, sent);
-        extending.await.map(|()| promise.confirm())
+        let extension = self.begin_extension(expiry, sent);
+        extending.await.map(|()| extension.confirm())
     }
 
     /// Extends like [`extend`](Self::extend). The guard trusts no more than an older request allows that
@@ -157,8 +157,16 @@ impl TokenState {
         let term = self.config.with_expiry(expiry)?.term();
         let is_short = self.valid_until() < Some(sent + term.trusted);
         if is_short && self.expiry() == expiry && self.lock().leases.would_trust(term) {
+            // The extension has succeeded, so the caller does not wait long for this one.
+            let took = self.engine.clock.now().saturating_since(sent);
+            let limit = (took * 2)
+                .max(RequestTimeout::LEAST)
+                .min(self.remaining() / 2);
             // Boxed, to keep the future small.
-            _ = Box::pin(self.extend(expiry)).await;
+            Box::pin(self.engine.timeout(limit, self.extend(expiry))).await;
+            if !self.is_valid() {
+                return Err(Error::Lost(self.lost()));
+            }
         }
         Ok(())
     }

@@ -4,7 +4,6 @@
 //! due, and spawns a [`Renewal`], which plans the next one when it ends. If the guard's validity
 //! ends first, [`loss`](super::loss) reports that.
 
-use std::mem::replace;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -123,8 +122,8 @@ impl TokenState {
         let options = self.config.options();
         let cap = match (options.renew, options.max_hold) {
             (true, None) => return Some(renewal.expiry),
-            (true, Some(max_hold)) => renewal.promised_until.max(renewal.since + max_hold),
-            (false, _) => renewal.promised_until,
+            (true, Some(max_hold)) => renewal.promise.end().max(renewal.since + max_hold),
+            (false, _) => renewal.promise.end(),
         };
 
         let left = cap.saturating_since(now);
@@ -214,28 +213,38 @@ impl TokenState {
         if is_about_to_end || (has_unconfirmed && !is_confirming()) {
             let _ = self.extend(expiry).await;
         } else if !self.config.options().renew && has_waited_long() {
-            // Sent now, so that an extension by the caller comes after it.
-            let state = Arc::clone(self);
-            self.engine
-                .tasks
-                .poll_then_run(async move { _ = state.extend(expiry).await });
+            let (state, requested_until) = (
+                Arc::clone(self),
+                self.lock().renewal.promise.requested_until,
+            );
+            self.engine.tasks.run(async move {
+                // An extension by the caller wins. This one promises nothing, so it cannot take a promise back.
+                if state.is_valid()
+                    && state.lock().renewal.promise.requested_until == requested_until
+                {
+                    _ = state.extend_with(state.config.clone()).await;
+                    state.change_schedule(|_| {});
+                }
+            });
         }
     }
 
-    /// Records that the caller has asked at `sent` to extend the guard to `expiry`. From now on, no
-    /// renewal asks for an earlier end.
-    pub(super) fn promise(self: &Arc<Self>, expiry: Expiry, sent: Instant) -> Promise<'_> {
+    /// Records that the caller has asked at `sent` to extend the guard to `expiry`.
+    pub(super) fn begin_extension(
+        self: &Arc<Self>,
+        expiry: Expiry,
+        sent: Instant,
+    ) -> Extension<'_> {
         let until = sent + expiry.as_duration();
-        let mut promise = Promise {
-            state: self,
-            until,
-            if_failed: until,
-        };
         self.change_schedule(|renewal| {
             renewal.expiry = expiry;
-            promise.if_failed = replace(&mut renewal.promised_until, until).min(until);
+            renewal.promise = Promise {
+                requested_until: until,
+                confirmed_until: renewal.promise.confirmed_until.min(until),
+                in_flight: renewal.promise.in_flight + 1,
+            };
         });
-        promise
+        Extension { state: self, until }
     }
 
     /// Applies what an extension has changed, and plans the next renewal anew.
@@ -342,27 +351,50 @@ impl TokenState {
     }
 }
 
-/// The end that an extension in flight asks for. It is taken back on drop, unless it is confirmed.
-pub(super) struct Promise<'a> {
-    state: &'a Arc<TokenState>,
-    until: Instant,
-    if_failed: Instant,
+/// What the caller's extensions have promised. No renewal asks for an earlier end.
+#[derive(Clone, Copy)]
+struct Promise {
+    /// The end that the last of them has asked for.
+    requested_until: Instant,
+    /// The end that a majority has confirmed, unless a later one has asked for less.
+    confirmed_until: Instant,
+    in_flight: u32,
 }
 
-impl Promise<'_> {
-    pub(super) fn confirm(mut self) {
-        self.if_failed = self.until;
+impl Promise {
+    const NONE: Self = Self {
+        requested_until: Instant::from_nanos(0),
+        confirmed_until: Instant::from_nanos(0),
+        in_flight: 0,
+    };
+
+    const fn end(self) -> Instant {
+        match self.in_flight {
+            0 => self.confirmed_until,
+            _ => self.requested_until,
+        }
     }
 }
 
-impl Drop for Promise<'_> {
+/// A caller's extension in flight. Dropping it plans the next renewal anew.
+pub(super) struct Extension<'a> {
+    state: &'a Arc<TokenState>,
+    until: Instant,
+}
+
+impl Extension<'_> {
+    pub(super) fn confirm(self) {
+        let promise = &mut self.state.lock().renewal.promise;
+        promise.confirmed_until = promise
+            .confirmed_until
+            .max(self.until.min(promise.requested_until));
+    }
+}
+
+impl Drop for Extension<'_> {
     fn drop(&mut self) {
-        self.state.change_schedule(|renewal| {
-            // A later extension wins.
-            if renewal.promised_until == self.until {
-                renewal.promised_until = self.if_failed;
-            }
-        });
+        self.state
+            .change_schedule(|renewal| renewal.promise.in_flight -= 1);
     }
 }
 
@@ -405,8 +437,7 @@ pub(super) struct RenewalState {
     is_failing: bool,
     /// The last expiry that the caller asked for. Renewals ask for the same.
     pub(super) expiry: Expiry,
-    /// The end that the caller's last extension has asked for, unless that has failed.
-    promised_until: Instant,
+    promise: Promise,
     /// When the guard was acquired.
     since: Instant,
     /// The task or thread that holds the guard.
@@ -430,7 +461,7 @@ impl RenewalState {
             last_number: 0,
             is_failing: false,
             expiry,
-            promised_until: Instant::from_nanos(0),
+            promise: Promise::NONE,
             since: Instant::from_nanos(0),
             caller: Caller::NONE,
             jitter: None,

@@ -8,7 +8,7 @@ use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::runtime::{self, Handle};
@@ -59,18 +59,6 @@ impl TaskTracker {
     pub(crate) fn run(&self, task: impl Future<Output = ()> + Send + 'static) {
         if let Some(runtime) = self.runtime() {
             spawn_on(&runtime, Running::begin(&self.tasks).during(task));
-        }
-    }
-
-    /// Polls `task` once, which sends its first requests, and runs the rest in the background.
-    pub(crate) fn poll_then_run(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut task = Box::pin(task);
-        if task
-            .as_mut()
-            .poll(&mut Context::from_waker(Waker::noop()))
-            .is_pending()
-        {
-            self.run(task);
         }
     }
 

@@ -45,18 +45,42 @@ async fn guard_after_a_wait(redsync: &Redsync) -> Guard {
 
 #[test]
 fn an_extension_right_after_a_wait_has_its_whole_expiry() {
+    // The background extension has not begun, or is in flight.
+    for pause in [None, Some(SECOND / 1_000)] {
+        simulate(async |clock| {
+            let redsync = client(&Server::start(1, clock), clock, |_, _| 2);
+            let guard = guard_after_a_wait(&redsync).await;
+            if let Some(pause) = pause {
+                sleep(pause).await;
+            }
+
+            guard.extend_by(MINUTE).await.unwrap();
+
+            assert!(guard.remaining() > 59 * SECOND, "{guard:?}");
+            sleep(58 * SECOND).await;
+            assert!(guard.is_valid());
+            assert!(redsync.mutex("report").try_lock().await.unwrap().is_none());
+            sleep(2 * SECOND).await;
+            assert!(!guard.is_valid());
+        });
+    }
+}
+
+#[test]
+fn a_lease_that_is_handed_on_right_after_a_wait_can_be_adopted_for_longer() {
     simulate(async |clock| {
         let redsync = client(&Server::start(1, clock), clock, |_, _| 1);
-        let guard = guard_after_a_wait(&redsync).await;
+        let lease = guard_after_a_wait(&redsync).await.into_lease();
 
-        guard.extend_by(MINUTE).await.unwrap();
+        let guard = redsync
+            .mutex("report")
+            .expiry(MINUTE)
+            .adopt(&lease)
+            .await
+            .unwrap();
 
         assert!(guard.remaining() > 59 * SECOND, "{guard:?}");
-        sleep(58 * SECOND).await;
-        assert!(guard.is_valid());
-        assert!(redsync.mutex("report").try_lock().await.unwrap().is_none());
-        sleep(2 * SECOND).await;
-        assert!(!guard.is_valid());
+        guard.unlock().await.unwrap();
     });
 }
 
@@ -75,16 +99,14 @@ fn an_extension_after_a_cancelled_one_lasts_as_long_as_it_has_promised() {
 }
 
 #[test]
-fn a_cancelled_extension_promises_nothing() {
+fn cancelled_extensions_promise_nothing() {
     simulate(async |clock| {
         let redsync = client(&Server::start(3, clock), clock, |_, _| 1);
         let guard = redsync.mutex("report").renew(false).lock().await.unwrap();
 
-        assert!(
-            timeout(Duration::ZERO, guard.extend_by(MINUTE))
-                .await
-                .is_err()
-        );
+        let extending =
+            async { tokio::join!(guard.extend_by(MINUTE), guard.extend_by(2 * MINUTE)) };
+        assert!(timeout(Duration::ZERO, extending).await.is_err());
 
         assert!(timeout(8 * SECOND, guard.lost()).await.is_ok());
     });

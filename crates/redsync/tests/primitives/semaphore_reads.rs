@@ -41,8 +41,10 @@ async fn an_observer_counts_the_permits_without_a_script_for_each_slot() {
     let server = RedisServer::start();
     let _held = take(&connect_to(&server).await, 7).await;
     let observer = connect_to(&server).await;
-    // The first call finds out that the server is not sharded.
-    pool(&observer).taken_permits().await.unwrap();
+    // The first call finds out that the server is not sharded. The second one follows its replies.
+    for _ in 0..2 {
+        pool(&observer).taken_permits().await.unwrap();
+    }
     let before = scripts(&server);
 
     assert_eq!(pool(&observer).taken_permits().await.unwrap(), 7);

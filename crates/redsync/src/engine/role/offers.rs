@@ -7,6 +7,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -190,8 +191,14 @@ impl Offers {
     /// here, so that both requests travel together, and no try takes the slot between them.
     pub(super) fn offer_released(self: &Arc<Self>, slot: Option<u32>) {
         let offers = Arc::clone(self);
-        let offering = async move { _ = offers.offer(slot, SPARE_SLOTS).await };
-        self.waiters.engine.tasks.poll_then_run(offering);
+        let mut offering = Box::pin(async move { _ = offers.offer(slot, SPARE_SLOTS).await });
+        if offering
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+            .is_pending()
+        {
+            self.waiters.engine.tasks.run(offering);
+        }
     }
 
     /// Offers the `released` slot and `count` random ones. If some of those were free while callers

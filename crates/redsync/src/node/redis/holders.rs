@@ -16,7 +16,8 @@ use super::wire::Value;
 use super::{RedisNode, scripts};
 use crate::node::fault::passes;
 use crate::node::{Answer, Holder, NodeFault, TimeLeft};
-use crate::protocol::LockName;
+use crate::protocol::{LockName, RequestTimeout};
+use crate::sync::join_all;
 
 impl RedisNode {
     pub(super) fn read_holders<'a>(
@@ -49,14 +50,17 @@ impl RedisNode {
         keys::spread(slot, PROOF_KEYS)
     }
 
-    /// Fails if the proof fails, and while a cluster's slot moves.
+    /// Fails if the proof is not there in time, and while a cluster's slot moves.
     async fn run_holders_script(
         &self,
         connection: Arc<Connection>,
         names: &[LockName],
     ) -> Result<Vec<Option<Holder>>, NodeFault> {
-        if !reaches_all(&connection.capabilities) {
-            test_hash_tags(&connection, &self.proof_keys(&names[0])).await;
+        if !reaches_all(&connection.capabilities) && connection.capabilities.keeps_hash_tags.begin()
+        {
+            let proof = test_hash_tags(&connection, &self.proof_keys(&names[0]));
+            // The caller's timeout must leave time to read the slots one by one.
+            _ = tokio::time::timeout(RequestTimeout::LEAST, connection.runtime.spawn(proof)).await;
         }
         if !reaches_all(&connection.capabilities) {
             return Err(NodeFault::nonsense("the server may be sharded"));
@@ -81,33 +85,41 @@ impl RedisNode {
     }
 }
 
-/// Tests whether all `keys` lead to one server, by asking for its run id.
-async fn test_hash_tags(connection: &Connection, keys: &[String]) {
+/// Asks for the run id behind each of `keys`. The future records whether all lead to one server.
+fn test_hash_tags(
+    connection: &Arc<Connection>,
+    keys: &[String],
+) -> impl Future<Output = ()> + use<> {
     let ask = |key: &String| {
         connection
             .wire
             .send(&scripts::RUN_ID.by_source(&[[key, "", ""]]))
     };
-    let mut run_ids = Vec::new();
-    for reply in keys.iter().map(ask).collect::<Vec<_>>() {
-        run_ids.push(reply.await);
-    }
+    let replies: Vec<_> = keys.iter().map(ask).collect();
+    let connection = Arc::downgrade(connection);
 
-    let is_undecided = |reply: &Result<_, _>| match reply {
-        Ok(Value::Error(error)) => passes(error.code()),
-        reply => reply.is_err(),
-    };
-    if run_ids.iter().any(is_undecided) {
-        return connection
-            .capabilities
-            .slots_read
-            .store(0, Ordering::Relaxed);
+    async move {
+        let run_ids = join_all(replies).await;
+        let Some(connection) = connection.upgrade() else {
+            return;
+        };
+
+        let Capabilities {
+            keeps_hash_tags,
+            slots_read,
+            ..
+        } = &connection.capabilities;
+        if run_ids
+            .iter()
+            .any(|reply| matches!(reply, Ok(Value::Error(error)) if passes(error.code())))
+        {
+            slots_read.store(0, Ordering::Relaxed);
+            return keeps_hash_tags.reopen();
+        }
+        let is_same =
+            |pair: &[_]| matches!(pair, [Ok(Value::Text(a)), Ok(Value::Text(b))] if a == b);
+        keeps_hash_tags.settle(run_ids.windows(2).all(is_same));
     }
-    let is_same = |pair: &[_]| matches!(pair, [Ok(Value::Text(a)), Ok(Value::Text(b))] if a == b);
-    connection
-        .capabilities
-        .keeps_hash_tags
-        .settle(run_ids.windows(2).all(is_same));
 }
 
 /// Returns true if one script reaches all keys that share a hash tag.
