@@ -15,6 +15,7 @@ use redsync::node::{OwnerLabel, Payload, drawn_reader_token, drawn_token, this_p
 use redsync::{
     Builder, Error, ErrorKind, Guard, Guards, LockOptions, NodeError, Permit, Token, Wait,
 };
+use redsync_proto::words::Message;
 use redsync_proto::words::in_words;
 use tokio::time::{sleep, timeout};
 
@@ -172,9 +173,12 @@ pub(crate) async fn acquire_slots(
     let holder =
         holder.filter(|holder| !wait.tokens.contains(holder.token()) && !holder.seems_no_lock());
     Err(match holder {
-        Some(holder) => failure.with_message(format!(
-            "semaphore {name:?} has free slots, but {holder} {HOLDS_THE_NAME}; pass --slots everywhere, or use two names"
-        )),
+        Some(holder) => failure.with_message(
+            Message::new(format!(
+                "semaphore {name:?} has free slots, but {holder} {HOLDS_THE_NAME}"
+            ))
+            .with_fix("pass --slots everywhere, or use two names"),
+        ),
         None => failure,
     })
 }
@@ -188,25 +192,27 @@ fn explain_refusal(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure 
     let will_pass = !error.nodes().is_empty() && error.nodes().iter().all(will_vote);
     let is_withheld = error.kind() == ErrorKind::NoQuorum && error.nodes().iter().any(will_vote);
 
-    let advice = fence::advice(&error, &wait.client.prefix)
-        .or_else(|| wait.advice_on_long_guard().filter(|_| is_withheld));
+    let fence_advice = fence::advice(&error, &wait.client.prefix);
     let remark = if is_withheld {
         wait.first_use_remark()
     } else {
         ""
     };
     let failure = Failure::from(error).with(remark);
-    if let Some(advice) = advice {
-        return failure.with_advice(&advice);
+    if let Some(advice) = fence_advice {
+        return failure.with_next_step(advice);
+    }
+    if let Some((reason, fix)) = wait.explain_long_guard().filter(|_| is_withheld) {
+        return failure.with(&reason).with_next_step(fix);
     }
 
     if will_pass {
         let step = if args.gives_up_at_once() {
-            "; try again after that time, or omit --try to wait"
+            "try again after that time, or omit --try to wait"
         } else {
-            "; try again after that time"
+            "try again after that time"
         };
-        return failure.with_advice(step);
+        return failure.with_next_step(step);
     }
 
     if failure.exit != Exit::Taken {
@@ -356,14 +362,13 @@ impl<'a> Waiting<'a> {
         Some((option, lease, remedy))
     }
 
-    /// Returns the end of a message about restarted nodes, if an option keeps them from voting for
-    /// longer than usual.
-    fn advice_on_long_guard(&self) -> Option<String> {
-        let (option, guard, remedy) = self.long_guard()?;
-        Some(format!(
-            "; because of {option}, a restarted node does not vote for {}; {remedy}",
-            in_words(guard)
-        ))
+    /// Returns the end of a message about restarted nodes and its fix, if an option keeps them from
+    /// voting for longer than usual.
+    fn explain_long_guard(&self) -> Option<(String, &'static str)> {
+        let (option, guard, fix) = self.long_guard()?;
+        let guard = in_words(guard);
+        let reason = format!("; because of {option}, a restarted node does not vote for {guard}");
+        Some((reason, fix))
     }
 
     /// Returns a remark for a message about restarted nodes, if they may only be new to redsync.

@@ -136,10 +136,10 @@ fn check_file_limit() -> Result<(), Failure> {
             Err(error) => {
                 let can = files.len();
                 let what = format!(
-                    "cannot start: redsync needs {FILES_AT_START} more open files, and the limit allows {can}; \
-                     raise the limit (ulimit -n)"
+                    "cannot start: redsync needs {FILES_AT_START} more open files, and the limit allows {can}"
                 );
-                return Err(Failure::system(&what, &error));
+                let fix = format!("raise the limit (ulimit -n): {error}");
+                return Err(Failure::new(Exit::Failure, "system", what).with_fix(fix));
             }
         }
     }

@@ -21,7 +21,7 @@ fn durations() {
                     format_duration(duration)
                 );
             }
-            Err(reason) => assert!(!reason.is_empty()),
+            Err(reason) => assert!(!reason.cause().is_empty()),
         }
     });
 }

@@ -3,15 +3,17 @@
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
+use std::mem;
 use std::time::Duration;
 
 use redsync::node::NodeFault;
 use redsync::{Error, ErrorKind, InvalidLease, NodeError, Remedy};
+use redsync_proto::words::Message;
 use serde_json::{Value, json};
 
 use crate::exit::Exit;
 use crate::log;
-use crate::text::messages::{cause_and_remedy, shortened};
+use crate::text::messages::shortened;
 
 /// The format and the amount of output.
 #[derive(Clone, Copy, Debug)]
@@ -76,9 +78,8 @@ impl Report {
             facts,
             ..
         } = explanation;
-        let message = shortened(message);
-
         if self.json {
+            let message = shortened(&message.to_string());
             let mut object =
                 json!({ "error": kind, "message": message, "nodes": nodes, "remedy": remedy });
             for (name, value) in facts {
@@ -88,9 +89,11 @@ impl Report {
             return;
         }
 
-        match cause_and_remedy(&one_line(&message)) {
-            (cause, Some(remedy)) => write_line(&format_args!("redsync: {cause}\n  {remedy}")),
-            (cause, None) => write_line(&format_args!("redsync: {cause}")),
+        let line = |text| one_line(&shortened(text));
+        let cause = line(message.cause());
+        match message.fix() {
+            Some(fix) => write_line(&format_args!("redsync: {cause}\n  {}", line(fix))),
+            None => write_line(&format_args!("redsync: {cause}")),
         }
     }
 
@@ -145,7 +148,7 @@ pub(crate) struct Failure {
 #[derive(Debug)]
 struct Explanation {
     kind: &'static str,
-    message: String,
+    message: Message,
     nodes: Vec<Value>,
     remedy: Option<&'static str>,
     /// Further members of the JSON.
@@ -156,7 +159,7 @@ struct Explanation {
 }
 
 impl Failure {
-    pub(crate) fn new(exit: Exit, kind: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn new(exit: Exit, kind: &'static str, message: impl Into<Message>) -> Self {
         Self {
             exit,
             explanation: Some(Explanation {
@@ -198,7 +201,7 @@ impl Failure {
             .is_some_and(|explanation| explanation.is_broken_pipe)
     }
 
-    pub(crate) fn usage(message: impl Into<String>) -> Self {
+    pub(crate) fn usage(message: impl Into<Message>) -> Self {
         Self::new(Exit::Usage, "usage", message)
     }
 
@@ -207,19 +210,13 @@ impl Failure {
     }
 
     /// Replaces the message.
-    pub(crate) fn with_message(mut self, message: String) -> Self {
-        if let Some(explanation) = &mut self.explanation {
-            explanation.message = message;
-        }
-        self
+    pub(crate) fn with_message(self, message: impl Into<Message>) -> Self {
+        self.reworded(|_| message.into())
     }
 
-    /// Replaces a phrase in the message.
-    pub(crate) fn replace(mut self, phrase: &str, by: &str) -> Self {
-        if let Some(explanation) = &mut self.explanation {
-            explanation.message = explanation.message.replace(phrase, by);
-        }
-        self
+    /// Adds what to do.
+    pub(crate) fn with_fix(self, fix: impl AsRef<str>) -> Self {
+        self.reworded(|message| message.with_fix(fix))
     }
 
     /// Adds a member to the JSON.
@@ -237,26 +234,27 @@ impl Failure {
             .is_some_and(|explanation| explanation.needs_doctor)
     }
 
-    /// Ends the message with the next step.
-    pub(crate) fn with_advice(mut self, step: &str) -> Self {
+    /// Adds what to do, instead of the advice to run `redsync doctor`.
+    pub(crate) fn with_next_step(mut self, step: impl AsRef<str>) -> Self {
         if let Some(explanation) = &mut self.explanation {
             explanation.needs_doctor = false;
         }
-        self.with(step)
+        self.with_fix(step)
     }
 
     /// Begins the message with the location of the fault, such as a line of a file.
-    pub(crate) fn at(mut self, location: &str) -> Self {
-        if let Some(explanation) = &mut self.explanation {
-            explanation.message.insert_str(0, &format!("{location}: "));
-        }
-        self
+    pub(crate) fn at(self, location: &str) -> Self {
+        self.reworded(|message| message.preceded_by(format!("{location}: ")))
     }
 
     /// Appends `more` to the message.
-    pub(crate) fn with(mut self, more: &str) -> Self {
-        if let Some(explanation) = &mut self.explanation {
-            explanation.message.push_str(more);
+    pub(crate) fn with(self, more: &str) -> Self {
+        self.reworded(|message| message.followed_by(more))
+    }
+
+    fn reworded(mut self, reword: impl FnOnce(Message) -> Message) -> Self {
+        if let Some(Explanation { message, .. }) = &mut self.explanation {
+            *message = reword(mem::take(message));
         }
         self
     }
@@ -300,31 +298,28 @@ impl From<InvalidLease> for Failure {
 }
 
 /// Returns the message of `error`, with the command's options instead of the library's.
-fn in_command_terms(error: &Error) -> String {
-    const OPTIONS: [(&str, &str); 4] = [
-        ("hold_at_least", "--at-least"),
-        ("lock_delay", "--lock-delay"),
-        ("max_expiry", "--max-expiry"),
-        ("max_hold", "--max-hold"),
-    ];
+fn in_command_terms(error: &Error) -> Message {
+    let Error::InvalidOption(invalid) = error else {
+        return error.message();
+    };
 
-    // Other errors may quote the user's text, such as a lock's name, which must not change.
-    let is_numeric = |option| option == "expiry" || OPTIONS.iter().any(|(name, _)| *name == option);
-    let mut message = error.to_string();
-    if matches!(error, Error::InvalidOption(invalid) if is_numeric(invalid.option())) {
-        for (library, command) in OPTIONS {
-            message = message.replace(library, command);
-        }
-        // People search their logs for this phrase, which the troubleshooting page quotes.
-        message = message.replace("longer than --max-expiry", "longer than max_expiry");
-    }
-    message
+    let option = match invalid.option() {
+        "hold_at_least" => "--at-least",
+        "lock_delay" => "--lock-delay",
+        "max_expiry" => "--max-expiry",
+        "max_hold" => "--max-hold",
+        option => option,
+    };
+    Message::new(format!("invalid {option}: ")).followed_by(invalid.reason_for_command().clone())
 }
 
-/// Returns `error` as the end of a warning, with the next step if the nodes gave no quorum.
-pub(crate) fn with_next_step(error: &Error) -> String {
-    let next_step = if needs_doctor(error) { RUN_DOCTOR } else { "" };
-    format!("{error}{next_step}")
+/// Returns the message of `error`, with the next step if the nodes gave no quorum.
+pub(crate) fn with_next_step(error: &Error) -> Message {
+    if needs_doctor(error) {
+        error.message().with_fix(RUN_DOCTOR)
+    } else {
+        error.message()
+    }
 }
 
 /// Returns true if no quorum replied, unless the message has a better remedy: a command that grants
@@ -342,7 +337,7 @@ fn needs_doctor(error: &Error) -> bool {
     error.kind() == ErrorKind::NoQuorum && !has_acl_command && !has_only_data
 }
 
-pub(crate) const RUN_DOCTOR: &str = "; run `redsync doctor`";
+pub(crate) const RUN_DOCTOR: &str = "run `redsync doctor`";
 
 /// Writes all of `text` to stdout and flushes it.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {

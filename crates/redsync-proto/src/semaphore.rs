@@ -35,12 +35,9 @@ impl Slots {
                 "0 slots would keep all callers out forever",
             )),
             _ => {
-                let reason = format!(
-                    "{number} is more than {}, the maximum; divide the work among several \
-                     semaphores",
-                    Self::MOST
-                );
-                Err(InvalidOption::new("slots", reason))
+                let reason = format!("{number} is more than {}, the maximum", Self::MOST);
+                Err(InvalidOption::new("slots", reason)
+                    .with_fix("divide the work among several semaphores"))
             }
         }
     }

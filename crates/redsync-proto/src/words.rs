@@ -4,10 +4,14 @@
 //! Only this module escapes and shortens such text. The library's `NodeFault` passes every message
 //! through [`clean`], and so does all other code that shows text from a server.
 
+mod message;
+
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
+
+pub use self::message::Message;
 
 /// Decodes a file as people save it: UTF-8, or the UTF-16 that a Windows shell writes. `None` if it
 /// is neither.

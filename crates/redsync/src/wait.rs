@@ -200,10 +200,8 @@ impl Wait {
                 return Err(InvalidOption::new("tries", "it is zero; the minimum is 1"));
             }
             WaitLimit::UpTo(Duration::ZERO) => {
-                return Err(InvalidOption::new(
-                    "wait",
-                    "it is zero; use try_lock if you do not want to wait",
-                ));
+                return Err(InvalidOption::new("wait", "it is zero")
+                    .with_fix("use try_lock if you do not want to wait"));
             }
             WaitLimit::Tries(_) | WaitLimit::UpTo(_) | WaitLimit::Unbounded => {}
         }

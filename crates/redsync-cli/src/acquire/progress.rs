@@ -69,7 +69,10 @@ impl Waiting<'_> {
                     withheld.filter(|withheld| !has_reported_withheld && withheld.blocks_quorum());
                 if let Some(withheld) = blocking {
                     has_reported_withheld = true;
-                    let advice = self.advice_on_long_guard().unwrap_or_default();
+                    let advice = self
+                        .explain_long_guard()
+                        .map(|(reason, fix)| format!("{reason}; {fix}"))
+                        .unwrap_or_default();
                     let message = format!(
                         "waiting for lock {name:?}: {withheld}{}{advice}",
                         self.first_use_remark()

@@ -29,10 +29,10 @@ pub(crate) fn check(command: &Command) -> Result<(), Failure> {
         }
         Command::Hold(hold) => check_max_hold(hold.max_hold, None, &hold.lock.acquire),
         Command::Ask(ask) if ask.reason.len() > Payload::MAX_BYTES => Err(Failure::usage(format!(
-            "invalid reason: it has {} bytes; shorten it to at most {}",
-            ask.reason.len(),
-            Payload::MAX_BYTES
-        ))),
+            "invalid reason: it has {} bytes",
+            ask.reason.len()
+        ))
+        .with_fix(format!("shorten it to at most {}", Payload::MAX_BYTES))),
         _ => Ok(()),
     }
 }
@@ -57,12 +57,13 @@ fn check_max_hold(
     let expiry = args.expiry();
     match (max_hold, at_least) {
         (Some(max_hold), _) if max_hold < expiry => Err(Failure::usage(format!(
-            "--max-hold {max_hold:?} is shorter than the expiry of {expiry:?}; set a shorter --expiry too"
-        ))),
+            "--max-hold {max_hold:?} is shorter than the expiry of {expiry:?}"
+        ))
+        .with_fix("set a shorter --expiry too")),
         (Some(max_hold), Some(at_least)) if max_hold < at_least => Err(Failure::usage(format!(
-            "--max-hold {max_hold:?} is shorter than --at-least {at_least:?}; raise --max-hold, \
-             or shorten --at-least"
-        ))),
+            "--max-hold {max_hold:?} is shorter than --at-least {at_least:?}"
+        ))
+        .with_fix("raise --max-hold, or shorten --at-least")),
         _ => Ok(()),
     }
 }

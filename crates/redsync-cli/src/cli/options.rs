@@ -8,6 +8,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args, ValueEnum};
 use redsync::node::{OwnerLabel, Payload};
 use redsync::{Guard, Guards, InvalidOption};
+use redsync_proto::words::Message;
 use rustix::process::Signal;
 
 use crate::report::Report;
@@ -604,7 +605,7 @@ impl RunArgs {
         &mut self,
         subcommand: &str,
         words: &[OsString],
-    ) -> Result<(), String> {
+    ) -> Result<(), Message> {
         let (shown, name) = self.name_in_usage();
 
         // The command is the last part of the line. After a `--` before NAME, clap treats all
@@ -624,9 +625,8 @@ impl RunArgs {
                 // The user forgot the name: `run -- make report`.
                 _ => {
                     let program = if shown == self.name { &name } else { "COMMAND" };
-                    return Err(format!(
-                        "there is no lock name before `--`; write `redsync {subcommand} NAME -- {program} …`"
-                    ));
+                    return Err(Message::new("there is no lock name before `--`")
+                        .with_fix(format!("write `redsync {subcommand} NAME -- {program} …`")));
                 }
             }
         }
@@ -635,16 +635,20 @@ impl RunArgs {
             (None, Some(_)) => {}
             (Some(text), None) => self.command = vec!["sh".into(), "-c".into(), text],
             (None, None) => {
-                return Err(format!(
-                    "there is no command to run under lock {shown:?}; write `redsync {subcommand} {name} COMMAND` or \
-                     `redsync {subcommand} {name} -c 'SHELL TEXT'`"
-                ));
+                return Err(Message::new(format!(
+                    "there is no command to run under lock {shown:?}"
+                ))
+                .with_fix(format!(
+                    "write `redsync {subcommand} {name} COMMAND` or `redsync {subcommand} {name} \
+                 -c 'SHELL TEXT'`"
+                )));
             }
             (Some(_), Some(word)) => {
-                return Err(format!(
-                    "{:?} follows the lock's name, but -c TEXT is the whole command; put the command and all its arguments in TEXT",
+                return Err(Message::new(format!(
+                    "{:?} follows the lock's name, but -c TEXT is the whole command",
                     masked(word.to_string_lossy().into_owned())
-                ));
+                ))
+                .with_fix("put the command and all its arguments in TEXT"));
             }
         }
 
@@ -653,11 +657,11 @@ impl RunArgs {
 }
 
 /// Parses the value of `--every`.
-fn period(text: &str) -> Result<Duration, String> {
+fn period(text: &str) -> Result<Duration, Message> {
     let is_schedule = text.contains(['@', '*']) || text.split_whitespace().count() >= 5;
     duration::parse(text).map_err(|reason| {
         if is_schedule {
-            "that is a schedule; write --schedule in place of --every".to_owned()
+            Message::new("that is a schedule").with_fix("write --schedule in place of --every")
         } else {
             reason
         }
@@ -665,15 +669,15 @@ fn period(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a share between 0 and 1, exclusive.
-fn factor(text: &str) -> Result<f64, String> {
+fn factor(text: &str) -> Result<f64, Message> {
     let factor: f64 = text
         .parse()
-        .map_err(|_| "it is not a number; write 0.05 for 5 %".to_owned())?;
+        .map_err(|_| Message::new("it is not a number").with_fix("write 0.05 for 5 %"))?;
 
     if factor > 0.0 && factor < 1.0 {
         Ok(factor)
     } else {
-        Err(format!("{factor} is not between 0 and 1"))
+        Err(format!("{factor} is not between 0 and 1").into())
     }
 }
 

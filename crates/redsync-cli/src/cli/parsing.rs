@@ -2,10 +2,12 @@
 //! cheaper to build. clap's errors are reduced to one line, with passwords masked.
 
 use std::env;
+use std::error::Error;
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
+use redsync_proto::words::Message;
 
 use crate::cli::commands::{Cli, Command};
 use crate::cli::help_screens;
@@ -63,13 +65,13 @@ pub(crate) fn parse(
     run.inherited = inherited(&cli.global);
     run.resolve_command(name, &words).map_err(|message| {
         let message = match name {
-            "once" => format!("{message}, and keep --schedule or --every before the name"),
+            "once" => message.followed_by(", and keep --schedule or --every before the name"),
             _ => message,
         };
         let mut command = Cli::command();
         let run = command.find_subcommand_mut(name);
-        run.map_or_else(Cli::command, |run| run.clone())
-            .error(ErrorKind::MissingRequiredArgument, message)
+        let run = run.map_or_else(Cli::command, |run| run.clone());
+        usage_error(run, ErrorKind::MissingRequiredArgument, &message)
     })?;
     Ok(cli)
 }
@@ -99,7 +101,7 @@ fn suggest_run(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
         .chain(arguments.iter().cloned());
     let RunCommand::Run(run) = OnlyRun::try_parse_from(line).ok()?.command;
 
-    let mut cli = Cli::command();
+    let cli = Cli::command();
     if run.name == "help" || cli.find_subcommand(&run.name).is_some() || !run.has_command() {
         return None;
     }
@@ -114,10 +116,13 @@ fn suggest_run(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
 
     // The message leaves out the other words, because they may contain a password.
     let message = format!(
-        "{shown:?} is not a subcommand{}; to run a command under this lock, write `redsync run [OPTIONS] {name} COMMAND`",
+        "{shown:?} is not a subcommand{}",
         similar.unwrap_or_default()
     );
-    Some(cli.error(ErrorKind::InvalidSubcommand, message))
+    let message = Message::new(message).with_fix(format!(
+        "to run a command under this lock, write `redsync run [OPTIONS] {name} COMMAND`"
+    ));
+    Some(usage_error(cli, ErrorKind::InvalidSubcommand, &message))
 }
 
 /// Adds advice or a correction to an error about an unknown option or a surplus word.
@@ -127,14 +132,13 @@ fn suggest_run(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
 fn suggest_option(mut error: clap::Error, words: &[OsString]) -> clap::Error {
     match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) if word.starts_with('-') => {
-            if let Some((_, advice)) = FOREIGN_OPTIONS
+            if let Some((_, reason, fix)) = FOREIGN_OPTIONS
                 .iter()
-                .find(|(options, _)| options.contains(&&**word))
+                .find(|(options, ..)| options.contains(&&**word))
             {
-                return Cli::command().error(
-                    ErrorKind::UnknownArgument,
-                    format!("unexpected option {word}: {advice}"),
-                );
+                let message =
+                    Message::new(format!("unexpected option {word}: {reason}")).with_fix(fix);
+                return usage_error(Cli::command(), ErrorKind::UnknownArgument, &message);
             }
 
             let alone = Cli::try_parse_from(["redsync", &subcommand(words), word]).err();
@@ -161,33 +165,48 @@ fn subcommand(words: &[OsString]) -> String {
     found.map_or("run", |it| it.get_name()).to_owned()
 }
 
-/// Options of flock(1) and other lock tools, with advice on what to use instead.
-const FOREIGN_OPTIONS: &[(&[&str], &str)] = &[
+/// Options of flock(1) and other lock tools, why redsync lacks them, and what to do.
+const FOREIGN_OPTIONS: &[(&[&str], &str, &str)] = &[
     (
         &["-o", "--close"],
-        "the command never inherits the lock; leave the option out",
+        "the command never inherits the lock",
+        "leave the option out",
     ),
     (
         &["-F", "--no-fork"],
-        "redsync must keep running to renew the lock; leave the option out",
+        "redsync must keep running to renew the lock",
+        "leave the option out",
     ),
     (
         &["-u", "--unlock"],
-        "`run` releases its lock itself; use `redsync unlock LEASE` after `redsync lock`",
+        "`run` releases its lock itself",
+        "use `redsync unlock LEASE` after `redsync lock`",
     ),
     (
         &["--fcntl", "--start", "--length"],
-        "a lock is only a name, and covers no part of a file; leave the option out",
+        "a lock is only a name, and covers no part of a file",
+        "leave the option out",
     ),
     (
         &["-V", "--version"],
-        "subcommands do not accept it; write `redsync --version`",
+        "subcommands do not accept it",
+        "write `redsync --version`",
     ),
     (
         &["--ttl"],
-        "a lock's TTL is called its expiry; write --expiry DUR, or --max-hold DUR to limit its renewal by `run`",
+        "a lock's TTL is called its expiry",
+        "write --expiry DUR, or --max-hold DUR to limit its renewal by `run`",
     ),
 ];
+
+/// Creates clap's error for `message`. clap does not print the fix, which it only carries.
+fn usage_error(mut command: clap::Command, kind: ErrorKind, message: &Message) -> clap::Error {
+    let mut error = command.error(kind, message.cause());
+    if let Some(fix) = message.fix() {
+        error.insert(ContextKind::Custom, ContextValue::String(fix.to_owned()));
+    }
+    error
+}
 
 /// Prints the help or version that the user asked for, or the usage error.
 pub(crate) fn explain(error: &clap::Error) -> Exit {
@@ -204,14 +223,29 @@ pub(crate) fn explain(error: &clap::Error) -> Exit {
             let json = env::args_os()
                 .take_while(|argument| argument != "--")
                 .any(|argument| argument == "--json");
-            Report::new(json, false).failure(&Failure::usage(one_line_message(error)))
+            Report::new(json, false).failure(&Failure::usage(usage_message(error)))
         }
     }
 }
 
-/// Turns clap's message into one line, and hides the passwords of misplaced URLs.
-fn one_line_message(error: &clap::Error) -> String {
-    let mut text = masked(error.render().to_string());
+/// Returns clap's text for `error`, and apart from it the fix, if redsync has given one.
+fn text_and_fix(error: &clap::Error) -> (String, Option<String>) {
+    let context = |kind| error.get(kind).map(ToString::to_string);
+    let of_value_parser = error.source().and_then(|it| it.downcast_ref::<Message>());
+    let Some(reason) = of_value_parser else {
+        return (error.render().to_string(), context(ContextKind::Custom));
+    };
+
+    let [value, option] = [ContextKind::InvalidValue, ContextKind::InvalidArg]
+        .map(|kind| context(kind).unwrap_or_default());
+    let text = format!("invalid value '{value}' for '{option}': {}", reason.cause());
+    (text, reason.fix().map(str::to_owned))
+}
+
+/// Turns clap's text into one line, and hides the passwords of misplaced URLs.
+fn usage_message(error: &clap::Error) -> Message {
+    let (text, mut fix) = text_and_fix(error);
+    let mut text = masked(text);
 
     // Shorten the long arguments that clap quotes.
     for argument in env::args_os().map(|argument| argument.to_string_lossy().into_owned()) {
@@ -253,20 +287,18 @@ fn one_line_message(error: &clap::Error) -> String {
     // subcommand that takes nothing but a name.
     let takes_command = ["", "run ", "lead ", "once "].contains(&&*command);
     let is_mistyped = takes_command || text.contains("tip: a similar");
-    let paragraphs = paragraphs.filter_map(|paragraph| {
-        if !paragraph.starts_with("tip: to pass '-") {
-            Some(paragraph)
-        } else if is_mistyped {
-            None
-        } else {
-            Some("write -- before a name that begins with -".to_owned())
-        }
-    });
-
-    let paragraphs: Vec<String> = paragraphs
+    let (dash_tips, paragraphs): (Vec<_>, Vec<_>) = paragraphs
         .filter(|paragraph| !paragraph.is_empty())
-        .collect();
-    format!("{} (see redsync {command}--help)", paragraphs.join("; "))
+        .partition(|paragraph| paragraph.starts_with("tip: to pass '-"));
+    if !dash_tips.is_empty() && !is_mistyped {
+        fix = Some("write -- before a name that begins with -".to_owned());
+    }
+
+    let mut message = Message::new(paragraphs.join("; "));
+    if let Some(fix) = fix {
+        message.push_fix(&masked(fix));
+    }
+    message.followed_by(format!(" (see redsync {command}--help)"))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::io::{self, BufRead, IsTerminal};
 
 use redsync::inspect::{Holder, Inspection, LockState};
 use redsync::{Lease, Token};
+use redsync_proto::words::Message;
 use redsync_proto::{LockName, Period, ScheduledTime};
 use serde_json::json;
 
@@ -27,9 +28,10 @@ pub(crate) async fn unlock(
 ) -> Result<Exit, Failure> {
     let name = args.lease.as_str();
     if name.parse::<Lease>().is_ok() {
-        return Err(Failure::usage(
-            "--force takes a lock's name, but this is a lease; release it with `redsync unlock LEASE`, without --force",
-        ));
+        return Err(
+            Failure::usage("--force takes a lock's name, but this is a lease")
+                .with_fix("release it with `redsync unlock LEASE`, without --force"),
+        );
     }
     refuse_semaphore(client, name).await?;
 
@@ -145,11 +147,11 @@ pub(crate) fn require_holder(
                 .nodes()
                 .iter()
                 .filter_map(|node| node.answer.as_ref().err());
-            let reasons: Vec<String> = errors.map(ToString::to_string).collect();
-            let message = format!(
-                "cannot tell who holds lock {name:?}: {}",
-                reasons.join("; ")
-            );
+            let mut message = Message::new(format!("cannot tell who holds lock {name:?}"));
+            for (index, error) in errors.enumerate() {
+                let separator = if index == 0 { ": " } else { "; " };
+                message.append(&error.message().preceded_by(separator));
+            }
             Err(Failure::new(
                 Exit::from_remedy(inspection.remedy()),
                 "no_quorum",
@@ -183,9 +185,9 @@ fn notice_to_former_holder(holder: &Holder) -> &'static str {
 /// Asks for confirmation at a terminal. Fails without one.
 fn confirm(name: &str, who: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Err(Failure::usage(format!(
-            "{who}; to remove the lock, add --yes or run this at a terminal"
-        )));
+        return Err(
+            Failure::usage(who).with_fix("to remove the lock, add --yes or run this at a terminal")
+        );
     }
 
     log::write(format!(

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guards};
+use redsync_proto::words::Message;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, fstat};
 use serde_json::{Value, json};
@@ -93,15 +94,15 @@ pub(crate) async fn hold(
         let is_used_up = |most: &Duration| guards.valid_until() + expiry / 10 >= began + *most;
         let why = match (guards.lost().check(), max_hold.filter(is_used_up)) {
             (Err(lost), _) if lost.cause().is_some() => cause(&lost),
-            (_, Some(most)) => format!("it reached its maximum hold (--max-hold {most:?})"),
+            (_, Some(most)) => format!("it reached its maximum hold (--max-hold {most:?})").into(),
             (Err(lost), None) => cause(&lost),
-            (Ok(()), None) => format!("it could not be renewed in time{RUN_DOCTOR}"),
+            (Ok(()), None) => Message::new("it could not be renewed in time").with_fix(RUN_DOCTOR),
         };
 
         let left = guards.remaining();
         // The lease expires by itself, because the program may still work.
         drop(guards.into_leases());
-        return Err(report_loss(name, left, &why));
+        return Err(report_loss(name, left, why));
     }
 
     let has_lock_delay = args
@@ -117,9 +118,9 @@ pub(crate) async fn hold(
 
     match guards.unlock().await {
         Ok(()) => {}
-        Err(Error::Lost(lost)) => return Err(report_loss(name, Duration::ZERO, &cause(&lost))),
+        Err(Error::Lost(lost)) => return Err(report_loss(name, Duration::ZERO, cause(&lost))),
         Err(error) if is_certain_loss(&error) => {
-            return Err(report_loss(name, Duration::ZERO, &error.to_string()));
+            return Err(report_loss(name, Duration::ZERO, error.message()));
         }
         Err(error) => {
             let why = with_next_step(&error);
@@ -138,9 +139,8 @@ fn refuse_file_as_stdin() -> Result<(), Failure> {
     match fstat(io::stdin()).map(|stdin| FileType::from_raw_mode(stdin.st_mode)) {
         Ok(FileType::Fifo | FileType::Socket) => Ok(()),
         _ if io::stdin().is_terminal() => Ok(()),
-        _ => Err(Failure::usage(
-            "`hold` releases the lock when stdin closes; start it with a pipe as stdin",
-        )),
+        _ => Err(Failure::usage("`hold` releases the lock when stdin closes")
+            .with_fix("start it with a pipe as stdin")),
     }
 }
 
@@ -208,10 +208,10 @@ async fn report_risks(name: &str, guards: &Guards, expiry: Duration) -> Infallib
     }
 }
 
-fn report_loss(name: &str, left: Duration, why: &str) -> Failure {
-    let message = format!("lock {name:?} was lost: {why}");
+fn report_loss(name: &str, left: Duration, why: Message) -> Failure {
+    let message = why.preceded_by(format!("lock {name:?} was lost: "));
     let mut lost = event("lost", name, left);
-    lost["message"] = json!(message);
+    lost["message"] = json!(message.to_string());
     // A program that has closed the pipe learns of the loss from the exit code.
     print_without_blocking(&lost);
     Failure::new(Exit::Lost, "lost", message)

@@ -90,7 +90,7 @@ pub(crate) async fn unlock(
         if is_lease {
             failure
         } else {
-            failure.with("; to release a lock by its name, run `redsync unlock --force NAME`")
+            failure.with_fix("to release a lock by its name, run `redsync unlock --force NAME`")
         }
     })?;
 
@@ -183,14 +183,14 @@ fn explain_failure(error: Error, lease: &Lease, client: &Client) -> Failure {
     }
 
     let message = format!(
-        "cannot {operation} lock {:?}: its lease is not on {}, because it is from other nodes or \
-         their addresses have changed; use the same --node, --machine or REDSYNC_NODES as for \
-         `redsync lock`",
+        "cannot {operation} lock {:?}: its lease is not on {}, because it is from \
+                 other nodes or their addresses have changed",
         lease.name(),
         client.location()
     );
     Failure::from(error)
         .with_message(message)
+        .with_fix("use the same --node, --machine or REDSYNC_NODES as for `redsync lock`")
         .fact("asked", json!(client.addresses()))
         .fact("from_other_nodes", json!(true))
 }

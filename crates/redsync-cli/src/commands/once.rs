@@ -270,11 +270,12 @@ fn still_taken_failure(args: &OnceArgs) -> Failure {
         exit,
         "taken",
         format!(
-            "{:?} has not completed, and another client held its lock {how_long}",
+            "{:?} has not completed, and another client held its lock {how_long}, so this call \
+             gives up",
             args.run.name
         ),
     )
-    .with_advice(", so this call gives up; pass --wait to wait longer")
+    .with_fix("pass --wait to wait longer")
 }
 
 /// Explains `error`. The nodes that may have lost their data are summed up in one sentence.
@@ -321,12 +322,10 @@ fn explain_refusal(error: Error, client: &Client, args: &OnceArgs) -> Failure {
     };
     failure
         .with_message(format!(
-            "{name:?} does not run {when}: {nodes} are new, or recently restarted or took over"
+            "{name:?} does not run {when}: {nodes} are new, or recently restarted or took over, so \
+             they may have forgotten that the command has run"
         ))
-        .with_advice(
-            ", so they may have forgotten that the command has run; pass --unknown run to run it \
-             now, or --unknown skip to skip it",
-        )
+        .with_next_step("pass --unknown run to run it now, or --unknown skip to skip it")
 }
 
 /// Says why the command does not run.

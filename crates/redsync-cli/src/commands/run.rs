@@ -130,7 +130,7 @@ pub(crate) async fn exit(
         (Ended::ByItself(status), Err(error)) if is_certain_loss(&error) => {
             let why = match &error {
                 Error::Lost(lost) => cause(lost),
-                error => error.to_string(),
+                error => error.message(),
             };
             let name = error.name().map_or(&*args.name, LockName::as_str);
             report.warning(

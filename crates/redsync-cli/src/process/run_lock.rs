@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::{Guard, Guards, Lost};
+use redsync_proto::words::Message;
 use rustix::process::Signal;
 
 use crate::cli::{OnLost, RunArgs};
@@ -215,9 +216,8 @@ pub(crate) fn next_tick(interval: Duration) -> Instant {
 pub(crate) const LONGEST_TICK: Duration = Duration::from_millis(650);
 
 /// Returns why the lock was lost: the error of the last renewal, if there was one.
-pub(crate) fn cause(lost: &Lost) -> String {
+pub(crate) fn cause(lost: &Lost) -> Message {
     const STALLED: &str = "it expired while redsync did not run, for example because of a tight \
                            CPU limit, an overload, a stop signal or a suspended machine";
-    lost.cause()
-        .map_or_else(|| STALLED.to_owned(), with_next_step)
+    lost.cause().map_or_else(|| STALLED.into(), with_next_step)
 }

@@ -158,11 +158,11 @@ impl Signals {
                 OnReload::Ignore if is_reload && !is_hang_up => {}
                 OnReload::EndAndReport if is_reload => {
                     let message = format!(
-                        "{} ends this standby, which has no command to forward it to; pass \
-                         --signal-command-only to keep it waiting",
+                        "{} ends this standby, which has no command to forward it to",
                         name(signal)
                     );
-                    return Err(Failure::new(Exit::Signal(signal), "signal", message));
+                    return Err(Failure::new(Exit::Signal(signal), "signal", message)
+                        .with_fix("pass --signal-command-only to keep it waiting"));
                 }
                 _ => return Err(Failure::silent(Exit::Signal(signal))),
             }

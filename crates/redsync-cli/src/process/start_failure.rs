@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use redsync_proto::words::Message;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
@@ -24,11 +25,12 @@ pub(crate) fn start_failure(command: &[OsString], error: &io::Error) -> Failure 
 
     if error.kind() == io::ErrorKind::NotFound {
         let message = match describe_missing_interpreter(name) {
-            Some(missing) => format!("cannot start {program:?}: {missing}"),
+            Some(missing) => missing.preceded_by(format!("cannot start {program:?}: ")),
             None if is_shell_syntax(&program) => {
-                format!("command {program:?} not found; if it is shell text, write -c before it")
+                Message::new(format!("command {program:?} not found"))
+                    .with_fix("if it is shell text, write -c before it")
             }
-            None => format!("command {program:?} not found"),
+            None => format!("command {program:?} not found").into(),
         };
         return Failure::new(Exit::NotFound, "command_not_found", message);
     }
@@ -82,23 +84,24 @@ pub(crate) fn certain_failure(command: &[OsString]) -> Option<Failure> {
 
 /// Describes the missing interpreter of a program whose file exists. execve(2) returns ENOENT for
 /// both.
-fn describe_missing_interpreter(program: &OsStr) -> Option<String> {
+fn describe_missing_interpreter(program: &OsStr) -> Option<Message> {
     let head = read_head(program)?;
     if head.starts_with(ELF_MAGIC) {
         return Some(
-            "its dynamic loader is missing, so it was built for another system or C library"
-                .to_owned(),
+            "its dynamic loader is missing, so it was built for another system or C library".into(),
         );
     }
 
     let interpreter = interpreter(program)?;
     Some(match interpreter.strip_suffix('\r') {
-        Some(meant) => format!(
+        Some(meant) => Message::new(format!(
             "it has Windows line endings (CR LF), so the system looks for the interpreter \
-             {interpreter:?} instead of {meant:?}; convert the file, for example with dos2unix"
-        ),
+                 {interpreter:?} instead of {meant:?}"
+        ))
+        .with_fix("convert the file, for example with dos2unix"),
         None => {
             format!("its first line names the interpreter {interpreter:?}, which does not exist")
+                .into()
         }
     })
 }

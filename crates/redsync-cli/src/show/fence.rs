@@ -81,11 +81,11 @@ pub(crate) fn advice(error: &Error, prefix: &str) -> Option<String> {
         .filter(|_| uncounted.any(|error| !error.node().starts_with("sqlite:")));
     Some(match key.and_then(|name| name.with_prefix(prefix).ok()) {
         Some(name) => format!(
-            "; delete the key {} if its value is damaged (the counter restarts from the current \
+            "delete the key {} if its value is damaged (the counter restarts from the current \
              time), or use --no-fence",
             for_shell(&fence_key(&name))
         ),
-        None => "; use --no-fence to lock without a fence".to_owned(),
+        None => "use --no-fence to lock without a fence".to_owned(),
     })
 }
 

@@ -90,11 +90,12 @@ pub(crate) async fn refuse_semaphore(client: &Client, name: &str) -> Result<(), 
         return Ok(());
     };
 
-    Err(Failure::usage(format!(
-        "{name:?} is a semaphore with {number} slots; name one of its slots, such as {} (`redsync \
-         status` shows who holds each)",
-        names::for_shell(slot.as_str())
-    )))
+    Err(
+        Failure::usage(format!("{name:?} is a semaphore with {number} slots")).with_fix(format!(
+            "name one of its slots, such as {} (`redsync status` shows who holds each)",
+            names::for_shell(slot.as_str())
+        )),
+    )
 }
 
 /// Returns the number of slots, if `name` is a semaphore in use.

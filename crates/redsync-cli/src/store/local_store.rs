@@ -71,9 +71,10 @@ impl LocalStore {
                 None => String::new(),
             };
             return Err(cannot_use(format!(
-                "cannot create {}: {error}{owner}{INSTEAD}",
+                "cannot create {}: {error}{owner}",
                 directory.display()
-            )));
+            ))
+            .with_fix(INSTEAD));
         }
 
         restrict_access(&directory, me)?;
@@ -178,7 +179,7 @@ pub(crate) fn on_a_network(system: &str) -> String {
 pub(crate) const ON_A_LOCAL_DISK: &str = "set XDG_STATE_HOME to a directory on a local disk, or use --node or REDSYNC_NODES for several machines";
 
 const INSTEAD: &str =
-    "; set XDG_STATE_HOME to a directory that this user owns, or use --machine or --node";
+    "set XDG_STATE_HOME to a directory that this user owns, or use --machine or --node";
 
 fn cannot_use(message: String) -> Failure {
     Failure::new(Exit::NoStore, "store", message)
@@ -205,8 +206,9 @@ fn state_home(me: Uid, report: &Report) -> Result<PathBuf, Failure> {
         (None, None) => {
             return Err(cannot_use(format!(
                 "there is no directory for local locks: neither HOME nor XDG_STATE_HOME is an \
-                 absolute path{INSTEAD}"
-            )));
+                 absolute path"
+            ))
+            .with_fix(INSTEAD));
         }
     };
 
@@ -227,9 +229,7 @@ fn state_home(me: Uid, report: &Report) -> Result<PathBuf, Failure> {
             );
             Ok(own.state)
         }
-        None => Err(cannot_use(format!(
-            "{variable} cannot be used: {reason}{INSTEAD}"
-        ))),
+        None => Err(cannot_use(format!("{variable} cannot be used: {reason}")).with_fix(INSTEAD)),
     }
 }
 
@@ -290,8 +290,9 @@ fn restrict_access(directory: &Path, me: Uid) -> Result<(), Failure> {
         let owner = user_name(owner);
         let me = user_name(me);
         return Err(cannot_use(format!(
-            "{shown} belongs to user {owner}, but redsync runs as user {me}{INSTEAD}"
-        )));
+            "{shown} belongs to user {owner}, but redsync runs as user {me}"
+        ))
+        .with_fix(INSTEAD));
     }
 
     if found.mode() & 0o022 == 0 {

@@ -1,6 +1,8 @@
 //! Splits a list of node addresses. It accepts what env files and editors add: quotes, comments, a
 //! byte order mark, or the variable's name in front.
 
+use redsync_proto::words::Message;
+
 /// The environment variable that names the nodes.
 pub(crate) const NODES: &str = "REDSYNC_NODES";
 
@@ -11,7 +13,7 @@ pub(crate) const MACHINE: &str = "REDSYNC_MACHINE";
 ///
 /// Commas, semicolons, blanks and newlines separate them, but only before a URL with a scheme: one
 /// URL may list several hosts, and a connection string its options.
-pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str> {
+pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, Message> {
     let mut addresses = Vec::new();
     // The quotes that are still open.
     let mut open: Vec<char> = Vec::new();
@@ -26,7 +28,8 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str>
             text = rest;
         } else if let Some(quote) = text.chars().next().filter(|c| is_quote(*c)) {
             if open.len() == MAX_OPEN_QUOTES {
-                return Err("it has too many quotes; put at most one pair around each URL");
+                return Err(Message::new("it has too many quotes")
+                    .with_fix("put at most one pair around each URL"));
             }
             open.push(quote);
             text = &text[quote.len_utf8()..];
@@ -39,7 +42,7 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str>
             return if open.is_empty() {
                 Ok(addresses)
             } else {
-                Err("it has an unclosed quote, so it may be cut off")
+                Err("it has an unclosed quote, so it may be cut off".into())
             };
         } else {
             let end = end_of_address(text);
@@ -67,7 +70,7 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, &'static str>
 }
 
 /// Returns the address in `text`, the value of `--node`.
-pub(crate) fn parse_one(text: &str) -> Result<&str, &'static str> {
+pub(crate) fn parse_one(text: &str) -> Result<&str, Message> {
     let url = text.trim();
     let is_file = url
         .get(.."sqlite:".len())
@@ -78,10 +81,9 @@ pub(crate) fn parse_one(text: &str) -> Result<&str, &'static str> {
         _ if is_file => Ok(url),
         [_] if has_scheme(url) && url.contains('?') => Ok(url),
         [address] => Ok(address),
-        [] => Err("it names no node; write a URL, such as redis://HOST"),
-        _ => {
-            Err("it contains more than one URL; name each node separately: --node URL1 --node URL2")
-        }
+        [] => Err(Message::new("it names no node").with_fix("write a URL, such as redis://HOST")),
+        _ => Err(Message::new("it contains more than one URL")
+            .with_fix("name each node separately: --node URL1 --node URL2")),
     }
 }
 

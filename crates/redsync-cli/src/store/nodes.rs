@@ -67,15 +67,24 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// Adds the file's path and the line to a failure about an address, because the user may not
-    /// know of the file. Advice about several nodes gets the form that this source accepts.
-    pub(crate) fn locate(&self, failure: Failure) -> Failure {
+    /// Converts an error about an address. Advice about several nodes gets the form that this source
+    /// accepts.
+    pub(crate) fn refusal(&self, error: Error) -> Failure {
+        if !matches!(&error, Error::InvalidUrl(invalid) if invalid.names_several_hosts()) {
+            return error.into();
+        }
+
         let list = match self {
             Self::CommandLine => "--node redis://HOST1 --node redis://HOST2",
             Self::Environment | Self::File(_) => "redis://HOST1,redis://HOST2",
         };
-        let failure = failure.replace("redis://HOST1 and redis://HOST2, as separate nodes", list);
+        Failure::usage(error.message().cause())
+            .with_fix(format!("write a scheme before each: {list}"))
+    }
 
+    /// Adds the file's path and the line to a failure about an address, because the user may not
+    /// know of the file.
+    pub(crate) fn locate(&self, failure: Failure) -> Failure {
         match self {
             Self::File(file) => {
                 let is_refused = |url: &str| {
@@ -241,7 +250,7 @@ async fn open_urls(
         &format!("{quorum}: {} (from {source})", addresses.join(", ")),
     );
 
-    let redsync = builder.build()?;
+    let redsync = builder.build().map_err(|error| source.refusal(error))?;
     let is_local = are_files(&urls);
     let mut client = Client {
         redsync,
@@ -355,7 +364,7 @@ impl Client {
             return failure;
         }
 
-        failure.with_advice(&match (&self.source, &self.store) {
+        failure.with_next_step(match (&self.source, &self.store) {
             (Some(Source::CommandLine), _) => format!("{RUN_DOCTOR} with the same --node"),
             // A shell lacks the variables of a crontab, and `doctor` would check the local store.
             (Some(Source::Environment), _) => format!("{RUN_DOCTOR} with the same {NODES}"),
@@ -478,9 +487,10 @@ pub(crate) fn refuse_memory(url: &str) -> Result<(), Failure> {
     }
 
     let url = redacted(url);
-    Err(Failure::usage(format!(
-        "node {url} exists only within one process; use sqlite:///PATH to lock on one machine"
-    )))
+    Err(
+        Failure::usage(format!("node {url} exists only within one process"))
+            .with_fix("use sqlite:///PATH to lock on one machine"),
+    )
 }
 
 /// Chooses the nodes. The command line overrides the environment, which overrides the nodes file.
@@ -488,9 +498,10 @@ pub(crate) fn refuse_memory(url: &str) -> Result<(), Failure> {
 pub(crate) fn nodes(given: &Global) -> Result<Nodes, Failure> {
     match named_nodes(given)? {
         Nodes::Urls(urls, source) if urls.len() > MAX_NODES => Err(Failure::usage(format!(
-            "{source} names {} nodes, but the maximum is {MAX_NODES}; use three or five",
+            "{source} names {} nodes, but the maximum is {MAX_NODES}",
             urls.len()
-        ))),
+        ))
+        .with_fix("use three or five")),
         nodes => Ok(nodes),
     }
 }
@@ -505,10 +516,9 @@ fn named_nodes(given: &Global) -> Result<Nodes, Failure> {
         (false, false) => {
             let parse_url = |text: &String| match node_list::parse_one(text) {
                 Ok(url) => Ok(url.to_owned()),
-                Err(reason) => Err(Failure::usage(format!(
-                    "--node {}: {reason}",
-                    redacted(text)
-                ))),
+                Err(reason) => {
+                    Err(Failure::usage(reason).at(&format!("--node {}", redacted(text))))
+                }
             };
             return given
                 .nodes
@@ -537,9 +547,10 @@ fn named_nodes(given: &Global) -> Result<Nodes, Failure> {
         (Some(urls), true) if inherited == Some(MACHINE) => {
             Ok(Nodes::Urls(urls, Source::Environment))
         }
-        (Some(_), true) => Err(Failure::usage(format!(
-            "{NODES} and {MACHINE} are both set; unset one of them, or use --node or --machine"
-        ))),
+        (Some(_), true) => Err(
+            Failure::usage(format!("{NODES} and {MACHINE} are both set"))
+                .with_fix("unset one of them, or use --node or --machine"),
+        ),
         (Some(urls), false) => Ok(Nodes::Urls(urls, Source::Environment)),
         (None, true) => Ok(Nodes::Machine),
         (None, false) => Ok(Nodes::User),
@@ -612,13 +623,14 @@ fn urls_from_environment() -> Result<Option<Vec<String>>, Failure> {
         }
     };
 
-    let urls =
-        node_list::split(&text).map_err(|reason| Failure::usage(format!("{NODES}: {reason}")))?;
+    let urls = node_list::split(&text).map_err(|reason| Failure::usage(reason).at(NODES))?;
     if urls.is_empty() {
-        return Err(Failure::usage(format!(
-            "{NODES} is set but names no node; set it to URLs, such as redis://HOST1,redis://HOST2,redis://HOST3, or \
-             unset it to lock on this machine only"
-        )));
+        return Err(
+            Failure::usage(format!("{NODES} is set but names no node")).with_fix(
+                "set it to URLs, such as redis://HOST1,redis://HOST2,redis://HOST3, or unset \
+                 it to lock on this machine only",
+            ),
+        );
     }
     Ok(Some(urls.into_iter().map(str::to_owned).collect()))
 }

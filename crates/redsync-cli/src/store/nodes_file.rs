@@ -12,6 +12,7 @@ use std::path::{self, Path, PathBuf};
 
 use redsync::node::redacted;
 use redsync::redis::{Finding, Severity};
+use redsync_proto::words::Message;
 
 use redsync_proto::words::decoded;
 
@@ -129,21 +130,19 @@ impl NodesFile {
         {
             return Err(Failure::usage(match error.kind() {
                 ErrorKind::PermissionDenied => {
-                    format!(
-                        "cannot read the nodes in {path}: {error}; add this user to the file's group"
-                    )
+                    Message::new(format!("cannot read the nodes in {path}: {error}"))
+                        .with_fix("add this user to the file's group")
                 }
                 // The variable may hold an address by mistake, which may contain a password.
                 _ if path.is_empty() || path.contains([':', '=']) => {
-                    format!(
-                        "{VARIABLE} does not name a readable file; set it to a path, or to none"
-                    )
+                    Message::new(format!("{VARIABLE} does not name a readable file"))
+                        .with_fix("set it to a path, or to none")
                 }
-                _ => format!("cannot read the nodes in {path}: {error}"),
+                _ => format!("cannot read the nodes in {path}: {error}").into(),
             }));
         }
 
-        parse(&bytes).map_err(|reason| Failure::usage(format!("{path}: {reason}")))
+        parse(&bytes).map_err(|reason| Failure::usage(reason).at(&path))
     }
 
     /// Warns of each line that is probably misread.
@@ -199,14 +198,14 @@ impl NodesFile {
 
 impl Contents {
     /// Adds the setting or the addresses in `line`, which has no comment.
-    fn add_line(&mut self, number: usize, line: &str) -> Result<(), String> {
+    fn add_line(&mut self, number: usize, line: &str) -> Result<(), Message> {
         let mistake = if let Some(setting) = parse_setting(line)? {
             // The order of merging matters only if the two disagree about a setting.
             let merged = self.settings.clone().or(&setting);
             if merged != setting.or(&self.settings) {
                 return Err(
-                    "an earlier line has a different value for this setting; keep one of them"
-                        .to_owned(),
+                    Message::new("an earlier line has a different value for this setting")
+                        .with_fix("keep one of them"),
                 );
             }
             self.settings = merged;
@@ -366,12 +365,13 @@ fn may_exist(path: &Path) -> bool {
     }
 }
 
-fn parse(bytes: &[u8]) -> Result<Contents, String> {
+fn parse(bytes: &[u8]) -> Result<Contents, Message> {
     if bytes.len() as u64 > MAX_BYTES {
         return Err(format!(
             "it is longer than {} KiB, which is too long for a nodes file",
             MAX_BYTES / 1024
-        ));
+        )
+        .into());
     }
 
     // A comment may be in any encoding.
@@ -390,26 +390,25 @@ fn parse(bytes: &[u8]) -> Result<Contents, String> {
                 && (before.to_lowercase().contains("sqlite:") || has_password_parameter(before))
         });
         if is_ambiguous {
-            return Err(format!(
-                "line {number}: its # may belong to a path or password; put each comment on its \
-                 own line"
-            ));
+            return Err(Message::new(format!(
+                "line {number}: its # may belong to a path or password"
+            ))
+            .with_fix("put each comment on its own line"));
         }
 
         let line = before.unwrap_or(line);
         if line.contains(['\0', char::REPLACEMENT_CHARACTER]) {
-            return Err(format!("line {number} is neither UTF-8 nor UTF-16"));
+            return Err(format!("line {number} is neither UTF-8 nor UTF-16").into());
         }
 
         contents
             .add_line(number, line)
-            .map_err(|reason| format!("line {number}: {reason}"))?;
+            .map_err(|reason| reason.preceded_by(format!("line {number}: ")))?;
     }
 
     if contents.addresses.is_empty() {
-        return Err(
-            "it names no node; write one URL on each line, such as redis://HOST".to_owned(),
-        );
+        return Err(Message::new("it names no node")
+            .with_fix("write one URL on each line, such as redis://HOST"));
     }
     Ok(contents)
 }
@@ -417,7 +416,7 @@ fn parse(bytes: &[u8]) -> Result<Contents, String> {
 /// Returns the setting in a line such as `REDSYNC_PREFIX=prod:`, or `None` for any other line.
 ///
 /// Versions without settings take such a line for an invalid address, so they refuse the file.
-fn parse_setting(line: &str) -> Result<Option<Settings>, String> {
+fn parse_setting(line: &str) -> Result<Option<Settings>, Message> {
     let line = line.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
     let line = line.strip_prefix("export ").map_or(line, str::trim_start);
     let Some((word, rest)) = line.find(['=', ' ', '\t']).map(|at| line.split_at(at)) else {
@@ -436,10 +435,8 @@ fn parse_setting(line: &str) -> Result<Option<Settings>, String> {
         let is_variable =
             meant.starts_with("REDSYNC_") && !meant.contains(',') && rest.starts_with('=');
         if is_variable && meant != node_list::NODES {
-            return Err(format!(
-                "it is not a setting of the nodes file; use {}",
-                settings::NAMES.join(", ")
-            ));
+            return Err(Message::new("it is not a setting of the nodes file")
+                .with_fix(format!("use {}", settings::NAMES.join(", "))));
         }
         return Ok(None);
     };
@@ -450,23 +447,22 @@ fn parse_setting(line: &str) -> Result<Option<Settings>, String> {
         .filter(|_| word == name)
         .map(str::trim)
     else {
-        return Err(format!(
-            "it is neither a URL nor a setting; write {name}=VALUE"
-        ));
+        return Err(Message::new("it is neither a URL nor a setting")
+            .with_fix(format!("write {name}=VALUE")));
     };
 
     let is_quoted = value.len() > 1 && value.starts_with(is_quote) && value.ends_with(is_quote);
     if !is_quoted && value.contains(|c: char| is_quote(c) || c.is_whitespace()) {
-        return Err(format!(
-            "the value of {name} has a space or an unclosed quote; put it in quotes, with no space \
-             before a #"
-        ));
+        return Err(Message::new(format!(
+            "the value of {name} has a space or an unclosed quote"
+        ))
+        .with_fix("put it in quotes, with no space before a #"));
     }
 
     let mut setting = Settings::default();
     setting
         .set(name, bare(value))
-        .map_err(|reason| format!("{name}: {reason}"))?;
+        .map_err(|reason| reason.preceded_by(format!("{name}: ")))?;
     Ok(Some(setting))
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use redsync::Builder;
+use redsync_proto::words::Message;
 
 use crate::cli::Switch;
 use crate::store::prefix;
@@ -30,10 +31,10 @@ const CONFIRM_GRANTS: &str = "REDSYNC_CONFIRM_GRANTS";
 
 impl Settings {
     /// Parses `value` into the setting `name`, which is one of [`NAMES`].
-    pub(crate) fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+    pub(crate) fn set(&mut self, name: &str, value: &str) -> Result<(), Message> {
         let is_on = || match Switch::from_str(value, true) {
             Ok(switch) => Ok(Some(switch == Switch::On)),
-            Err(_) => Err("it must be on or off".to_owned()),
+            Err(_) => Err(Message::new("it must be on or off")),
         };
         match name {
             RESTART_GUARD => self.restart_guard = is_on()?,

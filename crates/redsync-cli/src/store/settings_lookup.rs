@@ -54,10 +54,10 @@ impl Settings {
                 continue;
             };
             own.set(name, &value).map_err(|reason| {
-                Failure::usage(match name {
-                    MAX_EXPIRY => format!("{name}: {reason}"),
-                    _ => format!("{name} is {value:?}; {reason}"),
-                })
+                Failure::usage(reason.preceded_by(match name {
+                    MAX_EXPIRY => format!("{name}: "),
+                    _ => format!("{name} is {value:?}; "),
+                }))
             })?;
         }
 

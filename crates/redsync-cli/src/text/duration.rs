@@ -3,11 +3,13 @@
 
 use std::time::Duration;
 
+use redsync_proto::words::Message;
+
 use crate::text::lease_text::bare;
 
 /// Parses `500ms`, `8s`, `1.5s`, `10m`, `1m30s`, `1h`. Every number needs a unit, because `8` is
 /// ambiguous. Blanks, capital letters and the wide characters of East Asian keyboards are accepted.
-pub(crate) fn parse(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse(text: &str) -> Result<Duration, Message> {
     match parse_or_zero(text)? {
         Duration::ZERO => Err("zero is not allowed; the minimum is 1ms".into()),
         duration => Ok(duration),
@@ -15,7 +17,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
 }
 
 /// Like [`parse_or_zero`], but a number alone means seconds, as in flock(1).
-pub(crate) fn parse_wait(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_wait(text: &str) -> Result<Duration, Message> {
     let number: String = bare(text).chars().map(to_halfwidth).collect();
     let is_number = number.contains(|c: char| c.is_ascii_digit())
         && number.chars().all(|c| c.is_ascii_digit() || c == '.');
@@ -28,11 +30,11 @@ pub(crate) fn parse_wait(text: &str) -> Result<Duration, String> {
 }
 
 /// Like [`parse`], but accepts `0s`.
-pub(crate) fn parse_or_zero(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_or_zero(text: &str) -> Result<Duration, Message> {
     let text: String = text.chars().map(to_halfwidth).collect();
     let mut rest = text.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\"'“”„‘’".contains(c));
     if rest.is_empty() {
-        return Err(format!("the duration is empty; {SYNTAX_HINT}"));
+        return Err(Message::new("the duration is empty").with_fix(SYNTAX_HINT));
     }
 
     let mut total = Duration::ZERO;
@@ -50,14 +52,16 @@ pub(crate) fn parse_or_zero(text: &str) -> Result<Duration, String> {
         let (unit, after) = after.split_at(unit_end);
 
         if number.is_empty() {
-            return Err(format!(
-                "{rest:?} does not begin with a number; {SYNTAX_HINT}"
-            ));
+            return Err(
+                Message::new(format!("{rest:?} does not begin with a number"))
+                    .with_fix(SYNTAX_HINT),
+            );
         }
         if number.contains(',') {
-            return Err(format!(
-                "{number:?} has a comma, which may mean a fraction or thousands; {SYNTAX_HINT}"
-            ));
+            return Err(Message::new(format!(
+                "{number:?} has a comma, which may mean a fraction or thousands"
+            ))
+            .with_fix(SYNTAX_HINT));
         }
 
         // `M` may mean months, as in systemd.
@@ -73,26 +77,28 @@ pub(crate) fn parse_or_zero(text: &str) -> Result<Duration, String> {
             "h" => 3_600_000_000_000,
             "d" => 86_400_000_000_000,
             "" => {
-                return Err(format!(
-                    "{number} has no unit; write {number}s for seconds, or {number}ms, {number}m, {number}h"
-                ));
+                return Err(
+                    Message::new(format!("{number} has no unit")).with_fix(format!(
+                        "write {number}s for seconds, or {number}ms, {number}m, {number}h"
+                    )),
+                );
             }
-            _ => return Err(format!("{unit:?} is not a unit; {SYNTAX_HINT}")),
+            _ => return Err(Message::new(format!("{unit:?} is not a unit")).with_fix(SYNTAX_HINT)),
         };
         if nanos >= last_unit {
-            return Err(format!(
-                "the units are not in descending order; {SYNTAX_HINT}"
-            ));
+            return Err(Message::new("the units are not in descending order").with_fix(SYNTAX_HINT));
         }
         last_unit = nanos;
 
-        let part = multiply(number, nanos)
-            .ok_or_else(|| format!("{number:?} is not a valid number; {SYNTAX_HINT}"))?;
+        let part = multiply(number, nanos).ok_or_else(|| {
+            Message::new(format!("{number:?} is not a valid number")).with_fix(SYNTAX_HINT)
+        })?;
         // The sum has the same limit as a single number: it must fit into 64 bits of nanoseconds.
         let sum = total
             .checked_add(part)
             .filter(|sum| u64::try_from(sum.as_nanos()).is_ok());
-        total = sum.ok_or_else(|| format!("the duration is too long; {SYNTAX_HINT}"))?;
+        total =
+            sum.ok_or_else(|| Message::new("the duration is too long").with_fix(SYNTAX_HINT))?;
 
         rest = after.trim_start();
     }
@@ -189,7 +195,7 @@ mod tests {
 
     #[test]
     fn parse_refuses_ambiguous_text_and_shows_the_syntax() {
-        let refused = |text: &str| parse(text).unwrap_err();
+        let refused = |text: &str| parse(text).unwrap_err().to_string();
         assert!(refused("8").contains("8 has no unit; write 8s"));
         assert!(refused("1m30").contains("30 has no unit; write 30s"));
         assert!(refused("0s").contains("zero"));

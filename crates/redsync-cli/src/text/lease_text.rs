@@ -22,7 +22,7 @@ pub(crate) fn read(given: &str) -> Result<Lease, Failure> {
     if given != "-" {
         return parse_lease(given).map_err(|failure| {
             if Path::new(given).is_file() {
-                failure.with("; it is a file: to read the lease in it, write `-` and `< FILE`")
+                failure.with_fix("it is a file: to read the lease in it, write `-` and `< FILE`")
             } else {
                 failure
             }
@@ -56,9 +56,9 @@ pub(crate) fn parse_lease(text: &str) -> Result<Lease, Failure> {
         .filter_map(|word| word.get(word.find(Lease::PREFIX)?..)?.parse::<Lease>().ok());
     match (leases.next(), leases.next()) {
         (Some(lease), None) => Ok(lease),
-        (Some(_), Some(_)) => Err(Failure::usage(
-            "there are several leases; pass one at a time",
-        )),
+        (Some(_), Some(_)) => {
+            Err(Failure::usage("there are several leases").with_fix("pass one at a time"))
+        }
         (None, _) => Err(refused),
     }
 }
@@ -86,9 +86,10 @@ fn read_stdin() -> Result<String, Failure> {
             .map_err(|error| Failure::usage(format!("cannot read a lease from stdin: {error}")))?;
         if bytes.len() as u64 > MAX_BYTES {
             return Err(Failure::usage(format!(
-                "the text on stdin is longer than {} KiB, so it is not a lease; pass the line that `redsync lock` printed",
+                "the text on stdin is longer than {} KiB, so it is not a lease",
                 MAX_BYTES / 1024
-            )));
+            ))
+            .with_fix("pass the line that `redsync lock` printed"));
         }
 
         let text = decoded(&bytes).ok_or_else(|| {

@@ -1,5 +1,4 @@
-//! Formats a message for stderr: shortens long input in it, and splits off the remedy, which gets a
-//! line of its own.
+//! Shortens long input in a message for stderr.
 
 /// Returns `message` with only the start of each long word and each long quotation.
 pub(crate) fn shortened(message: &str) -> String {
@@ -34,25 +33,6 @@ pub(crate) fn is_long(input: &str) -> bool {
     input.chars().nth(MAX_PIECE_CHARS).is_some()
 }
 
-/// Splits `message` into its cause and its remedy.
-///
-/// All messages, also the library's, have the form "cause; remedy", and the remedy begins with a
-/// verb.
-pub(crate) fn cause_and_remedy(message: &str) -> (&str, Option<&str>) {
-    let mut at = 0;
-    for piece in pieces(message) {
-        at += piece.len();
-        let rest = message[at..]
-            .strip_prefix(' ')
-            .filter(|_| piece.ends_with(';'));
-        let next_word = rest.and_then(|rest| rest.split([' ', ':']).next());
-        if next_word.is_some_and(|word| VERBS.contains(&word)) {
-            return (&message[..at - 1], rest);
-        }
-    }
-    (message, None)
-}
-
 /// Splits `text` into quotations as Rust writes them, single blanks, and the words between these.
 fn pieces(mut text: &str) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
@@ -77,13 +57,6 @@ fn end_of_quotation(text: &str) -> Option<usize> {
     })
 }
 
-/// The words with which a remedy begins.
-const VERBS: &[&str] = &[
-    "add", "ask", "check", "choose", "convert", "correct", "create", "delete", "divide", "give",
-    "install", "list", "make", "name", "pass", "permit", "put", "raise", "release", "remove",
-    "repeat", "run", "set", "shorten", "start", "to", "try", "unset", "use", "wait", "write",
-];
-
 /// The longest word or quotation, in characters.
 const MAX_PIECE_CHARS: usize = 256;
 
@@ -96,26 +69,6 @@ const MAX_MESSAGE_CHARS: usize = 2_000;
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_remedy_begins_at_a_verb_outside_of_quotations() {
-        assert_eq!(
-            cause_and_remedy("it is empty; write 8s; use 9s"),
-            ("it is empty", Some("write 8s; use 9s"))
-        );
-        assert_eq!(
-            cause_and_remedy(r#"lock "a"; add: +get"#),
-            (r#"lock "a""#, Some("add: +get"))
-        );
-        for whole in [
-            r#"lock "a\"; use b" is taken"#,
-            "it has 2000 bytes; the most is 1024",
-            "a;",
-            "é; ",
-        ] {
-            assert_eq!(cause_and_remedy(whole), (whole, None));
-        }
-    }
 
     #[test]
     fn only_the_start_of_long_input_remains() {

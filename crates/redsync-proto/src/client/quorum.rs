@@ -20,10 +20,10 @@ impl Quorum {
     /// [`InvalidOption`] when there are none.
     pub fn of(nodes: usize) -> Result<Self, InvalidOption> {
         match nodes {
-            0 => Err(InvalidOption::new(
-                "nodes",
-                "the list is empty; name at least one node",
-            )),
+            0 => {
+                Err(InvalidOption::new("nodes", "the list is empty")
+                    .with_fix("name at least one node"))
+            }
             _ => Ok(Self { nodes }),
         }
     }

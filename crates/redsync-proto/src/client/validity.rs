@@ -69,10 +69,10 @@ impl Drift {
         let drift = Duration::from_nanos(nanos).saturating_add(Self::FLOOR);
         if drift >= expiry.as_duration() {
             let reason = format!(
-                "{expiry} leaves no time to hold the lock, because {drift:?} is reserved for clock \
-                 drift; use a longer expiry"
+                "{expiry} leaves no time to hold the lock, because {drift:?} is reserved for \
+                 clock drift"
             );
-            return Err(InvalidOption::new("expiry", reason));
+            return Err(InvalidOption::new("expiry", reason).with_fix("use a longer expiry"));
         }
 
         Ok(Self(drift))

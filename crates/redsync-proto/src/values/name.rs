@@ -34,10 +34,9 @@ impl LockName {
             && semaphore_suffix(name).is_none()
         {
             let reason = format!(
-                "it contains {part:?}, which is reserved for the keys of queues and fence \
-                 counters; choose another name"
+                "it contains {part:?}, which is reserved for the keys of queues and fence counters"
             );
-            return Err(InvalidOption::new("name", reason));
+            return Err(InvalidOption::new("name", reason).with_fix("choose another name"));
         }
 
         match name.len() {

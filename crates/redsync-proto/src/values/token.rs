@@ -62,8 +62,9 @@ impl Token {
             )),
             _ if text == Self::READERS => Err(InvalidOption::new(
                 "token",
-                "it stands for all readers of a lock; use the token of a single reader",
-            )),
+                "it stands for all readers of a lock",
+            )
+            .with_fix("use the token of a single reader")),
             _ => Ok(Self(text.into())),
         }
     }

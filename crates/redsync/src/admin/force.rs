@@ -181,9 +181,8 @@ fn is_readers(holder: &Holder) -> bool {
 /// Returns the holder's token. Fails if the client replaced invalid bytes when it read the token.
 fn sendable_token(holder: &Holder) -> Result<Token, InvalidOption> {
     if holder.token().contains(char::REPLACEMENT_CHARACTER) {
-        let reason =
-            "the holder's token is not valid UTF-8 and cannot be sent; delete the key by hand";
-        return Err(InvalidOption::new("token", reason));
+        let reason = "the holder's token is not valid UTF-8 and cannot be sent";
+        return Err(InvalidOption::new("token", reason).with_fix("delete the key by hand"));
     }
     Token::from_text(holder.token())
 }

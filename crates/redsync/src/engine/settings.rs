@@ -14,6 +14,7 @@ use crate::node::Claim;
 use crate::node::prefixed::Prefix;
 use crate::options::{LockOptions, TokenFn};
 use crate::protocol::leases::LeaseTerm;
+use crate::protocol::words::Message;
 use crate::protocol::{
     Drift, DriftFactor, Expiry, Fence, InvalidOption, LeaseEnds, LockName, OwnerLabel, Payload,
     Proposal, Quarantine, RequestTimeout, Ticket, TimeoutFactor, Token,
@@ -256,16 +257,23 @@ impl Timing {
         })?;
 
         if let Some(most) = max_expiry.filter(|most| lease > *most) {
-            let with_delay = if lock_delay.is_zero() {
-                ""
-            } else {
-                " with lock_delay"
+            let reason = |delay_option: &str, limit_option: &str| {
+                let with_delay = match lock_delay {
+                    Duration::ZERO => String::new(),
+                    _ => format!(" with {delay_option}"),
+                };
+                // The troubleshooting page quotes `longer than max_expiry`.
+                Message::new(format!(
+                    "{lease}{with_delay} is longer than max_expiry ({most})"
+                ))
+                .with_fix(format!(
+                    "shorten it, or raise {limit_option} on every client"
+                ))
             };
-            let reason = format!(
-                "{lease}{with_delay} is longer than max_expiry ({most}); shorten it, or raise \
-                 max_expiry on every client"
+            return Err(
+                InvalidOption::from_message("expiry", reason("lock_delay", "max_expiry"))
+                    .with_reason_for_command(reason("--lock-delay", "--max-expiry")),
             );
-            return Err(InvalidOption::new("expiry", reason));
         }
 
         let factor = options
@@ -330,33 +338,30 @@ impl LockOptions {
         let (option, reason) = match (self.max_hold, self.hold_at_least, self.fence_retention) {
             (Some(most), ..) if most < expiry.as_duration() => (
                 "max_hold",
-                format!(
-                    "{most:?} is shorter than the expiry ({expiry}); raise it, or shorten the \
-                     expiry"
-                ),
+                Message::new(format!("{most:?} is shorter than the expiry ({expiry})"))
+                    .with_fix("raise it, or shorten the expiry"),
             ),
             (Some(most), Some(least), _) if least > most => (
                 "hold_at_least",
-                format!(
-                    "{least:?} is longer than max_hold ({most:?}); shorten it, or raise max_hold"
-                ),
+                Message::new(format!("{least:?} is longer than max_hold ({most:?})"))
+                    .with_fix("shorten it, or raise max_hold"),
             ),
             (_, Some(least), _) if least > Expiry::MAX.as_duration() => (
                 "hold_at_least",
-                format!(
+                Message::new(format!(
                     "{} s is longer than the longest expiry, 2^53 ms",
                     least.as_secs()
-                ),
+                )),
             ),
             (.., Some(kept)) if kept < Self::MIN_RETENTION.max(expiry.as_duration()) => (
                 "fence_retention",
-                format!(
-                    "{kept:?} is too short; use at least the expiry ({expiry}), and at least 10 s"
-                ),
+                Message::new(format!("{kept:?} is too short")).with_fix(format!(
+                    "use at least the expiry ({expiry}), and at least 10 s"
+                )),
             ),
             _ => return Ok(()),
         };
-        Err(InvalidOption::new(option, reason))
+        Err(InvalidOption::from_message(option, reason))
     }
 }
 

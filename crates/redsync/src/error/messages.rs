@@ -1,14 +1,30 @@
 //! Words the errors: the sentences that `Display` prints.
 
-use std::fmt;
+use std::fmt::{self, Write};
 use std::time::Duration;
 
 use super::{Error, Lost, NodeError, Operation};
 use crate::node::Holder;
-use crate::protocol::{LockName, Quorum, Token, words};
+use crate::protocol::words::{self, Message};
+use crate::protocol::{LockName, Quorum, Token};
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.message().fmt(f)
+    }
+}
+
+impl Error {
+    /// Returns what [`Display`](fmt::Display) prints, with the cause and the fix apart.
+    #[doc(hidden)]
+    pub fn message(&self) -> Message {
+        let mut message = Message::default();
+        // Writing to a message cannot fail.
+        _ = self.write(&mut message);
+        message
+    }
+
+    fn write(&self, f: &mut Message) -> fmt::Result {
         match self {
             Self::Taken {
                 name,
@@ -60,9 +76,10 @@ impl fmt::Display for Error {
                     "job {name:?} is in doubt: new or restarted nodes ({restarted}) may have forgotten its last run"
                 )?;
                 if !failed.is_empty() {
-                    write!(f, ", and others failed{}", Nodes(&failed))?;
+                    f.write_str(", and others failed")?;
+                    write_nodes(f, &failed)?;
                 }
-                f.write_str("; use run_if_unknown to run or skip it")
+                write_fix(f, "use run_if_unknown to run or skip it")
             }
             Self::NoQuorum {
                 name: Some(name),
@@ -70,11 +87,8 @@ impl fmt::Display for Error {
                 is_about_record: false,
                 ..
             } if self.is_about_clock() => {
-                write!(
-                    f,
-                    "a wrong clock keeps job {name:?} from running{}",
-                    Nodes(nodes)
-                )
+                write!(f, "a wrong clock keeps job {name:?} from running")?;
+                write_nodes(f, nodes)
             }
             Self::NoQuorum {
                 name,
@@ -137,14 +151,15 @@ impl fmt::Display for Error {
                     }
                 }
 
-                Nodes(nodes).fmt(f)
+                write_nodes(f, nodes)
             }
             Self::ValidityExhausted { name, took } => {
                 write!(
                     f,
                     "lock {name:?} was granted too late: it took {took:.1?}, which used up its \
-                     expiry; check the network, or use a longer expiry"
-                )
+                     expiry"
+                )?;
+                write_fix(f, "check the network, or use a longer expiry")
             }
             Self::AlreadyExpired {
                 name,
@@ -155,10 +170,10 @@ impl fmt::Display for Error {
                 write!(f, "cannot {operation} lock {name:?}: {ended}")?;
                 match nodes.as_slice() {
                     [NodeError::NotHeld { .. }] => Ok(()),
-                    nodes => Nodes(nodes).fmt(f),
+                    nodes => write_nodes(f, nodes),
                 }
             }
-            Self::Lost(lost) => lost.fmt(f),
+            Self::Lost(lost) => write_message(f, &lost.message()),
             Self::Cancelled { name } => write!(f, "waiting for lock {name:?} was cancelled"),
             Self::WouldDeadlock { name } => {
                 write!(
@@ -168,24 +183,33 @@ impl fmt::Display for Error {
                 )
             }
             Self::ShutDown => f.write_str("redsync was shut down"),
-            Self::InvalidOption(invalid) => invalid.fmt(f),
-            Self::InvalidUrl(invalid) => invalid.fmt(f),
-            Self::DuplicateNode { first, second } if first == second => {
-                write!(f, "node {first} is listed twice; list each server once")
-            }
+            Self::InvalidOption(invalid) => write_message(f, &invalid.message()),
+            Self::InvalidUrl(invalid) => write_message(f, &invalid.message()),
             Self::DuplicateNode { first, second } => {
-                write!(
-                    f,
-                    "nodes {first} and {second} are the same server; list each server once"
-                )
+                if first == second {
+                    write!(f, "node {first} is listed twice")?;
+                } else {
+                    write!(f, "nodes {first} and {second} are the same server")?;
+                }
+                write_fix(f, "list each server once")
             }
             Self::Runtime { reason } => write!(f, "no runtime: {reason}"),
         }
     }
 }
 
+fn write_fix(f: &mut Message, fix: &str) -> fmt::Result {
+    f.push_fix(fix);
+    Ok(())
+}
+
+fn write_message(f: &mut Message, more: &Message) -> fmt::Result {
+    f.append(more);
+    Ok(())
+}
+
 fn write_taken(
-    f: &mut fmt::Formatter<'_>,
+    f: &mut Message,
     name: &LockName,
     operation: Operation,
     nodes: &[NodeError],
@@ -196,16 +220,21 @@ fn write_taken(
             "the wait for lock {name:?} ended before the nodes had granted it"
         ),
         (Operation::Lock, Some(holder)) => write!(f, "lock {name:?} is held by {holder}"),
-        (Operation::Lock, None) => write!(f, "lock {name:?} is taken{}", Nodes(nodes)),
+        (Operation::Lock, None) => {
+            write!(f, "lock {name:?} is taken")?;
+            write_nodes(f, nodes)
+        }
         (_, Some(holder)) => write!(
             f,
             "cannot {operation} lock {name:?}: it is now held by {holder}"
         ),
-        (_, None) => write!(
-            f,
-            "cannot {operation} lock {name:?}: another client holds it{}",
-            Nodes(nodes)
-        ),
+        (_, None) => {
+            write!(
+                f,
+                "cannot {operation} lock {name:?}: another client holds it"
+            )?;
+            write_nodes(f, nodes)
+        }
     }
 }
 
@@ -249,47 +278,70 @@ impl fmt::Display for HolderName<'_> {
     }
 }
 
-/// Displays the nodes' errors after a colon, grouped by cause. Displays nothing if there are no
-/// errors.
-struct Nodes<'a>(&'a [NodeError]);
-
-impl fmt::Display for Nodes<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut groups: Vec<Vec<&NodeError>> = Vec::new();
-        for node in self.0 {
-            match groups
-                .iter_mut()
-                .find(|group| group[0].has_same_cause(node))
-            {
-                Some(group) => group.push(node),
-                None => groups.push(vec![node]),
-            }
+/// Writes the nodes' errors after a colon, grouped by cause. Writes nothing if there are none.
+fn write_nodes(f: &mut Message, nodes: &[NodeError]) -> fmt::Result {
+    let mut groups: Vec<Vec<&NodeError>> = Vec::new();
+    for node in nodes {
+        match groups
+            .iter_mut()
+            .find(|group| group[0].has_same_cause(node))
+        {
+            Some(group) => group.push(node),
+            None => groups.push(vec![node]),
         }
-
-        for (index, group) in groups.iter().enumerate() {
-            f.write_str(if index == 0 { ": " } else { "; " })?;
-
-            // For a group of restarted nodes, the message shows the longest wait.
-            let wait = |node: &&&NodeError| match node {
-                NodeError::Withheld { wait, .. } => *wait,
-                _ => None,
-            };
-            let Some(last) = group.iter().max_by_key(wait) else {
-                continue;
-            };
-
-            let names: Vec<&str> = group.iter().map(|node| node.node()).collect();
-            let each = if group.len() > 1 { "each of " } else { "" };
-            write!(f, "{each}{}{}", names.join(", "), last.message_after_name())?;
-        }
-        Ok(())
     }
+
+    for (index, group) in groups.iter().enumerate() {
+        f.write_str(if index == 0 { ": " } else { "; " })?;
+
+        // For a group of restarted nodes, the message shows the longest wait.
+        let wait = |node: &&&NodeError| match node {
+            NodeError::Withheld { wait, .. } => *wait,
+            _ => None,
+        };
+        let Some(last) = group.iter().max_by_key(wait) else {
+            continue;
+        };
+
+        let names: Vec<&str> = group.iter().map(|node| node.node()).collect();
+        let each = if group.len() > 1 { "each of " } else { "" };
+        write!(f, "{each}{}", names.join(", "))?;
+        f.append(&last.message_after_name());
+    }
+
+    Ok(())
 }
 
 impl NodeError {
+    /// Returns what [`Display`](fmt::Display) prints, with the cause and the fix apart.
+    #[doc(hidden)]
+    pub fn message(&self) -> Message {
+        self.message_after_name().preceded_by(self.node())
+    }
+
     /// Returns the part of the message that follows the node's name.
-    fn message_after_name(&self) -> String {
-        self.to_string().split_off(self.node().len())
+    fn message_after_name(&self) -> Message {
+        match self {
+            Self::Taken { holder, .. } => format!(" is held by {}", HolderName(holder)).into(),
+            Self::NotHeld {
+                was_asked: true, ..
+            } => " has no such lease".into(),
+            Self::NotHeld { .. } => " was not asked, as it is not known to have the lease".into(),
+            Self::Withheld {
+                wait: Some(wait), ..
+            } => Message::new(format!(
+                " restarted or took over, and may have forgotten the holder; it votes again in {}",
+                words::in_words(*wait)
+            )),
+            Self::Withheld { wait: None, .. } => {
+                Message::new(" does not report its uptime, so it does not vote").with_fix(
+                    "permit INFO, or pass --restart-guard off (restart_guard(false)), which risks \
+                     a second holder after a server has restarted",
+                )
+            }
+            Self::Timeout { after, .. } => format!(" did not answer within {after:.0?}").into(),
+            Self::Failed { source, .. } => source.message().preceded_by(": "),
+        }
     }
 
     fn has_same_cause(&self, other: &Self) -> bool {
@@ -302,32 +354,7 @@ impl NodeError {
 
 impl fmt::Display for NodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Taken { node, holder } => write!(f, "{node} is held by {}", HolderName(holder)),
-            Self::NotHeld {
-                node,
-                was_asked: true,
-            } => write!(f, "{node} has no such lease"),
-            Self::NotHeld { node, .. } => write!(
-                f,
-                "{node} was not asked, as it is not known to have the lease"
-            ),
-            Self::Withheld {
-                node,
-                wait: Some(wait),
-            } => write!(
-                f,
-                "{node} restarted or took over, and may have forgotten the holder; it votes again in {}",
-                words::in_words(*wait)
-            ),
-            Self::Withheld { node, wait: None } => write!(
-                f,
-                "{node} does not report its uptime, so it does not vote; permit INFO, or pass --restart-guard off \
-                 (restart_guard(false)), which risks a second holder after a server has restarted"
-            ),
-            Self::Timeout { node, after } => write!(f, "{node} did not answer within {after:.0?}"),
-            Self::Failed { node, source } => write!(f, "{node}: {source}"),
-        }
+        self.message().fmt(f)
     }
 }
 
@@ -343,18 +370,22 @@ impl fmt::Display for Operation {
     }
 }
 
+impl Lost {
+    fn message(&self) -> Message {
+        let lock = Message::new(format!("lock {:?} was ", self.name));
+        match (&self.cause, self.was_released) {
+            (_, true) => lock.followed_by("released"),
+            (None, false) => lock
+                .followed_by("lost: its time ran out, because ")
+                .followed_by(self.reason.text()),
+            (Some(cause), false) => lock.followed_by("lost: ").followed_by(cause.message()),
+        }
+    }
+}
+
 impl fmt::Display for Lost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (&self.cause, self.was_released) {
-            (_, true) => write!(f, "lock {:?} was released", self.name),
-            (None, false) => write!(
-                f,
-                "lock {:?} was lost: its time ran out, because {}",
-                self.name,
-                self.reason.text()
-            ),
-            (Some(cause), false) => write!(f, "lock {:?} was lost: {cause}", self.name),
-        }
+        self.message().fmt(f)
     }
 }
 
@@ -433,8 +464,10 @@ mod tests {
             late("d"),
             NodeError::not_held("e".into()),
         ];
+        let mut message = Message::default();
+        write_nodes(&mut message, &nodes).unwrap();
         assert_eq!(
-            Nodes(&nodes).to_string(),
+            message.to_string(),
             ": each of a, c restarted or took over, and may have forgotten the holder; it votes again in 8 s; \
              each of b, d did not answer within 1s; e has no such lease"
         );

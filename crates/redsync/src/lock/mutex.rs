@@ -20,6 +20,7 @@ use crate::lock::lease::Lease;
 use crate::lock::lost::LostSignal;
 use crate::lock::pinned_work::pinned;
 use crate::options::{LockOptions, option_methods};
+use crate::protocol::words::Message;
 use crate::protocol::{Fence, Instant, InvalidOption, LockName};
 use crate::redsync::Redsync;
 use crate::wait::{TryLimit, Wait};
@@ -601,11 +602,11 @@ impl<F: MaybeFence> Mutex<F> {
 
         if lease.token().is_shared() != self.is_shared {
             let reason = if self.is_shared {
-                "it belongs to an exclusive holder, but this mutex is shared"
+                Message::new("it belongs to an exclusive holder, but this mutex is shared")
             } else {
-                "it belongs to a reader; adopt it with `shared()`"
+                Message::new("it belongs to a reader").with_fix("adopt it with `shared()`")
             };
-            return Err(InvalidOption::new("lease", reason).into());
+            return Err(InvalidOption::from_message("lease", reason).into());
         }
         if self.redsync.engine.is_shut_down() {
             return Err(Error::ShutDown);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::error::debug_error;
 use crate::protocol::Quorum;
-use crate::protocol::words::clean;
+use crate::protocol::words::{Message, clean};
 
 /// Whether a node applied a request that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +126,7 @@ pub struct NodeFault {
     #[cfg(feature = "redis")]
     refusal: Option<Refusal>,
     code: Option<Box<str>>,
-    message: Box<str>,
+    message: Box<Message>,
     source: Option<Arc<dyn Error + Send + Sync>>,
 }
 
@@ -136,32 +136,50 @@ impl NodeFault {
 
     /// The client could not connect. The node did not apply the request.
     pub fn unreachable(message: impl Into<String>) -> Self {
-        Self::new(FaultKind::Unreachable, Applied::No, message)
+        Self::new(FaultKind::Unreachable, Applied::No, &Message::new(message))
     }
 
     /// The connection broke while the request was under way. The node may have applied the request.
     pub fn disconnected(message: impl Into<String>) -> Self {
-        Self::new(FaultKind::Disconnected, Applied::Unknown, message)
+        Self::new(
+            FaultKind::Disconnected,
+            Applied::Unknown,
+            &Message::new(message),
+        )
     }
 
     /// The node answered with an error of this code, such as `READONLY`, and did not apply the
     /// request.
     pub fn refused(code: impl Into<String>, message: impl Into<String>) -> Self {
-        // The code is the first word of the node's reply, so it is untrusted text like the message.
-        let code = Some(clean(&code.into(), Self::CODE_CHARS).into());
+        Self::refused_with(&code.into(), &Message::new(message))
+    }
+
+    /// As [`unreachable`](Self::unreachable), for a message that may have a fix.
+    #[cfg(feature = "redis")]
+    pub(crate) fn unreachable_with(message: &Message) -> Self {
+        Self::new(FaultKind::Unreachable, Applied::No, message)
+    }
+
+    /// As [`refused`](Self::refused), for a message that may have a fix.
+    pub(crate) fn refused_with(code: &str, message: &Message) -> Self {
         Self {
-            code,
+            // The code is the first word of the node's reply, so it is untrusted text too.
+            code: Some(clean(code, Self::CODE_CHARS).into()),
             ..Self::new(FaultKind::Refused, Applied::No, message)
         }
     }
 
     /// The node sent a reply that does not fit the request. It may have applied the request.
     pub fn nonsense(message: impl Into<String>) -> Self {
-        Self::new(FaultKind::Nonsense, Applied::Unknown, message)
+        Self::new(
+            FaultKind::Nonsense,
+            Applied::Unknown,
+            &Message::new(message),
+        )
     }
 
-    fn new(kind: FaultKind, applied: Applied, message: impl Into<String>) -> Self {
-        let message = clean(&message.into(), Self::MESSAGE_CHARS).into();
+    fn new(kind: FaultKind, applied: Applied, message: &Message) -> Self {
+        let message = Box::new(message.cleaned(Self::MESSAGE_CHARS));
         Self {
             applied,
             kind,
@@ -250,13 +268,22 @@ impl NodeFault {
         self.refusal
     }
 
-    /// Returns the fault with `words` appended to its message.
-    #[cfg(feature = "redis")]
-    pub(crate) fn followed_by(self, words: &str) -> Self {
+    /// Adds what to do.
+    pub(crate) fn with_fix(self, fix: impl AsRef<str>) -> Self {
+        self.reworded(|message| message.with_fix(fix))
+    }
+
+    /// Returns the fault with the message that `reword` makes of its present one.
+    pub(crate) fn reworded(self, reword: impl FnOnce(Message) -> Message) -> Self {
         Self {
-            message: clean(&format!("{self}{words}"), Self::MESSAGE_CHARS).into(),
+            message: Box::new(reword(*self.message).cleaned(Self::MESSAGE_CHARS)),
             ..self
         }
+    }
+
+    /// Returns what [`Display`](fmt::Display) prints.
+    pub(crate) fn message(&self) -> Message {
+        Message::clone(&self.message)
     }
 
     /// Marks an extension that failed only because other servers may still grant the lock, for at
@@ -318,7 +345,7 @@ pub(crate) fn passes(code: &str) -> bool {
 /// Shows one line for a person, without the source's text.
 impl fmt::Display for NodeFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
+        fmt::Display::fmt(&self.message, f)
     }
 }
 
@@ -333,7 +360,7 @@ impl fmt::Debug for NodeFault {
                 ("kind", &self.kind),
                 ("remedy", &self.remedy),
                 ("code", &self.code),
-                ("message", &self.message),
+                ("message", &self.to_string()),
                 ("source", &self.source),
             ],
         )

@@ -171,12 +171,11 @@ impl Voter {
     }
 
     fn duplicate(&self) -> NodeFault {
-        NodeFault::refused("DUPLICATE", SAME_SERVER)
+        NodeFault::refused("DUPLICATE", SAME_SERVER).with_fix("list each server once")
     }
 }
 
-const SAME_SERVER: &str =
-    "it is the same server as another node, and must not vote twice; list each server once";
+const SAME_SERVER: &str = "it is the same server as another node, and must not vote twice";
 
 impl Node for Voter {
     fn identity(&self) -> Answer<'_, String> {

@@ -25,23 +25,19 @@ pub(crate) fn open(url: &str, clock: &Arc<dyn Clock>) -> Result<Arc<dyn Node>, I
         Some("sqlite") => sqlite(url),
         Some(scheme) if Scheme::parse(scheme).is_some() => redis(url),
         // Celery has one such URL for each sentinel, and the primary's name elsewhere.
-        Some("sentinel") => Err(InvalidUrl::new(
-            url,
-            format!("sentinel:// names no primary; {AS_SENTINELS}"),
-        )),
-        Some(other) => Err(InvalidUrl::new(
-            url,
-            format!("{other}:// is not a supported scheme; {KINDS}"),
-        )),
-        None if url.contains("://") => Err(InvalidUrl::new(
-            url,
-            format!("its scheme is not supported; {KINDS}"),
-        )),
-        None if url.starts_with("redis-cli ") || url.starts_with('-') => Err(InvalidUrl::new(
-            url,
-            format!("it looks like options for redis-cli; {AS_URL}"),
-        )),
-        None => Err(InvalidUrl::new(url, format!("it has no scheme; {KINDS}"))),
+        Some("sentinel") => {
+            Err(InvalidUrl::new(url, "sentinel:// names no primary").with_fix(AS_SENTINELS))
+        }
+        Some(other) => Err(
+            InvalidUrl::new(url, format!("{other}:// is not a supported scheme")).with_fix(KINDS),
+        ),
+        None if url.contains("://") => {
+            Err(InvalidUrl::new(url, "its scheme is not supported").with_fix(KINDS))
+        }
+        None if url.starts_with("redis-cli ") || url.starts_with('-') => {
+            Err(InvalidUrl::new(url, "it looks like options for redis-cli").with_fix(AS_URL))
+        }
+        None => Err(InvalidUrl::new(url, "it has no scheme").with_fix(KINDS)),
     }
 }
 
@@ -78,10 +74,8 @@ fn sqlite(url: &str) -> Result<Arc<dyn Node>, InvalidUrl> {
 
 #[cfg(not(feature = "sqlite"))]
 fn sqlite(url: &str) -> Result<Arc<dyn Node>, InvalidUrl> {
-    Err(InvalidUrl::new(
-        url,
-        "this build has no SQLite nodes; turn on the feature `sqlite`",
-    ))
+    Err(InvalidUrl::new(url, "this build has no SQLite nodes")
+        .with_fix("turn on the feature `sqlite`"))
 }
 
 #[cfg(feature = "redis")]
@@ -91,10 +85,8 @@ fn redis(url: &str) -> Result<Arc<dyn Node>, InvalidUrl> {
 
 #[cfg(not(feature = "redis"))]
 fn redis(url: &str) -> Result<Arc<dyn Node>, InvalidUrl> {
-    Err(InvalidUrl::new(
-        url,
-        "this build has no Redis nodes; turn on the feature `redis`",
-    ))
+    Err(InvalidUrl::new(url, "this build has no Redis nodes")
+        .with_fix("turn on the feature `redis`"))
 }
 
 #[cfg(test)]

@@ -248,9 +248,9 @@ impl Default for NextStep {
 impl OrderedAcquisition {
     fn begin<F: MaybeFence>(locks: &LockAll<F>) -> Result<Self, Error> {
         let Some(first) = locks.mutexes.first() else {
-            return Err(
-                InvalidOption::new("names", "the list is empty; name at least one lock").into(),
-            );
+            return Err(InvalidOption::new("names", "the list is empty")
+                .with_fix("name at least one lock")
+                .into());
         };
 
         let mut options = locks.options.clone();

@@ -73,12 +73,14 @@ pub(crate) fn boot() -> Result<super::Boot, NodeFault> {
 
     let id = std::fs::read_to_string(FILE).map_err(|error| {
         let is_hidden = Path::new("/proc/self").exists() && !Path::new("/proc/sys").exists();
-        let why = if is_hidden {
-            ": systemd's ProcSubset=pid (the mount option subset=pid) hides it; set ProcSubset=all, or use Redis nodes"
-        } else {
-            ""
-        };
-        no_boot_id(FILE, why).with_source(error)
+        if !is_hidden {
+            return no_boot_id(FILE, "").with_source(error);
+        }
+
+        let why = ": systemd's ProcSubset=pid (the mount option subset=pid) hides it";
+        no_boot_id(FILE, why)
+            .with_fix("set ProcSubset=all, or use Redis nodes")
+            .with_source(error)
     })?;
 
     Ok(super::Boot {

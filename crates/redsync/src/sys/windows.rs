@@ -210,7 +210,7 @@ pub(crate) fn is_too_full_to_map(_: &Path) -> bool {
     false
 }
 
-pub(crate) fn why_unopenable(_: &Path, _: &[PathBuf]) -> Option<String> {
+pub(crate) fn why_unopenable(_: &Path, _: &[PathBuf]) -> Option<crate::protocol::words::Message> {
     None
 }
 
@@ -219,11 +219,8 @@ pub(crate) fn why_unopenable(_: &Path, _: &[PathBuf]) -> Option<String> {
 pub(crate) fn ensure_machine_store(
     _: impl Fn(&Path) -> Result<(), NodeFault>,
 ) -> Result<(), NodeFault> {
-    Err(unusable(
-        "CANTOPEN",
-        "Windows has no store for all users; name a file in a directory where all users may change \
-         files",
-    ))
+    Err(unusable("CANTOPEN", "Windows has no store for all users")
+        .with_fix("name a file in a directory where all users may change files"))
 }
 
 /// Only names the node in messages.

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::report::{Failure, Report, millis, remedy_name};
 use crate::store::local_store::{LocalStore, ON_A_LOCAL_DISK, on_a_network};
-use crate::store::nodes::{self, Nodes};
+use crate::store::nodes::{self, Nodes, Source};
 use crate::sys::network_file_system;
 
 /// A node to check.
@@ -41,7 +41,9 @@ impl Target {
             Nodes::Urls(urls, source) => {
                 return urls
                     .iter()
-                    .map(|url| Self::open(url.trim()).map_err(|failure| source.locate(failure)))
+                    .map(|url| {
+                        Self::open(url.trim(), source).map_err(|failure| source.locate(failure))
+                    })
                     .collect();
             }
             Nodes::Machine => LocalStore::for_this_machine(),
@@ -60,10 +62,13 @@ impl Target {
         }])
     }
 
-    fn open(url: &str) -> Result<Self, Failure> {
+    fn open(url: &str, source: &Source) -> Result<Self, Failure> {
         nodes::refuse_memory(url)?;
         // Refuses every URL that other commands refuse.
-        let redsync = Redsync::builder().urls([url]).build()?;
+        let redsync = Redsync::builder()
+            .urls([url])
+            .build()
+            .map_err(|error| source.refusal(error))?;
         match SqliteNode::open(url) {
             Ok(node) => Ok(Self::Store {
                 name: node.to_string(),

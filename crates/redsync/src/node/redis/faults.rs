@@ -9,6 +9,7 @@ use super::wire::{ErrorReply, KEYLESS, RequestError, Value};
 use crate::node::fault::Refusal;
 use crate::node::fault::passes;
 use crate::node::{NodeFault, Remedy};
+use crate::protocol::words::Message;
 use crate::protocol::words::clean;
 
 /// Returns the fault for a connection that broke before the login was answered, so the server has
@@ -35,7 +36,7 @@ pub(crate) fn socket_fault(
     account: &Account,
 ) -> NodeFault {
     if let Some(what) = describe_foreign_peer(first, has_tls, account) {
-        return NodeFault::unreachable(format!("cannot connect: {what}")).with_remedy(Remedy::Node);
+        return cannot_connect(what);
     }
     io_fault("cannot connect", error, account)
 }
@@ -50,7 +51,11 @@ pub(crate) fn is_closed(broken: &RequestError) -> bool {
 }
 
 pub(crate) fn speaks_tls_fault() -> NodeFault {
-    NodeFault::unreachable(format!("cannot connect: {SPEAKS_TLS}")).with_remedy(Remedy::Node)
+    cannot_connect(SPEAKS_TLS.into())
+}
+
+fn cannot_connect(reason: Message) -> NodeFault {
+    NodeFault::unreachable_with(&reason.preceded_by("cannot connect: ")).with_remedy(Remedy::Node)
 }
 
 const SPEAKS_TLS: &str = "the server speaks TLS: write rediss:// in place of redis:// \
@@ -67,12 +72,14 @@ fn io_fault(what: &str, error: &io::Error, account: &Account) -> NodeFault {
             Failure::Distrusted(hint) => (hint, Remedy::Node),
             Failure::Refused(hint) => (hint, Remedy::Access),
             Failure::NoTls => (
-                "; it does not speak TLS: write redis://, or name its TLS port \
+                "it does not speak TLS: write redis://, or name its TLS port \
                  (keep any +sentinel or +cluster)",
                 Remedy::Node,
             ),
         };
-        return NodeFault::unreachable(format!("{what}: {cause}{hint}")).with_remedy(remedy);
+        return NodeFault::unreachable(format!("{what}: {cause}"))
+            .with_fix(hint)
+            .with_remedy(remedy);
     }
 
     let fault = NodeFault::unreachable(format!("{what}: {cause}"));
@@ -139,11 +146,15 @@ pub(crate) fn no_scripts(reply: &Value, account: &Account) -> Option<NodeFault> 
 
     let code = error.code();
     let said = clean(&account.redact(said), QUOTED);
-    let message = format!(
-        "it does not run scripts, which locks need; load its Lua module, or start Garnet with both \
-         --lua and --lua-transaction-mode ({code} {said})"
-    );
-    Some(NodeFault::unreachable(message).with_remedy(Remedy::Node))
+    let message = "it does not run scripts, which locks need";
+    Some(
+        NodeFault::unreachable(message)
+            .with_fix(format!(
+                "load its Lua module, or start Garnet with both --lua and \
+                 --lua-transaction-mode ({code} {said})"
+            ))
+            .with_remedy(Remedy::Node),
+    )
 }
 
 /// Returns true if an error says that the server lacks a command. Servers and proxies have no
@@ -209,7 +220,7 @@ pub(crate) fn is_for_subscriptions_only(error: &ErrorReply) -> bool {
 }
 
 /// Describes the peer by its first bytes, if it is not Redis.
-fn describe_foreign_peer(first: &[u8], has_tls: bool, account: &Account) -> Option<String> {
+fn describe_foreign_peer(first: &[u8], has_tls: bool, account: &Account) -> Option<Message> {
     const NO_REDIS: &str = "name the host and port of a Redis or Valkey server";
     let begins = |with: &str| first.starts_with(with.as_bytes());
 
@@ -217,20 +228,21 @@ fn describe_foreign_peer(first: &[u8], has_tls: bool, account: &Account) -> Opti
         [] => return None,
         // A TLS alert or handshake record.
         [0x15 | 0x16, 0x03, ..] if has_tls => return None,
-        [0x15 | 0x16, 0x03, ..] => SPEAKS_TLS.to_owned(),
+        [0x15 | 0x16, 0x03, ..] => SPEAKS_TLS.into(),
         [b'+' | b'-', ..] if has_tls => {
             "the server does not speak TLS: write redis://, or name its TLS port \
                  (keep any +sentinel or +cluster)"
-                .to_owned()
+                .into()
         }
         _ if begins("HTTP/") || begins("<") => {
-            format!("a web server answers there, not a Redis server; {NO_REDIS}")
+            Message::new("a web server answers there, not a Redis server").with_fix(NO_REDIS)
         }
         _ if begins("SSH-") => {
-            format!("an SSH server answers there, not a Redis server; {NO_REDIS}")
+            Message::new("an SSH server answers there, not a Redis server").with_fix(NO_REDIS)
         }
         _ if begins("ERROR\r\n") => {
-            format!("the server there is not a Redis server; it may be memcached; {NO_REDIS}")
+            Message::new("the server there is not a Redis server; it may be memcached")
+                .with_fix(NO_REDIS)
         }
         // The first bytes of RESP2 and RESP3 replies.
         [
@@ -240,11 +252,14 @@ fn describe_foreign_peer(first: &[u8], has_tls: bool, account: &Account) -> Opti
         ] => {
             return None;
         }
-        _ if has_tls => "the server does not speak TLS, and is not a Redis server".to_owned(),
+        _ if has_tls => "the server does not speak TLS, and is not a Redis server".into(),
         _ => {
             let said = String::from_utf8_lossy(first);
             let said = clean(&account.redact(said.trim_end()), 40);
-            format!("the server there is not a Redis server (it said \"{said}\"); {NO_REDIS}")
+            Message::new(format!(
+                "the server there is not a Redis server (it said \"{said}\")"
+            ))
+            .with_fix(NO_REDIS)
         }
     })
 }
@@ -281,128 +296,127 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
     let mut has_acl_command = false;
     let (message, remedy) = match code {
         "WRONGTYPE" => (
-            "the key with this name holds something other than a lock; if it is other data, use \
-             another name or --prefix (Builder::prefix), but a hash may be a lock of Redisson, \
-             which must keep its name"
-                .to_owned(),
+            Message::new("the key with this name holds something other than a lock").with_fix(
+                "if it is other data, use another name or --prefix (Builder::prefix), but a \
+                 hash may be a lock of Redisson, which must keep its name",
+            ),
             None,
         ),
         "READONLY" => (
-            "this server is a read-only replica; name its primary instead".to_owned(),
+            Message::new("this server is a read-only replica").with_fix("name its primary instead"),
             None,
         ),
-        "OOM" => ("the server is out of memory".to_owned(), None),
-        "LOADING" => ("the server is still loading its data".to_owned(), None),
-        "MISCONF" => ("the server cannot write to its disk".to_owned(), None),
+        "OOM" => ("the server is out of memory".into(), None),
+        "LOADING" => ("the server is still loading its data".into(), None),
+        "MISCONF" => ("the server cannot write to its disk".into(), None),
         "NOREPLICAS" => (
-            "too few replicas follow the server, so it refuses writes; start or add a replica"
-                .to_owned(),
+            Message::new("too few replicas follow the server, so it refuses writes")
+                .with_fix("start or add a replica"),
             None,
         ),
         "NOAUTH" => (
-            format!("the server requires a password{AS_LOGIN}"),
+            Message::new("the server requires a password").with_fix(AS_LOGIN),
             Some(Remedy::Access),
         ),
-        "WRONGPASS" => ("wrong user or password".to_owned(), Some(Remedy::Access)),
+        "WRONGPASS" => ("wrong user or password".into(), Some(Remedy::Access)),
         "ERR" if detail.starts_with("invalid password") => {
-            ("wrong password".to_owned(), Some(Remedy::Access))
+            ("wrong password".into(), Some(Remedy::Access))
         }
         "BUSY" => (
-            "the server is busy with another program's script".to_owned(),
+            "the server is busy with another program's script".into(),
             None,
         ),
-        KEYLESS => ("this proxy does not support the command".to_owned(), None),
+        KEYLESS => ("this proxy does not support the command".into(), None),
         "DENIED" => (
-            "the server refuses other machines (protected mode); set a password on it, or turn \
-             protected-mode off"
-                .to_owned(),
+            Message::new("the server refuses other machines (protected mode)")
+                .with_fix("set a password on it, or turn protected-mode off"),
             Some(Remedy::Access),
         ),
         _ if refusal == Refusal::DatabaseDenied => {
             has_acl_command = true;
             let database = account.database;
             (
-                format!(
-                    "user {user} lacks a permission to use database {database}; append the \
-                     databases that it must keep, because this replaces the list: \
-                     ACL SETUSER {user} db={database}"
-                ),
+                Message::new(format!(
+                    "user {user} lacks a permission to use database {database}"
+                ))
+                .with_fix(format!(
+                    "append the databases that it must keep, because this replaces the list: ACL \
+                 SETUSER {user} db={database}"
+                )),
                 Some(Remedy::Access),
             )
         }
         _ if is_denial(code, detail) => {
-            let missing = denied_command(detail).map_or_else(String::new, |command| {
-                format!(" to run '{command}'; add it: ACL SETUSER {user} +{command}")
-            });
-            has_acl_command = !missing.is_empty();
-            (
-                format!("user {user} lacks a permission{missing}"),
-                Some(Remedy::Access),
-            )
+            let mut message = Message::new(format!("user {user} lacks a permission"));
+            if let Some(command) = denied_command(detail) {
+                has_acl_command = true;
+                message = message
+                    .followed_by(format!(" to run '{command}'"))
+                    .with_fix(format!("add it: ACL SETUSER {user} +{command}"));
+            }
+            (message, Some(Remedy::Access))
         }
         "MOVED" => (
-            format!(
-                "this server is a member of a cluster, and another member keeps this name; \
-                 {AS_CLUSTER}"
-            ),
+            Message::new(
+                "this server is a member of a cluster, and another member keeps this name",
+            )
+            .with_fix(AS_CLUSTER),
             Some(Remedy::Node),
         ),
         // These are transient if a slot is moving or the cluster elects a primary. They last if no
         // cluster was ever set up.
         "ASK" | "TRYAGAIN" | "CLUSTERDOWN" => (
-            format!(
-                "this server is a member of a cluster that cannot serve this name now; {AS_CLUSTER}"
-            ),
+            Message::new("this server is a member of a cluster that cannot serve this name now")
+                .with_fix(AS_CLUSTER),
             None,
         ),
         "CROSSSLOT" => (
-            format!("this server is a member of a cluster; {AS_CLUSTER}"),
+            Message::new("this server is a member of a cluster").with_fix(AS_CLUSTER),
             Some(Remedy::Node),
         ),
         _ if detail.contains("max number of clients") => (
-            "the server has reached its client limit; raise its maxclients, or close connections"
-                .to_owned(),
+            Message::new("the server has reached its client limit")
+                .with_fix("raise its maxclients, or close connections"),
             None,
         ),
         _ if detail.contains("DB index") => (
-            "the server has no database with the number in the URL; use a smaller number, or none"
-                .to_owned(),
+            Message::new("the server has no database with the number in the URL")
+                .with_fix("use a smaller number, or none"),
             Some(Remedy::Node),
         ),
         _ if detail.starts_with("SELECT is not allowed") => (
-            "this server is a member of a cluster, which has only database 0; remove the number \
-             from the URL"
-                .to_owned(),
+            Message::new("this server is a member of a cluster, which has only database 0")
+                .with_fix("remove the number from the URL"),
             Some(Remedy::Node),
         ),
-        "NOPROTO" => ("Redis 6 or later is needed".to_owned(), Some(Remedy::Node)),
+        "NOPROTO" => ("Redis 6 or later is needed".into(), Some(Remedy::Node)),
         _ if is_unknown && detail.to_ascii_uppercase().contains("HELLO") => {
-            ("Redis 6 or later is needed".to_owned(), Some(Remedy::Node))
+            ("Redis 6 or later is needed".into(), Some(Remedy::Node))
         }
         _ if detail.contains("cluster support disabled") => (
-            "this server is not part of a cluster; write redis://HOST".to_owned(),
+            Message::new("this server is not part of a cluster").with_fix("write redis://HOST"),
             Some(Remedy::Node),
         ),
         _ if is_unknown && detail.to_ascii_uppercase().contains("SENTINEL") => (
-            "this is not a Sentinel; check the port, which is usually 26379".to_owned(),
+            Message::new("this is not a Sentinel")
+                .with_fix("check the port, which is usually 26379"),
             Some(Remedy::Node),
         ),
         _ if is_unknown => (
-            "the server lacks a command that locks need; is it a Redis or Valkey server?"
-                .to_owned(),
+            Message::new("the server lacks a command that locks need")
+                .with_fix("is it a Redis or Valkey server?"),
             Some(Remedy::Node),
         ),
-        _ => ("the server refused".to_owned(), None),
+        _ => ("the server refused".into(), None),
     };
 
     // The server's words belong to the cause. After the advice, they would look like part of a URL
     // or a command to copy.
-    let message = match message.split_once("; ") {
-        Some((cause, advice)) => format!("{cause} ({said}); {advice}"),
-        None => format!("{message} ({said})"),
-    };
-
-    let fault = NodeFault::refused(code, message)
+    let mut quoting = Message::new(format!("{} ({said})", message.cause()));
+    if let Some(fix) = message.fix() {
+        quoting.push_fix(fix);
+    }
+    let fault = NodeFault::refused_with(code, &quoting)
         .with_refusal(refusal)
         .with_acl_command(has_acl_command);
     match remedy {
@@ -414,8 +428,7 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
 /// How many characters of a server's error a message quotes.
 const QUOTED: usize = 200;
 
-pub(crate) const AS_LOGIN: &str =
-    "; write it in the URL: redis://:PASSWORD@HOST, or redis://USER:PASSWORD@HOST";
+const AS_LOGIN: &str = "write it in the URL: redis://:PASSWORD@HOST, or redis://USER:PASSWORD@HOST";
 
 pub(crate) const AS_CLUSTER: &str = "write redis+cluster:// in place of redis:// \
                                      (rediss+cluster:// with TLS), and list the cluster once";

@@ -319,10 +319,10 @@ impl RedisNode {
             return Ok(());
         }
 
-        let message = format!(
-            "a cluster cannot keep a lock with this name; add a hash tag, as in {{tag}}:{name}"
-        );
-        Err(NodeFault::refused("CROSSSLOT", message).with_remedy(Remedy::Node))
+        let message = "a cluster cannot keep a lock with this name";
+        Err(NodeFault::refused("CROSSSLOT", message)
+            .with_fix(format!("add a hash tag, as in {{tag}}:{name}"))
+            .with_remedy(Remedy::Node))
     }
 
     /// Connects to the server that keeps the lock `name`, and checks the user's permissions for it.

@@ -321,10 +321,10 @@ impl RedisNode {
 
         let rules = rules.join(" ");
         let user = self.account().acl_user();
-        let message = format!(
-            "user {user} lacks permissions to take and release this lock (NOPERM); add: ACL SETUSER {user} {rules}"
-        );
+        let message =
+            format!("user {user} lacks permissions to take and release this lock (NOPERM)");
         NodeFault::refused("NOPERM", message)
+            .with_fix(format!("add: ACL SETUSER {user} {rules}"))
             .with_remedy(Remedy::Access)
             .with_acl_command(true)
     }

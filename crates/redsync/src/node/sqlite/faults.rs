@@ -5,17 +5,16 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use crate::node::{NodeFault, Remedy};
+use crate::protocol::words::Message;
 
-pub(crate) fn unusable(code: &str, message: impl Into<String>) -> NodeFault {
-    NodeFault::refused(code, message).with_remedy(Remedy::Store)
+pub(crate) fn unusable(code: &str, message: impl Into<Message>) -> NodeFault {
+    NodeFault::refused_with(code, &message.into()).with_remedy(Remedy::Store)
 }
 
 pub(super) fn no_directory(directory: &Path) -> NodeFault {
-    NodeFault::unreachable(format!(
-        "there is no directory {}; create it",
-        directory.display()
-    ))
-    .with_remedy(Remedy::Store)
+    NodeFault::unreachable(format!("there is no directory {}", directory.display()))
+        .with_fix("create it")
+        .with_remedy(Remedy::Store)
 }
 
 /// Returns the fault for an unreadable boot id. Without it, a process would mistake valid leases

@@ -18,6 +18,7 @@ use percent_encoding::percent_decode;
 use super::faults::{fault, no_directory, unusable};
 use super::location::Access;
 use crate::node::NodeFault;
+use crate::protocol::words::Message;
 use crate::sync::{Mutex, MutexGuard};
 use crate::sys;
 
@@ -35,7 +36,7 @@ pub(super) fn lock_for_open() -> MutexGuard<'static, ()> {
 /// path without symbolic links in its directories.
 pub(super) fn prepare(path: &Path, access: Access) -> Result<PathBuf, NodeFault> {
     let path = resolve_directory(path)?;
-    create(&path, access).map_err(|error| cannot_create(&path, error))?;
+    create(&path, access)?;
     let path = resolve_alias(path);
 
     for file in store_files(&path) {
@@ -47,7 +48,7 @@ pub(super) fn prepare(path: &Path, access: Access) -> Result<PathBuf, NodeFault>
             }
             // SQLite creates the two others.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(cannot_open(&file, &error.to_string()).with_source(error)),
+            Err(error) => return Err(cannot_open(&file, error.to_string()).with_source(error)),
         }
     }
 
@@ -62,7 +63,7 @@ pub(super) fn prepare(path: &Path, access: Access) -> Result<PathBuf, NodeFault>
 }
 
 /// Returns a likely reason why SQLite cannot open the files.
-pub(super) fn hint(path: &Path) -> Option<String> {
+pub(super) fn hint(path: &Path) -> Option<Message> {
     sys::why_unopenable(path.parent()?, &store_files(path))
 }
 
@@ -118,16 +119,17 @@ fn resolve_alias(path: PathBuf) -> PathBuf {
     }
 }
 
-fn create(path: &Path, access: Access) -> io::Result<()> {
+fn create(path: &Path, access: Access) -> Result<(), NodeFault> {
     if fs::symlink_metadata(path).is_ok() {
         return Ok(());
     }
 
     if let Some(other) = differently_encoded_name(path) {
-        return Err(io::Error::other(format!(
+        let error = io::Error::other(format!(
             "{other:?} already exists, and may be the file that you meant, because %20 in a path \
-             is not decoded to a space; write the same name everywhere"
-        )));
+             is not decoded to a space"
+        ));
+        return Err(cannot_create(path, error).with_fix("write the same name everywhere"));
     }
 
     let mode = match access {
@@ -137,7 +139,7 @@ fn create(path: &Path, access: Access) -> io::Result<()> {
     match sys::create_file(path, mode) {
         // Another process was faster.
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        other => other,
+        other => other.map_err(|error| cannot_create(path, error)),
     }
 }
 
@@ -162,16 +164,17 @@ fn differently_encoded_name(path: &Path) -> Option<OsString> {
 fn require_regular_file(file: &Path, found: &Metadata) -> Result<(), NodeFault> {
     let kind = found.file_type();
     let reason = if kind.is_symlink() {
-        "it is a symbolic link; name the file that it leads to"
+        Message::new("it is a symbolic link").with_fix("name the file that it leads to")
     } else if kind.is_dir() {
-        "it is a directory"
+        "it is a directory".into()
     } else if !kind.is_file() {
-        "it is not a regular file"
+        "it is not a regular file".into()
     } else if let Some(command) = sys::other_names(file, found) {
-        &format!(
-            "it has several names (hard links), so it may be another program's file; `{command}` lists them; remove \
-             those that are not the store's"
-        )
+        Message::new(format!(
+            "it has several names (hard links), so it may be another program's file; \
+                 `{command}` lists them"
+        ))
+        .with_fix("remove those that are not the store's")
     } else {
         return Ok(());
     };
@@ -179,11 +182,9 @@ fn require_regular_file(file: &Path, found: &Metadata) -> Result<(), NodeFault> 
     Err(cannot_open(file, reason))
 }
 
-fn cannot_open(file: &Path, reason: &str) -> NodeFault {
-    unusable(
-        "CANTOPEN",
-        format!("{} cannot be opened: {reason}", file.display()),
-    )
+fn cannot_open(file: &Path, reason: impl Into<Message>) -> NodeFault {
+    let context = format!("{} cannot be opened: ", file.display());
+    unusable("CANTOPEN", reason.into().preceded_by(context))
 }
 
 fn cannot_create(file: &Path, error: io::Error) -> NodeFault {

@@ -5,11 +5,12 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::host::is_host;
 use super::parameters::{Meaning, Setting};
+use crate::protocol::words::Message;
 
 /// Returns the URL that a connection string stands for. The error is the reason why it is invalid,
 /// and quotes no value.
-pub(in crate::node) fn url(text: &str) -> Result<String, String> {
-    let refuse = |reason: &str| format!("{reason}; {AS_URL}");
+pub(in crate::node) fn url(text: &str) -> Result<String, Message> {
+    let refuse = |reason: &str| Message::new(reason).with_fix(AS_URL);
 
     let mut hosts = Vec::new();
     let mut user = "";
@@ -180,7 +181,7 @@ mod tests {
             "h.example:1,password=p,defaultDatabase=hunter2",
             "h.example:1,serviceName=main,password=hunter2",
         ] {
-            let reason = url(text).unwrap_err();
+            let reason = url(text).unwrap_err().to_string();
             assert!(
                 reason.contains("redis://:PASSWORD@HOST:PORT") && !reason.contains("hunter2"),
                 "{reason}"

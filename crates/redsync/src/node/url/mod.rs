@@ -23,26 +23,44 @@ use self::scheme::{Kind, Scheme};
 use self::secret::{HIDDEN, has_password};
 use self::server::ServerUrl;
 use crate::error::debug_error;
+use crate::protocol::words::Message;
 
 /// A node URL that cannot be used, and the reason. Shows no password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct InvalidUrl {
     url: String,
-    reason: String,
+    reason: Box<Message>,
 }
 
 impl InvalidUrl {
-    pub(crate) fn new(url: &str, reason: impl Into<String>) -> Self {
+    pub(crate) fn new(url: &str, reason: impl Into<Message>) -> Self {
         Self {
             url: redacted(url),
-            reason: reason.into(),
+            reason: Box::new(reason.into()),
         }
+    }
+
+    pub(crate) fn with_fix(mut self, fix: impl AsRef<str>) -> Self {
+        self.reason.push_fix(fix.as_ref());
+        self
+    }
+
+    /// Returns what [`Display`](fmt::Display) prints, with the cause and the fix apart.
+    pub(crate) fn message(&self) -> Message {
+        Message::clone(&self.reason).preceded_by(format!("invalid node URL {:?}: ", self.url))
+    }
+
+    /// Returns true if the URL is a list of hosts with one scheme. The `redsync` command then shows
+    /// how its own options list nodes.
+    #[doc(hidden)]
+    pub fn names_several_hosts(&self) -> bool {
+        *self.reason == server::several_hosts()
     }
 }
 
 impl fmt::Display for InvalidUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invalid node URL {:?}: {}", self.url, self.reason)
+        self.message().fmt(f)
     }
 }
 
@@ -52,7 +70,7 @@ impl fmt::Debug for InvalidUrl {
             f,
             self,
             "InvalidUrl",
-            &[("url", &self.url), ("reason", &self.reason)],
+            &[("url", &self.url), ("reason", &self.reason.to_string())],
         )
     }
 }
@@ -72,7 +90,7 @@ pub(crate) fn read(text: &str) -> Result<Cow<'_, str>, InvalidUrl> {
             Ok(url) => Ok(url.into()),
             Err(reason) => Err(InvalidUrl {
                 url: HIDDEN.to_owned(),
-                reason,
+                reason: Box::new(reason),
             }),
         },
         _ => Ok(url.into()),

@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::protocol::words::Message;
+
 /// What a parameter means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Meaning {
@@ -79,7 +81,7 @@ impl Setting {
     }
 
     /// Returns the canonical spelling of `value`. The error says which values are allowed.
-    fn normalize(self, value: &str) -> Result<String, &'static str> {
+    fn normalize(self, value: &str) -> Result<String, Message> {
         let word = value.to_ascii_lowercase();
         Ok(match (self, word.strip_prefix("cert_").unwrap_or(&word)) {
             (Self::Database, _) => value
@@ -88,15 +90,15 @@ impl Setting {
                 .to_string(),
             (Self::Protocol, "2" | "resp2") => "2".to_owned(),
             (Self::Protocol, "3" | "resp3") => "3".to_owned(),
-            (Self::Protocol, _) => return Err("must be 2 or 3"),
+            (Self::Protocol, _) => return Err("must be 2 or 3".into()),
             // For a client, Python's `optional` is the same as `required`.
             (Self::Verification, "required" | "optional" | "full") => true.to_string(),
             (Self::Verification, "none") => false.to_string(),
             (Self::Verification, _) => switch(value)
-                .ok_or(
-                    "must turn certificate verification fully on or fully off; remove it, or write \
-                     tls=insecure",
-                )?
+                .ok_or_else(|| {
+                    Message::new("must turn certificate verification fully on or fully off")
+                        .with_fix("remove it, or write tls=insecure")
+                })?
                 .to_string(),
             (Self::Failover, _) => match switch(value) {
                 Some(true) => "on".to_owned(),
@@ -112,7 +114,7 @@ impl Setting {
                 | Self::Key,
                 "",
             ) => {
-                return Err("must name a file");
+                return Err("must name a file".into());
             }
             _ => value.to_owned(),
         })
@@ -131,14 +133,14 @@ impl Parameters {
         setting: Setting,
         source: &'static str,
         value: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), Message> {
         if value.is_empty() && setting.is_login() {
             return Ok(());
         }
 
         let value = setting
             .normalize(value)
-            .map_err(|values| format!("{source} {values}"))?;
+            .map_err(|values| values.preceded_by(format!("{source} ")))?;
 
         let entry = self
             .0
@@ -147,11 +149,12 @@ impl Parameters {
         match entry {
             (_, known) if *known == value => Ok(()),
             (other, _) if *other == source => {
-                Err(format!("it gives {source} two values; remove one"))
+                Err(Message::new(format!("it gives {source} two values")).with_fix("remove one"))
             }
-            (other, _) => Err(format!(
-                "{other} and {source} contradict each other; remove one"
-            )),
+            (other, _) => Err(
+                Message::new(format!("{other} and {source} contradict each other"))
+                    .with_fix("remove one"),
+            ),
         }
     }
 

@@ -13,6 +13,7 @@ use super::host::{is_host, is_host_name};
 use super::parameters::{AS_CLUSTER, AS_SENTINELS, Meaning, Parameters, SWITCH, Setting, switch};
 use super::scheme::{self, Kind, Scheme};
 use super::secret::{HIDDEN, has_password};
+use crate::protocol::words::Message;
 
 /// A URL whose parts agree with each other.
 pub(crate) struct ServerUrl<'a> {
@@ -33,20 +34,20 @@ pub(crate) struct ServerUrl<'a> {
 
 impl<'a> ServerUrl<'a> {
     /// Parses `text`. The error is the reason why it is invalid.
-    pub(crate) fn parse(text: &'a str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &'a str) -> Result<Self, Message> {
         let (written, rest) = scheme::split(text).unwrap_or_default();
-        let scheme =
-            Scheme::parse(written).ok_or_else(|| format!("it names no Redis server; {AS_URL}"))?;
+        let scheme = Scheme::parse(written)
+            .ok_or_else(|| Message::new("it names no Redis server").with_fix(AS_URL))?;
         let (rest, fragment) = split_fragment(rest, scheme.kind);
         let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = address.split_at(address.find('/').unwrap_or(address.len()));
         let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
 
         if authority.contains('#') || scheme.kind != Kind::Sentinels && rest.contains('#') {
-            return Err(HASH.to_owned());
+            return Err(stray_hash());
         }
         if address.contains("://") {
-            return Err(SEVERAL_URLS.to_owned());
+            return Err(several_urls());
         }
 
         let is_safe_to_show = !(login.contains(':') && query.contains('@'));
@@ -123,27 +124,29 @@ impl<'a> ServerUrl<'a> {
     }
 
     /// Returns the path of the socket.
-    pub(crate) fn socket(&self) -> Result<String, String> {
+    pub(crate) fn socket(&self) -> Result<String, Message> {
         decoded(self.path)
     }
 
     /// Parses the hosts. `may_be_login` is true if an `@` follows, so that `hosts` may be a user
     /// and the beginning of a password.
-    fn read_hosts(&mut self, hosts: &str, may_be_login: bool) -> Result<(), String> {
+    fn read_hosts(&mut self, hosts: &str, may_be_login: bool) -> Result<(), Message> {
         let scheme = self.scheme;
         match scheme.kind {
             Kind::Socket if hosts.is_empty() && self.socket()?.len() > 1 => return Ok(()),
             Kind::Socket => {
-                return Err(format!(
-                    "write redis+unix:// and an absolute path: {AS_SOCKET}"
-                ));
+                return Err(
+                    format!("write redis+unix:// and an absolute path: {AS_SOCKET}").into(),
+                );
             }
             Kind::Server if hosts.is_empty() && self.path.contains(".sock") => {
-                return Err(format!("it names no host; for a socket, write {AS_SOCKET}"));
+                return Err(Message::new("it names no host")
+                    .with_fix(format!("for a socket, write {AS_SOCKET}")));
             }
             // As in `redis://:p/ss@HOST`, where the slash ends the part with the hosts.
             _ if may_be_login && hosts.starts_with(':') && !hosts[1..].contains(':') => {
-                return Err(UNENCODED_PASSWORD.to_owned());
+                return Err(Message::new("its password seems to contain a / or a ?")
+                    .with_fix("percent-encode them as %2F and %3F"));
             }
             _ => {}
         }
@@ -167,7 +170,7 @@ impl<'a> ServerUrl<'a> {
         Ok(())
     }
 
-    fn read_parameters(&mut self, query: &'a str) -> Result<(), String> {
+    fn read_parameters(&mut self, query: &'a str) -> Result<(), Message> {
         let mut follows_password = false;
         for part in query.split('&').filter(|part| !part.is_empty()) {
             let (name, encoded) = part.split_once('=').unwrap_or((part, ""));
@@ -179,15 +182,14 @@ impl<'a> ServerUrl<'a> {
                 Meaning::lookup(&name).filter(|_| part.contains('=') && !name.ends_with("[]"));
             let Some((name, meaning)) = known else {
                 let reason = if follows_password {
-                    format!(
-                        "an unknown parameter follows its password (write %26 for an & in it); {KNOWN}"
-                    )
+                    "an unknown parameter follows its password (write %26 for an & in it)"
+                        .to_owned()
                 } else if is_quotable_name(&name, encoded) && !query.contains('@') {
-                    format!("{name:?} is not one of its parameters; {KNOWN}")
+                    format!("{name:?} is not one of its parameters")
                 } else {
-                    format!("it has an unknown parameter; {KNOWN}")
+                    "it has an unknown parameter".to_owned()
                 };
-                return Err(reason);
+                return Err(Message::new(reason).with_fix(KNOWN));
             };
 
             self.check_value(name, meaning, encoded)?;
@@ -201,7 +203,8 @@ impl<'a> ServerUrl<'a> {
                 Meaning::Tls if switch(&value).is_none() => {
                     return Err(format!(
                         "{name} must be true, false or insecure, which accepts any certificate"
-                    ));
+                    )
+                    .into());
                 }
                 Meaning::Tls => settings.set(Setting::Tls, name, &value)?,
                 Meaning::SkipsVerification => {
@@ -212,13 +215,14 @@ impl<'a> ServerUrl<'a> {
                     self.hosts.push(Host::parse(&value, self.scheme.kind)?);
                 }
                 Meaning::Host => {
-                    return Err(format!(
-                        "{name} names a second server; {AS_CLUSTER}; for sentinels, {AS_SENTINELS}"
-                    ));
+                    return Err(Message::new(format!("{name} names a second server"))
+                        .with_fix(format!("{AS_CLUSTER}; for sentinels, {AS_SENTINELS}")));
                 }
                 Meaning::Tuning => {}
                 Meaning::Refused(instead) => {
-                    return Err(format!("redsync has no parameter {name}; {instead}"));
+                    return Err(
+                        Message::new(format!("redsync has no parameter {name}")).with_fix(instead)
+                    );
                 }
             }
 
@@ -232,7 +236,7 @@ impl<'a> ServerUrl<'a> {
 
     /// Refuses a value that seems to contain another URL or parameter. A second node or `ssl=true`
     /// must not be silently ignored.
-    fn check_value(&self, name: &str, meaning: Meaning, encoded: &str) -> Result<(), String> {
+    fn check_value(&self, name: &str, meaning: Meaning, encoded: &str) -> Result<(), Message> {
         let is_login = matches!(meaning, Meaning::Sets(setting) if setting.is_login());
         let is_tuning = meaning == Meaning::Tuning;
         let hides_tls = encoded
@@ -256,18 +260,17 @@ impl<'a> ServerUrl<'a> {
         );
 
         if encoded.contains('#') && !may_contain_hash {
-            Err(HASH.to_owned())
+            Err(stray_hash())
         } else if encoded.contains("://") && !is_login {
-            Err(SEVERAL_URLS.to_owned())
+            Err(several_urls())
         } else if hides_tls || hides_password || is_tuning && encoded.contains('=') {
-            Err(format!(
-                "the value of {name} seems to include another parameter; write & between parameters"
+            Err(Message::new(format!(
+                "the value of {name} seems to include another parameter"
             ))
+            .with_fix("write & between parameters"))
         } else if is_tuning && encoded.contains('@') && !self.is_safe_to_show {
-            Err(
-                "an @ follows its host; percent-encode a password that contains : / # ? or @"
-                    .to_owned(),
-            )
+            Err(Message::new("an @ follows its host")
+                .with_fix("percent-encode a password that contains : / # ? or @"))
         } else {
             Ok(())
         }
@@ -275,7 +278,7 @@ impl<'a> ServerUrl<'a> {
 
     /// Parses the primary's name and the database number. `is_lettuce` is true for
     /// `redis-sentinel://`, where a path of digits is a database number, not the primary's name.
-    fn read_path(&mut self, is_lettuce: bool) -> Result<(), String> {
+    fn read_path(&mut self, is_lettuce: bool) -> Result<(), Message> {
         let mut path = self.path.trim_matches('/');
         match self.scheme.kind {
             Kind::Socket => return Ok(()),
@@ -295,14 +298,13 @@ impl<'a> ServerUrl<'a> {
             _ if path.is_empty() => Ok(()),
             Ok(_) => self.settings.set(Setting::Database, "its path", path),
             Err(_) => Err(
-                "what follows the host is not a database number (percent-encode a password)"
-                    .to_owned(),
+                "what follows the host is not a database number (percent-encode a password)".into(),
             ),
         }
     }
 
     /// Parses the user and password before the `@`. Call it after the parameters have been parsed.
-    fn read_login(&mut self, login: &'a str) -> Result<(), String> {
+    fn read_login(&mut self, login: &'a str) -> Result<(), Message> {
         let (user, password) = login
             .split_once(':')
             .map_or((login, None), |(user, rest)| (user, Some(rest)));
@@ -318,8 +320,8 @@ impl<'a> ServerUrl<'a> {
             || self.settings.value(Setting::User) == Some(&user);
         if !is_user && self.settings.value(Setting::User).is_some() {
             return Err(
-                "the word before its @ may be a password or a user; write USER:PASSWORD@, without user="
-                    .to_owned(),
+                Message::new("the word before its @ may be a password or a user")
+                    .with_fix("write USER:PASSWORD@, without user="),
             );
         }
 
@@ -346,7 +348,7 @@ impl<'a> ServerUrl<'a> {
     }
 
     /// Refuses settings that do not fit the scheme, or each other.
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), Message> {
         use Setting::*;
         let Self {
             scheme, settings, ..
@@ -355,35 +357,38 @@ impl<'a> ServerUrl<'a> {
         let tls_source = settings.source(&[Verification, NameCheck, Authorities, Certificate, Key]);
         if scheme.kind == Kind::Socket && (scheme.has_tls || tls_source.is_some()) {
             let name = tls_source.or(settings.source(&[Tls])).unwrap_or_default();
-            return Err(format!("a unix socket has no TLS; remove {name}"));
+            return Err(Message::new("a unix socket has no TLS").with_fix(format!("remove {name}")));
         }
         if let Some(name) = tls_source
             && !scheme.has_tls
         {
             let mut secured = *scheme;
             secured.has_tls = true;
-            return Err(format!(
-                "{name} is for TLS, which {scheme}:// does not use; write {secured}://"
-            ));
+            return Err(
+                Message::new(format!("{name} is for TLS, which {scheme}:// does not use"))
+                    .with_fix(format!("write {secured}://")),
+            );
         }
 
         let is_verified = settings.switch(Verification) != Some(false);
         if let Some(name) = settings.source(&[NameCheck])
             && settings.switch(NameCheck) != Some(is_verified)
         {
-            return Err(format!(
-                "redsync checks a certificate together with its name, or not at all; remove \
-                 {name}, and write tls=insecure to skip both checks"
-            ));
+            return Err(Message::new(
+                "redsync checks a certificate together with its name, or not at all",
+            )
+            .with_fix(format!(
+                "remove {name}, and write tls=insecure to skip both checks"
+            )));
         }
         if let Some(name) = settings.source(&[Verification])
             && settings.value(Authorities).is_some()
             && !is_verified
         {
-            return Err(format!(
-                "with {name}, no certificate is checked, so ca=FILE has no effect; remove one of \
-                 them"
-            ));
+            return Err(Message::new(format!(
+                "with {name}, no certificate is checked, so ca=FILE has no effect"
+            ))
+            .with_fix("remove one of them"));
         }
 
         for pair in [
@@ -391,9 +396,10 @@ impl<'a> ServerUrl<'a> {
             [SentinelPassword, SentinelPasswordFile],
         ] {
             if let [Some(password), Some(file)] = pair.map(|setting| settings.source(&[setting])) {
-                return Err(format!(
-                    "{password} and {file} contradict each other; remove one"
-                ));
+                return Err(
+                    Message::new(format!("{password} and {file} contradict each other"))
+                        .with_fix("remove one"),
+                );
             }
         }
 
@@ -405,16 +411,16 @@ impl<'a> ServerUrl<'a> {
         ]);
         match (scheme.kind, sentinel_source, settings.value(Primary)) {
             (Kind::Sentinels, _, None | Some("")) => {
-                Err(format!("it names no primary: {AS_SENTINELS}"))
+                Err(format!("it names no primary: {AS_SENTINELS}").into())
             }
-            (Kind::Sentinels, _, Some(name)) if has_password(name) => Err(AS_URL.to_owned()),
+            (Kind::Sentinels, _, Some(name)) if has_password(name) => Err(AS_URL.into()),
             (Kind::Sentinels, ..) => Ok(()),
-            (_, Some(name), _) => Err(format!("{name} is for sentinels; {AS_SENTINELS}")),
+            (_, Some(name), _) => {
+                Err(Message::new(format!("{name} is for sentinels")).with_fix(AS_SENTINELS))
+            }
             (Kind::Cluster, ..) if settings.value(Database).is_some_and(|number| number != "0") => {
-                Err(
-                    "a cluster has no databases; write only hosts: redis+cluster://HOST,HOST"
-                        .to_owned(),
-                )
+                Err(Message::new("a cluster has no databases")
+                    .with_fix("write only hosts: redis+cluster://HOST,HOST"))
             }
             _ => Ok(()),
         }
@@ -430,7 +436,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    fn parse(text: &str, kind: Kind) -> Result<Self, String> {
+    fn parse(text: &str, kind: Kind) -> Result<Self, Message> {
         let default_port = if kind == Kind::Sentinels {
             SENTINEL_PORT
         } else {
@@ -443,7 +449,7 @@ impl Host {
         };
 
         if name.is_empty() {
-            return Err("it names no host".to_owned());
+            return Err("it names no host".into());
         }
         let port = port.ok_or(
             "its port is not a number from 0 to 65535 (percent-encode a password that contains : / \
@@ -460,7 +466,8 @@ impl Host {
                 .map(|address| address.to_string()),
             None => Some(decoded(name)?).filter(|name| is_host_name(name)),
         };
-        let name = name.ok_or_else(|| format!("its host is not a valid host name; {AS_URL}"))?;
+        let name =
+            name.ok_or_else(|| Message::new("its host is not a valid host name").with_fix(AS_URL))?;
 
         Ok(Self {
             name,
@@ -498,19 +505,15 @@ fn split_fragment(text: &str, kind: Kind) -> (&str, Option<Fragment<'_>>) {
 }
 
 /// Returns a specific message if `host` is invalid because of a common mistake.
-fn common_mistake(host: &str, scheme: Scheme) -> Option<String> {
+fn common_mistake(host: &str, scheme: Scheme) -> Option<Message> {
     if is_host(host) {
         return None;
     }
     if host.contains('=') {
-        return Some(format!("options follow its host; {AS_URL}"));
+        return Some(Message::new("options follow its host").with_fix(AS_URL));
     }
     if host.contains([',', ';']) || host.trim().contains(char::is_whitespace) {
-        return Some(
-            "it names several hosts; write a scheme before each: redis://HOST1 and redis://HOST2, \
-             as separate nodes"
-                .to_owned(),
-        );
+        return Some(several_hosts());
     }
 
     let is_address = |text: &str| text.parse::<Ipv6Addr>().is_ok();
@@ -524,9 +527,20 @@ fn common_mistake(host: &str, scheme: Scheme) -> Option<String> {
         _ if is_address(host) => format!("[{host}]"),
         _ => return None,
     };
-    Some(format!(
-        "write an IPv6 address in brackets: {scheme}://{bracketed}"
-    ))
+    Some(format!("write an IPv6 address in brackets: {scheme}://{bracketed}").into())
+}
+
+pub(super) fn several_hosts() -> Message {
+    Message::new("it names several hosts")
+        .with_fix("write a scheme before each: redis://HOST1 and redis://HOST2, as separate nodes")
+}
+
+fn several_urls() -> Message {
+    Message::new("it contains more than one URL").with_fix("name each node separately")
+}
+
+fn stray_hash() -> Message {
+    Message::new("it contains a #").with_fix("write %23 for one in a user, password or path")
 }
 
 /// True if a message may quote `name`. A key in base64 also ends in `=`, but no value follows.
@@ -545,19 +559,14 @@ fn is_number(text: &str) -> bool {
 
 /// Percent-decodes `text`. Drops tabs and line ends, which are not part of a URL (WHATWG URL
 /// Standard, "basic URL parser").
-fn decoded(text: &str) -> Result<String, String> {
+fn decoded(text: &str) -> Result<String, Message> {
     let text = text.replace(['\t', '\n', '\r'], "");
     let decoded = percent_decode_str(&text).decode_utf8();
     decoded
         .map(Into::into)
-        .map_err(|_| "a percent-encoded part of it is not UTF-8".to_owned())
+        .map_err(|_| "a percent-encoded part of it is not UTF-8".into())
 }
 
-const UNENCODED_PASSWORD: &str =
-    "its password seems to contain a / or a ?; percent-encode them as %2F and %3F";
-
-const HASH: &str = "it contains a #; write %23 for one in a user, password or path";
-const SEVERAL_URLS: &str = "it contains more than one URL; name each node separately";
 const AS_SOCKET: &str = "redis+unix:///run/redis.sock";
 const KNOWN: &str = "redsync takes db, user, password, password_file, protocol, failover, replicas, tls, ca, cert, key, \
                      sentinel_user, sentinel_password and sentinel_password_file";

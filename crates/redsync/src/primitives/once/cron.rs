@@ -5,6 +5,8 @@
 
 use jiff::civil::{Date, DateTime};
 
+use crate::protocol::words::Message;
+
 /// A parsed cron expression. Each field is a bit set of the values that match.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cron {
@@ -24,35 +26,29 @@ pub(super) struct Cron {
 
 impl Cron {
     /// Parses the fields. The error says why `words` are not a schedule.
-    pub(super) fn parse(words: &[&str]) -> Result<Self, String> {
+    pub(super) fn parse(words: &[&str]) -> Result<Self, Message> {
         let [second, minute, hour, day, month, weekday] = match *words {
             [word, ..] if word.eq_ignore_ascii_case("@every") => {
-                return Err(
-                    "@every does not give fixed times; write a cron expression, as in '*/5 * * * \
-                     *', or use --every (`once` in Rust)"
-                        .to_owned(),
-                );
+                return Err(Message::new("@every does not give fixed times").with_fix(
+                    "write a cron expression, as in '*/5 * * * *', or use --every (`once` in Rust)",
+                ));
             }
             [word] if word.starts_with('@') => {
                 return Self::parse(&nickname(word)?.split(' ').collect::<Vec<_>>());
             }
             [minute, hour, day, month, weekday] => ["0", minute, hour, day, month, weekday],
             [_, hour, day, _, weekday, year] if is_in_aws_form(hour, day, weekday, year) => {
-                return Err(
+                return Err(Message::new(
                     "it seems to end with a year, as for AWS, but redsync reads the first of six \
-                     fields as seconds; leave out the year, and write weekdays as names"
-                        .to_owned(),
-                );
+                 fields as seconds",
+                )
+                .with_fix("leave out the year, and write weekdays as names"));
             }
             [second, minute, hour, day, month, weekday] => {
                 [second, minute, hour, day, month, weekday]
             }
             _ => {
-                return Err(format!(
-                    "it has {} fields; write minute, hour, day of month, month and day of week, such as '30 2 * * *'{}",
-                    words.len(),
-                    hint(words)
-                ));
+                return Err(Message::new(format!("it has {} fields", words.len())).with_fix(format!("write minute, hour, day of month, month and day of week, such as '30 2 * * *'{}", hint(words))));
             }
         };
 
@@ -165,17 +161,17 @@ fn hint(words: &[&str]) -> String {
     }
 }
 
-fn nickname(word: &str) -> Result<&'static str, String> {
+fn nickname(word: &str) -> Result<&'static str, Message> {
     match word.to_ascii_lowercase().as_str() {
         "@hourly" => Ok("0 * * * *"),
         "@daily" | "@midnight" => Ok("0 0 * * *"),
         "@weekly" => Ok("0 0 * * 0"),
         "@monthly" => Ok("0 0 1 * *"),
         "@yearly" | "@annually" => Ok("0 0 1 1 *"),
-        _ => Err(format!(
-            "{word:?} is not a supported schedule; write @hourly, @daily, @weekly, @monthly or \
-             @yearly"
-        )),
+        _ => Err(
+            Message::new(format!("{word:?} is not a supported schedule"))
+                .with_fix("write @hourly, @daily, @weekly, @monthly or @yearly"),
+        ),
     }
 }
 

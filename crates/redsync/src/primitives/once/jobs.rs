@@ -110,11 +110,10 @@ impl Redsync {
                 .no_quorum(None, Operation::Inspect, listing.failures));
         }
         if listing.is_cut {
-            let reason = format!(
-                "the matching jobs have more than {} keys; use a narrower pattern",
-                Listing::MOST
-            );
-            return Err(InvalidOption::new("pattern", reason).into());
+            let reason = format!("the matching jobs have more than {} keys", Listing::MOST);
+            return Err(InvalidOption::new("pattern", reason)
+                .with_fix("use a narrower pattern")
+                .into());
         }
 
         let names = listing

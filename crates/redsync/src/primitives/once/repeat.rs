@@ -213,11 +213,9 @@ struct Round {
 impl RepeatLoop {
     pub(crate) fn new(job: &Once, stop: Stop) -> Result<Self, Error> {
         let Cadence::Schedule(schedule) = &job.cadence else {
-            return Err(InvalidOption::new(
-                "schedule",
-                "the job has no schedule; create it with once_at",
-            )
-            .into());
+            return Err(InvalidOption::new("schedule", "the job has no schedule")
+                .with_fix("create it with once_at")
+                .into());
         };
         let schedule = schedule.clone()?;
 

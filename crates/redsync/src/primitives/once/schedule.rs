@@ -13,6 +13,7 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 
 use super::cron::{Cron, LONGEST_GAP_DAYS};
 use super::notes::fnv_1a;
+use crate::protocol::words::Message;
 use crate::protocol::{InvalidOption, ScheduledTime};
 
 /// A parsed schedule. Its methods count time in seconds since 1970.
@@ -170,21 +171,23 @@ impl Schedule {
 ///
 /// The system's database comes first, because cron follows it and it gets updates. The bundled one
 /// is for containers whose database is missing or incomplete.
-fn find_time_zone(name: Option<&str>) -> Result<TimeZone, String> {
+fn find_time_zone(name: Option<&str>) -> Result<TimeZone, Message> {
     const ADVICE: &str = "write a name such as Europe/Berlin";
     let bundled = |name: &str| TimeZoneDatabase::bundled().get(name);
 
     match (name, env::var_os("TZ").filter(|name| !name.is_empty())) {
-        (Some(name), _) => TimeZone::get(name)
-            .or_else(|_| bundled(name))
-            .map_err(|_| format!("its time zone {name:?} is unknown; {ADVICE}")),
+        (Some(name), _) => TimeZone::get(name).or_else(|_| bundled(name)).map_err(|_| {
+            Message::new(format!("its time zone {name:?} is unknown")).with_fix(ADVICE)
+        }),
         (None, Some(name)) if is_special_file(name.to_string_lossy().trim_start_matches(':')) => {
-            Err(format!("{name:?} in TZ is not a regular file; {ADVICE}"))
+            Err(Message::new(format!("{name:?} in TZ is not a regular file")).with_fix(ADVICE))
         }
         (None, Some(name)) => {
             let zone = TimeZone::try_system()
                 .or_else(|_| bundled(name.to_string_lossy().trim_start_matches(':')));
-            zone.map_err(|_| format!("the time zone {name:?} in TZ is unknown; {ADVICE}"))
+            zone.map_err(|_| {
+                Message::new(format!("the time zone {name:?} in TZ is unknown")).with_fix(ADVICE)
+            })
         }
         (None, None) => Ok(TimeZone::try_system().unwrap_or(TimeZone::UTC)),
     }
@@ -195,8 +198,8 @@ fn is_special_file(path: &str) -> bool {
     fs::metadata(path).is_ok_and(|file| !file.is_file() && !file.is_dir())
 }
 
-fn invalid(reason: String) -> InvalidOption {
-    InvalidOption::new("schedule", reason)
+fn invalid(reason: impl Into<Message>) -> InvalidOption {
+    InvalidOption::from_message("schedule", reason.into())
 }
 
 fn never() -> InvalidOption {

@@ -208,10 +208,11 @@ impl NodeRecords {
 
         let time = format_utc(last.time);
         let name = &self.names[index];
-        let message = format!(
-            "it has a run on record for {time}, so a clock is or was wrong; if it was, unlock {name} by force"
-        );
-        Some(NodeFault::refused("CLOCK", message))
+        let message = format!("it has a run on record for {time}, so a clock is or was wrong");
+        Some(
+            NodeFault::refused("CLOCK", message)
+                .with_fix(format!("if it was, unlock {name} by force")),
+        )
     }
 }
 
@@ -300,10 +301,10 @@ fn clock_behind_fault(time: ScheduledTime, clock: Duration) -> NodeFault {
     let time = format_utc(time.time);
     let clock = format_utc(clock.as_secs());
     let message = format!(
-        "its clock shows {clock}, but this machine's clock says that the run for {time} is due; \
-         correct the wrong clock"
+        "its clock shows {clock}, but this machine's clock says that the run for \
+                 {time} is due"
     );
-    NodeFault::refused("CLOCK", message)
+    NodeFault::refused("CLOCK", message).with_fix("correct the wrong clock")
 }
 
 fn format_utc(seconds: u64) -> String {

@@ -136,9 +136,10 @@ impl PermitAcquisition {
                 return self.try_acquire().await;
             }
             WaitMode::Polling(_) => {
-                let reason = "callers of a semaphore wait in the queue; set a time limit, or use \
-                              try_acquire";
-                return self.end(Err(InvalidOption::new("wait", reason).into()));
+                let reason = "callers of a semaphore wait in the queue";
+                return self.end(Err(InvalidOption::new("wait", reason)
+                    .with_fix("set a time limit, or use try_acquire")
+                    .into()));
             }
         }
 

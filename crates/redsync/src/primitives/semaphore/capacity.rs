@@ -148,11 +148,11 @@ impl CapacityLease {
         let given = self.slots.number();
         let present = present.number();
 
-        let reason = format!(
-            "semaphore {name:?} is in use with a slot count of {present}, not {given}; give all \
-             callers the same number, or wait until no permit has been held for {:?}",
+        let reason =
+            format!("semaphore {name:?} is in use with a slot count of {present}, not {given}");
+        InvalidOption::new("slots", reason).with_fix(format!(
+            "give all callers the same number, or wait until no permit has been held for {:?}",
             self.claim.expiry.as_duration()
-        );
-        InvalidOption::new("slots", reason)
+        ))
     }
 }

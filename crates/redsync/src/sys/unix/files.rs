@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 
 use crate::node::sqlite::Access;
+use crate::protocol::words::Message;
 use crate::sys::FileId;
 use crate::sys::system::{change_mode, rename_exclusively};
 
@@ -136,7 +137,7 @@ pub(crate) fn is_too_full_to_map(directory: &Path) -> bool {
     (1..PAGE).contains(&disk.f_frsize) && disk.f_blocks > 0 && free * disk.f_frsize < SHARED_MEMORY
 }
 
-pub(crate) fn why_unopenable(directory: &Path, files: &[PathBuf]) -> Option<String> {
+pub(crate) fn why_unopenable(directory: &Path, files: &[PathBuf]) -> Option<Message> {
     let euid = rustix::process::geteuid();
     let parent = fs::metadata(directory).ok()?;
 
@@ -147,18 +148,24 @@ pub(crate) fn why_unopenable(directory: &Path, files: &[PathBuf]) -> Option<Stri
         .find(|file| file.uid() != euid.as_raw());
     if cfg!(any(target_os = "linux", target_os = "android")) && is_sticky && foreign.is_some() {
         let directory = directory.display();
-        return Some(format!(
-            "in a sticky directory such as {directory}, the kernel keeps users from opening each other's files \
-             (fs.protected_regular); put a store that users share into a directory of its own"
-        ));
+        return Some(
+            Message::new(format!(
+                "in a sticky directory such as {directory}, the kernel keeps users from \
+                 opening each other's files (fs.protected_regular)"
+            ))
+            .with_fix("put a store that users share into a directory of its own"),
+        );
     }
 
     let missing = files.iter().find(|file| !file.exists())?;
-    Some(format!(
-        "{} is missing, and may have to be created by user {}, who owns the directory",
-        missing.display(),
-        parent.uid()
-    ))
+    Some(
+        format!(
+            "{} is missing, and may have to be created by user {}, who owns the directory",
+            missing.display(),
+            parent.uid()
+        )
+        .into(),
+    )
 }
 
 const UNSUPPORTED: [Errno; 4] = [Errno::INVAL, Errno::NOSYS, Errno::NOTSUP, Errno::OPNOTSUPP];

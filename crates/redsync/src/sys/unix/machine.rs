@@ -91,11 +91,12 @@ fn check_base(base: &Path) -> Result<(), NodeFault> {
             let shown = base.display();
             return Err(unusable(
                 "CANTOPEN",
-                format!(
-                    "there is no directory {shown} for the store of all users; create it as root \
-                     (install -d -m 1777 {shown}), or name a shared file: --node 'sqlite:///PATH?mode=0660'"
-                ),
-            ));
+                format!("there is no directory {shown} for the store of all users"),
+            )
+            .with_fix(format!(
+                "create it as root (install -d -m 1777 {shown}), or name a shared file: \
+                 --node 'sqlite:///PATH?mode=0660'"
+            )));
         }
     };
 
@@ -113,7 +114,7 @@ fn check_base(base: &Path) -> Result<(), NodeFault> {
 /// takes over a directory of another user.
 fn check_directory(directory: &Path, found: &Metadata) -> Result<(), NodeFault> {
     if !found.is_dir() {
-        return Err(refused(directory, "is not a directory; remove it as root"));
+        return Err(refused(directory, "is not a directory").with_fix("remove it as root"));
     }
 
     let euid = rustix::process::geteuid();
@@ -130,11 +131,8 @@ fn check_directory(directory: &Path, found: &Metadata) -> Result<(), NodeFault> 
         });
     }
 
-    Err(refused(
-        directory,
-        "may be changed by other users; to correct that, run as root: redsync status --machine \
-         NAME",
-    ))
+    Err(refused(directory, "may be changed by other users")
+        .with_fix("to correct that, run as root: redsync status --machine NAME"))
 }
 
 /// Makes the directory writable only by its owner. Root also takes ownership of it.
@@ -166,16 +164,20 @@ fn create(
     fill: impl Fn(&Path) -> Result<(), NodeFault>,
 ) -> Result<(), NodeFault> {
     let draft = base.join(format!(".redsync-{:016x}", rand::random::<u64>()));
-    DirBuilder::new().mode(0o700).create(&draft).map_err(|error| {
-        let advice = match error.kind() {
-            ErrorKind::PermissionDenied => {
-                "; only root may create the store here: run `redsync status --machine NAME` as root after each start of \
-                 the machine"
-            }
-            _ => "",
-        };
-        fault(error, |error| format!("{} cannot be created: {error}{advice}", directory.display()))
-    })?;
+    if let Err(error) = DirBuilder::new().mode(0o700).create(&draft) {
+        let is_denied = error.kind() == ErrorKind::PermissionDenied;
+        let fault = fault(error, |error| {
+            format!("{} cannot be created: {error}", directory.display())
+        });
+        return Err(if is_denied {
+            fault.with_fix(
+                "only root may create the store here: run `redsync status --machine NAME` as root \
+                 after each start of the machine",
+            )
+        } else {
+            fault
+        });
+    }
 
     let created = fill(&draft).and_then(|()| {
         fs::set_permissions(&draft, Permissions::from_mode(DIRECTORY_MODE))

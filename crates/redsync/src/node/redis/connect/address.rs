@@ -19,6 +19,7 @@ use crate::node::url::parameters::{Parameters, Setting};
 use crate::node::url::scheme::{self, Kind, Scheme};
 use crate::node::url::secret::has_password;
 use crate::node::url::server::{Host, ServerUrl};
+use crate::protocol::words::Message;
 
 /// Where a server is, how to log in, and a label without secrets.
 #[derive(Clone)]
@@ -77,7 +78,7 @@ pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
                 if has_password(&path) && !Path::new(&path).exists() {
                     return Err(
                         "write a password as a parameter: redis+unix:///PATH?password=PASSWORD"
-                            .to_owned(),
+                            .into(),
                     );
                 }
 
@@ -123,7 +124,7 @@ pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
         })
     };
 
-    read().map_err(|reason: String| InvalidUrl::new(text, reason))
+    read().map_err(|reason: Message| InvalidUrl::new(text, reason))
 }
 
 /// Returns the password files that a URL names.
@@ -148,7 +149,7 @@ pub(crate) struct Members {
 
 impl Members {
     /// Extracts what URLs of all kinds have in common.
-    fn from_url(url: &ServerUrl<'_>) -> Result<Self, String> {
+    fn from_url(url: &ServerUrl<'_>) -> Result<Self, Message> {
         let server_settings = [Setting::User, Setting::Password, Setting::PasswordFile];
         let (mut login, account) =
             credentials(&url.settings, server_settings, url.encoded_password);
@@ -226,13 +227,14 @@ fn credentials(
 
 /// Reads the parameters `failover` and `replicas`. Replicas matter only if one of them may take
 /// over.
-fn failover(url: &ServerUrl<'_>) -> Result<(Failover, u32), &'static str> {
+fn failover(url: &ServerUrl<'_>) -> Result<(Failover, u32), Message> {
     let replicas = match url.settings.value(Setting::Replicas).map(str::parse::<u32>) {
         None => 0,
         Some(Ok(number @ 1..)) => number,
         Some(_) => {
             return Err(
-                "replicas must be the number of replicas that have to confirm a lease: 1 or more",
+                "replicas must be the number of replicas that have to confirm a lease: 1 or more"
+                    .into(),
             );
         }
     };
@@ -243,10 +245,10 @@ fn failover(url: &ServerUrl<'_>) -> Result<(Failover, u32), &'static str> {
     let failover = match (given, seconds) {
         (None, _) if replicas == 0 && is_one_server => Failover::Never,
         (Some("off"), _) if replicas > 0 => {
-            return Err(
-                "replicas=N protects against failovers, so it cannot be used with failover=off; \
-                 remove one",
-            );
+            return Err(Message::new(
+                "replicas=N protects against failovers, so it cannot be used with failover=off",
+            )
+            .with_fix("remove one"));
         }
         (Some("off"), _) => Failover::Off,
         (None | Some("on"), _) => Failover::Possible(None),
@@ -254,7 +256,8 @@ fn failover(url: &ServerUrl<'_>) -> Result<(Failover, u32), &'static str> {
         _ => {
             return Err(
                 "failover must be on, off, or how long a former primary may keep granting locks, \
-                 such as 3s",
+                 such as 3s"
+                    .into(),
             );
         }
     };
@@ -262,13 +265,13 @@ fn failover(url: &ServerUrl<'_>) -> Result<(Failover, u32), &'static str> {
 }
 
 #[cfg(not(feature = "tls"))]
-fn tls_endpoints(_: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
-    Err("this build has no TLS; turn on the feature `tls`".to_owned())
+fn tls_endpoints(_: &ServerUrl<'_>) -> Result<Vec<Endpoint>, Message> {
+    Err(Message::new("this build has no TLS").with_fix("turn on the feature `tls`"))
 }
 
 /// Reads the certificate files, and returns an endpoint for each host.
 #[cfg(feature = "tls")]
-fn tls_endpoints(url: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
+fn tls_endpoints(url: &ServerUrl<'_>) -> Result<Vec<Endpoint>, Message> {
     let file = |setting| {
         let Some(path) = url.settings.value(setting) else {
             return Ok(None);
@@ -293,7 +296,7 @@ fn tls_endpoints(url: &ServerUrl<'_>) -> Result<Vec<Endpoint>, String> {
         (None, None) => None,
         (Some(certificate), Some(key)) => Some((certificate, key)),
         (Some(both), None) if both.private_key().is_ok() => Some((both.clone(), both)),
-        _ => return Err("a client certificate needs both cert=FILE and key=FILE".to_owned()),
+        _ => return Err("a client certificate needs both cert=FILE and key=FILE".into()),
     };
 
     let names = url

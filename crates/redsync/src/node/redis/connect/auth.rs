@@ -94,8 +94,8 @@ impl Login {
                 password: Some(password),
             }),
             // The message omits the path, because it may be a password written there by mistake.
-            Ok(Err(error)) => Err(NodeFault::unreachable(format!(
-                "cannot read the password from the file that password_file= names: {error}"
+            Ok(Err(reason)) => Err(NodeFault::unreachable_with(&reason.preceded_by(
+                "cannot read the password from the file that password_file= names: ",
             ))
             .with_remedy(Remedy::Access)),
             Err(_) => Err(NodeFault::unreachable("the runtime is shutting down")),

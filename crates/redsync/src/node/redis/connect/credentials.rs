@@ -5,7 +5,7 @@ use std::error::Error;
 use std::fmt;
 use std::fs::File;
 use std::future::poll_fn;
-use std::io::{self, Read};
+use std::io::Read;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::pin::{Pin, pin};
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use crate::node::redis::connect::account::Account;
+use crate::protocol::words::Message;
 use crate::protocol::words::decoded;
 
 /// A user and a password for a server: what the function of
@@ -85,21 +86,21 @@ impl fmt::Debug for CredentialsFn {
 }
 
 /// Reads the password in a file. This blocks.
-pub(crate) fn read_password_file(path: &Path) -> io::Result<String> {
+pub(crate) fn read_password_file(path: &Path) -> Result<String, Message> {
     let mut bytes = Vec::new();
-    File::open(path)?
-        .take(MAX_FILE_BYTES + 1)
-        .read_to_end(&mut bytes)?;
+    File::open(path)
+        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
+        .map_err(|error| error.to_string())?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(io::Error::other("it is larger than 64 KiB"));
+        return Err("it is larger than 64 KiB".into());
     }
 
-    parse_password(&bytes).map_err(io::Error::other)
+    parse_password(&bytes)
 }
 
 /// Strips what editors and shells add: a byte order mark, blanks and line ends. PowerShell writes
 /// UTF-16.
-fn parse_password(bytes: &[u8]) -> Result<String, &'static str> {
+fn parse_password(bytes: &[u8]) -> Result<String, Message> {
     let text = match bytes {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => decoded(bytes),
         // A password may contain any character, so a zero byte proves nothing.
@@ -108,9 +109,9 @@ fn parse_password(bytes: &[u8]) -> Result<String, &'static str> {
     let text = text.ok_or("it is not text")?;
 
     match text.trim_start_matches('\u{feff}').trim() {
-        "" => Err("it is empty"),
+        "" => Err("it is empty".into()),
         lines if lines.contains(['\r', '\n']) => {
-            Err("it has several lines; write only the password into it")
+            Err(Message::new("it has several lines").with_fix("write only the password into it"))
         }
         password => Ok(password.to_owned()),
     }

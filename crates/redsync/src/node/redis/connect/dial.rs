@@ -193,9 +193,9 @@ impl Dialler {
         let established = handshake.perform().await.map_err(|fault| {
             match (target, endpoint.host_and_port()) {
                 (Target::SentinelPrimary(_), Some((host, port))) if fault.remedy().is_none() => {
-                    NodeFault::unreachable(format!(
-                        "the sentinels name {host}:{port} as the primary, but {fault}"
-                    ))
+                    NodeFault::unreachable_with(&fault.message().preceded_by(format!(
+                        "the sentinels name {host}:{port} as the primary, but "
+                    )))
                 }
                 _ => fault,
             }

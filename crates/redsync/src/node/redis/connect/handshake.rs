@@ -101,7 +101,7 @@ impl Handshake<'_> {
             }
             // The new password may arrive a moment after the server has it, so waiting may help.
             Err(Failure::WrongPassword(fault)) if self.login.accepted.lock().is_some() => Err(
-                NodeFault::refused(fault.code().unwrap_or_default(), fault.to_string()),
+                NodeFault::refused_with(fault.code().unwrap_or_default(), &fault.message()),
             ),
             // Redis closes a plain connection to its TLS port.
             Err(Failure::Closed(_)) if speaks_tls(self.endpoint).await => Err(speaks_tls_fault()),

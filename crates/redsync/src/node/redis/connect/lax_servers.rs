@@ -40,10 +40,11 @@ impl ReconnectingConnection {
             connection.capabilities.was_replica.store(false, Relaxed);
         } else if !info::is_read_only(&replication) {
             self.shared.refused_to_write(connection);
-            let message = "this server is a replica that accepts writes; name its primary instead; \
-                           with ?failover=off in the URL, it grants locks, but its primary grants \
-                           the same ones";
-            return Err(NodeFault::refused("READONLY", message));
+            let message = "this server is a replica that accepts writes";
+            return Err(NodeFault::refused("READONLY", message).with_fix(
+                "name its primary instead; with ?failover=off in the URL, it grants locks, \
+                 but its primary grants the same ones",
+            ));
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use std::{fs, io};
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
+use crate::protocol::words::Message;
 use crate::protocol::words::utf_16;
 
 /// A file's name and its content.
@@ -32,7 +33,7 @@ impl Pem {
 
     /// Returns the file as it is now. Blocks. The error is a message for a person, and names the
     /// file.
-    pub(crate) fn read_again(&self) -> Result<Self, String> {
+    pub(crate) fn read_again(&self) -> Result<Self, Message> {
         let Self {
             path,
             absolute: Some(absolute),
@@ -48,7 +49,7 @@ impl Pem {
             ..self.clone()
         };
         if read != *self && read.ends_in_begin_line() {
-            return Err(format!("{path} is cut off"));
+            return Err(format!("{path} is cut off").into());
         }
 
         Ok(read)
@@ -66,7 +67,7 @@ impl Pem {
 
     /// Returns all certificates in the file. The error is a message for a person, and names the
     /// file.
-    pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
+    pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, Message> {
         if self.der_begins_with(SEQUENCE) {
             return Ok(vec![CertificateDer::from(self.content.clone())]);
         }
@@ -85,7 +86,7 @@ impl Pem {
 
     /// Returns the first private key in the file. The error is a message for a person, and names
     /// the file.
-    pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, String> {
+    pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, Message> {
         if self.der_begins_with(INTEGER) {
             let key = PrivateKeyDer::try_from(self.content.clone());
             return key.map_err(|_| self.missing_message("private key"));
@@ -98,49 +99,50 @@ impl Pem {
         };
         if section.label.starts_with("ENCRYPTED") || section.body.contains("ENCRYPTED") {
             let path = &self.path;
-            return Err(format!(
-                "{path} holds an encrypted key; decrypt it: openssl pkey -in {path} -out FILE"
-            ));
+            return Err(Message::new(format!("{path} holds an encrypted key"))
+                .with_fix(format!("decrypt it: openssl pkey -in {path} -out FILE")));
         }
 
         self.read(section, section.label)
     }
 
     /// Reads a section under the label that the parser knows.
-    fn read<T: PemObject>(&self, section: Section<'_>, label: &str) -> Result<T, String> {
+    fn read<T: PemObject>(&self, section: Section<'_>, label: &str) -> Result<T, Message> {
         let path = &self.path;
         let kind = label.to_ascii_lowercase();
         if !section.has_end {
-            return Err(format!("{path} is cut off: a {kind} in it has no END line"));
+            return Err(format!("{path} is cut off: a {kind} in it has no END line").into());
         }
 
         let data = section.data();
         let clean = format!("-----BEGIN {label}-----\n{data}\n-----END {label}-----\n");
-        T::from_pem_slice(clean.as_bytes()).map_err(|_| format!("{path} holds a damaged {kind}"))
+        T::from_pem_slice(clean.as_bytes())
+            .map_err(|_| format!("{path} holds a damaged {kind}").into())
     }
 
     /// Returns the message for a file that contains no `wanted`. It names what the file contains
     /// instead.
-    fn missing_message(&self, wanted: &str) -> String {
+    fn missing_message(&self, wanted: &str) -> Message {
         let (path, text) = (&self.path, self.text());
         if text.trim_matches(is_blank).is_empty() {
-            return format!("{path} is empty");
+            return format!("{path} is empty").into();
         }
         if self.der_begins_with(INTEGER) {
-            return format!(
-                "{path} holds no {wanted} in PEM form, but a key or a PKCS #12 archive; convert an archive: openssl pkcs12 \
-                 -in {path} -out FILE -nodes"
-            );
+            return Message::new(format!(
+                "{path} holds no {wanted} in PEM form, but a key or a PKCS #12 archive"
+            ))
+            .with_fix(format!(
+                "convert an archive: openssl pkcs12 -in {path} -out FILE -nodes"
+            ));
         }
 
         match sections(&text).next() {
-            Some(Section { label, .. }) => {
-                format!(
-                    "{path} holds no {wanted} in PEM form, only: {}",
-                    label.to_ascii_lowercase()
-                )
-            }
-            None => format!("{path} holds no {wanted} in PEM form"),
+            Some(Section { label, .. }) => format!(
+                "{path} holds no {wanted} in PEM form, only: {}",
+                label.to_ascii_lowercase()
+            )
+            .into(),
+            None => format!("{path} holds no {wanted} in PEM form").into(),
         }
     }
 

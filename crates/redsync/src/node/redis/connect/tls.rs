@@ -15,6 +15,7 @@ use rustls::{
 };
 
 use crate::node::redis::connect::pem::Pem;
+use crate::protocol::words::Message;
 
 /// Builds the TLS settings for connections to a server. If the client connects to an IP address, it
 /// also accepts a certificate that was issued for one of the names in `hosts`.
@@ -22,7 +23,7 @@ pub(crate) fn config(
     trust: &Trust,
     hosts: &[ServerName<'static>],
     identity: Option<&Identity>,
-) -> Result<ClientConfig, String> {
+) -> Result<ClientConfig, Message> {
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
         Trust::Only(verifier) => Arc::new(SignedOrPinned {
             hosts: hosts.to_vec(),
@@ -52,7 +53,7 @@ pub(crate) enum Trust {
 impl Trust {
     /// Trusts the system's authorities unless `authorities` names others. The error is a message
     /// for a person, and names the file.
-    pub(crate) fn new(authorities: Option<&Pem>) -> Result<Self, String> {
+    pub(crate) fn new(authorities: Option<&Pem>) -> Result<Self, Message> {
         SignedOrPinned::new(authorities).map(Self::Only)
     }
 }
@@ -78,21 +79,22 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn system_authorities() -> Result<Vec<CertificateDer<'static>>, String> {
+fn system_authorities() -> Result<Vec<CertificateDer<'static>>, Message> {
     let found = rustls_native_certs::load_native_certs();
     match found.errors.first() {
-        Some(error) if found.certs.is_empty() => Err(format!(
-            "the system's certificate authorities cannot be read: {error}"
-        )),
+        Some(error) if found.certs.is_empty() => {
+            Err(format!("the system's certificate authorities cannot be read: {error}").into())
+        }
         None if found.certs.is_empty() => {
-            Err("this system has no certificate authorities; name one: ca=FILE".to_owned())
+            Err(Message::new("this system has no certificate authorities")
+                .with_fix("name one: ca=FILE"))
         }
         _ => Ok(found.certs),
     }
 }
 
 /// Builds the client certificate. The error is a message for a person, and names the file.
-pub(crate) fn identity(certificate: &Pem, key: &Pem) -> Result<Identity, String> {
+pub(crate) fn identity(certificate: &Pem, key: &Pem) -> Result<Identity, Message> {
     let provider = provider();
     let chain = certificate.certificates()?;
     let private_key = key.private_key()?;
@@ -106,7 +108,7 @@ pub(crate) fn identity(certificate: &Pem, key: &Pem) -> Result<Identity, String>
     let certified = match CertifiedKey::from_der(chain.clone(), private_key.clone_key(), &provider)
     {
         Ok(certified) => certified,
-        Err(Error::InconsistentKeys(_)) => return Err(mismatch()),
+        Err(Error::InconsistentKeys(_)) => return Err(mismatch().into()),
         // This library cannot check a certificate of version 1. The server decides whether to
         // accept it.
         Err(Error::InvalidCertificate(_)) => {
@@ -122,12 +124,12 @@ pub(crate) fn identity(certificate: &Pem, key: &Pem) -> Result<Identity, String>
                 .zip(chain.first())
                 .is_some_and(|(public, own)| !is_in(&public, own))
             {
-                return Err(mismatch());
+                return Err(mismatch().into());
             }
 
             CertifiedKey::new(chain, signing)
         }
-        Err(error) => return Err(format!("{}: {error}", certificate.path)),
+        Err(error) => return Err(format!("{}: {error}", certificate.path).into()),
     };
     Ok(Arc::new(SingleCertAndKey::from(certified)))
 }
@@ -148,7 +150,7 @@ pub(crate) struct SignedOrPinned {
 }
 
 impl SignedOrPinned {
-    fn new(authorities: Option<&Pem>) -> Result<Self, String> {
+    fn new(authorities: Option<&Pem>) -> Result<Self, Message> {
         let trusted = match authorities {
             Some(pem) => pem.certificates()?,
             None => system_authorities()?,
@@ -162,9 +164,9 @@ impl SignedOrPinned {
             && added == 0
         {
             let path = &pem.path;
-            return Err(format!(
-                "{path} holds no certificate that can be trusted as an authority"
-            ));
+            return Err(
+                format!("{path} holds no certificate that can be trusted as an authority").into(),
+            );
         }
 
         let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider());
@@ -309,26 +311,26 @@ impl Failure {
         Some(match error {
             Error::InvalidCertificate(why) => Self::Distrusted(match why {
                 CertificateError::UnknownIssuer => {
-                    "; if it is the right server, name the authority that signed its certificate: ca=FILE"
+                    "if it is the right server, name the authority that signed its certificate: ca=FILE"
                 }
                 CertificateError::NotValidForName
                 | CertificateError::NotValidForNameContext { .. } => {
-                    "; write the host as it appears in the certificate, or issue a certificate for \
+                    "write the host as it appears in the certificate, or issue a certificate for \
                      this name (subjectAltName)"
                 }
                 _ if is_authority_as_server(error) => {
-                    "; it is self-signed: if it is the right server, name its certificate itself: ca=FILE"
+                    "it is self-signed: if it is the right server, name its certificate itself: ca=FILE"
                 }
                 CertificateError::Other(other)
                     if other.to_string().contains("UnsupportedCertVersion") =>
                 {
-                    "; the server's certificate is X.509 version 1, which names no host: issue a \
+                    "the server's certificate is X.509 version 1, which names no host: issue a \
                      version 3 certificate with subjectAltName"
                 }
-                _ => "; check the server's certificate",
+                _ => "check the server's certificate",
             }),
             Error::AlertReceived(AlertDescription::CertificateRequired) => {
-                Self::Refused("; give it a client certificate: cert=FILE&key=FILE")
+                Self::Refused("give it a client certificate: cert=FILE&key=FILE")
             }
             Error::AlertReceived(
                 AlertDescription::UnknownCA
@@ -338,7 +340,7 @@ impl Failure {
                 | AlertDescription::CertificateExpired
                 | AlertDescription::CertificateUnknown
                 | AlertDescription::AccessDenied,
-            ) => Self::Refused("; the server does not accept the client certificate in cert=FILE"),
+            ) => Self::Refused("the server does not accept the client certificate in cert=FILE"),
             Error::InvalidMessage(_) => Self::NoTls,
             _ => return None,
         })

@@ -13,6 +13,7 @@ use rustls::pki_types::ServerName;
 use crate::events;
 use crate::node::redis::connect::pem::Pem;
 use crate::node::redis::connect::tls::{self, Identity, Trust};
+use crate::protocol::words::Message;
 use crate::sync::Mutex;
 
 /// The TLS options of a URL.
@@ -38,7 +39,7 @@ pub(crate) struct TlsSettings {
 
 impl TlsSettings {
     /// Builds the settings. The error is a message for a person, and names the file.
-    pub(crate) fn new(options: TlsOptions) -> Result<Self, String> {
+    pub(crate) fn new(options: TlsOptions) -> Result<Self, Message> {
         let is_verified = options.verifies;
         let has_files = options.authorities.is_some() || options.client.is_some();
 
@@ -107,13 +108,13 @@ impl Loaded {
         let changes = [self.read_authorities(), self.read_client()];
         for change in &changes {
             if let Err(error) = change {
-                events::certificate_file_unusable(error);
+                events::certificate_file_unusable(&error.to_string());
             }
         }
         changes.contains(&Ok(true))
     }
 
-    fn read_authorities(&mut self) -> Result<bool, String> {
+    fn read_authorities(&mut self) -> Result<bool, Message> {
         let Some(known) = &mut self.options.authorities else {
             return Ok(false);
         };
@@ -127,7 +128,7 @@ impl Loaded {
         Ok(true)
     }
 
-    fn read_client(&mut self) -> Result<bool, String> {
+    fn read_client(&mut self) -> Result<bool, Message> {
         let Some(known) = &mut self.options.client else {
             return Ok(false);
         };
@@ -141,7 +142,7 @@ impl Loaded {
         Ok(true)
     }
 
-    fn configs(&self) -> Result<Configs, String> {
+    fn configs(&self) -> Result<Configs, Message> {
         let config = |hosts| tls::config(&self.trust, hosts, self.identity.as_ref()).map(Arc::new);
         Ok(Configs {
             named: config(&[])?,

@@ -30,6 +30,7 @@ use crate::node::redis::wire::{ErrorReply, RequestError, Value};
 use crate::node::{NodeFault, Remedy, Uptime};
 use crate::protocol;
 use crate::protocol::failover::Epoch;
+use crate::protocol::words::Message;
 use crate::protocol::words::clean;
 use crate::sync::Mutex;
 
@@ -262,7 +263,7 @@ impl PrimaryEpoch {
             return Err(match error.code() {
                 "BUSY" | "LOADING" => fault,
                 _ => unguarded(
-                    &format!("it refuses CLUSTER SLOTS: {fault}"),
+                    fault.message().preceded_by("it refuses CLUSTER SLOTS: "),
                     fault.remedy(),
                 )
                 .with_acl_command(fault.has_acl_command()),
@@ -322,10 +323,11 @@ impl PrimaryEpoch {
             keys
         };
         let message = format!(
-            "user {user} may not use the key {key}, which redsync needs to detect failovers \
-             (NOPERM); add: ACL SETUSER {user} {rules}"
+            "user {user} may not use the key {key}, which redsync needs to detect \
+                 failovers (NOPERM)"
         );
         NodeFault::refused("NOPERM", message)
+            .with_fix(format!("add: ACL SETUSER {user} {rules}"))
             .with_remedy(Remedy::Access)
             .with_acl_command(true)
     }
@@ -504,23 +506,29 @@ fn parse_unguarded(error: &ErrorReply, account: &Account) -> NodeFault {
     {
         let user = account.acl_user();
         let command = command.to_ascii_lowercase();
-        let reason =
-            format!("user {user} lacks a permission; add it: ACL SETUSER {user} +{command}");
-        return unguarded(&reason, Some(Remedy::Access)).with_acl_command(true);
+        let reason = Message::new(format!("user {user} lacks a permission"))
+            .with_fix(format!("add it: ACL SETUSER {user} +{command}"));
+        return unguarded(reason, Some(Remedy::Access)).with_acl_command(true);
     }
 
-    unguarded(&reason, None)
+    unguarded(reason, None)
 }
 
 /// Returns the fault of a server on which the failover guard cannot work.
-fn unguarded(reason: &str, remedy: Option<Remedy>) -> NodeFault {
-    // A command to copy must come last.
-    let (reason, command) = reason.split_at(reason.find("; add it: ").unwrap_or(reason.len()));
-    let message = format!(
-        "the failover guard cannot work here: {reason}; with ?failover=off in the URL, locks work, \
-         but two clients may hold the same lock after a failover{command}"
-    );
-    NodeFault::refused(UNGUARDED, message).with_remedy(remedy.unwrap_or(Remedy::Node))
+fn unguarded(reason: impl Into<Message>, remedy: Option<Remedy>) -> NodeFault {
+    let reason = reason.into();
+    let mut message = Message::new(reason.cause())
+        .preceded_by("the failover guard cannot work here: ")
+        .with_fix(
+            "with ?failover=off in the URL, locks work, but two clients may hold the same lock \
+             after a failover",
+        );
+    // The reason's own fix comes last, because it may be a command to copy.
+    if let Some(fix) = reason.fix() {
+        message.push_fix(fix);
+    }
+
+    NodeFault::refused_with(UNGUARDED, &message).with_remedy(remedy.unwrap_or(Remedy::Node))
 }
 
 /// Reads the only setting in a reply to `CONFIG GET`. `None` if the server does not show it.

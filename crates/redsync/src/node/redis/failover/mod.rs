@@ -161,7 +161,7 @@ impl RedisNode {
 
         let is_silent = status.is_some_and(|status| status.is_silent);
         if is_silent && self.sentinel_server().is_some() {
-            fault.followed_by(PERHAPS_PAUSED)
+            fault.with_fix(PERHAPS_PAUSED)
         } else {
             fault
         }
@@ -464,8 +464,8 @@ fn with_least_expiry(fault: NodeFault, claim: &Claim, least: Option<Duration>) -
     match least.filter(|least| *least > claim.expiry.as_duration()) {
         Some(least) => {
             let seconds = least.as_millis().div_ceil(1_000);
-            fault.followed_by(&format!(
-                "; to survive such a failover, a lock needs an expiry of at least {seconds}s"
+            fault.with_fix(format!(
+                "to survive such a failover, a lock needs an expiry of at least {seconds}s"
             ))
         }
         None => fault,
@@ -532,7 +532,7 @@ fn into_string(value: Value) -> Option<String> {
     Some(String::from_utf8_lossy(&text).into_owned())
 }
 
-const PERHAPS_PAUSED: &str = "; the former primary does not answer: if CLIENT PAUSE is the cause, as in the pre-stop \
+const PERHAPS_PAUSED: &str = "the former primary does not answer: if CLIENT PAUSE is the cause, as in the pre-stop \
                               hook of Bitnami's chart, set min-replicas-to-write 1 and min-replicas-max-lag 1";
 
 const FAILOVER: &str = "FAILOVER";

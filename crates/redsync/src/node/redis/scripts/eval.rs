@@ -57,10 +57,11 @@ impl RedisNode {
         match self.execute(Command::new("GET").joined(&lease)).await {
             Ok(Reply::Text(_) | Reply::Nil) => {
                 let message = format!(
-                    "the key {:?} holds something other than the queue of this lock; delete it (WRONGTYPE)",
+                    "the key {:?} holds something other than the queue of this lock",
                     queue.concat()
                 );
-                let queue_fault = NodeFault::refused("WRONGTYPE", message);
+                let queue_fault =
+                    NodeFault::refused("WRONGTYPE", message).with_fix("delete it (WRONGTYPE)");
                 if fault.applied() == Applied::Unknown {
                     queue_fault.perhaps_applied()
                 } else {

@@ -340,8 +340,12 @@ pub(crate) fn no_store(server: &str) -> Option<NodeFault> {
         return None;
     }
 
-    let message = "this is a Sentinel, which keeps no locks; write redis+sentinel://HOST:PORT/NAME, with the NAME from SENTINEL masters";
-    Some(NodeFault::unreachable(message).with_remedy(Remedy::Node))
+    let message = "this is a Sentinel, which keeps no locks";
+    Some(
+        NodeFault::unreachable(message)
+            .with_fix("write redis+sentinel://HOST:PORT/NAME, with the NAME from SENTINEL masters")
+            .with_remedy(Remedy::Node),
+    )
 }
 
 /// Returns the uptime in an answer to INFO. `None` if there is none, or if it cannot be true.

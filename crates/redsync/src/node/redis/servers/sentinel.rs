@@ -25,6 +25,7 @@ use crate::node::redis::servers::discovery::{
 };
 use crate::node::redis::wire::Value;
 use crate::node::{NodeFault, Remedy};
+use crate::protocol::words::Message;
 use crate::protocol::{Instant, Quorum};
 
 /// A primary, identified by the name under which its sentinels watch it.
@@ -82,11 +83,10 @@ impl SentinelPrimary {
             }
             Some((None, _)) => {
                 let name = &self.primary;
-                let message = format!(
-                    "the sentinels do not monitor a primary called {name:?}; `SENTINEL masters` \
-                     lists them"
-                );
-                Err(NodeFault::unreachable(message).with_remedy(Remedy::Node))
+                let message = format!("the sentinels do not monitor a primary called {name:?}");
+                Err(NodeFault::unreachable(message)
+                    .with_fix("`SENTINEL masters` lists them")
+                    .with_remedy(Remedy::Node))
             }
             None => Err(no_answer_fault(answers)),
         }
@@ -402,18 +402,17 @@ fn no_answer_fault(answers: Replies) -> NodeFault {
         return NodeFault::unreachable("no sentinel gave an address");
     };
 
-    let hint = match fault.remedy() {
-        Some(Remedy::Access) => {
-            "; set their login with ?sentinel_user=USER&sentinel_password=PASSWORD"
-        }
-        _ => "",
-    };
-    // The login before the hosts is only for the primary.
-    let cause = fault
-        .to_string()
-        .replace(crate::node::redis::faults::AS_LOGIN, "");
-    let message = format!("no sentinel answers: {cause}{hint}");
-    let unreachable = NodeFault::unreachable(message).with_acl_command(fault.has_acl_command());
+    let mut message = fault.message();
+    if fault.code() == Some("NOAUTH") {
+        // Its fix is the login before the hosts, which is only for the primary.
+        message = Message::new(message.cause());
+    }
+    if fault.remedy() == Some(Remedy::Access) {
+        message.push_fix("set their login with ?sentinel_user=USER&sentinel_password=PASSWORD");
+    }
+
+    let unreachable = NodeFault::unreachable_with(&message.preceded_by("no sentinel answers: "))
+        .with_acl_command(fault.has_acl_command());
     match fault.remedy() {
         Some(remedy) => unreachable.with_remedy(remedy),
         None => unreachable,
