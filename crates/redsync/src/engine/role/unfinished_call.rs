@@ -67,3 +67,30 @@ impl UnfinishedCall {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+    use std::pin::pin;
+    use std::task::Context;
+
+    use super::*;
+
+    #[test]
+    fn a_call_has_the_whole_timeout_to_respond_to_a_wakeup() {
+        let at = |seconds| Instant::default() + Duration::from_secs(seconds);
+        let call = UnfinishedCall::default();
+        let mut running = pin!(call.run(Box::pin(pending::<()>())));
+        let mut poll = || {
+            _ = running
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()))
+        };
+        let responds = |seconds| call.responds(Duration::from_secs(4), at(seconds));
+
+        poll();
+        assert_eq!([10, 11, 14, 15].map(responds), [true, true, true, false]);
+        poll();
+        assert_eq!([16, 20, 21].map(responds), [true, true, false]);
+    }
+}

@@ -123,7 +123,10 @@ async fn assert_outcomes_show(job: Once, monitor: &Redsync) {
     let [job] = &listed[..] else {
         panic!("{listed:?}")
     };
-    assert_eq!((job.name.as_str(), job.state(GRACE)), ("job", JobState::Ok));
+    assert_eq!(
+        (job.name.as_str(), job.state(Duration::ZERO)),
+        ("job", JobState::Ok)
+    );
     assert_eq!(
         job.last_success.as_ref().unwrap().outcome,
         JobOutcome::Succeeded
@@ -399,6 +402,21 @@ async fn a_forgotten_job_stays_done_and_returns_at_its_next_start() {
     site.at(1.0).await;
     fails(&site.hourly()).await;
     assert_eq!(site.summary().await, (JobState::Failed, 2, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_times_while_a_job_was_forgotten_do_not_count_as_missed() {
+    let site = Site::new();
+    fails(&site.hourly()).await;
+    site.job().await;
+    assert!(site.monitor.forget_job("job").await.unwrap());
+    site.remove(&["job:redsync-failed:done:at:0"]).await;
+    site.remove(NOTES).await;
+
+    site.at(5.0).await;
+    let _turn = site.hourly().begin().await.unwrap().unwrap();
+
+    assert_eq!(site.summary().await, (JobState::Running, 6, 5));
 }
 
 #[tokio::test(start_paused = true)]

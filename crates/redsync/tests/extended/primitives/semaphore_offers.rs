@@ -138,6 +138,50 @@ async fn under_overload_callers_share_renewals_and_another_size_is_still_refused
     assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
 }
 
+/// Counts the requests of this `kind` for slots.
+fn slot_requests(node: &Scripted, kind: Kind) -> usize {
+    let requests = node.requests(&[kind]);
+    let for_slots = requests.iter().filter(|it| it.name.slot_number().is_some());
+    for_slots.count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_waiter_for_many_slots_awaits_an_offer_instead_of_entering_their_queues() {
+    let (semaphore, nodes) = distant_semaphore(32, 1);
+    let mut held = fill(&semaphore, 32).await;
+    let entered = slot_requests(&nodes[0], Kind::Enter);
+
+    let waiter = tokio::spawn(take(semaphore.clone()));
+    sleep(ROUND_TRIP * 12).await;
+    held.pop();
+    let _permit = waiter.await.unwrap();
+
+    // It enters only the queue of the slot that is reserved for it.
+    assert_eq!(slot_requests(&nodes[0], Kind::Enter), entered + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_keeps_a_slot_that_the_dispatcher_has_granted() {
+    let (semaphore, nodes) = distant_semaphore(1, 1);
+    let holder = take(semaphore.clone()).await;
+    // The slot is free, and no release offers it, when the second waiter gets the door.
+    let first = tokio::spawn(take(semaphore.clone()));
+    sleep(ROUND_TRIP * 6).await;
+    let second = tokio::spawn(take(semaphore.clone()));
+    sleep(ROUND_TRIP * 6).await;
+    let slot = holder.into_guards().into_leases().remove(0);
+    first.abort();
+    let released = nodes[0]
+        .direct
+        .release(slot.name(), slot.token(), Succession::Barging);
+    released.await.unwrap();
+
+    let _permit = second.await.unwrap();
+
+    // The only release is that of the first waiter, who leaves the slot's queue.
+    assert_eq!(slot_requests(&nodes[0], Kind::Release), 1);
+}
+
 #[tokio::test(start_paused = true)]
 async fn another_node_replaces_a_dispatcher_that_is_down() {
     let (semaphore, nodes) = distant_semaphore(32, 3);
