@@ -109,7 +109,8 @@ fn a_replica_exits_with_69() {
     let replica = RedisServer::builder().replica_of(&primary).start();
     let (code, text) = doctor(&Machine::with_nodes([&replica]));
     let error = format!(
-        "  error: it is a replica of 127.0.0.1:{}, and grants no locks\n    fix: name an independent server instead\n",
+        "  error: it is a replica of 127.0.0.1:{}, and grants no locks\n    fix: name an independent server instead, or its primary; under Sentinel, write \
+                 redis+sentinel://HOST:26379/NAME\n",
         primary.port()
     );
     assert_eq!(

@@ -203,12 +203,12 @@ fn force_refuses_a_lease_and_tokens_that_it_cannot_send() {
         "{given}"
     );
 
-    server.set("long", &"t".repeat(513), Some(600_000));
+    server.set("long", &"t".repeat(600), Some(600_000));
     let long = machine.redsync(["unlock", "--force", "--yes", "long"]);
     assert_eq!(long.code, Some(64), "{long}");
     assert!(
         long.stderr
-            .contains("invalid token: it has 513 bytes; the maximum is 512"),
+            .contains("invalid token: it has more than 512 bytes; the maximum is 512"),
         "{long}"
     );
     server.command(&[

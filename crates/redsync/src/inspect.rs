@@ -33,7 +33,7 @@ pub use crate::primitives::election::{Leader, LeaderState, Observer};
 pub use crate::primitives::once::LastRun;
 pub use crate::primitives::once::job_state::{Job, JobAttempt, JobOutcome, JobState};
 #[doc(hidden)]
-pub use crate::primitives::once::notes::is_job_note;
+pub use crate::primitives::once::notes::{has_room_for_notes, is_job_note};
 #[cfg(feature = "schedule")]
 #[doc(hidden)]
 pub use crate::primitives::once::repeat::next_times;

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::builder::Mode;
+use crate::builder::ServerBuilder;
 use crate::wait::wait_for_agreement;
 use crate::{RedisServer, Reply, wait_until};
 
@@ -32,6 +33,7 @@ use crate::{RedisServer, Reply, wait_until};
 #[derive(Debug)]
 pub struct Cluster {
     servers: Vec<RedisServer>,
+    builder: ServerBuilder,
 }
 
 impl Cluster {
@@ -39,21 +41,49 @@ impl Cluster {
     /// sync.
     #[track_caller]
     pub fn start() -> Self {
+        Self::with_node_timeout(Duration::from_secs(1))
+    }
+
+    /// As [`start`](Self::start), but the cluster calls a server down after this much silence.
+    #[track_caller]
+    pub fn with_node_timeout(timeout: Duration) -> Self {
         let server = RedisServer::builder()
             .mode(Mode::Cluster)
             .persistent()
             // Without `fsync`, a killed server loses nothing, because the kernel has its data.
             .config("appendfsync", "no")
-            .config("cluster-node-timeout", "1000")
+            .config("cluster-node-timeout", timeout.as_millis().to_string())
             // The cluster lists a replica only after this first sign of life from its primary.
             .config("repl-ping-replica-period", "1");
         let cluster = Self {
             servers: server.start_many(2 * PRIMARIES),
+            builder: server,
         };
         cluster.introduce();
         cluster.assign_roles();
         cluster.await_completeness();
         cluster
+    }
+
+    /// Adds a primary without slots. Returns its number when all servers know it.
+    #[track_caller]
+    pub fn add_primary(&mut self) -> usize {
+        let new = self.builder.start();
+        for other in &self.servers {
+            let port = other.port().to_string();
+            succeed(&new, &["CLUSTER", "MEET", "127.0.0.1", &port]);
+        }
+
+        let knows = |server: &RedisServer, other: &RedisServer| {
+            let nodes = server.command(&["CLUSTER", "NODES"]);
+            nodes.text().contains(&id(other))
+        };
+        wait_until("all servers know the new one", DEADLINE, || {
+            let mut others = self.servers.iter();
+            serves(&new) && others.all(|other| knows(other, &new) && knows(&new, other))
+        });
+        self.servers.push(new);
+        self.servers.len() - 1
     }
 
     /// `redis+cluster://127.0.0.1:PORT,127.0.0.1:PORT,…`, with the ports of all servers.

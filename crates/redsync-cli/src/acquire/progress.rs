@@ -61,10 +61,9 @@ impl Waiting<'_> {
                     .as_ref()
                     .map(|it| self.tokens.latest_in(it))
                     .unwrap_or_default();
-                let withheld = inspection
-                    .as_ref()
-                    .ok()
-                    .map(|inspection| Withheld::new(inspection, guard).seen_by(&token));
+                let withheld = inspection.as_ref().ok().map(|inspection| {
+                    Withheld::new(self.client, inspection, guard).seen_by(&token)
+                });
                 let blocking =
                     withheld.filter(|withheld| !has_reported_withheld && withheld.blocks_quorum());
                 if let Some(withheld) = blocking {
@@ -150,7 +149,7 @@ impl Waiting<'_> {
     fn obstacle(&self, inspection: &Inspection) -> String {
         let token = self.tokens.latest_in(inspection);
         let guard = self.restart_guard();
-        let withheld = Withheld::new(inspection, guard).seen_by(&token);
+        let withheld = Withheld::new(self.client, inspection, guard).seen_by(&token);
         let position = Queue::from_inspection(inspection)
             .position(&token)
             .map(|position| format!("{position}; "))

@@ -212,9 +212,11 @@ pub(crate) struct RunArgs {
     pub(crate) ask_signal: Option<Signal>,
     /// Forward signals only to the command, not to its children
     ///
-    /// Use this for a service that manages its own workers, such as gunicorn or Celery. If a signal
-    /// ends the command, its remaining processes get SIGTERM. While waiting for the lock, redsync
-    /// ignores USR1 and USR2, and also HUP if there is no terminal.
+    /// Use this for a service that manages its own workers, such as gunicorn or Celery. Also use it
+    /// for a wrapper that passes SIGTERM on, such as runuser, tini or an entry script: the service
+    /// would get the signal twice. If a signal ends the command, its remaining processes get
+    /// SIGTERM. While waiting for the lock, redsync ignores USR1 and USR2, and also HUP if there
+    /// is no terminal.
     #[arg(long)]
     #[arg(help_heading = SIGNALS, hide_short_help = true)]
     pub(crate) signal_command_only: bool,

@@ -193,6 +193,11 @@ const FOREIGN_OPTIONS: &[(&[&str], &str, &str)] = &[
         "write `redsync --version`",
     ),
     (
+        &["--redis", "--redis-url", "--url", "--server", "--host"],
+        "a server is called a node",
+        "write --node redis://HOST",
+    ),
+    (
         &["--ttl"],
         "a lock's TTL is called its expiry",
         "write --expiry DUR, or --max-hold DUR to limit its renewal by `run`",

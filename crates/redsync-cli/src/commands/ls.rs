@@ -25,7 +25,7 @@ pub(crate) async fn ls(client: &Client, args: &LsArgs, report: &Report) -> Resul
         search
     };
 
-    let mut listing = client.redsync.list(&search).await?;
+    let mut listing = list_with_slots(client, &search).await?;
     // The notes of jobs are for `redsync jobs`. They show here only for a pattern that asks for
     // them.
     if !search.pattern.as_str().contains(":redsync-") {
@@ -75,6 +75,38 @@ pub(crate) async fn ls(client: &Client, args: &LsArgs, report: &Report) -> Resul
         return Ok(Exit::Success);
     }
     Ok(Exit::from_remedy(listing.remedy()))
+}
+
+/// Lists the locks that match, and the slots of the semaphores that do.
+async fn list_with_slots(client: &Client, search: &Search) -> Result<Listing, redsync::Error> {
+    let mut listing = client.redsync.list(search).await?;
+    let Some(pattern) = search.pattern.for_slots() else {
+        return Ok(listing);
+    };
+    if listing.is_cut || listing.failures.len() > client.tolerated() {
+        return Ok(listing);
+    }
+
+    let mut for_slots = search.clone();
+    for_slots.pattern = pattern;
+    let slots = client.redsync.list(&for_slots).await?;
+
+    // The user's key rules need not cover semaphores.
+    if slots.failures.len() > client.tolerated() {
+        return Ok(listing);
+    }
+
+    let is_wanted = |slot: &ListedLock| {
+        let semaphore = slot.name.semaphore_of_slot();
+        semaphore.is_some_and(|name| search.pattern.matches(name))
+    };
+    listing.is_cut = slots.is_cut;
+    listing
+        .locks
+        .extend(slots.locks.into_iter().filter(is_wanted));
+    listing.locks.sort_by(|a, b| a.name.cmp(&b.name));
+    listing.locks.dedup_by(|a, b| a.name == b.name);
+    Ok(listing)
 }
 
 /// Reports what concerns the whole list. `none` is the message for an empty list.

@@ -6,6 +6,8 @@ use std::future::pending;
 use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
+use redsync::LockName;
+use redsync::inspect::has_room_for_notes;
 use redsync::inspect::{LastRun, LockState};
 use redsync::{Error, Guards, Guess, NodeError, Once, Wait};
 use redsync_proto::words::in_words;
@@ -39,6 +41,7 @@ pub(crate) async fn once(
     refuse_run_only_options(run)?;
 
     let job = job(client, args).for_this_call()?;
+    warn_if_unlisted(client, args, report);
     let refused = |error| explain_refusal(error, client, args);
 
     // If the job is done already, this call does not wait for the lock.
@@ -162,6 +165,20 @@ fn refuse_run_only_options(run: &RunArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Warns if a scheduled job's name leaves no room for the keys that `redsync jobs` reads.
+fn warn_if_unlisted(client: &Client, args: &OnceArgs, report: &Report) {
+    let name = &args.run.name;
+    let has_room = |job: LockName| has_room_for_notes(&job, &client.prefix);
+    if args.schedule.is_none() || LockName::new(name).map_or(true, has_room) {
+        return;
+    }
+
+    let message = format!(
+        "the name {name:?} is too long for `redsync jobs` to show the job and its failures; shorten it"
+    );
+    risks::report("not_listed", name, &[message], report);
+}
+
 /// Returns the exit code and the reason of a failed run. The reason never quotes the command.
 fn failure_details(ended: &Result<Ended, Failure>) -> Option<(Option<i32>, String)> {
     let reason = match ended {
@@ -241,6 +258,7 @@ async fn wait_limit_reached(client: &Client, args: &OnceArgs, limit: Duration) {
     // A wait for failed or restarted nodes ends by itself, and names its own cause.
     while let Ok(inspection) = client.redsync.inspect(&args.run.name).await {
         let withheld = Withheld::new(
+            client,
             &inspection,
             client.restart_guard_for(args.run.acquire.expiry()),
         );
@@ -306,8 +324,18 @@ fn explain_refusal(error: Error, client: &Client, args: &OnceArgs) -> Failure {
         .checked_sub(1)
         .and_then(|index| waits.get(index))
         .filter(|_| args.unknown.is_none());
+    let replica = error
+        .nodes()
+        .iter()
+        .map(NodeError::node)
+        .find(|node| client.is_replica(node))
+        .map(str::to_owned);
     let failure = Failure::from(error);
     let Some(wait) = wait else { return failure };
+    if let Some(replica) = replica {
+        let message = format!("{:?} does not run: {replica} is a replica", args.run.name);
+        return failure.with_message(message);
+    }
 
     let nodes = match total {
         1 => "the servers".to_owned(),

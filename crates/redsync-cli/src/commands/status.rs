@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redsync::LockOptions;
 use redsync::inspect::{Inspection, JobState, LockState, NodeReport};
-use redsync_proto::words::in_words;
+use redsync_proto::words::{PERHAPS_NEW, in_words};
 use serde_json::{Value, json};
 
 use crate::cli::StatusArgs;
@@ -35,6 +35,7 @@ pub(crate) async fn status(
 
     // The expiry of the next client is unknown. Assumes the default.
     let withheld = Withheld::new(
+        client,
         &inspection,
         client.restart_guard_for(LockOptions::DEFAULT_EXPIRY),
     );
@@ -225,8 +226,12 @@ fn vote_to_text(vote: Option<Vote>) -> String {
         None => String::new(),
         // `For` means that the vote is withheld for this much longer. It is not a vote in favour.
         Some(Vote::For(time)) => {
-            format!("; restarted, does not vote for another {}", in_words(time))
+            format!(
+                "; restarted, does not vote for another {} {PERHAPS_NEW}",
+                in_words(time)
+            )
         }
+        Some(Vote::Replica(_)) => "; does not vote, because it is a replica".to_owned(),
         Some(Vote::UnknownUptime) => {
             "; does not vote, because it refuses writes or hides its uptime".to_owned()
         }
@@ -282,7 +287,7 @@ fn node_to_json(report: &NodeReport, inspection: &Inspection, vote: Option<Vote>
     let mut object = json!({ "node": report.node, "state": state, "error": error });
     object["withheld"] = json!(vote.is_some());
     object["withheld_for_ms"] = match vote {
-        Some(Vote::For(time)) => millis(time),
+        Some(Vote::For(time) | Vote::Replica(time)) => millis(time),
         Some(Vote::UnknownUptime) | None => Value::Null,
     };
 

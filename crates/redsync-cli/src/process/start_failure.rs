@@ -27,8 +27,8 @@ pub(crate) fn start_failure(command: &[OsString], error: &io::Error) -> Failure 
         let message = match describe_missing_interpreter(name) {
             Some(missing) => missing.preceded_by(format!("cannot start {program:?}: ")),
             None if is_shell_syntax(&program) => {
-                Message::new(format!("command {program:?} not found"))
-                    .with_fix("if it is shell text, write -c before it")
+                format!("command {program:?} not found; if it is shell text, write -c before it")
+                    .into()
             }
             None => format!("command {program:?} not found").into(),
         };

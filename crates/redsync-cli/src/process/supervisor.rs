@@ -84,6 +84,9 @@ pub(crate) async fn supervise(
     // `lead` does not wait for leftover processes: they could keep the lock forever, while no
     // leader works.
     if held.ends_rest && (cause.is_none() || !supervisor.signals.requests_exit()) {
+        if cause.is_none() {
+            warn_of_rest(&child.tree, held);
+        }
         return supervisor.terminate_rest(child, status).await;
     }
     if cause.is_none() {
@@ -242,6 +245,21 @@ fn side_tasks<'a>(
     }
 
     side_tasks
+}
+
+/// Warns if a leader's command has left processes behind, which redsync is about to stop.
+fn warn_of_rest(tree: &Tree, held: &RunLock<'_>) {
+    let rest = tree.living();
+    if rest.is_empty() {
+        return;
+    }
+
+    let message = format!(
+        "the command has ended, so redsync stops the processes that it left behind: {}; run a \
+         service in the foreground, not as a daemon",
+        describe_processes(&rest)
+    );
+    held.report.warning("left_behind", &message);
 }
 
 /// Waits until the rest of the `work` has ended, and names it if that takes long.

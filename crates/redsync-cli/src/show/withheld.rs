@@ -10,10 +10,13 @@ use std::time::Duration;
 use redsync::inspect::{Inspection, NodeReport};
 use redsync::node::Uptime;
 use redsync_proto::Quorum;
-use redsync_proto::words::in_words;
+use redsync_proto::words::{PERHAPS_ALL_NEW, in_words};
+
+use crate::store::nodes::Client;
 
 /// The replies of the nodes, as the restart guard counts them.
 pub(crate) struct Withheld<'a> {
+    client: &'a Client,
     inspection: &'a Inspection,
     /// `None` if the restart guard is off and every vote counts.
     expiry: Option<Duration>,
@@ -26,6 +29,8 @@ pub(crate) struct Withheld<'a> {
 pub(crate) enum Vote {
     /// The vote is withheld for this much longer. This is not a vote in favour.
     For(Duration),
+    /// The node is a replica. It would vote this long after its promotion.
+    Replica(Duration),
     /// The vote is withheld as long as the node does not report its uptime, or refuses the write
     /// that records it.
     UnknownUptime,
@@ -33,8 +38,13 @@ pub(crate) enum Vote {
 
 impl<'a> Withheld<'a> {
     /// Returns the votes that the restart guard withholds from a lock with this expiry.
-    pub(crate) const fn new(inspection: &'a Inspection, expiry: Option<Duration>) -> Self {
+    pub(crate) const fn new(
+        client: &'a Client,
+        inspection: &'a Inspection,
+        expiry: Option<Duration>,
+    ) -> Self {
         Self {
+            client,
             inspection,
             expiry,
             token: None,
@@ -55,6 +65,9 @@ impl<'a> Withheld<'a> {
         match report.uptime {
             _ if report.answer.is_err() => None,
             Uptime::Unknown => Some(Vote::UnknownUptime),
+            _ if self.client.is_replica(&report.node) => {
+                report.withheld_for(expiry).map(Vote::Replica)
+            }
             _ => report.withheld_for(expiry).map(Vote::For),
         }
     }
@@ -89,6 +102,7 @@ impl<'a> Withheld<'a> {
 impl fmt::Display for Withheld<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut by_seconds: BTreeMap<Reverse<u64>, Vec<&str>> = BTreeMap::new();
+        let mut replicas = Vec::new();
         let mut silent = Vec::new();
         for (node, vote) in self.votes() {
             match vote {
@@ -101,25 +115,29 @@ impl fmt::Display for Withheld<'_> {
                         .unwrap_or(u64::MAX);
                     by_seconds.entry(Reverse(seconds)).or_default().push(node);
                 }
+                Vote::Replica(_) => replicas.push(node),
                 Vote::UnknownUptime => silent.push(node),
             }
         }
 
-        let mut intro = "restarted nodes do not vote";
+        let mut parts = Vec::new();
+        let mut intro = "restarted nodes do not vote ";
         for (Reverse(seconds), nodes) in by_seconds {
             let time = in_words(Duration::from_secs(seconds));
-            write!(f, "{intro} for another {time}: {}", nodes.join(", "))?;
-            intro = ";";
+            parts.push(format!("{intro}for another {time}: {}", nodes.join(", ")));
+            intro = "";
+        }
+        if let Some(last) = parts.last_mut() {
+            last.extend([" ", PERHAPS_ALL_NEW]);
         }
 
-        if !silent.is_empty() {
-            let intro = if intro == ";" { "; " } else { "" };
-            write!(
-                f,
-                "{intro}nodes that refuse writes or hide their uptime do not vote: {}",
-                silent.join(", ")
-            )?;
+        let others = [
+            ("replicas", replicas),
+            ("nodes that refuse writes or hide their uptime", silent),
+        ];
+        for (which, nodes) in others.iter().filter(|(_, nodes)| !nodes.is_empty()) {
+            parts.push(format!("{which} do not vote: {}", nodes.join(", ")));
         }
-        Ok(())
+        f.write_str(&parts.join("; "))
     }
 }

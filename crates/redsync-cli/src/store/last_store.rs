@@ -12,6 +12,7 @@ use crate::report::Report;
 use crate::store::local_store::{LocalStore, Scope};
 use crate::store::nodes::Client;
 use crate::store::origin::hash;
+use crate::text::names::without_date;
 
 /// Records that this user takes the locks `names` here. If the user did not name the nodes or the
 /// prefix, warns about each lock that was last taken elsewhere.
@@ -32,9 +33,11 @@ pub(crate) fn remember(
     let Some(directory) = directory else { return };
 
     for name in names {
-        // `backup-2026-12-24` and `backup-2026-12-25` count as one name.
-        let job = name.replace(|c: char| c.is_ascii_digit(), "");
-
+        let job = without_date(name);
+        let or_similar = match job == *name {
+            true => "",
+            false => " (or a lock whose name has other digits)",
+        };
         if has_moved(&job, client.origin().as_number(), are_named, &directory) {
             let why = match client.store() {
                 Some(LocalStore {
@@ -48,7 +51,7 @@ pub(crate) fn remember(
             let location = client.location();
             let message = format!(
                 "this call takes lock {name:?} in {location}, but this user's previous call for \
-                 this lock used different nodes: {why}"
+                 this lock{or_similar} used different nodes: {why}"
             );
             report.warning("moved", &message);
         }
@@ -61,7 +64,7 @@ pub(crate) fn remember(
             &directory,
         ) {
             let message = format!(
-                "lock {name:?} has no prefix now, but had one when this user last took it: is \
+                "lock {name:?} has no prefix now, but had one when this user last took it{or_similar}: is \
                  REDSYNC_PREFIX missing? You can also set the prefix in the nodes file"
             );
             report.warning("moved", &message);

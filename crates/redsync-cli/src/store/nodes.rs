@@ -25,7 +25,7 @@ use crate::store::origin::Origin;
 use crate::store::settings::Settings;
 use crate::store::watched_node::WatchedNode;
 use crate::store::{prefix, risks};
-use crate::text::variables;
+use crate::text::{names, variables};
 
 /// The library's client, together with what the command knows about its nodes.
 pub(crate) struct Client {
@@ -82,20 +82,26 @@ impl Source {
             .with_fix(format!("write a scheme before each: {list}"))
     }
 
-    /// Adds the file's path and the line to a failure about an address, because the user may not
-    /// know of the file.
-    pub(crate) fn locate(&self, failure: Failure) -> Failure {
+    /// Adds to a failure about one of `urls` where that address stands: the user may not know of the
+    /// file, and the message may hide the address.
+    pub(crate) fn locate(&self, failure: Failure, urls: &[String]) -> Failure {
+        let is_refused = |url: &str| {
+            refuse_memory(url).is_err() || Redsync::builder().urls([url]).build().is_err()
+        };
+
         match self {
-            Self::File(file) => {
-                let is_refused = |url: &str| {
-                    refuse_memory(url).is_err() || Redsync::builder().urls([url]).build().is_err()
-                };
-                match file.find_line(is_refused) {
-                    Some(line) => failure.at(&format!("{self}: line {line}")),
-                    None => failure.at(&self.to_string()),
+            Self::File(file) => match file.find_line(is_refused) {
+                Some(line) => failure.at(&format!("{self}: line {line}")),
+                None => failure.at(&self.to_string()),
+            },
+            Self::CommandLine | Self::Environment => {
+                match urls.iter().position(|url| is_refused(url)) {
+                    Some(index) if urls.len() > 1 => {
+                        failure.with(&format!(" (node {} of {})", index + 1, urls.len()))
+                    }
+                    _ => failure,
                 }
             }
-            Self::CommandLine | Self::Environment => failure,
         }
     }
 }
@@ -129,19 +135,15 @@ pub(crate) async fn open(
 
     if let Some(name) = among_machines {
         let lacks_nodes = matches!(nodes, Nodes::User).then(|| Scope::User.note());
-        // `backup-2026-12-24` and `backup-2026-12-25` are one job, but `db1` and `db2` are two.
-        let has_year = name
-            .split(|c: char| !c.is_ascii_digit())
-            .any(|number| number.len() >= 4);
-        let job = name.replace(|c: char| has_year && c.is_ascii_digit(), "");
+        let job = names::without_date(name);
         risks::report("local_only", &job, lacks_nodes.as_slice(), report);
     }
 
     let (store, node) = match nodes {
         Nodes::Urls(urls, source) => {
-            let client = open_urls(urls, &source, builder, report)
+            let client = open_urls(urls.clone(), &source, builder, report)
                 .await
-                .map_err(|failure| source.locate(failure))?;
+                .map_err(|failure| source.locate(failure, &urls))?;
             return Ok(Client {
                 source: Some(source),
                 max_expiry,
@@ -415,6 +417,12 @@ impl Client {
             .iter()
             .find(|server| server.to_string() == node)?;
         server.refusal().clone()
+    }
+
+    /// Returns true if the server called `node` is a replica.
+    pub(crate) fn is_replica(&self, node: &str) -> bool {
+        let mut servers = self.servers.iter();
+        servers.any(|server| server.is_replica() && server.to_string() == node)
     }
 
     /// Returns true if a node can fail over to another server.

@@ -28,6 +28,10 @@ impl WatchedNode {
         }
     }
 
+    pub(crate) fn is_replica(&self) -> bool {
+        self.node.is_replica()
+    }
+
     pub(crate) fn refusal(&self) -> MutexGuard<'_, Option<NodeFault>> {
         self.refusal.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -71,11 +71,14 @@ pub(crate) fn parse_or_zero(text: &str) -> Result<Duration, Message> {
             unit.to_ascii_lowercase()
         };
         let nanos = match unit.as_str() {
+            // Besides the short units, those that redsync itself prints.
+            "ns" => 1,
+            "µs" | "us" => 1_000,
             "ms" => 1_000_000,
             "s" => 1_000_000_000,
-            "m" => 60_000_000_000,
+            "m" | "min" => 60_000_000_000,
             "h" => 3_600_000_000_000,
-            "d" => 86_400_000_000_000,
+            "d" | "day" | "days" => 86_400_000_000_000,
             "" => {
                 return Err(
                     Message::new(format!("{number} has no unit")).with_fix(format!(
@@ -170,6 +173,25 @@ mod tests {
         ] {
             assert_eq!(millis(text), Ok(90_000), "{text:?}");
         }
+    }
+
+    #[test]
+    fn parse_accepts_what_redsync_prints() {
+        for seconds in [6, 45, 125, 600, 11_400, 12 * 86_400] {
+            let duration = Duration::from_secs(seconds);
+            assert_eq!(
+                parse(&redsync_proto::words::in_words(duration)),
+                Ok(duration)
+            );
+        }
+        for nanos in [7, 1_500, 2_500_000, 90_000_000_000] {
+            let duration = Duration::from_nanos(nanos);
+            assert_eq!(parse(&format!("{duration:?}")), Ok(duration));
+        }
+        assert_eq!(
+            parse(&crate::show::time::roughly(Duration::from_secs(600))),
+            parse("10min")
+        );
     }
 
     #[test]

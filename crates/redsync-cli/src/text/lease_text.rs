@@ -92,10 +92,14 @@ fn read_stdin() -> Result<String, Failure> {
             .with_fix("pass the line that `redsync lock` printed"));
         }
 
+        // Parsing all the text after each line would take quadratic time.
+        if length > 0 && !may_end_lease(&bytes[bytes.len() - length..]) {
+            continue;
+        }
+
         let text = decoded(&bytes).ok_or_else(|| {
             Failure::usage("cannot read a lease from stdin: it is neither UTF-8 nor UTF-16")
         })?;
-
         let trimmed = bare(&text);
         let is_incomplete = if trimmed.starts_with('{') {
             serde_json::from_str::<Value>(trimmed).is_err_and(|error| error.is_eof())
@@ -106,6 +110,13 @@ fn read_stdin() -> Result<String, Failure> {
             return Ok(text);
         }
     }
+}
+
+/// Returns true if `line` has a lease, or ends an object. Without its zero bytes, UTF-16 reads like
+/// UTF-8 for that.
+fn may_end_lease(line: &[u8]) -> bool {
+    let line = String::from_utf8_lossy(line).replace('\0', "");
+    line.contains(Lease::PREFIX) || bare(&line).ends_with('}')
 }
 
 /// Returns `text` without blanks, quotes and byte order marks around it.

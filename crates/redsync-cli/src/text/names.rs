@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal};
 use redsync::Lease;
 
 use crate::report::Report;
+use crate::store::risks;
 use crate::text::lease_text::bare;
 
 /// Returns `name` in a form that can be pasted into a command: quoted for a shell if stdout is a
@@ -67,6 +68,15 @@ fn escaped(c: char) -> String {
     }
 }
 
+/// Returns `name` without its digits if it seems to contain a date. `backup-2026-12-24` and
+/// `backup-2026-12-25` are one job, but `db1` and `db2` are two.
+pub(crate) fn without_date(name: &str) -> String {
+    let has_year = name
+        .split(|c: char| !c.is_ascii_digit())
+        .any(|number| number.len() >= 4);
+    name.replace(|c: char| has_year && c.is_ascii_digit(), "")
+}
+
 /// Warns if a name is probably not what the user meant. The name is used nevertheless.
 pub(crate) fn warn_of_unusual(names: &[&str], report: &Report) {
     for name in names {
@@ -78,6 +88,13 @@ pub(crate) fn warn_of_unusual(names: &[&str], report: &Report) {
                  lease, and the other subcommands take the lock's name"
             );
             report.note("lease_as_name", &message);
+        } else if let Some(meant) = name.strip_suffix('\r') {
+            // Nobody means that, so a script's log gets the warning too.
+            let message = format!(
+                "lock {name:?} is not lock {meant:?}: its name ends in a carriage return; convert \
+                 the file that it comes from, for example with dos2unix"
+            );
+            risks::report("unusual_name", name, &[message], report);
         } else if meant != *name && !meant.is_empty() {
             let message = format!(
                 "lock {name:?} is not lock {meant:?}: spaces and quotes are part of a name"

@@ -5,8 +5,10 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod changing_servers;
 mod container;
 mod counter;
+mod diagnoses;
 mod examples;
 mod full_stderr;
 mod help;

@@ -168,7 +168,7 @@ fn a_lease_in_place_of_a_name_is_noticed() {
 fn blanks_and_quotes_in_a_name_are_no_news_for_cron() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    for name in ["stage\r", "\"stage\""] {
+    for name in ["stage ", "\"stage\""] {
         let quiet = machine.redsync(["run", name, "true"]);
         assert_eq!(
             (quiet.code, quiet.stderr.as_str()),

@@ -91,6 +91,13 @@ impl LockName {
             .ok()
     }
 
+    /// Returns the semaphore's name, if this is the lock of a slot.
+    #[doc(hidden)]
+    pub fn semaphore_of_slot(&self) -> Option<&str> {
+        self.slot_number()?;
+        split_semaphore_lock(self.as_str()).map(|(semaphore, _)| semaphore)
+    }
+
     fn part(&self, part: &str) -> Result<Self, InvalidOption> {
         let text = if self.has_hash_tag() {
             format!("{self}{AFTER_TAGGED}{part}")

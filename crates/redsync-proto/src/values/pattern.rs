@@ -52,6 +52,21 @@ impl Pattern {
         &self.0
     }
 
+    /// Returns a pattern that matches at least the slots of the semaphores whose names match this
+    /// one. `None` if this pattern matches them already, or leaves no room.
+    #[doc(hidden)]
+    pub fn for_slots(&self) -> Option<Self> {
+        // A slot's name begins with a brace, unless the semaphore's name has a hash tag.
+        let text = self.as_str();
+        let matches_start = text.starts_with('*') || text.contains('{');
+        let slots = match (matches_start, text.ends_with('*')) {
+            (true, true) => return None,
+            (true, false) => format!("{text}*:redsync:*slot:*"),
+            (false, _) => format!("{{{text}}}:redsync:slot:*"),
+        };
+        Self::new(slots).ok()
+    }
+
     /// Returns true if the whole of `name` matches.
     pub fn matches(&self, name: &str) -> bool {
         let mut pattern = self.0.as_bytes();

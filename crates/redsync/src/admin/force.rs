@@ -184,5 +184,13 @@ fn sendable_token(holder: &Holder) -> Result<Token, InvalidOption> {
         let reason = "the holder's token is not valid UTF-8 and cannot be sent";
         return Err(InvalidOption::new("token", reason).with_fix("delete the key by hand"));
     }
+    // A node returns only the start of a longer value.
+    if holder.token().len() > Token::MAX_BYTES {
+        let most = Token::MAX_BYTES;
+        let reason = format!("it has more than {most} bytes; the maximum is {most}");
+        return Err(InvalidOption::new("token", reason)
+            .with_fix("delete the key by hand, unless it is data that you need"));
+    }
+
     Token::from_text(holder.token())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Error, Lost, NodeError, Operation};
 use crate::node::Holder;
-use crate::protocol::words::{self, Message};
+use crate::protocol::words::{self, Message, PERHAPS_ALL_NEW, PERHAPS_NEW};
 use crate::protocol::{LockName, Quorum, Token};
 
 impl fmt::Display for Error {
@@ -125,7 +125,7 @@ impl Error {
                             return write!(
                                 f,
                                 ": {failed} of {total} nodes ({}) recently restarted or took over, \
-                                 and cannot vote for up to {}",
+                                 and cannot vote for up to {} {PERHAPS_ALL_NEW}",
                                 names.join(", "),
                                 words::in_words(wait)
                             );
@@ -330,15 +330,18 @@ impl NodeError {
             Self::Withheld {
                 wait: Some(wait), ..
             } => Message::new(format!(
-                " restarted or took over, and may have forgotten the holder; it votes again in {}",
+                " restarted or took over, and may have forgotten the holder; it votes again in {} \
+                 {PERHAPS_NEW}",
                 words::in_words(*wait)
             )),
-            Self::Withheld { wait: None, .. } => {
-                Message::new(" does not report its uptime, so it does not vote").with_fix(
-                    "permit INFO, or pass --restart-guard off (restart_guard(false)), which risks \
+            Self::Withheld { wait: None, .. } => Message::new(
+                " does not report its uptime, so it does not vote",
+            )
+            .with_fix(
+                "permit INFO, or pass --restart-guard off (restart_guard(false)), which risks \
                      a second holder after a server has restarted",
-                )
-            }
+            )
+            .with_fix("if the user lacks that permission, add it: ACL SETUSER USER +info"),
             Self::Timeout { after, .. } => format!(" did not answer within {after:.0?}").into(),
             Self::Failed { source, .. } => source.message().preceded_by(": "),
         }
@@ -468,7 +471,8 @@ mod tests {
         write_nodes(&mut message, &nodes).unwrap();
         assert_eq!(
             message.to_string(),
-            ": each of a, c restarted or took over, and may have forgotten the holder; it votes again in 8 s; \
+            ": each of a, c restarted or took over, and may have forgotten the holder; it votes again in 8 s \
+             (it may just be new, or new to redsync); \
              each of b, d did not answer within 1s; e has no such lease"
         );
     }
@@ -483,7 +487,7 @@ mod tests {
             }
             .to_string();
             assert!(
-                message.ends_with(&format!("it votes again in {said}")),
+                message.ends_with(&format!("it votes again in {said} {PERHAPS_NEW}")),
                 "{message}"
             );
         }

@@ -9,6 +9,7 @@ use super::url::parameters::AS_SENTINELS;
 use super::url::scheme::{self, Scheme};
 use super::{InvalidUrl, MemoryNode, Node, url};
 use crate::clock::Clock;
+use crate::protocol::words::Message;
 use crate::sync::Mutex;
 
 /// Returns the node that `url` names. Does not connect.
@@ -25,19 +26,26 @@ pub(crate) fn open(url: &str, clock: &Arc<dyn Clock>) -> Result<Arc<dyn Node>, I
         Some("sqlite") => sqlite(url),
         Some(scheme) if Scheme::parse(scheme).is_some() => redis(url),
         // Celery has one such URL for each sentinel, and the primary's name elsewhere.
-        Some("sentinel") => {
-            Err(InvalidUrl::new(url, "sentinel:// names no primary").with_fix(AS_SENTINELS))
-        }
-        Some(other) => Err(
-            InvalidUrl::new(url, format!("{other}:// is not a supported scheme")).with_fix(KINDS),
-        ),
-        None if url.contains("://") => {
-            Err(InvalidUrl::new(url, "its scheme is not supported").with_fix(KINDS))
-        }
-        None if url.starts_with("redis-cli ") || url.starts_with('-') => {
-            Err(InvalidUrl::new(url, "it looks like options for redis-cli").with_fix(AS_URL))
-        }
-        None => Err(InvalidUrl::new(url, "it has no scheme").with_fix(KINDS)),
+        Some("sentinel") => Err(InvalidUrl::new(
+            url,
+            Message::new("sentinel:// names no primary").with_fix(AS_SENTINELS),
+        )),
+        Some(other) => Err(InvalidUrl::new(
+            url,
+            Message::new(format!("{other}:// is not a supported scheme")).with_fix(KINDS),
+        )),
+        None if url.contains("://") => Err(InvalidUrl::new(
+            url,
+            Message::new("its scheme is not supported").with_fix(KINDS),
+        )),
+        None if url.starts_with("redis-cli ") || url.starts_with('-') => Err(InvalidUrl::new(
+            url,
+            Message::new("it looks like options for redis-cli").with_fix(AS_URL),
+        )),
+        None => Err(InvalidUrl::new(
+            url,
+            Message::new("it has no scheme").with_fix(KINDS),
+        )),
     }
 }
 
@@ -74,8 +82,10 @@ fn sqlite(url: &str) -> Result<Arc<dyn Node>, InvalidUrl> {
 
 #[cfg(not(feature = "sqlite"))]
 fn sqlite(url: &str) -> Result<Arc<dyn Node>, InvalidUrl> {
-    Err(InvalidUrl::new(url, "this build has no SQLite nodes")
-        .with_fix("turn on the feature `sqlite`"))
+    Err(InvalidUrl::new(
+        url,
+        Message::new("this build has no SQLite nodes").with_fix("turn on the feature `sqlite`"),
+    ))
 }
 
 #[cfg(feature = "redis")]
@@ -85,8 +95,10 @@ fn redis(url: &str) -> Result<Arc<dyn Node>, InvalidUrl> {
 
 #[cfg(not(feature = "redis"))]
 fn redis(url: &str) -> Result<Arc<dyn Node>, InvalidUrl> {
-    Err(InvalidUrl::new(url, "this build has no Redis nodes")
-        .with_fix("turn on the feature `redis`"))
+    Err(InvalidUrl::new(
+        url,
+        Message::new("this build has no Redis nodes").with_fix("turn on the feature `redis`"),
+    ))
 }
 
 #[cfg(test)]
@@ -166,7 +178,7 @@ mod tests {
             refused("redis://h/?replicas=0")
         );
         assert!(refused("redis+sentinel://a,b").contains("names no primary"));
-        assert!(refused("redis+cluster://a,b/1").contains("no databases"));
+        assert!(refused("redis+cluster://a,b/1").contains("only in database 0"));
         assert!(refused("redis+cluster://").contains("names no host"));
         assert!(refused("redis+sentinel://a,b:x/main").contains("port"));
         assert!(refused("redis+sentinel://a/main/first").contains("database number"));

@@ -42,7 +42,8 @@ impl Target {
                 return urls
                     .iter()
                     .map(|url| {
-                        Self::open(url.trim(), source).map_err(|failure| source.locate(failure))
+                        Self::open(url.trim(), source)
+                            .map_err(|failure| source.locate(failure, urls))
                     })
                     .collect();
             }
@@ -90,6 +91,7 @@ impl Target {
         expiry: Expiry,
         max_expiry: Option<Expiry>,
         restart_guard: bool,
+        is_verbose: bool,
     ) -> Checkup {
         match self {
             Self::Server(node) => {
@@ -106,7 +108,12 @@ impl Target {
                 )
                 .await;
                 match examined {
-                    Ok(Ok(examination)) => Checkup::from_server(node.to_string(), examination),
+                    Ok(Ok(mut examination)) => {
+                        if is_verbose {
+                            examination.findings.append(&mut examination.details);
+                        }
+                        Checkup::from_server(node.to_string(), examination)
+                    }
                     Ok(Err(fault)) => Checkup::failed(node.to_string(), fault.into()),
                     Err(_) => {
                         let message = format!(

@@ -13,7 +13,7 @@ use redsync::node::Expiry;
 use redsync::redis::{Finding, Severity};
 use redsync::{Builder, Error, LockOptions, Remedy};
 use redsync_proto::Quorum;
-use redsync_proto::words::in_words;
+use redsync_proto::words::{PERHAPS_ALL_NEW, in_words};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -49,11 +49,15 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
         .transpose()
         .map_err(Error::from)?;
 
+    let is_verbose = report.verbose;
+
     // Check all nodes at once, then restore their order.
     let check = |(number, target): (usize, Target)| async move {
         (
             number,
-            target.check(expiry, max_expiry, restart_guard).await,
+            target
+                .check(expiry, max_expiry, restart_guard, is_verbose)
+                .await,
         )
     };
     let checks: JoinSet<_> = targets.into_iter().enumerate().map(check).collect();
@@ -192,7 +196,9 @@ fn verdict(nodes: &[Checkup]) -> (Exit, String) {
             let wait = in_words(wait);
             (
                 Exit::NoQuorum,
-                format!("no lock can be taken for another {wait}: nodes have restarted"),
+                format!(
+                    "no lock can be taken for another {wait}: nodes have restarted {PERHAPS_ALL_NEW}"
+                ),
             )
         }
     }

@@ -157,10 +157,27 @@ pub(crate) fn no_scripts(reply: &Value, account: &Account) -> Option<NodeFault> 
     )
 }
 
+/// Returns a fault if the user may not run scripts. `reply` is the reply to the no-op script.
+pub(crate) fn scripts_denied(reply: &Value, account: &Account) -> Option<NodeFault> {
+    let Value::Error(error) = reply else {
+        return None;
+    };
+    if classify(error.code(), error.details()) != Refusal::CommandDenied {
+        return None;
+    }
+
+    let user = account.acl_user();
+    let message = format!("user {user} lacks permissions to take and release locks (NOPERM)");
+    let fault = NodeFault::refused("NOPERM", message)
+        .with_fix(format!("add: ACL SETUSER {user} +eval +evalsha"));
+    Some(fault.with_remedy(Remedy::Access).with_acl_command(true))
+}
+
 /// Returns true if an error says that the server lacks a command. Servers and proxies have no
 /// common code for that.
 fn says_unsupported(error: &str) -> bool {
-    const WORDS: [&str; 8] = [
+    const WORDS: [&str; 9] = [
+        NO_ENGINE,
         "unknown",
         "unsupported",
         "not support",
@@ -173,6 +190,17 @@ fn says_unsupported(error: &str) -> bool {
     let error = error.to_ascii_lowercase();
     WORDS.iter().any(|word| error.contains(word))
 }
+
+/// Returns true if the server has no Lua module, as Valkey 9.1 may.
+pub(crate) fn lacks_lua(error: &ErrorReply) -> bool {
+    // Other errors quote keys.
+    error.code() == "ERR"
+        && error
+            .details()
+            .starts_with("Could not find scripting engine")
+}
+
+const NO_ENGINE: &str = "scripting engine";
 
 /// Returns true if the server has refused the user or the password. Servers before Redis 6 and
 /// proxies have no code for that.
@@ -303,7 +331,9 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             None,
         ),
         "READONLY" => (
-            Message::new("this server is a read-only replica").with_fix("name its primary instead"),
+            Message::new("this server is a read-only replica")
+                .with_fix("name its primary instead")
+                .with_fix(UNDER_SENTINEL),
             None,
         ),
         "OOM" => ("the server is out of memory".into(), None),
@@ -430,6 +460,7 @@ const QUOTED: usize = 200;
 
 const AS_LOGIN: &str = "write it in the URL: redis://:PASSWORD@HOST, or redis://USER:PASSWORD@HOST";
 
+const UNDER_SENTINEL: &str = "under Sentinel, write redis+sentinel://HOST:26379/NAME";
 pub(crate) const AS_CLUSTER: &str = "write redis+cluster:// in place of redis:// \
                                      (rediss+cluster:// with TLS), and list the cluster once";
 

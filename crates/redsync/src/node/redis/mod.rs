@@ -175,6 +175,17 @@ impl RedisNode {
             .unwrap_or_default()
     }
 
+    /// Returns true if the server was a replica when the node last connected. Only the `redsync`
+    /// command uses this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_replica(&self) -> bool {
+        let Server::Single(server) = &self.server else {
+            return false;
+        };
+        server.known_info().is_some_and(|known| known.is_replica())
+    }
+
     /// Does what [`open`](Self::open) does, but `credentials` supplies the user and password in
     /// place of the URL.
     pub(crate) fn open_with(

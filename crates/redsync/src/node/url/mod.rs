@@ -14,9 +14,14 @@ pub(super) mod secret;
     allow(dead_code, reason = "only `redacted` uses it then")
 )]
 pub(super) mod server;
+pub(super) mod variables;
 
 use std::borrow::Cow;
 use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+
+use self::parameters::Meaning;
+use self::variables::{EXPAND, UNEXPANDED, has_variable};
 
 use self::host::{is_host, is_host_name};
 use self::scheme::{Kind, Scheme};
@@ -34,15 +39,19 @@ pub struct InvalidUrl {
 
 impl InvalidUrl {
     pub(crate) fn new(url: &str, reason: impl Into<Message>) -> Self {
+        // A login and a parameter's value may contain anything.
+        let address = url.rsplit('@').next().unwrap_or(url);
+        let (address, parameters) = address.split_once('?').unwrap_or((address, ""));
+        let reason = if has_variable(address) || is_misplaced_variable(parameters) {
+            Message::new(format!("it seems to contain {UNEXPANDED}")).with_fix(EXPAND)
+        } else {
+            reason.into()
+        };
+
         Self {
             url: redacted(url),
-            reason: Box::new(reason.into()),
+            reason: Box::new(reason),
         }
-    }
-
-    pub(crate) fn with_fix(mut self, fix: impl AsRef<str>) -> Self {
-        self.reason.push_fix(fix.as_ref());
-        self
     }
 
     /// Returns what [`Display`](fmt::Display) prints, with the cause and the fix apart.
@@ -77,6 +86,19 @@ impl fmt::Debug for InvalidUrl {
 
 impl std::error::Error for InvalidUrl {}
 
+/// True if one of the `parameters` of an invalid URL has a variable where no free text belongs.
+fn is_misplaced_variable(parameters: &str) -> bool {
+    parameters.split('&').any(|parameter| {
+        let (name, value) = parameter.split_once('=').unwrap_or(("", parameter));
+        let is_free_text = match Meaning::lookup(name) {
+            Some((_, Meaning::Sets(setting))) => setting.is_login(),
+            Some((_, meaning)) => meaning != Meaning::Tls,
+            None => false,
+        };
+        !is_free_text && value.starts_with(['$', '{']) && has_variable(value)
+    })
+}
+
 /// Returns the URL that `text` stands for: without blanks, a byte order mark and quotes around it.
 /// A connection string becomes a URL.
 pub(crate) fn read(text: &str) -> Result<Cow<'_, str>, InvalidUrl> {
@@ -88,10 +110,13 @@ pub(crate) fn read(text: &str) -> Result<Cow<'_, str>, InvalidUrl> {
     match scheme::split(url) {
         None if url.contains('=') => match connection_string::url(url) {
             Ok(url) => Ok(url.into()),
-            Err(reason) => Err(InvalidUrl {
-                url: HIDDEN.to_owned(),
-                reason: Box::new(reason),
-            }),
+            Err(reason) => {
+                let host = url.split(',').next().filter(|host| !host.contains('='));
+                Err(InvalidUrl {
+                    url: HIDDEN.to_owned(),
+                    ..InvalidUrl::new(host.unwrap_or_default(), reason)
+                })
+            }
         },
         _ => Ok(url.into()),
     }
@@ -110,7 +135,9 @@ pub fn redacted(url: &str) -> String {
     }
 
     let Some((scheme, rest)) = scheme::split(&url) else {
-        return HIDDEN.to_owned();
+        // A host's name and port could be a user and a password, but these could not.
+        let is_address = url.parse::<SocketAddr>().is_ok() || url.parse::<IpAddr>().is_ok();
+        return if is_address { &*url } else { HIDDEN }.to_owned();
     };
     let separator = if scheme.eq_ignore_ascii_case("memory") {
         ":"

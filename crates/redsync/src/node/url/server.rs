@@ -30,6 +30,9 @@ pub(crate) struct ServerUrl<'a> {
     pub(crate) has_lone_word: bool,
     /// False if the hosts may be a part of a password, because an `@` follows them.
     is_safe_to_show: bool,
+    /// True if an `@` follows the hosts. They may then be a user and the start of a password with
+    /// a `/` or a `?`.
+    may_have_cut_password: bool,
 }
 
 impl<'a> ServerUrl<'a> {
@@ -60,9 +63,10 @@ impl<'a> ServerUrl<'a> {
             encoded_password: None,
             has_lone_word: false,
             is_safe_to_show,
+            may_have_cut_password: rest[authority.len()..].contains('@'),
         };
 
-        url.read_hosts(hosts, rest[authority.len()..].contains('@'))?;
+        url.read_hosts(hosts)?;
         if scheme.has_tls {
             url.settings.set(Setting::Tls, "its scheme", "true")?;
         }
@@ -128,10 +132,8 @@ impl<'a> ServerUrl<'a> {
         decoded(self.path)
     }
 
-    /// Parses the hosts. `may_be_login` is true if an `@` follows, so that `hosts` may be a user
-    /// and the beginning of a password.
-    fn read_hosts(&mut self, hosts: &str, may_be_login: bool) -> Result<(), Message> {
-        let scheme = self.scheme;
+    fn read_hosts(&mut self, hosts: &str) -> Result<(), Message> {
+        let (scheme, may_be_login) = (self.scheme, self.may_have_cut_password);
         match scheme.kind {
             Kind::Socket if hosts.is_empty() && self.socket()?.len() > 1 => return Ok(()),
             Kind::Socket => {
@@ -159,7 +161,7 @@ impl<'a> ServerUrl<'a> {
         for host in hosts.splitn(most, ',') {
             let parsed = Host::parse(host, scheme.kind).map_err(|reason| {
                 if may_be_login {
-                    reason
+                    reason.followed_by(" (percent-encode a password that contains : / # ? or @)")
                 } else {
                     common_mistake(host, scheme).unwrap_or(reason)
                 }
@@ -297,8 +299,14 @@ impl<'a> ServerUrl<'a> {
         match path.parse::<u32>() {
             _ if path.is_empty() => Ok(()),
             Ok(_) => self.settings.set(Setting::Database, "its path", path),
-            Err(_) => Err(
+            Err(_) if self.may_have_cut_password => Err(
                 "what follows the host is not a database number (percent-encode a password)".into(),
+            ),
+            Err(_) => Err(
+                Message::new("what follows the host is not a database number").with_fix(
+                    "write only a number there; in place of a namespace, use --prefix \
+                     (Builder::prefix)",
+                ),
             ),
         }
     }
@@ -419,8 +427,9 @@ impl<'a> ServerUrl<'a> {
                 Err(Message::new(format!("{name} is for sentinels")).with_fix(AS_SENTINELS))
             }
             (Kind::Cluster, ..) if settings.value(Database).is_some_and(|number| number != "0") => {
-                Err(Message::new("a cluster has no databases")
-                    .with_fix("write only hosts: redis+cluster://HOST,HOST"))
+                Err(Message::new("redsync locks only in database 0 of a cluster").with_fix(
+                    "write only hosts: redis+cluster://HOST,HOST; programs that lock in another \
+                     database then do not share its locks"))
             }
             _ => Ok(()),
         }
@@ -451,11 +460,7 @@ impl Host {
         if name.is_empty() {
             return Err("it names no host".into());
         }
-        let port = port.ok_or(
-            "its port is not a number from 0 to 65535 (percent-encode a password that contains : / \
-             # ? or @)",
-        )?;
-
+        let port = port.ok_or("its port is not a number from 0 to 65535")?;
         let name = match name
             .strip_prefix('[')
             .and_then(|name| name.strip_suffix(']'))

@@ -27,7 +27,7 @@ pub(super) struct Cron {
 impl Cron {
     /// Parses the fields. The error says why `words` are not a schedule.
     pub(super) fn parse(words: &[&str]) -> Result<Self, Message> {
-        let [second, minute, hour, day, month, weekday] = match *words {
+        let fields = match *words {
             [word, ..] if word.eq_ignore_ascii_case("@every") => {
                 return Err(Message::new("@every does not give fixed times").with_fix(
                     "write a cron expression, as in '*/5 * * * *', or use --every (`once` in Rust)",
@@ -35,6 +35,10 @@ impl Cron {
             }
             [word] if word.starts_with('@') => {
                 return Self::parse(&nickname(word)?.split(' ').collect::<Vec<_>>());
+            }
+            _ if words.iter().any(|word| has_loose_comma(word)) && words.len() > 5 => {
+                return Err(Message::new("a list has a blank, which ends its field")
+                    .with_fix("write each list without blanks, as in mon,wed"));
             }
             [minute, hour, day, month, weekday] => ["0", minute, hour, day, month, weekday],
             [_, hour, day, _, weekday, year] if is_in_aws_form(hour, day, weekday, year) => {
@@ -52,6 +56,16 @@ impl Cron {
             }
         };
 
+        Self::from_fields(fields).map_err(|reason| {
+            let remark = match words.len() {
+                6 => " (the first of six fields is the second)",
+                _ => "",
+            };
+            Message::new(reason).followed_by(remark)
+        })
+    }
+
+    fn from_fields([second, minute, hour, day, month, weekday]: [&str; 6]) -> Result<Self, String> {
         let is_star = |field: &str| field.starts_with(['*', '?']);
         let weekdays = WEEKDAY.parse(weekday)?;
 
@@ -141,6 +155,10 @@ const LAST_DAY: i8 = 0;
 
 /// The 29th of February falls on the same weekday again after 40 years at most.
 pub(super) const LONGEST_GAP_DAYS: i64 = 41 * 366;
+
+fn has_loose_comma(word: &str) -> bool {
+    word.starts_with(',') || word.ends_with(',')
+}
 
 /// Returns true if these fields are valid in AWS's six-field form: minute, hour, day of month,
 /// month, day of week and year. Read with the second in front, a daily job would run every hour.

@@ -383,6 +383,14 @@ pub fn is_job_note(name: &LockName) -> bool {
     NoteKind::job_of(name) != ScheduledTime::job_of(name)
 }
 
+/// Returns true if the notes of `job` have names that fit with this `prefix`. Otherwise the job runs
+/// without notes. The `redsync` command uses this.
+#[doc(hidden)]
+pub fn has_room_for_notes(job: &LockName, prefix: &str) -> bool {
+    let key = |kind: &NoteKind| kind.name(job)?.with_prefix(prefix);
+    NoteKind::ALL.iter().all(|kind| key(kind).is_ok())
+}
+
 /// Identifies an attempt by the token of its lock. Nodes shorten long tokens, so only the start
 /// counts.
 pub(crate) fn attempt_id(token: &str) -> u32 {

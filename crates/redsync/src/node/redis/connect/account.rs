@@ -7,6 +7,9 @@ use std::sync::{Arc, OnceLock};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode_byte, utf8_percent_encode};
 
+use crate::node::url::variables::{EXPAND, UNEXPANDED, is_variable};
+use crate::protocol::words::Message;
+
 /// The user and the password of a URL.
 #[derive(Clone, Default)]
 pub(crate) struct Account {
@@ -68,6 +71,21 @@ impl Account {
     /// True if the user is not `default`. Such a user may lack permissions.
     pub(crate) fn names_a_user(&self) -> bool {
         self.user() != "default"
+    }
+
+    /// Returns what is probably wrong with a login that a server has refused, if the login shows it.
+    pub(crate) fn mistake(&self) -> Option<Message> {
+        let variable =
+            |what| Message::new(format!("the {what} seems to be {UNEXPANDED}")).with_fix(EXPAND);
+        match (self.user.as_deref(), self.secrets.first()) {
+            (Some(user), _) if is_variable(user) => Some(variable("user")),
+            (_, Some(password)) if is_variable(password) => Some(variable("password")),
+            (Some(_), None) => Some(
+                Message::new("the URL has a user but no password")
+                    .with_fix("write redis://USER:PASSWORD@HOST"),
+            ),
+            _ => None,
+        }
     }
 
     /// Returns `text` without the password, even if the server quotes only its beginning. If the

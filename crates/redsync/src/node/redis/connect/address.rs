@@ -54,6 +54,8 @@ impl Failover {
 #[derive(Clone)]
 pub(crate) enum Target {
     Server(Endpoint),
+    /// A primary at the address that its cluster announces.
+    Member(Endpoint),
     /// The primary that the sentinels name. The client queries them before each connection.
     SentinelPrimary(Box<SentinelPrimary>),
 }

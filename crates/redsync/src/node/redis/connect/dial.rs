@@ -29,11 +29,13 @@ use crate::node::redis::connect::handshake::{
 use crate::node::redis::connect::lookups::{LOOKUP_TIMEOUT, Lookups};
 use crate::node::redis::failover::epoch::{EpochSource, PrimaryEpoch};
 use crate::node::redis::failover::predecessor::Predecessors;
-use crate::node::redis::faults::{disconnect_before_use, is_denial, no_scripts};
+use crate::node::redis::faults::{disconnect_before_use, is_denial, no_scripts, scripts_denied};
 use crate::node::redis::pushes::Pushes;
 use crate::node::redis::servers::info::{self, ServerInfo};
+use crate::node::redis::servers::slots::HostAndPort;
 use crate::node::redis::wire::{Multiplexer, OnPush, Value};
 use crate::node::redis::{replies, scripts};
+use crate::sync::Mutex;
 
 /// The timeout for connecting. Lookups of addresses and passwords do not count against it.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -56,6 +58,8 @@ pub(crate) struct Dialler {
     pub(crate) pushes: Arc<Pushes>,
     /// True if the server has accepted a connection during the current attempt.
     is_connected: AtomicBool,
+    /// The server that the sentinels have named in the latest attempt.
+    named_primary: Mutex<Option<HostAndPort>>,
     /// How many subscriptions in a row have broken their connection. Once this reaches
     /// [`MAX_FAILED_SUBSCRIPTIONS`], waiters poll the server.
     pub(crate) failed_subscriptions: AtomicU32,
@@ -80,16 +84,51 @@ impl Dialler {
             address,
             pushes,
             is_connected: AtomicBool::new(false),
+            named_primary: Mutex::default(),
             failed_subscriptions: AtomicU32::new(0),
             lookups: Lookups::default(),
             predecessors,
         }
     }
 
-    /// Starts attempts in parallel until one of them finishes, or until the timeout.
-    pub(crate) async fn dial_until_answered(self: &Arc<Self>) -> Result<Dialled, NodeFault> {
-        self.is_connected.store(false, Ordering::Relaxed);
+    /// Adds to `fault` which server has failed, unless the URL shows that.
+    pub(crate) fn name_server(&self, fault: NodeFault) -> NodeFault {
+        let (who, server) = match &self.address.target {
+            // The key is the cause, wherever it is.
+            _ if fault.code() == Some("WRONGTYPE") => return fault,
+            Target::Server(_) => return fault,
+            Target::Member(endpoint) => ("the cluster names", endpoint.host_and_port()),
+            Target::SentinelPrimary(_) => ("the sentinels name", self.named_primary.lock().clone()),
+        };
+        let Some((host, port)) = server else {
+            return fault;
+        };
 
+        let context = format!("{who} {host}:{port} as the primary, but ");
+        fault.reworded(|message| message.preceded_by(context))
+    }
+
+    /// Connects. The fault names the server.
+    pub(crate) async fn connect(self: &Arc<Self>) -> Result<Dialled, NodeFault> {
+        self.is_connected.store(false, Ordering::Relaxed);
+        *self.named_primary.lock() = None;
+
+        self.dial_until_answered().await.map_err(|fault| {
+            let is_member = matches!(self.address.target, Target::Member(_));
+            let is_unanswered = !self.is_connected.load(Ordering::Relaxed);
+            if is_member && is_unanswered && fault.remedy().is_none() {
+                self.name_server(fault).with_fix(
+                    "if that server is up, make it announce an address that clients can reach \
+                     (cluster-announce-ip, cluster-announce-port)",
+                )
+            } else {
+                self.name_server(fault)
+            }
+        })
+    }
+
+    /// Starts attempts in parallel until one of them finishes, or until the timeout.
+    async fn dial_until_answered(self: &Arc<Self>) -> Result<Dialled, NodeFault> {
         let in_time = async {
             let mut dialling = JoinSet::new();
             let mut attempts = VecDeque::<AbortHandle>::with_capacity(MAX_PARALLEL_DIALS);
@@ -172,10 +211,14 @@ impl Dialler {
         let (endpoint, sentinels) = match target {
             Target::SentinelPrimary(watched) => {
                 let sentinels;
-                (found, sentinels) = watched.find().await?;
+                (found, sentinels) = watched
+                    .find()
+                    .await
+                    .inspect_err(|_| *self.named_primary.lock() = None)?;
+                *self.named_primary.lock() = found.host_and_port();
                 (&found, Some(sentinels))
             }
-            Target::Server(endpoint) => (endpoint, None),
+            Target::Server(endpoint) | Target::Member(endpoint) => (endpoint, None),
         };
 
         let commands = greeting();
@@ -191,13 +234,10 @@ impl Dialler {
             on_connected,
         };
         let established = handshake.perform().await.map_err(|fault| {
-            match (target, endpoint.host_and_port()) {
-                (Target::SentinelPrimary(_), Some((host, port))) if fault.remedy().is_none() => {
-                    NodeFault::unreachable_with(&fault.message().preceded_by(format!(
-                        "the sentinels name {host}:{port} as the primary, but "
-                    )))
-                }
-                _ => fault,
+            if sentinels.is_some() && fault.remedy().is_none() {
+                NodeFault::unreachable_with(&fault.message())
+            } else {
+                fault
             }
         })?;
         let Established {
@@ -230,18 +270,24 @@ impl Dialler {
         // A server that runs no scripts would grant a lease, and never release it.
         let loaded = answers.next();
         let may_load_later = matches!(&loaded, Some(Value::Error(error)) if passes(error.code()));
+        let is_load_denied = matches!(&loaded, Some(Value::Error(error)) if is_denial(error.code(), error.details()));
         let probed = match loaded {
             answer if mode == HandshakeMode::KeysOnly => answer,
-            Some(Value::Error(error)) if !is_denial(error.code(), error.details()) => Some(
+            // The permissions of a named user are checked before its first grant.
+            Some(Value::Error(_)) if !is_load_denied || !account.names_a_user() => Some(
                 open.request(&probe)
                     .await
                     .map_err(|error| disconnect_before_use(&error))?,
             ),
             _ => None,
         };
-        capabilities.needs_sources =
-            mode == HandshakeMode::KeysOnly || (probed.is_some() && !may_load_later);
-        if let Some(fault) = probed.and_then(|probed| no_scripts(&probed, account)) {
+        capabilities.needs_sources = mode == HandshakeMode::KeysOnly
+            || (probed.is_some() && !may_load_later && !is_load_denied);
+        let refusal = probed.and_then(|probed| match is_load_denied {
+            true => scripts_denied(&probed, account),
+            false => no_scripts(&probed, account),
+        });
+        if let Some(fault) = refusal {
             return Err(fault);
         }
 

@@ -30,10 +30,10 @@ impl Future for Executing<'_> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match self.get_mut() {
             Self::Direct(exchange) => {
-                let account = &exchange.shared.dialler.address.account;
+                let shared = exchange.shared;
                 Pin::new(exchange)
                     .poll(context)
-                    .map(|value| Reply::read(value?, account))
+                    .map(|value| shared.read(value?))
             }
             Self::Boxed(answer) => answer.as_mut().poll(context),
         }

@@ -169,7 +169,12 @@ impl Handshake<'_> {
         let refusal = |error: &ErrorReply| {
             let fault = refused(error.code(), error.details(), account);
             if is_login_refused(error) {
-                Failure::WrongPassword(fault)
+                Failure::WrongPassword(match account.mistake() {
+                    Some(mistake) if error.code() != "NOAUTH" => {
+                        fault.reworded(|message| message.followed_by(": ").followed_by(mistake))
+                    }
+                    _ => fault,
+                })
             } else {
                 Failure::Other(fault)
             }

@@ -1,5 +1,5 @@
 //! Handles servers that would grant a lease although they should refuse the write: a replica with
-//! `replica-read-only no`, and an old Redis whose scripts ignore `min-replicas-to-write`. The
+//! `replica-read-only no`, and a KeyDB or old Redis whose scripts ignore `min-replicas-to-write`. The
 //! client refuses in their place, with the error code that a stricter server sends.
 
 use std::sync::Arc;

@@ -26,7 +26,9 @@ use crate::node::redis::connect::dial::{
 };
 use crate::node::redis::failover::epoch::PrimaryEpoch;
 use crate::node::redis::failover::predecessor::Predecessors;
-use crate::node::redis::faults::{disconnect_fault, is_for_subscriptions_only, is_lasting_refusal};
+use crate::node::redis::faults::{
+    disconnect_fault, is_for_subscriptions_only, is_lasting_refusal, lacks_lua,
+};
 use crate::node::redis::pushes::Pushes;
 use crate::node::redis::replies;
 use crate::node::redis::servers::info::{ServerHistory, ServerInfo};
@@ -235,9 +237,10 @@ impl ReconnectingConnection {
         let lookups = &self.shared.dialler.lookups;
         match lookups.timeout(limit, self.connection()).await {
             Some(connected) => connected.map(drop),
-            None => Err(NodeFault::unreachable(format!(
-                "no new connection within {limit:.0?}"
-            ))),
+            None => {
+                let fault = NodeFault::unreachable(format!("no new connection within {limit:.0?}"));
+                Err(self.shared.dialler.name_server(fault))
+            }
         }
     }
 
@@ -441,7 +444,7 @@ impl Shared {
     /// callers.
     async fn connect(self: Arc<Self>, failures: u32, finished: watch::Sender<()>) {
         let began = Instant::now();
-        let connected = self.dialler.dial_until_answered().await;
+        let connected = self.dialler.connect().await;
         if connected.is_ok() {
             *self.connected_in.lock() = Some(began.elapsed());
         }
@@ -511,6 +514,12 @@ impl Shared {
         }
     }
 
+    /// Converts the server's reply. An error becomes a fault that names the server.
+    pub(crate) fn read(&self, value: Value) -> Result<Reply, NodeFault> {
+        Reply::read(value, &self.dialler.address.account)
+            .map_err(|fault| self.dialler.name_server(fault))
+    }
+
     /// Updates the connection's health from the outcome of a request that was sent at `since`.
     /// Replaces the connection if it is broken, logged out, or leads to a demoted server.
     pub(crate) fn on_reply(
@@ -542,6 +551,8 @@ impl Shared {
                             "the server has logged this connection out",
                         ));
                     }
+                    // The next handshake refuses the server, so it grants no more leases.
+                    Value::Error(error) if lacks_lua(error) => self.replace(connection, None),
                     Value::Error(error) if is_for_subscriptions_only(error) => {
                         self.dialler
                             .failed_subscriptions
@@ -558,7 +569,7 @@ impl Shared {
             Err(broken) => {
                 let fault = disconnect_fault(&broken);
                 self.replace(connection, Some(&fault));
-                Err(fault)
+                Err(self.dialler.name_server(fault))
             }
         }
     }
@@ -619,7 +630,7 @@ impl Shared {
             let fault = NodeFault::unreachable(format!("{KEEPS_BREAKING}{why}"))
                 .with_reply_too_large(is_too_large);
             State::Down {
-                fault,
+                fault: self.dialler.name_server(fault),
                 failures: 0,
                 retry_at,
             }

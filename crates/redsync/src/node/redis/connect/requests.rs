@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::clock::{Clock, SystemClock};
-use crate::node::redis::client::{Command, Effect, Reply};
+use crate::node::redis::client::{Command, Effect};
 use crate::node::redis::connect::capabilities::Probe;
 use crate::node::redis::connect::connection::Connection;
 use crate::node::redis::connect::exchange::{Exchange, Executing};
@@ -36,7 +36,7 @@ impl ReconnectingConnection {
                 Executing::Direct(Exchange::begin(&self.shared, connection, command))
             }
             _ => Executing::Boxed(Box::pin(async move {
-                Reply::read(self.exchange(command).await?, self.account())
+                self.shared.read(self.exchange(command).await?)
             })),
         }
     }

@@ -13,6 +13,7 @@ use crate::node::redis::connect::address::Failover;
 use crate::node::redis::connect::dial::MAX_FAILED_SUBSCRIPTIONS;
 use crate::node::redis::connect::reconnecting::SUBSCRIBED;
 use crate::node::redis::doctor::finding::{Finding, Severity};
+use crate::node::redis::doctor::markers::marker_notes;
 use crate::node::redis::faults::is_denied;
 use crate::node::redis::keys::{self, Keys};
 use crate::node::redis::permissions::Permission;
@@ -21,7 +22,7 @@ use crate::node::redis::servers::info;
 use crate::node::redis::servers::risky_settings::{self, RiskySetting};
 use crate::node::redis::{RedisNode, Server, faults, replies};
 use crate::node::{Claim, ClientId, FaultKind, IfFree, Node, NodeFault, Remedy, Succession};
-use crate::protocol::words::{clean, in_words};
+use crate::protocol::words::{PERHAPS_NEW, clean, in_words};
 use crate::protocol::{
     Drift, DriftFactor, Expiry, LockName, Quarantine, RequestTimeout, TimeoutFactor, Token, Uptime,
     Withheld,
@@ -47,6 +48,9 @@ pub struct Examination {
     pub clock_ahead_micros: Option<i64>,
     /// The findings, the worst first. Empty if all is well.
     pub findings: Vec<Finding>,
+    /// Notes that `redsync doctor` shows only with `--verbose`.
+    #[doc(hidden)]
+    pub details: Vec<Finding>,
 }
 
 impl RedisNode {
@@ -83,6 +87,7 @@ impl RedisNode {
         let (round_trip, clock_ahead_micros) = self.compare_clocks().await?;
         let ServerReport {
             info,
+            is_info_denied,
             fsync,
             replicas_needed,
         } = read_report(|command| self.execute(command)).await?;
@@ -95,7 +100,12 @@ impl RedisNode {
         } else {
             // First, because a refusal may end the connection, and the server's capabilities are
             // unknown then.
-            let proxy_note = self.proxy_note(&name, &info);
+            let permit_info =
+                is_info_denied.then(|| format!("ACL SETUSER {} +info", self.account().acl_user()));
+            let proxy_note = match &permit_info {
+                Some(command) => Some(self.info_denied_note().with_fix(command)),
+                None => self.proxy_note(&name, &info),
+            };
             let obstacle = self.obstacle(&name, &info).await?;
             findings.extend(obstacle);
             findings.extend(check_latency(round_trip, expiry));
@@ -139,7 +149,7 @@ impl RedisNode {
                         .iter()
                         .any(|finding| finding.severity == Severity::Error);
                     if withheld.wait.is_some() || !is_explained {
-                        findings.push(restarted(withheld));
+                        findings.push(restarted(withheld, permit_info.as_deref()));
                     }
                 }
             } else if let Some(mut risk) = persistence_risk(&info, &fsync) {
@@ -173,10 +183,18 @@ impl RedisNode {
         .into_iter()
         .find_map(|name| {
             let version = shown(&format!("{}_version", name.to_lowercase()));
+            let name = if info::is_keydb(&info) { "KeyDB" } else { name };
             Some(format!("{name} {}", version?))
         });
 
+        let details = match &self.server {
+            Server::Cluster(cluster) if cluster.may_fail_over() && restart_guard => {
+                marker_notes(cluster, max_expiry.unwrap_or(expiry))
+            }
+            _ => Vec::new(),
+        };
         Ok(Examination {
+            details,
             server,
             run_id: shown("run_id"),
             uptime: info::parse_uptime(&info),
@@ -328,6 +346,16 @@ impl RedisNode {
         }
     }
 
+    /// Returns the note for a user who may not run INFO. No server can prove to be genuine then.
+    fn info_denied_note(&self) -> Finding {
+        let message = format!(
+            "user {} lacks a permission to run INFO: locks are slower under load, and redsync \
+             cannot see restarts, replicas or eviction",
+            self.account().acl_user()
+        );
+        Finding::new(Severity::Note, "cautious", message)
+    }
+
     /// Returns a note if the server has not proved to be a genuine Redis or Valkey, which turns the
     /// fast paths off.
     fn proxy_note(&self, name: &LockName, info: &str) -> Option<Finding> {
@@ -452,6 +480,7 @@ fn channel_rules(info: &str, is_cluster: bool, verb: &str) -> Option<String> {
 /// One server's INFO and settings. A field is empty if the server refuses the command.
 struct ServerReport {
     info: String,
+    is_info_denied: bool,
     fsync: String,
     replicas_needed: String,
 }
@@ -467,6 +496,7 @@ async fn read_report<F: Future<Output = Result<Reply, NodeFault>>>(
     );
 
     Ok(ServerReport {
+        is_info_denied: info.as_ref().is_err_and(is_denied),
         info: text(info)?,
         fsync: text(fsync)?,
         replicas_needed: text(replicas_needed)?,
@@ -492,7 +522,11 @@ async fn primaries(cluster: &Cluster) -> Result<Vec<Finding>, NodeFault> {
                 replicas_needed,
                 ..
             }) => lock_loss_risks(&info, &replicas_needed, false),
-            Err(fault) => vec![fault.into()],
+            // The fault names the server.
+            Err(fault) => {
+                findings.push(fault.into());
+                continue;
+            }
         };
         findings.extend(found.into_iter().map(|finding| Finding {
             message: format!("{address}: {}", finding.message),
@@ -565,18 +599,19 @@ fn check_latency(round_trip: Duration, expiry: Expiry) -> Option<Finding> {
 }
 
 /// Returns why a node that has been up for `uptime` does not vote.
-fn withheld(uptime: Uptime, expiry: Expiry) -> Option<Withheld> {
+pub(super) fn withheld(uptime: Uptime, expiry: Expiry) -> Option<Withheld> {
     let drift = Drift::of(expiry, DriftFactor::default()).ok()?;
     Quarantine::of(expiry, drift)
         .vote(uptime, Duration::ZERO)
         .err()
 }
 
-fn restarted(withheld: Withheld) -> Finding {
+/// `permit_info` is the command that permits INFO, if the user lacks that permission.
+fn restarted(withheld: Withheld, permit_info: Option<&str>) -> Finding {
     match withheld.wait {
         Some(wait) => {
             let message = format!(
-                "it restarted or took over, and its vote counts again in {}",
+                "it restarted or took over, and its vote counts again in {} {PERHAPS_NEW}",
                 in_words(wait)
             );
             Finding::new(Severity::Note, "restarted", message)
@@ -585,6 +620,10 @@ fn restarted(withheld: Withheld) -> Finding {
             let message = "it does not report its uptime, so its vote does not count";
             let finding = Finding::new(Severity::Error, "unknown_uptime", message);
             let fix = "permit INFO, or pass --restart-guard off, which risks a second holder after a server has restarted";
+            let fix = match permit_info {
+                Some(command) => &format!("{fix}; to permit it: {command}"),
+                None => fix,
+            };
             finding.with_fix(fix).with_remedy(Remedy::Node)
         }
     }

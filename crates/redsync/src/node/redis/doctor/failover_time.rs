@@ -33,7 +33,9 @@ impl RedisNode {
                     query_down_after(watched).await?,
                     server.current()?,
                 ),
-                Target::Server(_) => (Detector::Provider, Duration::ZERO, server.current()?),
+                Target::Server(_) | Target::Member(_) => {
+                    (Detector::Provider, Duration::ZERO, server.current()?)
+                }
             },
             Server::Cluster(cluster) => {
                 let command = Command::new("CONFIG")

@@ -67,7 +67,7 @@ impl Finding {
 impl From<NodeFault> for Finding {
     fn from(fault: NodeFault) -> Self {
         let mut finding = Self::new(Severity::Error, fault.kind().label(), fault.to_string());
-        if fault.code() == Some("WRONGPASS") {
+        if fault.code() == Some("WRONGPASS") && fault.message().fix().is_none() {
             finding = finding.with_fix(
                 "correct the user and password in the URL or the password file; in a URL, \
                  percent-encode any / ? # % or @ in them",

@@ -43,7 +43,7 @@ use super::{RedisNode, Server, acquire, scripts};
 use crate::clock::{Clock, SystemClock};
 use crate::node::{Claim, Extended, Holder, IfFree, NodeFault, Released, Succession};
 use crate::protocol::failover::{Epoch, FormerPrimary, ProbedLease, Progress};
-use crate::protocol::words::in_words;
+use crate::protocol::words::{PERHAPS_NEW, in_words};
 use crate::protocol::{Instant, LockName, Token};
 
 impl RedisNode {
@@ -148,7 +148,8 @@ impl RedisNode {
 
         let rivals = epoch.rivals_for(status.as_ref().and_then(|status| status.rivals));
         let message = format!(
-            "it took over from another server, which may still grant this lock for {}",
+            "it took over from another server, which may still grant this lock for {} \
+             {PERHAPS_NEW}",
             in_words(rivals)
         );
         let fault = NodeFault::refused(FAILOVER, message)

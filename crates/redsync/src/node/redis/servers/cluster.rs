@@ -138,11 +138,11 @@ impl Cluster {
             };
 
             let Value::Error(error) = &value else {
-                return Reply::read(value, self.account());
+                return server.shared.read(value);
             };
             match error.code() {
                 "TRYAGAIN" if !command.waits_for_slot() => {
-                    return Reply::read(value, self.account());
+                    return server.shared.read(value);
                 }
                 // The slot is moving. Only some of the lock's keys have moved, or the importer
                 // disagrees with the owner for a moment. The next try begins at the owner again.
@@ -158,9 +158,9 @@ impl Cluster {
                 }
                 "READONLY" | "MASTERDOWN" => {
                     self.refresh_after_fault(&address).await;
-                    return Reply::read(value, self.account());
+                    return server.shared.read(value);
                 }
-                _ => return Reply::read(value, self.account()),
+                _ => return server.shared.read(value),
             }
         }
 
@@ -317,6 +317,15 @@ impl Cluster {
         Ok(self.topology.lock().servers.iter().map(named).collect())
     }
 
+    /// Returns each slot with its primary, by the cached slot map.
+    pub(crate) fn slot_owners(&self) -> Vec<(u16, HostAndPort)> {
+        let topology = self.topology.lock();
+        let slots = (0..).zip(&topology.owners);
+        slots
+            .filter_map(|(slot, owner)| Some((slot, owner.clone()?)))
+            .collect()
+    }
+
     /// Returns a string that identifies the cluster.
     pub(crate) async fn identity(&self) -> Result<String, NodeFault> {
         let read_at = {
@@ -382,7 +391,7 @@ impl Cluster {
         let label = format!("{label} ({}:{})", address.0, address.1);
 
         Address {
-            target: Target::Server(endpoint),
+            target: Target::Member(endpoint),
             login: login.clone(),
             account: account.clone(),
             label,

@@ -71,8 +71,9 @@ impl ServerInfo {
                 .iter()
                 .any(|mode| field(server, mode) == Some("cluster")),
             delete_if: DeleteIf::from_info(server),
-            has_lax_scripts: version(server, "redis_version")
-                .is_some_and(|it| it < [6, 0, 17] || ([6, 1, 0]..[6, 2, 7]).contains(&it)),
+            has_lax_scripts: is_keydb(server)
+                || version(server, "redis_version")
+                    .is_some_and(|it| it < [6, 0, 17] || ([6, 1, 0]..[6, 2, 7]).contains(&it)),
             has_former_history: former.bytes().any(|digit| digit != b'0'),
             // SAFETY RULE (protocol §10): the uptime is rounded down. The server counts both its
             // start and the time in whole seconds, so its uptime may be up to one second too long.
@@ -390,6 +391,13 @@ pub(crate) fn version(info: &str, name: &str) -> Option<[u32; 3]> {
         numbers.next()??,
         numbers.next().flatten().unwrap_or(0),
     ])
+}
+
+/// Returns true for KeyDB, which shows its own version as that of Redis. Redis has no version 6.3.
+pub(crate) fn is_keydb(info: &str) -> bool {
+    let program = field(info, "executable").and_then(|path| path.rsplit('/').next());
+    program.is_some_and(|program| program.starts_with("keydb"))
+        || matches!(version(info, "redis_version"), Some([6, 3, _]))
 }
 
 /// Returns true if a replica refuses writes, according to its INFO.

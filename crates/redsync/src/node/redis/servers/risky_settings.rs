@@ -43,7 +43,8 @@ pub(crate) fn replica(info: &str) -> Option<RiskySetting> {
     Some(RiskySetting {
         kind: "replica",
         message,
-        fix: "name an independent server instead",
+        fix: "name an independent server instead, or its primary; under Sentinel, write \
+              redis+sentinel://HOST:26379/NAME",
     })
 }
 

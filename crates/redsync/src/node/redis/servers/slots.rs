@@ -142,8 +142,13 @@ impl SlotMap {
             .iter()
             .filter(|(_, _, primary)| primary.id == id);
         own.flat_map(|&(first, last, _)| first..=last)
-            .min_by_key(|slot| slot.wrapping_mul(SCRAMBLE.0).wrapping_add(SCRAMBLE.1) % SLOTS)
+            .min_by_key(|slot| marker_rank(*slot))
     }
+}
+
+/// Returns the place of `slot` in the scrambled order of [`SlotMap::home_slot`].
+pub(crate) const fn marker_rank(slot: u16) -> u16 {
+    slot.wrapping_mul(SCRAMBLE.0).wrapping_add(SCRAMBLE.1) % SLOTS
 }
 
 /// The factor and the offset of that order. With any odd factor, it is a permutation of the slots.

@@ -51,7 +51,7 @@ fn meaning(text: &str) -> Result<String, String> {
         ..
     } = parse(text).map_err(|error| error.to_string())?;
     let target = match target {
-        Target::Server(endpoint) => way(&endpoint),
+        Target::Server(endpoint) | Target::Member(endpoint) => way(&endpoint),
         Target::SentinelPrimary(watched) => {
             format!(
                 "{} {} {}",
@@ -250,7 +250,7 @@ fn a_refusal_names_the_cause_and_what_to_write() {
             "sentinel_password is for sentinels",
         ),
         ("redis-sentinel://h/0", "names no primary"),
-        ("redis+cluster://h?db=1", "a cluster has no databases"),
+        ("redis+cluster://h?db=1", "only in database 0 of a cluster"),
         (
             "redis:///run/redis.sock",
             "for a socket, write redis+unix:///",
