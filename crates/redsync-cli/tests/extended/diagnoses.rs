@@ -130,6 +130,7 @@ fn a_refused_url_is_not_blamed_on_a_password_that_it_lacks() {
     for (url, advice) in [
         ("redis://127.0.0.1/0/sessions", "--prefix"),
         ("redis://127.0.0.1/cache", "--prefix"),
+        ("redis://run/redis.sock", "for a socket"),
         ("redis://127.0.0.1:63790x", "port is not a number"),
     ] {
         let outcome = Machine::with_urls(url).redsync(TRY);
@@ -160,6 +161,7 @@ fn an_unexpanded_variable_is_named_as_such_and_not_shown() {
         "redis://127.0.0.1?db=${SECRET}".to_owned(),
         "$(SECRET_HOST):6380,password=hunter2".to_owned(),
         format!("redis://:$(SECRET)@{address}"),
+        format!("redis://{address}?password_file=$SECRET/password"),
         format!("redis://{address}?password=${{SECRET}}"),
     ] {
         let outcome = Machine::with_urls(&url).redsync(TRY);

@@ -336,7 +336,11 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
                 .with_fix(UNDER_SENTINEL),
             None,
         ),
-        "OOM" => ("the server is out of memory".into(), None),
+        "OOM" => (
+            Message::new("the server is out of memory")
+                .with_fix("raise its maxmemory, or delete data"),
+            None,
+        ),
         "LOADING" => ("the server is still loading its data".into(), None),
         "MISCONF" => ("the server cannot write to its disk".into(), None),
         "NOREPLICAS" => (

@@ -302,6 +302,10 @@ impl<'a> ServerUrl<'a> {
             Err(_) if self.may_have_cut_password => Err(
                 "what follows the host is not a database number (percent-encode a password)".into(),
             ),
+            Err(_) if path.ends_with(".sock") => Err(Message::new(
+                "what follows the host is not a database number",
+            )
+            .with_fix(format!("for a socket, write {AS_SOCKET}"))),
             Err(_) => Err(
                 Message::new("what follows the host is not a database number").with_fix(
                     "write only a number there; in place of a namespace, use --prefix \

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use crate::node::redis::connect::credentials::{Credentials, CredentialsFn, read_password_file};
 use crate::node::redis::connect::lookups::Lookups;
 use crate::node::redis::wire::Command;
+use crate::node::url::variables::{EXPAND, UNEXPANDED, has_variable};
 use crate::node::{NodeFault, Remedy};
 use crate::runtime::fallback::spawn_blocking;
 use crate::sync::Mutex;
@@ -88,16 +89,23 @@ impl Login {
             });
         };
 
+        let has_variable = has_variable(&path.to_string_lossy());
         match spawn_blocking(move || read_password_file(&path)).await {
             Ok(Ok(password)) => Ok(Credentials {
                 user,
                 password: Some(password),
             }),
             // The message omits the path, because it may be a password written there by mistake.
-            Ok(Err(reason)) => Err(NodeFault::unreachable_with(&reason.preceded_by(
-                "cannot read the password from the file that password_file= names: ",
-            ))
-            .with_remedy(Remedy::Access)),
+            Ok(Err(reason)) => {
+                let mut message = reason.preceded_by(
+                    "cannot read the password from the file that password_file= names: ",
+                );
+                if has_variable {
+                    let remark = format!("; its path seems to contain {UNEXPANDED}");
+                    message = message.followed_by(remark).with_fix(EXPAND);
+                }
+                Err(NodeFault::unreachable_with(&message).with_remedy(Remedy::Access))
+            }
             Err(_) => Err(NodeFault::unreachable("the runtime is shutting down")),
         }
     }

@@ -434,7 +434,7 @@ impl Cluster {
             .map(|(_, answer)| answer)
             .transpose()?;
         let map = answer.and_then(|answer| SlotMap::read(&answer, &address.0));
-        map.ok_or_else(|| NodeFault::unreachable("the cluster has no slots yet"))
+        map.ok_or_else(no_slots)
     }
 
     /// Requests the slot map from all known members, and takes the first reply.
@@ -486,8 +486,7 @@ impl Cluster {
                 Ok(())
             }
             None => {
-                let fault = most_useful_fault(answers)
-                    .unwrap_or_else(|| NodeFault::unreachable("the cluster has no slots yet"));
+                let fault = most_useful_fault(answers).unwrap_or_else(no_slots);
                 let mut topology = self.topology.lock();
                 topology.refreshed_at = Some(Instant::now());
                 topology.failed = Some(fault.clone());
@@ -542,6 +541,11 @@ fn parse_redirect<'a>(reply: &'a Value, from: &HostAndPort) -> Option<(&'a str, 
     };
     let (slot, target) = redirection(error.details(), &from.0)?;
     Some((error.code(), slot, target))
+}
+
+fn no_slots() -> NodeFault {
+    NodeFault::unreachable("the cluster has no slots yet")
+        .with_fix("if it is new, create it with `redis-cli --cluster create`")
 }
 
 fn slots_command() -> Command {
