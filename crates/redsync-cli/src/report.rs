@@ -142,7 +142,7 @@ impl Report {
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
-    explanation: Option<Explanation>,
+    explanation: Option<Box<Explanation>>,
 }
 
 #[derive(Debug)]
@@ -162,7 +162,7 @@ impl Failure {
     pub(crate) fn new(exit: Exit, kind: &'static str, message: impl Into<Message>) -> Self {
         Self {
             exit,
-            explanation: Some(Explanation {
+            explanation: Some(Box::new(Explanation {
                 kind,
                 message: message.into(),
                 nodes: Vec::new(),
@@ -170,7 +170,7 @@ impl Failure {
                 facts: Vec::new(),
                 needs_doctor: false,
                 is_broken_pipe: false,
-            }),
+            })),
         }
     }
 
@@ -253,7 +253,7 @@ impl Failure {
     }
 
     fn reworded(mut self, reword: impl FnOnce(Message) -> Message) -> Self {
-        if let Some(Explanation { message, .. }) = &mut self.explanation {
+        if let Some(Explanation { message, .. }) = self.explanation.as_deref_mut() {
             *message = reword(mem::take(message));
         }
         self
@@ -278,7 +278,7 @@ impl From<Error> for Failure {
         let remedy = error.remedy().and_then(remedy_name);
         Self {
             exit: Exit::from_error(&error),
-            explanation: Some(Explanation {
+            explanation: Some(Box::new(Explanation {
                 kind,
                 message: in_command_terms(&error),
                 nodes,
@@ -286,7 +286,7 @@ impl From<Error> for Failure {
                 facts: Vec::new(),
                 needs_doctor: needs_doctor(&error),
                 is_broken_pipe: false,
-            }),
+            })),
         }
     }
 }
