@@ -119,8 +119,14 @@ fn work_keeps_its_lock(history: &History) -> Result<(), String> {
         let faulty = history.faulty_nodes(call.client, call.time.start..lost_at);
         let was_renewed_on_healthy_majority = hold.samples.iter().any(|sample| {
             let healthy = (0..scenario.nodes).filter(|node| !faulty.contains(node));
-            let renewed =
-                healthy.filter(|node| sample.lease_ends[*node] > hold.samples[0].lease_ends[*node]);
+            // A lease that ends much later than the guard is a late hand-over, and no renewal.
+            let latest = sample.valid_until
+                + scenario.terms.lock_delay
+                + scenario.terms.expiry / 100
+                + scenario.round_trip() * 2;
+            let renewed = healthy.filter(|node| {
+                (hold.samples[0].lease_ends[*node] + 1..=latest).contains(&sample.lease_ends[*node])
+            });
             renewed.count() >= scenario.majority() && sample.at + scenario.round_trip() < lost_at
         });
         let is_excused = scenario.nodes - faulty.len() < scenario.majority()
@@ -337,8 +343,14 @@ fn limits_are_kept(history: &History) -> Result<(), String> {
         } else {
             0
         };
+        // One reading comes before the lock, and the last retry may begin at the end of the expiry.
+        let readings = if rereads && limit < SOON {
+            2 * 5 * timeout
+        } else {
+            0
+        };
         ensure!(
-            took <= limit + SOON + first_try + rereading || call.was_polled_late(),
+            took <= limit + SOON + first_try + rereading + readings || call.was_polled_late(),
             "call {index} took {took} ms, with a limit of {limit} ms"
         );
         let is_exhausted = call.outcome == Outcome::Failed(ErrorKind::ValidityExhausted)

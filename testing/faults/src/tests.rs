@@ -16,7 +16,7 @@ fn a_sample_of_seeds_keeps_the_promises() {
 /// waiter creates, and in a renewal beside `extend_by`.
 #[test]
 fn rare_seeds_keep_the_promises() {
-    assert_pass([32, 146, 165, 354, 368]);
+    assert_pass([32, 146, 165, 354, 368, 773_244]);
 }
 
 #[test]

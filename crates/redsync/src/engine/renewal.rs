@@ -213,19 +213,24 @@ impl TokenState {
         if is_about_to_end || (has_unconfirmed && !is_confirming()) {
             let _ = self.extend(expiry).await;
         } else if !self.config.options().renew && has_waited_long() {
-            let (state, requested_until) = (
-                Arc::clone(self),
-                self.lock().renewal.promise.requested_until,
-            );
-            self.engine.tasks.run(async move {
-                // An extension by the caller wins. This one promises nothing, so it cannot take a promise back.
-                if state.is_valid()
-                    && state.lock().renewal.promise.requested_until == requested_until
-                {
-                    _ = state.extend_with(state.config.clone()).await;
-                    state.change_schedule(|_| {});
-                }
-            });
+            let until = self.engine.clock.now() + expiry.as_duration();
+            let last_request = self.lock().renewal.promise.requested_until;
+            self.engine
+                .tasks
+                .run(Arc::clone(self).restore_expiry(until, last_request));
+        }
+    }
+
+    /// Extends a guard without renewal to its full expiry, which ends at `until`. If the caller has asked
+    /// for an extension after `last_request`, that one wins.
+    async fn restore_expiry(self: Arc<Self>, until: Instant, last_request: Instant) {
+        if self.lock().renewal.promise.requested_until != last_request {
+            // The caller's extension may fail or be cancelled. A renewal then makes up for this one.
+            self.change_schedule(|renewal| renewal.promise.confirm(until));
+        } else if self.is_valid() {
+            // This one promises nothing, so it cannot take a promise back.
+            _ = self.extend_with(self.config.clone()).await;
+            self.change_schedule(|_| {});
         }
     }
 
@@ -368,6 +373,10 @@ impl Promise {
         in_flight: 0,
     };
 
+    fn confirm(&mut self, until: Instant) {
+        self.confirmed_until = self.confirmed_until.max(until.min(self.requested_until));
+    }
+
     const fn end(self) -> Instant {
         match self.in_flight {
             0 => self.confirmed_until,
@@ -384,10 +393,7 @@ pub(super) struct Extension<'a> {
 
 impl Extension<'_> {
     pub(super) fn confirm(self) {
-        let promise = &mut self.state.lock().renewal.promise;
-        promise.confirmed_until = promise
-            .confirmed_until
-            .max(self.until.min(promise.requested_until));
+        self.state.lock().renewal.promise.confirm(self.until);
     }
 }
 

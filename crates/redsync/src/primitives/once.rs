@@ -207,6 +207,7 @@ impl Once {
     ///
     /// A caller that has got the lock reads the job's records again. If the nodes fail just then, it
     /// retries that for up to one expiry. Only a [limit](Wait::up_to) of 50 ms or more ends that earlier.
+    /// Each reading takes several requests, and may last for five request timeouts.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {

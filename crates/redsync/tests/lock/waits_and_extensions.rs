@@ -1,8 +1,14 @@
 //! What a caller sees at the end of a wait, and just after it, in simulated time.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use redsync::clock::DrivenClock;
+use redsync::node::MemoryNode;
 use redsync::{ErrorKind, Guard, Redsync};
 use redsync_simulation::{Connection, Millis, Route, Server, SimulatedClock, simulate};
 use tokio::time::{sleep, timeout};
@@ -95,6 +101,20 @@ fn an_extension_after_a_cancelled_one_lasts_as_long_as_it_has_promised() {
 
         let lost = timeout(MINUTE, guard.lost()).await.map(|_| clock.millis());
         assert!(lost.is_ok_and(|at| at > 58_000));
+    });
+}
+
+#[test]
+fn a_cancelled_extension_right_after_a_wait_leaves_the_guard_its_whole_expiry() {
+    simulate(async |clock| {
+        let redsync = client(&Server::start(1, clock), clock, |_, _| 2);
+        let guard = guard_after_a_wait(&redsync).await;
+        assert!(guard.extend_by(MINUTE).now_or_never().is_none());
+
+        sleep(7 * SECOND).await;
+        assert!(guard.is_valid());
+        sleep(SECOND).await;
+        assert!(!guard.is_valid());
     });
 }
 
@@ -247,4 +267,36 @@ fn the_repair_after_an_extension_does_not_limit_a_later_one() {
         guard.unlock().await.unwrap();
         sleep(MINUTE).await;
     });
+}
+
+#[test]
+fn a_signal_follows_a_shortened_lease_although_the_runtime_stands_still() {
+    struct Flag(AtomicBool);
+    impl Wake for Flag {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::SeqCst);
+        }
+    }
+
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let clock = DrivenClock::new();
+    let builder = Redsync::builder().nodes(MemoryNode::with_clock(clock.clone()));
+    let redsync = builder.clock(clock.clone()).build().unwrap();
+    let guard = runtime
+        .block_on(redsync.mutex("report").renew(false).lock())
+        .unwrap();
+    let (mut lost, is_woken) = (pin!(guard.lost()), Arc::new(Flag(AtomicBool::new(false))));
+    let waker = Waker::from(Arc::clone(&is_woken));
+    let mut poll = || lost.as_mut().poll(&mut Context::from_waker(&waker));
+    assert!(poll().is_pending());
+    runtime.block_on(guard.extend_by(SECOND)).unwrap();
+    assert!(poll().is_pending());
+    is_woken.0.store(false, Ordering::SeqCst);
+
+    clock.advance(SECOND);
+
+    assert!(is_woken.0.load(Ordering::SeqCst) && poll().is_ready());
 }

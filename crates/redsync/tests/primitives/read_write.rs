@@ -577,3 +577,12 @@ async fn a_lone_reader_costs_the_server_fifteen_commands() {
     });
     assert_eq!(calls.sum::<u32>(), 15, "{statistics}");
 }
+
+#[tokio::test]
+async fn a_read_write_lock_and_both_its_sides_have_the_given_name() {
+    let lock = Redsync::connect("memory:").await.unwrap().rw_mutex("a");
+    assert_eq!(
+        [lock.name(), lock.read().name(), lock.write().name()],
+        ["a"; 3]
+    );
+}

@@ -84,7 +84,7 @@ mod tests {
         let mut poll = || {
             _ = running
                 .as_mut()
-                .poll(&mut Context::from_waker(Waker::noop()))
+                .poll(&mut Context::from_waker(Waker::noop()));
         };
         let responds = |seconds| call.responds(Duration::from_secs(4), at(seconds));
 

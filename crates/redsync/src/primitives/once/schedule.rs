@@ -336,6 +336,7 @@ mod tests {
             ("0 0 1 0 *", "the month is"),
             ("0 0 * * mo", "the day of week is"),
             ("*/0 * * * * *", "the second is \"*/0\", but a step"),
+            ("0 0 25 * * *", "the first of six fields is the second"),
             ("1,,2 * * * *", "the minute is"),
             ("@reboot", "is not a supported schedule"),
             (

@@ -679,3 +679,37 @@ async fn the_loop_makes_up_for_the_latest_time_after_a_wrong_clock_is_corrected(
 
     assert_eq!(hours.take(), [1, 2, 3]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_fails_under_a_new_schedule_is_due_since_its_last_success() {
+    let site = Site::new();
+    site.at(1.25).await;
+    succeeds(&site.hourly()).await;
+
+    site.at(3.25).await;
+    fails(&site.monitor.once_at("job", "TZ=UTC */30 * * * *")).await;
+
+    assert_eq!(hour_of(site.job().await.due), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_run_says_how_soon_the_job_is_due_again() {
+    let site = Site::new();
+    site.at(1.25).await;
+    succeeds(&site.hourly()).await;
+
+    let due_in = site.hourly().last_run().await.unwrap().unwrap().due_in;
+
+    assert_eq!(due_in.as_secs().div_ceil(60), 45);
+}
+
+#[tokio::test]
+async fn an_outage_fails_the_whole_list_and_not_each_job() {
+    let servers = servers(1);
+    servers[0].kill();
+    let client = client_for([servers[0].url()]);
+
+    let listed = client.each_job(&Search::matching("job").unwrap()).await;
+
+    assert_eq!(listed.unwrap_err().kind(), ErrorKind::NoQuorum);
+}
