@@ -374,7 +374,7 @@ impl<'a> Waiting<'a> {
     /// Returns a remark for a message about restarted nodes, if they may only be new to redsync.
     fn first_use_remark(&self) -> &'static str {
         if self.client.may_fail_over() {
-            "; a server that redsync has not used before counts as restarted"
+            " (a server that redsync has not used before counts as restarted)"
         } else {
             ""
         }

@@ -324,11 +324,13 @@ fn explain_refusal(error: Error, client: &Client, args: &OnceArgs) -> Failure {
         .checked_sub(1)
         .and_then(|index| waits.get(index))
         .filter(|_| args.unknown.is_none());
+    // Replicas are the cause only if the other nodes are no quorum.
     let replica = error
         .nodes()
         .iter()
         .map(NodeError::node)
-        .find(|node| client.is_replica(node))
+        .filter(|node| client.is_replica(node))
+        .nth(tolerated)
         .map(str::to_owned);
     let failure = Failure::from(error);
     let Some(wait) = wait else { return failure };

@@ -233,7 +233,9 @@ fn vote_to_text(vote: Option<Vote>) -> String {
         }
         Some(Vote::Replica(_)) => "; does not vote, because it is a replica".to_owned(),
         Some(Vote::UnknownUptime) => {
-            "; does not vote, because it refuses writes or hides its uptime".to_owned()
+            "; does not vote, because it refuses writes or hides its uptime; the user may lack the \
+             permission +info, which `redsync doctor` checks"
+                .to_owned()
         }
     }
 }

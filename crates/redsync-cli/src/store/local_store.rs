@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{Uid, User};
 use redsync::node::SqliteNode;
+use redsync_proto::words::Message;
 use serde_json::{Value, json};
 
 use crate::exit::Exit;
@@ -181,7 +182,7 @@ pub(crate) const ON_A_LOCAL_DISK: &str = "set XDG_STATE_HOME to a directory on a
 const INSTEAD: &str =
     "set XDG_STATE_HOME to a directory that this user owns, or use --machine or --node";
 
-fn cannot_use(message: String) -> Failure {
+fn cannot_use(message: impl Into<Message>) -> Failure {
     Failure::new(Exit::NoStore, "store", message)
 }
 
@@ -204,10 +205,10 @@ fn state_home(me: Uid, report: &Report) -> Result<PathBuf, Failure> {
         (Some(state), _) => ("XDG_STATE_HOME", StateHome { home: None, state }),
         (None, Some(home)) => ("HOME", StateHome::in_home(home)),
         (None, None) => {
-            return Err(cannot_use(format!(
+            return Err(cannot_use(
                 "there is no directory for local locks: neither HOME nor XDG_STATE_HOME is an \
-                 absolute path"
-            ))
+                 absolute path",
+            )
             .with_fix(INSTEAD));
         }
     };

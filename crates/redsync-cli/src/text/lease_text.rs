@@ -80,6 +80,7 @@ fn parse_json(text: &str) -> Result<Lease, Failure> {
 fn read_stdin() -> Result<String, Failure> {
     let mut stdin = io::stdin().lock().take(MAX_BYTES + 1);
     let mut bytes = Vec::new();
+    let mut is_json = true;
     loop {
         let read = stdin.read_until(b'\n', &mut bytes);
         let length = read
@@ -92,8 +93,11 @@ fn read_stdin() -> Result<String, Failure> {
             .with_fix("pass the line that `redsync lock` printed"));
         }
 
-        // Parsing all the text after each line would take quadratic time.
-        if length > 0 && !may_end_lease(&bytes[bytes.len() - length..]) {
+        // Parsing all of a long text after each line would take quadratic time.
+        if length > 0
+            && bytes.len() > SHORT_TEXT
+            && !may_end_lease(&bytes[bytes.len() - length..], is_json)
+        {
             continue;
         }
 
@@ -101,7 +105,8 @@ fn read_stdin() -> Result<String, Failure> {
             Failure::usage("cannot read a lease from stdin: it is neither UTF-8 nor UTF-16")
         })?;
         let trimmed = bare(&text);
-        let is_incomplete = if trimmed.starts_with('{') {
+        is_json = trimmed.is_empty() || trimmed.starts_with('{');
+        let is_incomplete = if is_json {
             serde_json::from_str::<Value>(trimmed).is_err_and(|error| error.is_eof())
         } else {
             !trimmed.contains(Lease::PREFIX)
@@ -114,9 +119,9 @@ fn read_stdin() -> Result<String, Failure> {
 
 /// Returns true if `line` has a lease, or ends an object. Without its zero bytes, UTF-16 reads like
 /// UTF-8 for that.
-fn may_end_lease(line: &[u8]) -> bool {
+fn may_end_lease(line: &[u8], is_json: bool) -> bool {
     let line = String::from_utf8_lossy(line).replace('\0', "");
-    line.contains(Lease::PREFIX) || bare(&line).ends_with('}')
+    line.contains(Lease::PREFIX) || (is_json && bare(&line).ends_with('}'))
 }
 
 /// Returns `text` without blanks, quotes and byte order marks around it.
@@ -135,3 +140,6 @@ fn is_delimiter(c: char) -> bool {
 
 /// The longest lease, percent-encoded in JSON, needs less than a fifth of this.
 const MAX_BYTES: u64 = 64 * 1024;
+
+/// Up to this many bytes, each line is checked, so that a mistake is reported at once.
+const SHORT_TEXT: usize = 1024;

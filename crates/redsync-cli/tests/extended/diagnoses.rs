@@ -45,6 +45,13 @@ fn an_error_names_the_member_of_a_cluster_that_has_failed() {
         member.address()
     );
 
+    member.command(&["ACL", "SETUSER", "default", "-set"]);
+    assert_says(
+        &machine.redsync(TRY).stderr,
+        &[&format!("{named}user default lacks")],
+    );
+    member.command(&["ACL", "SETUSER", "default", "+set"]);
+
     member.command(&["CONFIG", "SET", "maxmemory", "1"]);
     let full = machine.redsync(TRY);
     assert_says(
@@ -109,6 +116,45 @@ fn a_replica_is_called_a_replica_and_not_a_restarted_server() {
 
     let job = machine.redsync(["once", "--try", "--every", "1h", "name", "true"]);
     assert!(!job.stderr.contains("restarted"), "{job}");
+    assert!(job.stderr.contains("is a replica\n"), "{job}");
+
+    let guarded = Machine::with_urls(&format!("{}?failover=on", replicas[0].url()));
+    assert_says(fix(&guarded.redsync(TRY)), &["redis+sentinel://"]);
+}
+
+#[test]
+fn one_replica_among_three_nodes_is_not_blamed_for_a_job_in_doubt() {
+    let primaries = servers(2);
+    let replica = RedisServer::builder().replica_of(&primaries[0]).start();
+    let machine =
+        Machine::with_nodes([&primaries[0], &primaries[1], &replica]).with_restart_guard();
+
+    let job = machine.redsync(["once", "--every", "1h", "name", "true"]);
+
+    assert_says(fix(&job), &["--unknown run"]);
+}
+
+#[test]
+fn a_short_password_does_not_change_the_advised_permission() {
+    let server = RedisServer::builder()
+        .user("shop", "s", "~* &* +@all -info")
+        .start();
+    let machine = Machine::with_urls(&format!("redis://shop:s@{}?failover=on", server.address()));
+
+    assert_says(fix(&machine.redsync(TRY)), &["ACL SETUSER shop +info"]);
+}
+
+#[test]
+fn a_default_user_that_may_only_run_loaded_scripts_still_locks() {
+    let server = RedisServer::builder().user("other", "other", "").start();
+    let machine = Machine::with_nodes([&server]);
+    machine.redsync(TRY);
+    server.command(&["ACL", "SETUSER", "default", "-@scripting", "+evalsha"]);
+
+    let outcome = machine.redsync(TRY);
+
+    assert_eq!(outcome.code, Some(0), "{outcome}");
+    assert_eq!(locks_on(&server), [""; 0]);
 }
 
 #[test]

@@ -341,7 +341,7 @@ impl NodeError {
                 "permit INFO, or pass --restart-guard off (restart_guard(false)), which risks \
                      a second holder after a server has restarted",
             )
-            .with_fix("if the user lacks that permission, add it: ACL SETUSER USER +info"),
+            .with_fix("if the user lacks that permission, add +info to it with ACL SETUSER"),
             Self::Timeout { after, .. } => format!(" did not answer within {after:.0?}").into(),
             Self::Failed { source, .. } => source.message().preceded_by(": "),
         }

@@ -70,6 +70,17 @@ impl Fleet {
         self.assert_no_violation();
     }
 
+    /// Adds a client with other `nodes`, and waits until two clients hold one lock.
+    pub(super) fn await_second_holder(mut self, nodes: &[String]) {
+        self.clients.push(Client::start(nodes, &self.ledger));
+        wait_until("two clients hold one lock", PATIENCE, || {
+            let violations = self.ledger.violations.lock().unwrap();
+            violations
+                .iter()
+                .any(|it| it == "more than 1 held one name")
+        });
+    }
+
     fn assert_no_violation(&self) {
         let violations = self.ledger.violations.lock().unwrap().clone();
         assert!(violations.is_empty(), "{violations:#?}");
@@ -176,8 +187,15 @@ impl Program<'_> {
 
     async fn use_slot(self) -> Result<(), Error> {
         let semaphore = self.locks.semaphore("slots", SLOTS);
-        let work = self.ledger.slots.perform(SLOTS, 200, self.ledger);
-        semaphore.wait(Duration::from_secs(3)).run(work).await
+        let work = |slot, fence| {
+            self.ledger.each_slot[slot as usize].check_fence(fence, self.ledger);
+            self.ledger.slots.perform(SLOTS, 200, self.ledger)
+        };
+        semaphore
+            .fenced()
+            .wait(Duration::from_secs(3))
+            .run(work)
+            .await
     }
 
     async fn call_job(self) -> Result<(), Error> {
@@ -201,6 +219,7 @@ struct Ledger {
     paced: Work,
     leader: Work,
     slots: Work,
+    each_slot: [Work; SLOTS as usize],
     job: Work,
     last_paced_call: Mutex<Option<Instant>>,
     job_times: Mutex<BTreeSet<Duration>>,

@@ -92,6 +92,12 @@ fn leave_lease(server: &RedisServer, name: &str) {
 }
 
 #[test]
+fn control_a_fleet_that_moves_to_a_new_host_in_one_step_has_two_holders() {
+    let servers = servers(2);
+    Fleet::start(&[servers[0].url()]).await_second_holder(&[servers[1].url()]);
+}
+
+#[test]
 fn control_adding_two_nodes_at_once_gives_two_holders() {
     let servers = servers(3);
     machine(&servers, &[0]).lock("--expiry 10m lock");
@@ -204,6 +210,26 @@ fn control_a_holder_whose_slot_moves_to_an_empty_shard_loses_its_lock() {
 
     let ended = holder.outcome();
     assert_eq!(ended.code, Some(74), "{ended}");
+}
+
+#[test]
+fn an_old_primary_that_gets_a_slot_may_pause_and_then_grants_again() {
+    let (cluster, operator) = cluster_in_use();
+    let slot = numbers_after(
+        "should first get slot ",
+        &operator.redsync(["doctor", "-v"]),
+    )[0];
+    let name = (0..)
+        .map(|n| format!("lock{n}"))
+        .find(|name| cluster.owner(cluster.slot_of(name)) == cluster.owner(0))
+        .unwrap();
+    assert_eq!(try_lock(&operator, &name), Some(0));
+
+    cluster.move_slot(slot, cluster.owner(0));
+    assert_eq!(try_lock(&operator, &name), Some(69));
+
+    await_end_of_pause(&operator);
+    assert_eq!(try_lock(&operator, &name), Some(0));
 }
 
 /// Starts a cluster with the default `cluster-node-timeout`, and waits until it grants locks.

@@ -167,7 +167,7 @@ pub(crate) fn scripts_denied(reply: &Value, account: &Account) -> Option<NodeFau
     }
 
     let user = account.acl_user();
-    let message = format!("user {user} lacks permissions to take and release locks (NOPERM)");
+    let message = format!("user {user} lacks permissions to take and release this lock (NOPERM)");
     let fault = NodeFault::refused("NOPERM", message)
         .with_fix(format!("add: ACL SETUSER {user} +eval +evalsha"));
     Some(fault.with_remedy(Remedy::Access).with_acl_command(true))
@@ -438,7 +438,7 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
         ),
         _ if is_unknown => (
             Message::new("the server lacks a command that locks need")
-                .with_fix("is it a Redis or Valkey server?"),
+                .with_fix("is it a Redis or Valkey server? If so, remove its rename-command line"),
             Some(Remedy::Node),
         ),
         _ => ("the server refused".into(), None),
@@ -464,7 +464,7 @@ const QUOTED: usize = 200;
 
 const AS_LOGIN: &str = "write it in the URL: redis://:PASSWORD@HOST, or redis://USER:PASSWORD@HOST";
 
-const UNDER_SENTINEL: &str = "under Sentinel, write redis+sentinel://HOST:26379/NAME";
+pub(crate) const UNDER_SENTINEL: &str = "under Sentinel, write redis+sentinel://HOST:26379/NAME";
 pub(crate) const AS_CLUSTER: &str = "write redis+cluster:// in place of redis:// \
                                      (rediss+cluster:// with TLS), and list the cluster once";
 

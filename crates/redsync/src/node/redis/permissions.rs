@@ -323,10 +323,20 @@ impl RedisNode {
         let user = self.account().acl_user();
         let message =
             format!("user {user} lacks permissions to take and release this lock (NOPERM)");
-        NodeFault::refused("NOPERM", message)
+        let fault = NodeFault::refused("NOPERM", message)
             .with_fix(format!("add: ACL SETUSER {user} {rules}"))
             .with_remedy(Remedy::Access)
-            .with_acl_command(true)
+            .with_acl_command(true);
+
+        // Each member of a cluster has its own rules.
+        match &self.server {
+            Server::Single(server) => server.shared.dialler.name_server(fault),
+            Server::Cluster(cluster) => match cluster.known_lock_server(name) {
+                Some(server) => server.shared.dialler.name_server(fault),
+                None => fault,
+            },
+            Server::Client { .. } => fault,
+        }
     }
 
     pub(crate) fn account(&self) -> &Account {

@@ -93,7 +93,8 @@ fn is_misplaced_variable(parameters: &str) -> bool {
         let is_free_text = match Meaning::lookup(name) {
             Some((_, Meaning::Sets(setting))) => setting.is_login(),
             Some((_, meaning)) => meaning != Meaning::Tls,
-            None => false,
+            // A misspelt parameter may hold a password.
+            None => !name.is_empty(),
         };
         !is_free_text && value.starts_with(['$', '{']) && has_variable(value)
     })

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode_byte, utf8_percent_encode};
 
-use crate::node::url::variables::{EXPAND, UNEXPANDED, is_variable};
+use crate::node::url::variables::{EXPAND, UNEXPANDED, has_variable, is_variable};
 use crate::protocol::words::Message;
 
 /// The user and the password of a URL.
@@ -78,7 +78,7 @@ impl Account {
         let variable =
             |what| Message::new(format!("the {what} seems to be {UNEXPANDED}")).with_fix(EXPAND);
         match (self.user.as_deref(), self.secrets.first()) {
-            (Some(user), _) if is_variable(user) => Some(variable("user")),
+            (Some(user), _) if has_variable(user) => Some(variable("user")),
             (_, Some(password)) if is_variable(password) => Some(variable("password")),
             (Some(_), None) => Some(
                 Message::new("the URL has a user but no password")

@@ -18,6 +18,7 @@ use crate::node::NodeFault;
 use crate::node::fault::passes;
 use crate::node::latency::LatencyEstimate;
 use crate::node::redis::client::{Command, Reply};
+use crate::node::redis::connect::account::Account;
 use crate::node::redis::connect::address::{Address, Failover, Target};
 use crate::node::redis::connect::auth::Login;
 use crate::node::redis::connect::capabilities::{Capabilities, Probe};
@@ -29,7 +30,10 @@ use crate::node::redis::connect::handshake::{
 use crate::node::redis::connect::lookups::{LOOKUP_TIMEOUT, Lookups};
 use crate::node::redis::failover::epoch::{EpochSource, PrimaryEpoch};
 use crate::node::redis::failover::predecessor::Predecessors;
-use crate::node::redis::faults::{disconnect_before_use, is_denial, no_scripts, scripts_denied};
+use crate::node::redis::faults::{
+    UNDER_SENTINEL, disconnect_before_use, is_denial, no_scripts, scripts_denied,
+};
+use crate::node::redis::keys::Key;
 use crate::node::redis::pushes::Pushes;
 use crate::node::redis::servers::info::{self, ServerInfo};
 use crate::node::redis::servers::slots::HostAndPort;
@@ -222,7 +226,7 @@ impl Dialler {
         };
 
         let commands = greeting();
-        let probe = scripts::PROBE.by_source(&[["{}:redsync:none", "", ""]]);
+        let probe = scripts::PROBE.by_source(&[PROBE_KEY]);
 
         let on_connected = &|| self.is_connected.store(true, Ordering::Relaxed);
         let handshake = Handshake {
@@ -267,29 +271,8 @@ impl Dialler {
             ServerInfo::read(&info, Instant::now()).map(|info| info.with_command_stats(&stats));
         let mut capabilities = Capabilities::from_replies(hello.as_ref(), server_info.as_ref());
 
-        // A server that runs no scripts would grant a lease, and never release it.
-        let loaded = answers.next();
-        let may_load_later = matches!(&loaded, Some(Value::Error(error)) if passes(error.code()));
-        let is_load_denied = matches!(&loaded, Some(Value::Error(error)) if is_denial(error.code(), error.details()));
-        let probed = match loaded {
-            answer if mode == HandshakeMode::KeysOnly => answer,
-            // The permissions of a named user are checked before its first grant.
-            Some(Value::Error(_)) if !is_load_denied || !account.names_a_user() => Some(
-                open.request(&probe)
-                    .await
-                    .map_err(|error| disconnect_before_use(&error))?,
-            ),
-            _ => None,
-        };
-        capabilities.needs_sources = mode == HandshakeMode::KeysOnly
-            || (probed.is_some() && !may_load_later && !is_load_denied);
-        let refusal = probed.and_then(|probed| match is_load_denied {
-            true => scripts_denied(&probed, account),
-            false => no_scripts(&probed, account),
-        });
-        if let Some(fault) = refusal {
-            return Err(fault);
-        }
+        capabilities.needs_sources =
+            check_scripts(&mut open, mode, answers.next(), account).await?;
 
         capabilities.has_pushes &=
             self.failed_subscriptions.load(Ordering::Relaxed) < MAX_FAILED_SUBSCRIPTIONS;
@@ -329,9 +312,15 @@ impl Dialler {
                 if let Some(server_info) = &server_info {
                     self.predecessors.record_replica(server_info.run_id());
                 }
-                return Err(NodeFault::unreachable(
+                let fault = NodeFault::unreachable(
                     "the server there is a replica now; its primary may have just changed",
-                ));
+                );
+                return Err(match target {
+                    Target::Server(_) => fault.with_fix(format!(
+                        "if it stays one, name its primary; {UNDER_SENTINEL}"
+                    )),
+                    Target::Member(_) | Target::SentinelPrimary(_) => fault,
+                });
             }
             Failover::Possible(cut_off) => {
                 if sentinels.is_some()
@@ -385,6 +374,40 @@ impl Dialler {
         })
     }
 }
+
+/// Fails if the server runs no scripts, because it would grant a lease and never release it. Returns
+/// true if it needs the source of each script.
+///
+/// `last_reply` answers `SCRIPT LOAD`, or with [`HandshakeMode::KeysOnly`] the no-op script.
+async fn check_scripts(
+    open: &mut RawConnection,
+    mode: HandshakeMode,
+    last_reply: Option<Value>,
+    account: &Account,
+) -> Result<bool, NodeFault> {
+    let broken = |error| disconnect_before_use(&error);
+    let (refusal, needs_sources) = match last_reply {
+        Some(reply) if mode == HandshakeMode::KeysOnly => (no_scripts(&reply, account), true),
+        Some(Value::Error(error)) if !is_denial(error.code(), error.details()) => {
+            let reply = open.request(&scripts::PROBE.by_source(&[PROBE_KEY])).await;
+            (
+                no_scripts(&reply.map_err(broken)?, account),
+                !passes(error.code()),
+            )
+        }
+        // The permissions of a named user are checked before its first grant.
+        Some(Value::Error(_)) if !account.names_a_user() => {
+            // By its hash, because `EVALSHA` is enough if another user has loaded the scripts.
+            let reply = open.request(&scripts::PROBE.by_hash(&[PROBE_KEY])).await;
+            (scripts_denied(&reply.map_err(broken)?, account), false)
+        }
+        _ => (None, false),
+    };
+    refusal.map_or(Ok(needs_sources), Err)
+}
+
+/// A key that never exists.
+const PROBE_KEY: Key<'_> = ["{}:redsync:none", "", ""];
 
 /// Returns the commands of the handshake. They fit into the ten segments that TCP sends before it
 /// waits for a reply.

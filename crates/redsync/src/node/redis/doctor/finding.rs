@@ -70,7 +70,7 @@ impl From<NodeFault> for Finding {
         if fault.code() == Some("WRONGPASS") && fault.message().fix().is_none() {
             finding = finding.with_fix(
                 "correct the user and password in the URL or the password file; in a URL, \
-                 percent-encode any / ? # % or @ in them",
+                 percent-encode any / ? # % or @ in them; a new user must also be enabled, with the ACL rule `on`",
             );
         }
 

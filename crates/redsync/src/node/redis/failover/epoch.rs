@@ -499,10 +499,9 @@ fn parse_unguarded(error: &ErrorReply, account: &Account) -> NodeFault {
         .details()
         .split_once(": ")
         .unwrap_or((error.details(), ""));
-    let reason = clean(&account.redact(reason), 80);
 
     if (is_denial("", said) || said.contains("NOPERM"))
-        && let Some(command) = reason.rsplit(' ').next()
+        && let Some(command @ ("INFO" | "TIME")) = reason.rsplit(' ').next()
     {
         let user = account.acl_user();
         let command = command.to_ascii_lowercase();
@@ -511,7 +510,7 @@ fn parse_unguarded(error: &ErrorReply, account: &Account) -> NodeFault {
         return unguarded(reason, Some(Remedy::Access)).with_acl_command(true);
     }
 
-    unguarded(reason, None)
+    unguarded(clean(&account.redact(reason), 80), None)
 }
 
 /// Returns the fault of a server on which the failover guard cannot work.

@@ -544,8 +544,10 @@ fn parse_redirect<'a>(reply: &'a Value, from: &HostAndPort) -> Option<(&'a str, 
 }
 
 fn no_slots() -> NodeFault {
-    NodeFault::unreachable("the cluster has no slots yet")
-        .with_fix("if it is new, create it with `redis-cli --cluster create`")
+    NodeFault::unreachable("the cluster has no slots yet").with_fix(
+        "if it is new, create it with `redis-cli --cluster create`, or set cluster-enabled no on a \
+         single server",
+    )
 }
 
 fn slots_command() -> Command {
