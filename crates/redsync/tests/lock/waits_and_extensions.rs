@@ -300,3 +300,16 @@ fn a_signal_follows_a_shortened_lease_although_the_runtime_stands_still() {
 
     assert!(is_woken.0.load(Ordering::SeqCst) && poll().is_ready());
 }
+
+#[test]
+fn the_warning_of_a_risk_follows_a_shortened_lease() {
+    simulate(async |clock| {
+        let redsync = client(&Server::start(1, clock), clock, |_, _| 1);
+        let guard = redsync.mutex("report").renew(false).lock().await.unwrap();
+
+        let ((), shortened) = tokio::join!(biased; guard.at_risk(), guard.extend_by(2 * SECOND));
+
+        shortened.unwrap();
+        assert!(guard.remaining() > SECOND / 2, "{guard:?}");
+    });
+}
