@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use redsync_proto::words::duration;
 use redsync_testkit::fuzz;
 
-use crate::text::{duration, lease_text};
+use crate::text::lease_text;
 
 #[test]
 fn durations() {

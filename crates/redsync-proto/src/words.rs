@@ -4,6 +4,7 @@
 //! Only this module escapes and shortens such text. The library's `NodeFault` passes every message
 //! through [`clean`], and so does all other code that shows text from a server.
 
+pub mod duration;
 mod message;
 
 use alloc::format;
@@ -12,6 +13,16 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 pub use self::message::Message;
+
+/// Returns `text` without blanks, quotes and byte order marks around it.
+pub fn bare(text: &str) -> &str {
+    text.trim_matches(is_padding)
+}
+
+/// Returns true if `c` is one of the characters that [`bare`] removes.
+pub fn is_padding(c: char) -> bool {
+    c.is_whitespace() || c.is_control() || "\"'`\u{feff}\u{200b}“”‘’«»".contains(c)
+}
 
 /// Decodes a file as people save it: UTF-8, or the UTF-16 that a Windows shell writes. `None` if it
 /// is neither.

@@ -64,6 +64,9 @@ fn futures_are_send(redsync: &Redsync, guard: Guard<Fence>) {
     is_send(redsync.lock_all(["name"]).fenced().run(|_| async {}));
     is_send(redsync.lock_all(["name"]).run_blocking(|_| ()));
     is_send(redsync.semaphore("name", 2).run(async {}));
+    is_send(redsync.mutex("name").reentrant().try_run(async {}));
+    is_send(redsync.mutex("name").fenced().reentrant().run(|_| async {}));
+    is_send(redsync.mutex("name").reentrant().run_blocking(|_| ()));
     is_send(redsync.check_nodes());
     is_send(
         redsync

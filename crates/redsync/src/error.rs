@@ -42,6 +42,9 @@ pub enum Error {
         /// True if the caller is a reader. If readers hold the lock, a writer must be waiting.
         #[doc(hidden)]
         is_reader: bool,
+        /// True if a nested re-entrant call did not get its turn.
+        #[doc(hidden)]
+        is_nested: bool,
     },
     /// Too many nodes failed. Go's redsync: `ErrFailed`, `ErrExtendFailed`.
     #[non_exhaustive]
@@ -90,7 +93,10 @@ pub enum Error {
     },
     /// [`LockAll`](crate::LockAll) would wait for a lock that its caller holds already. If another
     /// part of the same task releases that guard, set a limit for the [wait](crate::LockAll::wait).
-    /// A single mutex does not return this error: it waits, and logs a warning.
+    /// A plain mutex does not return this error: it waits, and logs a warning.
+    ///
+    /// A [`ReentrantMutex`](crate::ReentrantMutex) returns it for a writer inside a reader, and for a fenced
+    /// call inside one without a fence.
     WouldDeadlock {
         /// The lock.
         name: LockName,
@@ -235,6 +241,20 @@ impl Error {
             is_semaphore: false,
             is_held_by_caller: false,
             is_reader: false,
+            is_nested: false,
+        }
+    }
+
+    /// Creates an [`Error::Taken`] for a nested re-entrant call that did not get its turn.
+    pub(crate) const fn turn_taken(name: LockName) -> Self {
+        Self::Taken {
+            name,
+            operation: Operation::Lock,
+            nodes: Vec::new(),
+            is_semaphore: false,
+            is_held_by_caller: true,
+            is_reader: false,
+            is_nested: true,
         }
     }
 
@@ -505,6 +525,11 @@ impl Lost {
             cause,
             reason,
         }
+    }
+
+    /// Creates the loss of a lock that its holder has given up. No message shows a reason for that.
+    pub(crate) const fn released(name: LockName) -> Self {
+        Self::new(name, true, None, LossReason::Gone)
     }
 
     /// Returns the lock's name.

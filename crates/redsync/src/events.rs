@@ -87,7 +87,11 @@ pub(crate) fn missed_hand_over() {
 
 /// A task waits without a limit for a lock that it has acquired itself.
 pub(crate) fn waits_for_itself(lock: &LockName) {
-    tracing::warn!(lock = %EscapedName(lock), "lock is held by its own waiter");
+    tracing::warn!(
+        lock = %EscapedName(lock),
+        advice = "to take a lock again in the work under it, use `Mutex::reentrant` for both calls",
+        "lock is held by its own waiter"
+    );
 }
 
 pub(crate) fn token_repeats(lock: &LockName) {

@@ -50,6 +50,7 @@
 //! | compare fencing tokens in a resource of your own | [`FenceCheck`] |
 //! | keep a short job from running again at once | [`Mutex::hold_at_least`] |
 //! | let readers hold a lock together, and writers alone | [`Redsync::rw_mutex`] |
+//! | take a lock again in the work under it | [`Mutex::reentrant`] |
 //! | hold several locks at once | [`Redsync::lock_all`] |
 //! | let up to K callers work at once | [`Redsync::semaphore`] |
 //! | lock without async | `redsync::blocking` (feature `blocking`) |
@@ -100,7 +101,7 @@
 //! | `sqlite` | `sqlite://` URLs: one machine, many processes | |
 //! | `blocking` | the module `blocking`: locks without async | |
 //! | `schedule` | jobs with a cron schedule: `Redsync::once_at`, `Once::repeat` | |
-//! | `serde` | `Serialize` and `Deserialize` for [`Lease`] and [`Fence`] | |
+//! | `serde` | `Serialize` and `Deserialize` for [`Lease`] and [`Fence`]; `Deserialize` for [`LockOptions`] | |
 //! | `metrics` | metrics through the `metrics` facade, 0.24 and 0.25; `docs/monitoring.md` lists their names | |
 //!
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
@@ -164,6 +165,7 @@ pub use self::primitives::election::{Election, Leadership};
 pub use self::primitives::guards::{Guards, LostSignals};
 pub use self::primitives::lock_all::LockAll;
 pub use self::primitives::once::{Guess, JobCall, Once, Turn};
+pub use self::primitives::reentrant::ReentrantMutex;
 pub use self::primitives::semaphore::{Permit, Semaphore};
 pub use self::protocol::{Fence, InvalidOption, LockName, Token};
 #[cfg(feature = "_seeded-random")]

@@ -3,6 +3,9 @@
 //!
 //! The macro `option_methods!` generates the same setters for each type that has options.
 
+#[cfg(feature = "serde")]
+mod deserialize;
+
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -185,7 +188,7 @@ macro_rules! option_methods {
             /// Without it, a short job that ten machines start at once runs ten times, because each
             /// release hands the lock to the next waiter. With `hold_at_least`, an early release
             /// returns at once, but no client gets the lock for the rest of the time. Make sure
-            /// that the others give up by then: use [`try_lock`](crate::Mutex::try_lock), or a
+            /// that the others give up by then: use [`try_run`](crate::Mutex::try_run), or a
             /// short [`wait`](Self::wait).
             ///
             /// The time starts when the caller gets the guard, or [adopts](crate::Mutex::adopt) the

@@ -201,7 +201,7 @@ impl Wait {
             }
             WaitLimit::UpTo(Duration::ZERO) => {
                 return Err(InvalidOption::new("wait", "it is zero")
-                    .with_fix("use try_lock if you do not want to wait"));
+                    .with_fix("use lock_now, acquire_now or try_run if you do not want to wait"));
             }
             WaitLimit::Tries(_) | WaitLimit::UpTo(_) | WaitLimit::Unbounded => {}
         }

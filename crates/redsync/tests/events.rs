@@ -246,6 +246,7 @@ fn a_thread_that_waits_for_its_own_lock_is_reported() {
         });
 
     assert!(waited.is_err());
+    assert!(log.only("lock is held by its own waiter").fields["advice"].contains("reentrant"));
     assert_eq!(
         log.only("lock is held by its own waiter").fields["lock"],
         "orders"

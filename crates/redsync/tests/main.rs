@@ -38,6 +38,7 @@ mod jobs {
 
 mod lock {
     mod at_risk;
+    mod configuration;
     mod end_of_hold;
     mod error_messages;
     mod extend_loops;
@@ -67,6 +68,7 @@ mod primitives {
     mod joined_calls;
     mod lock_all;
     mod read_write;
+    mod reentrant;
     mod semaphore;
     mod semaphore_faults;
     mod semaphore_reads;
@@ -81,6 +83,7 @@ mod runtime {
     mod blocking;
     mod blocking_parity;
     mod futures;
+    mod other_runtimes;
     mod paused_time;
     mod platforms;
     mod program_end;

@@ -40,6 +40,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let (database, connection) = tokio_postgres::connect(&setting("DATABASE_URL")?, NoTls).await?;
     let connection = tokio::spawn(connection);
+    // An instance that is paused in a transaction must not block the next holder in the database.
+    let timeouts = "SET idle_in_transaction_session_timeout = '2s'; SET lock_timeout = '5s'";
+    database.batch_execute(timeouts).await?;
     let (stop, stopped) = watch::channel(());
     let service = Arc::new(Service {
         locks: locks.clone(),

@@ -93,6 +93,14 @@ pub(crate) async fn call(
         _ if way == Way::Unless => hold!(Some(mutex.lock_unless(stop).await?), unlock),
         Kind::Mutex | Kind::Reader | Kind::Writer => enter!(mutex, work, lock, try_lock, unlock),
         Kind::Fenced => enter!(mutex.fenced(), |_| work, lock, try_lock, unlock),
+        Kind::Reentrant => {
+            let mutex = mutex.reentrant();
+            let nested = mutex.run(work);
+            if way == Way::Try {
+                return Ok(mutex.try_run(nested).await?.transpose()?.map(drop));
+            }
+            mutex.run(nested).await??;
+        }
         Kind::LockAll => {
             let locks = client.lock_all(wanted_names(plan, caller)).with(options);
             enter!(locks, work, lock, try_lock, unlock);

@@ -45,6 +45,8 @@ dimension! {
         Many,
         Election,
         Once,
+        /// A re-entrant mutex, whose work is a nested call.
+        Reentrant,
     }
 }
 

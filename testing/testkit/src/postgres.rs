@@ -172,6 +172,11 @@ impl PsqlSession {
         }
     }
 
+    /// Returns the pid of `psql`.
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Executes `sql` and returns the output: a line for each row, with values separated by `|`,
     /// and a line such as `UPDATE 1` for each statement.
     ///

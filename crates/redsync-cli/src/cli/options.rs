@@ -8,13 +8,13 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args, ValueEnum};
 use redsync::node::{OwnerLabel, Payload};
 use redsync::{Guard, Guards, InvalidOption};
-use redsync_proto::words::Message;
+use redsync_proto::words::{Message, duration};
 use rustix::process::Signal;
 
 use crate::report::Report;
+use crate::text::messages;
 use crate::text::names::for_shell;
 use crate::text::secrets::masked;
-use crate::text::{duration, messages};
 
 /// The options of all commands.
 #[derive(Debug, Args)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guards};
-use redsync_proto::words::Message;
+use redsync_proto::words::{Message, bare};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, fstat};
 use serde_json::{Value, json};
@@ -25,7 +25,6 @@ use crate::process::run_lock::{Margins, cause, until_left};
 use crate::process::signals::Signals;
 use crate::report::{Failure, RUN_DOCTOR, Report, millis, print, with_next_step};
 use crate::store::nodes::Client;
-use crate::text::lease_text::bare;
 
 pub(crate) async fn hold(
     client: &Client,

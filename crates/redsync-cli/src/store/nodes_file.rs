@@ -12,7 +12,7 @@ use std::path::{self, Path, PathBuf};
 
 use redsync::node::redacted;
 use redsync::redis::{Finding, Severity};
-use redsync_proto::words::Message;
+use redsync_proto::words::{Message, bare};
 
 use redsync_proto::words::decoded;
 
@@ -21,7 +21,6 @@ use crate::store::node_list::{self, is_quote};
 use crate::store::origin::Origin;
 use crate::store::risks::{self, Warning};
 use crate::store::settings::{self, Settings};
-use crate::text::lease_text::bare;
 use crate::text::names::for_shell;
 use crate::text::variables;
 

@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use redsync::Builder;
-use redsync_proto::words::Message;
+use redsync_proto::words::{Message, duration};
 
 use crate::cli::Switch;
 use crate::store::prefix;
-use crate::text::duration;
 
 /// The shared settings. `None` stands for the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, Read};
 use std::path::Path;
 
 use redsync::Lease;
-use redsync_proto::words::decoded;
+use redsync_proto::words::{bare, decoded, is_padding};
 use serde_json::Value;
 
 use crate::report::Failure;
@@ -122,15 +122,6 @@ fn read_stdin() -> Result<String, Failure> {
 fn may_end_lease(line: &[u8], is_json: bool) -> bool {
     let line = String::from_utf8_lossy(line).replace('\0', "");
     line.contains(Lease::PREFIX) || (is_json && bare(&line).ends_with('}'))
-}
-
-/// Returns `text` without blanks, quotes and byte order marks around it.
-pub(crate) fn bare(text: &str) -> &str {
-    text.trim_matches(is_padding)
-}
-
-fn is_padding(c: char) -> bool {
-    c.is_whitespace() || c.is_control() || "\"'`\u{feff}\u{200b}“”‘’«»".contains(c)
 }
 
 /// Returns true if `c` ends a lease in other text.

@@ -1,6 +1,5 @@
 //! Parses what people type and paste, tolerating common mistakes, and formats names and messages.
 
-pub(crate) mod duration;
 pub(crate) mod lease_text;
 pub(crate) mod messages;
 pub(crate) mod names;

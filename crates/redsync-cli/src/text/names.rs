@@ -4,10 +4,10 @@
 use std::io::{self, IsTerminal};
 
 use redsync::Lease;
+use redsync_proto::words::bare;
 
 use crate::report::Report;
 use crate::store::risks;
-use crate::text::lease_text::bare;
 
 /// Returns `name` in a form that can be pasted into a command: quoted for a shell if stdout is a
 /// terminal, and otherwise unchanged. A name with invisible characters is always quoted, because it

@@ -2,7 +2,7 @@
 
 use std::env;
 
-use crate::text::lease_text::bare;
+use redsync_proto::words::bare;
 
 /// Returns the value of a variable, without blanks, quotes and byte order marks around it. Returns
 /// `None` if nothing else is there.

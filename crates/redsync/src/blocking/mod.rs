@@ -25,6 +25,7 @@ mod once;
 
 mod election;
 mod lock_all;
+mod reentrant;
 mod semaphore;
 
 use std::convert::Infallible;
@@ -40,6 +41,7 @@ use tokio::task::JoinSet;
 pub use self::election::{Election, Leadership, Observer};
 pub use self::lock_all::{Guards, LockAll};
 pub use self::once::{JobCall, Once, Turn};
+pub use self::reentrant::ReentrantMutex;
 pub use self::rw_mutex::RwMutex;
 pub use self::semaphore::{Permit, Semaphore};
 use crate::admin::inspect::{HealthWarning, Inspection};

@@ -118,7 +118,8 @@ impl Engine {
     /// time. Fails outside of a runtime.
     pub(crate) fn enter_runtime(&self) -> Result<Instant, Error> {
         let Ok(current) = Handle::try_current() else {
-            let reason = "this call needs a tokio runtime; use redsync::blocking if you have none";
+            let reason = "this call needs a tokio runtime; use redsync::blocking if you have none \
+                          (feature `blocking`), or the crate async-compat under another async runtime";
             return Err(Error::runtime(reason));
         };
 

@@ -28,6 +28,14 @@ impl Error {
         match self {
             Self::Taken {
                 name,
+                is_nested: true,
+                ..
+            } => write!(
+                f,
+                "lock {name:?} is held by another nested call of the same work"
+            ),
+            Self::Taken {
+                name,
                 is_semaphore: true,
                 is_held_by_caller,
                 ..
@@ -52,7 +60,8 @@ impl Error {
                 }
                 if *is_held_by_caller {
                     f.write_str(
-                        "; this task or thread itself acquired it, and locks are not re-entrant",
+                        "; this task or thread itself acquired it, and locks are not re-entrant \
+                         by default (see Mutex::reentrant)",
                     )?;
                 }
                 Ok(())

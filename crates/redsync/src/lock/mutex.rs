@@ -46,7 +46,7 @@ pub struct Mutex<F = ()> {
     name: Result<LockName, (String, InvalidOption)>,
     pub(crate) options: LockOptions,
     /// True for a reader.
-    is_shared: bool,
+    pub(crate) is_shared: bool,
     fence: PhantomData<F>,
 }
 
@@ -248,7 +248,8 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// The lock is not re-entrant: a task that holds it and calls this waits for itself. After some
     /// seconds, the event `lock is held by its own waiter` reports that. It is not an error,
-    /// because another future of the task may release the lock.
+    /// because another future of the task may release the lock. To nest calls, use
+    /// [`reentrant`](Mutex::reentrant).
     ///
     /// All nodes order their queues by the callers' time of arrival, corrected by the nodes'
     /// clocks. Callers on different machines that arrive within milliseconds of each other may be

@@ -1,4 +1,4 @@
-//! Provides primitives that are built from locks: `lock_all`, semaphores, elections, and jobs that
+//! Provides primitives that are built from locks: `lock_all`, re-entrant mutexes, semaphores, elections, and jobs that
 //! run once in each period.
 
 // The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting
@@ -11,5 +11,6 @@ mod run;
 pub(crate) mod guards;
 pub(crate) mod lock_all;
 pub(crate) mod multi_lock_call;
+pub(crate) mod reentrant;
 pub(crate) mod semaphore;
 pub(crate) mod stop;

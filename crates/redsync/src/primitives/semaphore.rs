@@ -202,7 +202,7 @@ impl<F: MaybeFence> Semaphore<F> {
     /// ```
     ///
     /// The count is a snapshot, for dashboards and logs. To decide whether work may start, call
-    /// [`try_acquire`](Semaphore::try_acquire) instead.
+    /// [`acquire_now`](Semaphore::acquire_now) instead.
     ///
     /// A slot counts if one caller holds it on a majority of the nodes. That includes a crashed
     /// holder until its expiry, and a caller of [`acquire_many`](Semaphore::acquire_many) that

@@ -43,6 +43,7 @@ mod lock {
 }
 
 mod primitives {
+    mod nested_transfers;
     mod random_sets;
     mod semaphore_offers;
     mod unpolled_calls;

@@ -86,7 +86,7 @@ async fn invalid_options_are_refused_before_any_request() {
         ),
         (
             |m| m.wait(Duration::ZERO),
-            "invalid wait: it is zero; use try_lock",
+            "invalid wait: it is zero; use lock_now",
         ),
         (
             |m| m.wait(Wait::tries(32).retry_delay(Duration::ZERO)),

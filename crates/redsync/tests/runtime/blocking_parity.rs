@@ -36,6 +36,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ),
     ("Mutex::run_blocking", BLOCKS_ANYWAY),
     ("Mutex<Fence>::run_blocking", BLOCKS_ANYWAY),
+    ("ReentrantMutex::run_blocking", BLOCKS_ANYWAY),
+    ("ReentrantMutex<Fence>::run_blocking", BLOCKS_ANYWAY),
     ("LockAll::run_blocking", BLOCKS_ANYWAY),
     ("LockAll<Fence>::run_blocking", BLOCKS_ANYWAY),
     ("Semaphore::run_blocking", BLOCKS_ANYWAY),

@@ -138,7 +138,7 @@ impl PermitAcquisition {
             WaitMode::Polling(_) => {
                 let reason = "callers of a semaphore wait in the queue";
                 return self.end(Err(InvalidOption::new("wait", reason)
-                    .with_fix("set a time limit, or use try_acquire")
+                    .with_fix("set a time limit, or use acquire_now or try_run")
                     .into()));
             }
         }
@@ -399,6 +399,7 @@ impl PermitAcquisition {
             is_semaphore: true,
             is_held_by_caller: false,
             is_reader: false,
+            is_nested: false,
         }
     }
 

@@ -41,6 +41,7 @@ fn tests_read_every_code_block_of_the_page() {
             "sql: INSERT INTO account (id, balance, fence) VALUES ($1, $2, $3)",
             "sql: CREATE TABLE fence (lock TEXT PRIMARY KEY, highest BIGINT NOT NULL);",
             "sql: BEGIN;",
+            "sql: SET idle_in_transaction_session_timeout = '2s';",
             // The command's `tests/fences.rs` runs this one.
             "sh: #!/bin/sh",
             "lua: if not string.match(ARGV[1], '^%d+$') then",

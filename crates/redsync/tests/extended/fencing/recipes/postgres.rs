@@ -5,8 +5,10 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use redsync_testkit::{PostgresServer, PsqlSession, wait_until};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::fencing::recipes::engine::{Engine, Outcome, Session, Value};
+use crate::fencing::recipes::page::block;
 use crate::fencing::recipes::sql::ADMIT;
 
 /// A separate schema for each test. Tests that run at the same time share the server.
@@ -94,7 +96,7 @@ fn with_values(statement: &str, values: &[Value<'_>]) -> String {
 fn two_holders(schema: &Schema, isolation: &str) -> [PsqlSession; 2] {
     schema.session().batch(&format!(
         "{} INSERT INTO fence VALUES ('orders:42', 6);",
-        crate::fencing::recipes::page::block("sql", "CREATE TABLE fence")
+        block("sql", "CREATE TABLE fence")
     ));
     [(); 2].map(|()| {
         let mut session = schema.session();
@@ -173,5 +175,25 @@ fn under_stricter_isolation_a_blocked_holder_must_repeat_its_transaction() {
             );
             waiting.batch("COMMIT;");
         }
+    }
+}
+
+#[test]
+fn a_holder_that_is_stopped_in_its_transaction_does_not_block_the_next_one() {
+    // Without the timeouts in the stopped holder's session, the next holder gives up.
+    let timeouts = block("sql", "SET idle_in_transaction");
+    for (settings, answer) in [(timeouts, "INSERT 0 1"), ("", "55P03")] {
+        let schema = Schema::new();
+        let [mut stopped, mut next] = two_holders(&schema, "READ COMMITTED");
+        stopped.batch(&format!("{} {settings}", admit(7)));
+        kill_process(
+            Pid::from_raw(stopped.pid().cast_signed()).unwrap(),
+            Signal::STOP,
+        )
+        .unwrap();
+
+        let (Ok(said) | Err(said)) = next.run(&format!("{timeouts} {}", admit(8)));
+
+        assert!(said.contains(answer), "{said}");
     }
 }

@@ -1,0 +1,184 @@
+//! Gets a re-entrant call its right to work, and runs the work under it.
+//!
+//! The outermost call acquires the lock from the nodes. A nested call only waits for its turn in the
+//! enclosing scope.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::slice;
+use std::sync::Arc;
+use std::task::Poll;
+
+use super::scope::{OpenScope, Scope, Turn, WorkKind};
+use crate::error::Error;
+use crate::events;
+use crate::lock::blocking_work::on_thread;
+use crate::lock::fenced::{MaybeFence, Sealed};
+use crate::lock::guard::{Guard, track_cancellation, track_suspension};
+use crate::lock::lost::{LostSignal, unless_lost};
+use crate::lock::mutex::Mutex;
+use crate::protocol::Fence;
+use crate::random;
+use crate::wait::{Wait, WaitLimit, WaitMode};
+
+/// A re-entrant call's right to work.
+pub(crate) enum Access {
+    Outermost(Guard),
+    Nested(Turn),
+}
+
+/// Boxed, because each level of nesting would otherwise add its size to the program's future.
+type Pending<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
+
+impl Access {
+    /// Waits for the lock or for the turn, as the options of `mutex` say.
+    pub(super) fn wait<F: MaybeFence>(mutex: Mutex<F>) -> Pending<Self> {
+        Box::pin(async move {
+            // Checked at each poll, because a call that is waiting can be moved into the work.
+            let inside = poll_fn(|_| {
+                enclosing(&mutex)
+                    .transpose()
+                    .map_or(Poll::Pending, Poll::Ready)
+            });
+            let scope = tokio::select! {
+                biased;
+                scope = inside => scope?,
+                guard = async { mutex.lock().await } => return Ok(guard?.into()),
+            };
+
+            let waiting = pin!(wait_for_turn(&scope, &mutex.options.wait));
+            unless_lost(scope.lost(), LostSignal::check, waiting)
+                .await?
+                .map(Self::Nested)
+        })
+    }
+
+    /// Returns `None` if the lock or the turn is taken.
+    pub(super) fn try_now<F: MaybeFence>(mutex: Mutex<F>) -> Pending<Option<Self>> {
+        Box::pin(async move {
+            let Some(scope) = enclosing(&mutex)? else {
+                return Ok(mutex.try_lock().await?.map(Self::from));
+            };
+            let turn = scope.try_turn();
+            // As in `wait_for_turn`. A loop of tries must also let the call that has the turn go on.
+            tokio::task::consume_budget().await;
+            Ok(turn.map(Self::Nested))
+        })
+    }
+
+    /// Returns `None` unless the caller is inside a closure of the blocking interface. The turn is
+    /// always free there, because the calls of one thread cannot run side by side.
+    #[cfg(feature = "blocking")]
+    pub(crate) fn nested_in_closure<F: MaybeFence>(
+        mutex: &Mutex<F>,
+    ) -> Result<Option<Self>, Error> {
+        Ok(enclosing(mutex)?
+            .and_then(|scope| scope.try_turn())
+            .map(Self::Nested))
+    }
+
+    /// Returns the fence of the outermost call.
+    pub(crate) fn fence(&self) -> Result<Fence, Error> {
+        let lock = match self {
+            Self::Outermost(guard) => &guard.state,
+            Self::Nested(turn) => &turn.enclosing.lock,
+        };
+        Fence::of(lock.fence())
+    }
+
+    pub(crate) fn open(self, kind: WorkKind) -> Result<OpenScope, Error> {
+        match self {
+            Self::Outermost(guard) => Ok(OpenScope::outermost(guard)),
+            Self::Nested(turn) => Ok(OpenScope::nested(turn, kind)?),
+        }
+    }
+
+    /// Runs `work` in a new scope, until the lock is lost or the enclosing call ends.
+    pub(super) async fn run<W: Future>(self, work: W) -> Result<W::Output, Error> {
+        let scope = self.open(WorkKind::Future)?;
+        let output = {
+            let work = pin!(work);
+            let inside = pin!(scope.poll_inside(work));
+            let running = pin!(unless_lost(scope.lost(), LostSignal::check, inside));
+
+            // Only a cancellation of the outermost call concerns the lock.
+            let guards = scope.guard().map(slice::from_ref).unwrap_or_default();
+            track_suspension(guards, pin!(track_cancellation(guards, running))).await??
+        };
+        release(scope).await;
+        Ok(output)
+    }
+
+    /// Calls `work` in a new scope, on a thread that owns the scope meanwhile.
+    pub(super) async fn run_on_thread<T: Send + 'static>(
+        mut self,
+        work: impl FnOnce(&LostSignal) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let blocking_work = match &mut self {
+            Self::Outermost(guard) => guard.move_to_thread(),
+            Self::Nested(turn) => turn.enclosing.lost().blocking_work(),
+        };
+        let working = on_thread(self.open(WorkKind::Closure)?, |scope| {
+            let _blocking_work = blocking_work;
+            scope.call_inside(work)
+        });
+
+        let (scope, output) = working.await?;
+        release(scope).await;
+        Ok(output)
+    }
+}
+
+impl<F> From<Guard<F>> for Access {
+    fn from(guard: Guard<F>) -> Self {
+        Self::Outermost(guard.with_fence(()))
+    }
+}
+
+/// Returns the scope that a call of `mutex` enters. Fails if the call needs more than the outermost
+/// one has acquired.
+fn enclosing<F: MaybeFence>(mutex: &Mutex<F>) -> Result<Option<Arc<Scope>>, Error> {
+    let Some(scope) = Scope::enclosing(&mutex.redsync.engine, mutex.name()) else {
+        return Ok(None);
+    };
+
+    let held = &scope.lock.config.settings;
+    if (held.is_shared && !mutex.is_shared) || (F::IS_FENCED && !held.is_fenced) {
+        return Err(Error::WouldDeadlock {
+            name: held.name.clone(),
+        });
+    }
+    Ok(Some(scope))
+}
+
+async fn wait_for_turn(scope: &Arc<Scope>, wait: &Wait) -> Result<Turn, Error> {
+    let engine = &scope.lock.engine;
+    let mut turn = pin!(Arc::clone(scope).turn());
+
+    let result = match wait.checked()? {
+        // The caller keeps its place, for as long as its tries would take.
+        (WaitLimit::Tries(tries), WaitMode::Polling(delay)) => {
+            let mut pauses = (1..tries).map(|tried| delay.after(tried, random::number()));
+            let mut result = scope.try_turn().map(Ok);
+            while result.is_none()
+                && let Some(pause) = pauses.next()
+            {
+                result = engine.timeout(pause, turn.as_mut()).await;
+            }
+            result
+        }
+        _ => engine.timeout_at(wait.end(engine.clock.now()), turn).await,
+    };
+    let turn = result.ok_or_else(|| Error::turn_taken(scope.lock.config.claim.name.clone()))??;
+
+    // A loop of nested calls must let the runtime renew the lock.
+    tokio::task::consume_budget().await;
+    Ok(turn)
+}
+
+/// Closes `scope`, and releases the lock if this was the outermost call.
+async fn release(scope: OpenScope) {
+    if let Some(guard) = scope.finish() {
+        events::released_after_work(Box::pin(guard.unlock()).await);
+    }
+}

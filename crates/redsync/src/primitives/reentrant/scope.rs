@@ -1,0 +1,244 @@
+//! Tracks inside which re-entrant calls the current work runs.
+//!
+//! Each call that is working has a [`Scope`], which is on a thread-local stack while the work is
+//! polled. A nested call finds the innermost scope of its lock there, and takes that scope's *turn*:
+//! a local mutex that lets one nested call work at a time.
+//!
+//! A nested future can be moved out of the enclosing work. So it owns neither its turn nor the lock.
+//! Its scope does, and closing a scope also closes the one nested in it. The exception is the scope
+//! of a thread, which cannot be stopped: it stays open until the thread's closure returns.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Poll, Waker};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::engine::Engine;
+use crate::engine::caller::Caller;
+use crate::engine::state::TokenState;
+use crate::error::Lost;
+use crate::lock::guard::Guard;
+use crate::lock::lost::LostSignal;
+use crate::sync::Mutex;
+
+/// The work of one re-entrant call.
+pub(super) struct Scope {
+    /// The lock that the outermost call has acquired.
+    pub(super) lock: Arc<TokenState>,
+    /// Has one permit.
+    turn: Arc<Semaphore>,
+    /// `None` once the scope is closed.
+    open: Mutex<Option<OpenState>>,
+}
+
+struct OpenState {
+    hold: Hold,
+    /// The scope of the nested future that has the turn.
+    nested: Weak<Scope>,
+    /// Wakes this scope's future when an enclosing scope closes.
+    waker: Option<Waker>,
+}
+
+/// Keeps other callers out until it is dropped. It contains either the guard, or a turn and the hold
+/// of the enclosing scope.
+type Hold = Arc<dyn Send + Sync>;
+
+impl Scope {
+    fn new(lock: Arc<TokenState>, hold: Hold) -> Arc<Self> {
+        let open = OpenState {
+            hold,
+            nested: Weak::new(),
+            waker: None,
+        };
+        Arc::new(Self {
+            lock,
+            turn: Arc::new(Semaphore::new(1)),
+            open: Mutex::new(Some(open)),
+        })
+    }
+
+    /// Returns the innermost scope of this lock around the caller.
+    pub(super) fn enclosing(engine: &Arc<Engine>, name: &str) -> Option<Arc<Self>> {
+        // Work can poll other tasks on its thread, as a `LocalSet` does. Those are not inside.
+        let encloses = |(caller, scope): &&(Caller, Arc<Self>)| {
+            *caller == Caller::current()
+                && Arc::ptr_eq(&scope.lock.engine, engine)
+                && scope.lock.config.claim.name.as_str() == name
+        };
+        STACK.with_borrow(|stack| Some(Arc::clone(&stack.iter().rfind(encloses)?.1)))
+    }
+
+    /// Takes the turn, unless another nested call has it or waits for it.
+    pub(super) fn try_turn(self: &Arc<Self>) -> Option<Turn> {
+        let permit = Arc::clone(&self.turn).try_acquire_owned().ok()?;
+        Some(Turn {
+            enclosing: Arc::clone(self),
+            permit,
+        })
+    }
+
+    /// Waits for the turn, behind all earlier callers. Fails when the scope closes.
+    pub(super) async fn turn(self: Arc<Self>) -> Result<Turn, Lost> {
+        // If tokio's budget delayed the first poll, a later caller could overtake this one.
+        let permit = tokio::task::unconstrained(Arc::clone(&self.turn).acquire_owned()).await;
+        let permit = permit.map_err(|_| self.ended())?;
+        Ok(Turn {
+            enclosing: self,
+            permit,
+        })
+    }
+
+    pub(super) fn lost(&self) -> LostSignal {
+        LostSignal::new(Arc::clone(&self.lock))
+    }
+
+    /// Calls `work` with this scope on the stack.
+    fn enter<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
+        struct PopOnDrop;
+
+        impl Drop for PopOnDrop {
+            fn drop(&mut self) {
+                STACK.with_borrow_mut(Vec::pop);
+            }
+        }
+
+        STACK.with_borrow_mut(|stack| stack.push((Caller::current(), Arc::clone(self))));
+        let _pop = PopOnDrop;
+        work()
+    }
+
+    /// Returns the hold for one poll, and registers `waker` for the scope's end.
+    fn hold_for_poll(&self, waker: &Waker) -> Option<Hold> {
+        let mut open = self.open.lock();
+        let state = open.as_mut()?;
+        let (hold, previous) = (Arc::clone(&state.hold), state.waker.replace(waker.clone()));
+
+        // Dropping a waker may drop a task that closes this scope.
+        drop(open);
+        drop(previous);
+        Some(hold)
+    }
+
+    /// Closes this scope and those of its nested futures. Returns the waker of its own future.
+    fn close(&self) -> Option<Waker> {
+        let state = self.open.lock().take()?;
+        self.turn.close();
+        if let Some(waker) = state.nested.upgrade().and_then(|nested| nested.close()) {
+            waker.wake();
+        }
+        state.waker
+    }
+
+    /// Returns the error for a call whose enclosing call has ended.
+    fn ended(&self) -> Lost {
+        match self.lost().check() {
+            Err(lost) => lost,
+            // A call further out, or a thread, still has the lock.
+            Ok(()) => Lost::released(self.lock.config.claim.name.clone()),
+        }
+    }
+}
+
+/// A nested call's right to work.
+pub(crate) struct Turn {
+    pub(super) enclosing: Arc<Scope>,
+    permit: OwnedSemaphorePermit,
+}
+
+/// The kind of work in a scope.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WorkKind {
+    Future,
+    Closure,
+}
+
+/// Closes its scope when it is dropped.
+pub(crate) struct OpenScope {
+    scope: Arc<Scope>,
+    /// Only the outermost call has it.
+    guard: Option<Arc<Guard>>,
+}
+
+impl OpenScope {
+    pub(super) fn outermost(guard: Guard) -> Self {
+        let guard = Arc::new(guard);
+        Self {
+            scope: Scope::new(guard.state(), guard.clone()),
+            guard: Some(guard),
+        }
+    }
+
+    /// Opens the scope of a nested call. Fails if the enclosing call has ended.
+    pub(super) fn nested(turn: Turn, kind: WorkKind) -> Result<Self, Lost> {
+        let Turn { enclosing, permit } = turn;
+        let scope = enclosing.open.lock().as_mut().map(|outer| {
+            let hold = Arc::new((permit, Arc::clone(&outer.hold)));
+            let scope = Scope::new(Arc::clone(&enclosing.lock), hold);
+            if kind == WorkKind::Future {
+                outer.nested = Arc::downgrade(&scope);
+            }
+            scope
+        });
+
+        let scope = scope.ok_or_else(|| enclosing.ended())?;
+        Ok(Self { scope, guard: None })
+    }
+
+    pub(super) fn guard(&self) -> Option<&Guard> {
+        self.guard.as_deref()
+    }
+
+    pub(super) fn lost(&self) -> LostSignal {
+        self.scope.lost()
+    }
+
+    /// Polls `work` inside the scope.
+    ///
+    /// SAFETY RULE (protocol §8): work is never polled after its scope has closed. If another thread
+    /// closes it during a poll, the hold lasts until that poll returns.
+    pub(super) fn poll_inside<W: Future>(
+        &self,
+        mut work: Pin<&mut W>,
+    ) -> impl Future<Output = Result<W::Output, Lost>> {
+        poll_fn(move |context| {
+            let Some(_hold) = self.scope.hold_for_poll(context.waker()) else {
+                return Poll::Ready(Err(self.scope.ended()));
+            };
+            self.scope.enter(|| work.as_mut().poll(context)).map(Ok)
+        })
+    }
+
+    /// Calls `work` inside the scope. Then it closes the scope, because the caller's future may never
+    /// be polled again.
+    pub(crate) fn call_inside<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
+        let output = self.scope.enter(|| self.lost().run(work));
+        self.scope.close();
+        output
+    }
+
+    /// Closes the scope. Returns the guard if the caller must release it now. While a nested thread
+    /// is working, that thread releases it instead.
+    pub(crate) fn finish(self) -> Option<Guard> {
+        let guard = self.guard.clone();
+        drop(self);
+        Arc::into_inner(guard?)
+    }
+}
+
+impl Drop for OpenScope {
+    fn drop(&mut self) {
+        self.scope.close();
+        if let Some(guard) = &self.guard {
+            // If a nested thread keeps the lock, this task's next call does not wait for itself.
+            guard.state.set_caller(Caller::NONE);
+        }
+    }
+}
+
+thread_local! {
+    /// The scopes whose work this thread is running, outermost first, each with its task.
+    static STACK: RefCell<Vec<(Caller, Arc<Scope>)>> = const { RefCell::new(Vec::new()) };
+}

@@ -1,0 +1,438 @@
+//! Work takes its own lock again, and still no two calls overlap.
+
+use std::cell::{Cell, RefCell};
+use std::future::{pending, ready};
+use std::pin::pin;
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use redsync::clock::{DrivenClock, TokioClock};
+use redsync::node::MemoryNode;
+use redsync::{Error, ErrorKind, Redsync, ReentrantMutex, Wait, blocking};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::{LocalSet, spawn_local, yield_now};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::support::DEADLINE;
+use crate::support::scripted::{Kind, Scripted};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Two clients of one node.
+struct Site {
+    node: Scripted,
+    locks: Redsync,
+    rival: Redsync,
+}
+
+impl Site {
+    /// Also returns the lock "a". Its limit turns a deadlock into a failure.
+    fn new() -> (Self, ReentrantMutex) {
+        let clock = TokioClock::new();
+        let node = Scripted::with_clock(clock.clone());
+        let client = || {
+            Redsync::builder()
+                .nodes(node.clone())
+                .clock(clock.clone())
+                .build()
+                .unwrap()
+        };
+        let (locks, rival) = (client(), client());
+        let lock = locks.mutex("a").wait(DEADLINE).reentrant();
+        (Self { node, locks, rival }, lock)
+    }
+
+    async fn is_free(&self) -> bool {
+        // A dropped guard releases in the background.
+        self.locks.drain(DEADLINE).await;
+        self.rival
+            .mutex("a")
+            .try_run(ready(()))
+            .await
+            .unwrap()
+            .is_some()
+    }
+}
+
+fn kind<T>(result: Result<T, Error>) -> Option<ErrorKind> {
+    result.err().map(|error| error.kind())
+}
+
+/// Polls `future` once, and leaves it unfinished.
+async fn begin(future: impl Future + Unpin) {
+    assert!(future.now_or_never().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_call_on_a_clone_runs_at_once_and_sends_no_request() {
+    let (site, lock) = Site::new();
+    let helper = site.locks.clone().mutex("a").reentrant();
+
+    let work = async { helper.run(helper.try_run(ready(7))).now_or_never() };
+
+    assert!(matches!(lock.run(work).await, Ok(Some(Ok(Ok(Some(7)))))));
+    let requests = site.node.requests(Kind::ALL);
+    assert!(
+        requests
+            .iter()
+            .map(|it| it.kind)
+            .eq([Kind::Acquire, Kind::Release])
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_enters_through_the_work_of_another_name_which_it_acquires() {
+    let (site, lock) = Site::new();
+    let rivals_try = site.rival.mutex("b").try_run(ready(()));
+
+    let result = lock
+        .run(site.locks.mutex("b").reentrant().run(lock.run(rivals_try)))
+        .await;
+
+    assert!(matches!(result, Ok(Ok(Ok(Ok(None))))), "{result:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_client_a_plain_mutex_and_another_task_are_not_inside() {
+    let (site, lock) = Site::new();
+    let work = async {
+        let local = async { spawn_local(lock.try_run(ready(()))).await.unwrap() };
+        [
+            site.rival.mutex("a").reentrant().try_run(ready(())).await,
+            site.locks.mutex("a").try_run(ready(())).await,
+            tokio::spawn(lock.try_run(ready(()))).await.unwrap(),
+            LocalSet::new().run_until(local).await,
+        ]
+    };
+
+    assert_eq!(lock.run(work).await.unwrap().map(Result::unwrap), [None; 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_beside_the_outermost_one_is_not_inside() {
+    let (_site, lock) = Site::new();
+    let beside = sleep(SECOND).then(|()| lock.try_run(ready(())));
+
+    assert_eq!(
+        tokio::try_join!(lock.run(sleep(2 * SECOND)), beside)
+            .unwrap()
+            .1,
+        None
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_call_enters_once_it_is_polled_inside() {
+    let (site, lock) = Site::new();
+    let (sender, receiver) = oneshot::channel();
+    let outside = async {
+        sleep(SECOND).await;
+        let mut call = Box::pin(lock.run(ready(7)));
+        assert!(timeout(SECOND, &mut call).await.is_err());
+        assert!(sender.send(call).is_ok());
+    };
+
+    let (result, ()) = tokio::join!(lock.run(async { receiver.await.unwrap().await }), outside);
+
+    assert!(matches!(result, Ok(Ok(7))) && site.is_free().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_calls_take_turns_in_order_at_each_level() {
+    let (_site, lock) = Site::new();
+    let steps = RefCell::new(Vec::new());
+    let step = async |number| {
+        steps.borrow_mut().push(number);
+        yield_now().await;
+        steps.borrow_mut().push(number);
+    };
+    let group = |first| lock.run(join_all((first..first + 200).map(|n| lock.run(step(n)))));
+
+    lock.run(join_all([group(0), group(200)])).await.unwrap();
+
+    assert!(steps.take().into_iter().eq((0..400).flat_map(|n| [n, n])));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_call_waits_for_its_turn_only_as_long_as_its_limit_says() {
+    let (_site, lock) = Site::new();
+    let work = async {
+        let mut sibling = pin!(lock.run(pending::<()>()));
+        begin(&mut sibling).await;
+
+        assert_eq!(lock.try_run(ready(())).await.unwrap(), None);
+        for (wait, seconds) in [
+            (Wait::up_to(SECOND), 1),
+            (Wait::tries(1), 0),
+            (Wait::tries(3).retry_delay(SECOND), 2),
+        ] {
+            let began = Instant::now();
+            let call = timeout(DEADLINE, lock.clone().wait(wait).run(ready(())));
+            let error = call.await.unwrap().unwrap_err();
+            assert_eq!(
+                (error.kind(), began.elapsed().as_secs()),
+                (ErrorKind::Taken, seconds)
+            );
+            assert!(error.to_string().contains("another nested call"));
+        }
+    };
+    lock.run(work).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_of_nested_calls_lets_other_tasks_run() {
+    let (_site, lock) = Site::new();
+    for is_try in [false, true] {
+        let work = async {
+            let other = tokio::spawn(ready(()));
+            for _ in 0..1_000 {
+                if is_try {
+                    lock.try_run(ready(())).await.unwrap();
+                } else {
+                    lock.run(ready(())).await.unwrap();
+                }
+            }
+            other.is_finished()
+        };
+        assert!(lock.run(work).await.unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_the_options_nor_the_end_of_a_nested_call_concern_the_lock() {
+    let (site, lock) = Site::new();
+    let brief = lock
+        .clone()
+        .expiry(SECOND)
+        .renew(false)
+        .lock_delay(DEADLINE);
+    let work = async {
+        brief.run(sleep(30 * SECOND)).await.unwrap();
+        assert!(timeout(SECOND, brief.run(pending::<()>())).await.is_err());
+        assert!(!site.is_free().await);
+        lock.try_run(ready(())).await.unwrap()
+    };
+
+    assert_eq!(lock.run(work).await.unwrap(), Some(()));
+    assert!(site.is_free().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_outermost_call_keeps_the_lock_for_its_delay() {
+    let (site, lock) = Site::new();
+    let call = lock
+        .clone()
+        .lock_delay(2 * SECOND)
+        .run(lock.run(pending::<()>()));
+
+    assert!(timeout(SECOND, call).await.is_err());
+
+    assert!(!site.is_free().await);
+    sleep(3 * SECOND).await;
+    assert!(site.is_free().await);
+}
+
+#[tokio::test]
+async fn a_loss_stops_nested_work_even_within_one_poll_of_the_outer_work() {
+    let clock = DrivenClock::new();
+    let builder = Redsync::builder().nodes(MemoryNode::with_clock(clock.clone()));
+    let lock = builder
+        .clock(clock.clone())
+        .build()
+        .unwrap()
+        .mutex("a")
+        .reentrant();
+    let has_worked = Cell::new(false);
+    let work = async {
+        let mut nested = pin!(lock.run(yield_now().map(|()| has_worked.set(true))));
+        begin(&mut nested).await;
+        clock.advance(DEADLINE);
+        assert_eq!(kind(nested.await), Some(ErrorKind::Lost));
+    };
+
+    assert_eq!(kind(lock.run(work).await), Some(ErrorKind::Lost));
+    assert!(!has_worked.get());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_future_that_outlives_the_outermost_call_keeps_no_lock_and_works_no_more() {
+    let (site, lock) = Site::new();
+    let work = sleep(SECOND).map(|()| panic!("it works without the lock"));
+    let mut nested = pin!(lock.run(lock.run(work)));
+
+    lock.run(begin(&mut nested)).await.unwrap();
+
+    assert!(site.is_free().await);
+    // Not even a new hold of the same lock revives it.
+    assert_eq!(kind(lock.run(nested).await.unwrap()), Some(ErrorKind::Lost));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_nested_call_wakes_and_fails_the_futures_that_have_left_it() {
+    let (_site, lock) = Site::new();
+    let middle = async {
+        let mut tasks = Vec::new();
+        // The first has the turn, and the second waits for it.
+        for _ in 0..2 {
+            let mut inner = Box::pin(lock.run(pending::<()>()));
+            begin(&mut inner).await;
+            tasks.push(tokio::spawn(inner));
+        }
+        sleep(SECOND).await;
+        tasks
+    };
+    let work = async {
+        let tasks = lock.run(middle).await.unwrap();
+        assert_eq!(lock.try_run(ready(())).await.unwrap(), Some(()));
+        timeout(SECOND, join_all(tasks)).await.unwrap()
+    };
+
+    for result in lock.run(work).await.unwrap() {
+        assert_eq!(kind(result.unwrap()), Some(ErrorKind::Lost));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_lock_outlasts_a_poll_that_another_thread_has_begun() {
+    let (site, lock) = Site::new();
+    let ((started, has_started), (finish, may_finish)) =
+        (oneshot::channel(), mpsc::channel::<()>());
+    let mut nested = Box::pin(lock.run(async move {
+        yield_now().await;
+        started.send(()).unwrap();
+        _ = may_finish.recv();
+    }));
+    let work = async {
+        begin(&mut nested).await;
+        let runtime = Handle::current();
+        thread::spawn(move || runtime.block_on(nested));
+        has_started.await.unwrap();
+    };
+
+    lock.run(work).await.unwrap();
+
+    assert!(!site.is_free().await);
+    drop(finish);
+    lock.run(ready(())).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_cancelled_closure_keeps_its_turn_the_turns_around_it_and_the_lock() {
+    let (site, lock) = Site::new();
+    let ((finish, may_finish), (sender, entered)) = (mpsc::channel::<()>(), oneshot::channel());
+    let inner = lock.try_run(ready(()));
+    let closure = lock.run_blocking(move |_| {
+        _ = may_finish.recv();
+        sender.send(Handle::current().block_on(inner)).unwrap();
+    });
+    let middle = async {
+        begin(pin!(closure)).await;
+        lock.try_run(ready(())).await.unwrap()
+    };
+    let work = async { [lock.run(middle).await, lock.try_run(ready(())).await] };
+
+    assert_eq!(lock.run(work).await.unwrap().map(Result::unwrap), [None; 2]);
+    assert!(!site.is_free().await);
+
+    drop(finish);
+    assert_eq!(
+        entered.await.unwrap().unwrap(),
+        Some(()),
+        "it is still inside"
+    );
+    lock.run(ready(())).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_closure_that_has_returned_keeps_nothing_although_its_call_is_not_polled() {
+    let (_site, lock) = Site::new();
+    let (finish, may_finish) = mpsc::channel::<()>();
+    let mut nested = pin!(lock.run_blocking(move |_| may_finish.recv()));
+    lock.run(begin(&mut nested)).await.unwrap();
+
+    drop(finish);
+
+    lock.run(ready(())).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_nested_closure_learns_of_a_loss_from_its_signal() {
+    let clock = DrivenClock::new();
+    let builder = Redsync::builder().nodes(MemoryNode::with_clock(clock.clone()));
+    let lock = builder
+        .clock(clock.clone())
+        .build()
+        .unwrap()
+        .mutex("a")
+        .reentrant();
+    let (sender, seen) = oneshot::channel();
+    let nested = lock.run_blocking(move |lost| {
+        let before = lost.is_valid();
+        clock.advance(DEADLINE);
+        sender.send([before, lost.is_valid()])
+    });
+
+    assert_eq!(kind(lock.run(nested).await), Some(ErrorKind::Lost));
+    assert_eq!(seen.await.unwrap(), [true, false]);
+}
+
+#[tokio::test]
+async fn each_nested_fenced_call_gets_the_outermost_fence() {
+    let (site, lock) = Site::new();
+    let fenced = site.locks.mutex("a").fenced().reentrant();
+    let nested = async |outer| {
+        assert_eq!(fenced.run(ready).await.unwrap(), outer);
+        assert_eq!(fenced.try_run(ready).await.unwrap(), Some(outer));
+        assert_eq!(fenced.run_blocking(|fence, _| fence).await.unwrap(), outer);
+    };
+
+    fenced
+        .run(|outer| lock.run(nested(outer)))
+        .await
+        .unwrap()
+        .unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_call_fails_only_if_it_needs_more_than_the_outermost_one_has() {
+    let (site, write) = Site::new();
+    let read = site.locks.rw_mutex("a").read().reentrant();
+    let fenced = site.locks.mutex("a").fenced().reentrant();
+
+    assert!(matches!(read.run(read.run(ready(()))).await, Ok(Ok(()))));
+    assert!(matches!(
+        write.run(read.run(write.run(ready(())))).await,
+        Ok(Ok(Ok(())))
+    ));
+    let refusals = [
+        kind(read.run(write.run(ready(()))).await.unwrap()),
+        kind(read.run(write.try_run(ready(()))).await.unwrap()),
+        kind(write.run(fenced.run(ready)).await.unwrap()),
+    ];
+    assert_eq!(refusals, [Some(ErrorKind::WouldDeadlock); 3]);
+}
+
+#[test]
+fn without_async_only_the_closure_s_own_thread_is_inside() {
+    let plain = blocking::Redsync::connect("memory:")
+        .unwrap()
+        .mutex("a")
+        .wait(DEADLINE);
+    let (lock, fenced) = (
+        plain.clone().reentrant(),
+        plain.clone().fenced().reentrant(),
+    );
+
+    let result = fenced.run(|outer, _| {
+        let inner = lock.run(|_| fenced.try_run(|fence, _| fence));
+        assert_eq!(inner.unwrap().unwrap(), Some(outer));
+        thread::scope(|threads| threads.spawn(|| lock.try_run(|_| ())).join().unwrap())
+    });
+
+    assert!(matches!(result, Ok(Ok(None))));
+    assert_eq!(plain.try_run(|_| ()).unwrap(), Some(()));
+}
