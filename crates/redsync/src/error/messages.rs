@@ -189,6 +189,10 @@ impl Error {
                     f,
                     "waiting for lock {name:?} would deadlock: the same task or thread already \
                      holds it"
+                )?;
+                write_fix(
+                    f,
+                    "a nested re-entrant call may write, or have a fence, only if the outermost does",
                 )
             }
             Self::ShutDown => f.write_str("redsync was shut down"),

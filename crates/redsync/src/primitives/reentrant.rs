@@ -11,7 +11,6 @@ use crate::error::Error;
 use crate::lock::fenced::MaybeFence;
 use crate::lock::lost::LostSignal;
 use crate::lock::mutex::Mutex;
-use crate::lock::pinned_work::pinned;
 use crate::options::option_methods;
 use crate::protocol::Fence;
 
@@ -81,8 +80,10 @@ impl ReentrantMutex {
         &self,
         work: W,
     ) -> impl Future<Output = Result<W::Output, Error>> + use<W> {
+        // Otherwise each level of nesting would double the size of the program's future.
+        let work = Box::pin(work);
         let waiting = Access::wait(self.mutex.clone());
-        async move { waiting.await?.run(pinned!(work)).await }
+        async move { waiting.await?.run(work).await }
     }
 
     /// Runs `work` like [`run`](Self::run), but returns `None` at once if the lock is taken, or if
@@ -99,17 +100,18 @@ impl ReentrantMutex {
         &self,
         work: W,
     ) -> impl Future<Output = Result<Option<W::Output>, Error>> + use<W> {
+        let work = Box::pin(work);
         let trying = Access::try_now(self.mutex.clone());
         async move {
             let Some(access) = trying.await? else {
                 return Ok(None);
             };
-            access.run(pinned!(work)).await.map(Some)
+            access.run(work).await.map(Some)
         }
     }
 
     /// Runs blocking work under the lock, as [`Mutex::run_blocking`] does. A call that the closure
-    /// polls with `block_on` is nested.
+    /// polls with `block_on` is nested, also in the client's enclosing calls for other names.
     ///
     /// # Errors
     ///
@@ -149,7 +151,7 @@ impl ReentrantMutex<Fence> {
     pub async fn run<W: Future>(&self, work: impl FnOnce(Fence) -> W) -> Result<W::Output, Error> {
         let access = Access::wait(self.mutex.clone()).await?;
         let fence = access.fence()?;
-        access.run(pinned!(async { work(fence).await })).await
+        access.run(Box::pin(async { work(fence).await })).await
     }
 
     /// Works like the unfenced `try_run`, and passes the fence to `work`.
@@ -170,7 +172,7 @@ impl ReentrantMutex<Fence> {
         };
         let fence = access.fence()?;
         access
-            .run(pinned!(async { work(fence).await }))
+            .run(Box::pin(async { work(fence).await }))
             .await
             .map(Some)
     }

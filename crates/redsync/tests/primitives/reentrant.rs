@@ -436,3 +436,31 @@ fn without_async_only_the_closure_s_own_thread_is_inside() {
     assert!(matches!(result, Ok(Ok(None))));
     assert_eq!(plain.try_run(|_| ()).unwrap(), Some(()));
 }
+
+#[tokio::test]
+async fn a_closure_is_inside_the_enclosing_call_of_another_name_and_keeps_its_lock() {
+    let (site, lock) = Site::new();
+    let ((finish, may_finish), (sender, entered)) = (mpsc::channel::<()>(), oneshot::channel());
+    let (other, inner) = (site.locks.mutex("b").reentrant(), lock.try_run(ready(())));
+    let closure = other.run_blocking(move |_| {
+        sender.send(Handle::current().block_on(inner)).unwrap();
+        _ = may_finish.recv();
+    });
+    let work = async {
+        begin(pin!(closure)).await;
+        assert_eq!(entered.await.unwrap().unwrap(), Some(()));
+    };
+
+    lock.run(other.run(work)).await.unwrap().unwrap();
+
+    assert!(!site.is_free().await);
+    drop(finish);
+    lock.run(ready(())).await.unwrap();
+}
+
+#[tokio::test]
+async fn nesting_does_not_make_a_future_larger() {
+    let (_site, lock) = Site::new();
+    let single = size_of_val(&lock.run(ready(())));
+    assert_eq!(size_of_val(&lock.run(lock.run(ready(())))), single);
+}

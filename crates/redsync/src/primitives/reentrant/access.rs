@@ -59,10 +59,9 @@ impl Access {
             let Some(scope) = enclosing(&mutex)? else {
                 return Ok(mutex.try_lock().await?.map(Self::from));
             };
-            let turn = scope.try_turn();
             // As in `wait_for_turn`. A loop of tries must also let the call that has the turn go on.
             tokio::task::consume_budget().await;
-            Ok(turn.map(Self::Nested))
+            Ok(scope.try_turn().map(Self::Nested))
         })
     }
 
@@ -118,9 +117,11 @@ impl Access {
             Self::Outermost(guard) => guard.move_to_thread(),
             Self::Nested(turn) => turn.enclosing.lost().blocking_work(),
         };
-        let working = on_thread(self.open(WorkKind::Closure)?, |scope| {
+        let scope = self.open(WorkKind::Closure)?;
+        let surroundings = scope.surroundings();
+        let working = on_thread(scope, |scope| {
             let _blocking_work = blocking_work;
-            scope.call_inside(work)
+            surroundings.enter(|| scope.call_inside(work))
         });
 
         let (scope, output) = working.await?;

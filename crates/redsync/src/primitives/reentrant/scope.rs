@@ -62,13 +62,18 @@ impl Scope {
 
     /// Returns the innermost scope of this lock around the caller.
     pub(super) fn enclosing(engine: &Arc<Engine>, name: &str) -> Option<Arc<Self>> {
+        let mut scopes = Self::around_caller(engine).into_iter();
+        scopes.find(|scope| scope.lock.config.claim.name.as_str() == name)
+    }
+
+    /// Returns the scopes of one client around the caller, innermost first.
+    fn around_caller(engine: &Arc<Engine>) -> Vec<Arc<Self>> {
         // Work can poll other tasks on its thread, as a `LocalSet` does. Those are not inside.
-        let encloses = |(caller, scope): &&(Caller, Arc<Self>)| {
-            *caller == Caller::current()
-                && Arc::ptr_eq(&scope.lock.engine, engine)
-                && scope.lock.config.claim.name.as_str() == name
+        let if_around = |(caller, scope): &(Caller, Arc<Self>)| {
+            let is_around = *caller == Caller::current() && Arc::ptr_eq(&scope.lock.engine, engine);
+            is_around.then(|| Arc::clone(scope))
         };
-        STACK.with_borrow(|stack| Some(Arc::clone(&stack.iter().rfind(encloses)?.1)))
+        STACK.with_borrow(|stack| stack.iter().rev().filter_map(if_around).collect())
     }
 
     /// Takes the turn, unless another nested call has it or waits for it.
@@ -195,6 +200,16 @@ impl OpenScope {
         self.scope.lost()
     }
 
+    /// Returns the open scopes of this client that are around the caller.
+    pub(super) fn surroundings(&self) -> Surroundings {
+        let with_hold = |scope: Arc<Scope>| {
+            let hold = Arc::clone(&scope.open.lock().as_ref()?.hold);
+            Some((scope, hold))
+        };
+        let scopes = Scope::around_caller(&self.scope.lock.engine).into_iter();
+        Surroundings(scopes.filter_map(with_hold).collect())
+    }
+
     /// Polls `work` inside the scope.
     ///
     /// SAFETY RULE (protocol §8): work is never polled after its scope has closed. If another thread
@@ -234,6 +249,19 @@ impl Drop for OpenScope {
         if let Some(guard) = &self.guard {
             // If a nested thread keeps the lock, this task's next call does not wait for itself.
             guard.state.set_caller(Caller::NONE);
+        }
+    }
+}
+
+/// The scopes that a closure takes to its thread, innermost first. Their turns and locks stay held until it
+/// returns.
+pub(super) struct Surroundings(Vec<(Arc<Scope>, Hold)>);
+
+impl Surroundings {
+    pub(super) fn enter<T>(mut self, work: impl FnOnce() -> T) -> T {
+        match self.0.pop() {
+            Some((outermost, _hold)) => outermost.enter(|| self.enter(work)),
+            None => work(),
         }
     }
 }
