@@ -7,11 +7,11 @@
 //! repository for a complete example.
 
 pub use crate::node::redis::RedisNode;
-pub use crate::node::redis::client::{Client, Command, Messages, Reply};
-pub use crate::node::redis::connect::credentials::Credentials;
+pub use crate::node::redis::config::credentials::Credentials;
+pub use crate::node::redis::dialect::client::{Client, Command, Messages, Reply};
+#[doc(hidden)]
+pub use crate::node::redis::dialect::keys::fence_key;
 pub use crate::node::redis::doctor::examine::Examination;
 pub use crate::node::redis::doctor::finding::{Finding, Severity};
-#[doc(hidden)]
-pub use crate::node::redis::keys::fence_key;
 #[cfg(feature = "redis-rs")]
-pub use crate::node::redis::redis_rs::{RedisRs, RedisRsPushes};
+pub use crate::node::redis::route::redis_rs::{RedisRs, RedisRsPushes};

@@ -21,7 +21,7 @@ use crate::events::{self, RequestKind};
 use crate::node::identities::{Identities, Voter};
 use crate::node::prefixed::{Prefix, Prefixed};
 #[cfg(feature = "redis")]
-use crate::node::redis::connect::credentials::{Credentials, CredentialsFn};
+use crate::node::redis::config::credentials::{Credentials, CredentialsFn};
 use crate::node::{self, ClientId, IntoNodes, IntoUrls, Node, NodeFault};
 use crate::options::LockOptions;
 use crate::protocol::{Expiry, OwnerLabel, Quorum};

@@ -7,9 +7,9 @@ use redsync_proto::failover::{Epoch, Incarnation};
 use redsync_testkit::RedisServer;
 
 const MARKER_SCRIPT: &str =
-    include_str!("../../../crates/redsync/src/node/redis/scripts/marker.lua");
+    include_str!("../../../crates/redsync/src/node/redis/dialect/scripts/marker.lua");
 const DISPLACE_SCRIPT: &str =
-    include_str!("../../../crates/redsync/src/node/redis/scripts/displace.lua");
+    include_str!("../../../crates/redsync/src/node/redis/dialect/scripts/displace.lua");
 
 /// What may happen to a primary between two runs of the marker's script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,11 +11,11 @@ use std::time::Duration;
 use redsync_testkit::fuzz;
 use tokio::io::AsyncWriteExt;
 
-use super::client::{Messages, Reply};
-use super::connect::account::Account;
-use super::wire::{ErrorReply, Multiplexer, RequestError, Value, decode_replies};
 use super::*;
 use crate::node::Grant;
+use crate::node::redis::config::account::Account;
+use crate::node::redis::dialect::client::{Messages, Reply};
+use crate::node::redis::wire::{ErrorReply, Multiplexer, RequestError, Value, decode_replies};
 use crate::protocol::{Expiry, Fence, Proposal, Round, Ticket};
 use crate::sync::Mutex;
 

@@ -9,30 +9,14 @@
 //! * `failover`: detects that a new primary has taken over, and keeps leases through the change.
 //! * `doctor`: the checks of `redsync doctor`.
 
-mod acl;
-mod acquire;
-mod batch;
-pub(crate) mod client;
-mod compare_delete;
-pub(crate) mod connect;
+pub(crate) mod config;
+mod connection;
+pub(crate) mod dialect;
 pub(crate) mod doctor;
-mod failover;
-mod faults;
 #[cfg(test)]
 mod fuzz;
-mod holders;
-pub(crate) mod keys;
-mod list;
-mod offer;
-mod permissions;
-mod pushes;
-mod queue;
-#[cfg(feature = "redis-rs")]
-pub(crate) mod redis_rs;
-mod release;
-mod replies;
-mod scripts;
-pub(crate) mod servers;
+mod ops;
+pub(crate) mod route;
 mod wire;
 
 use std::fmt;
@@ -41,24 +25,26 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use self::client::{Client, Command};
-use self::connect::address;
-use self::connect::capabilities::{Capabilities, ProbedCapability};
-use self::connect::connection::Preloaded;
-use self::connect::credentials::CredentialsFn;
-use self::connect::dial::CONNECT_TIMEOUT;
-use self::connect::exchange::Executing;
-use self::connect::lookups::Lookups;
-use self::connect::reconnecting::ReconnectingConnection;
-use self::failover::takeovers::Takeovers;
-use self::keys::Keys;
-use self::pushes::{Channels, Pushes};
-use self::replies::{parse_inspection, unexpected};
-use self::servers::cluster::Cluster;
-use self::servers::info;
-use self::servers::info::{ServerHistory, ServerInfo};
-use self::servers::slots::slot_of;
-use self::servers::uptime::UptimeReadings;
+use self::config::address;
+use self::config::credentials::CredentialsFn;
+use self::config::lookups::Lookups;
+use self::connection::capabilities::{Capabilities, ProbedCapability};
+use self::connection::dial::CONNECT_TIMEOUT;
+use self::connection::exchange::Executing;
+use self::connection::open::Preloaded;
+use self::connection::reconnecting::ReconnectingConnection;
+use self::connection::uptime::UptimeReadings;
+use self::dialect::client::{Client, Command};
+use self::dialect::info;
+use self::dialect::info::{ServerHistory, ServerInfo};
+use self::dialect::keys::Keys;
+use self::dialect::pushes::{Channels, Pushes};
+use self::dialect::replies::{parse_inspection, unexpected};
+use self::dialect::slots::slot_of;
+use self::dialect::{keys, replies, scripts};
+use self::ops::takeovers::Takeovers;
+use self::ops::{permissions, queue};
+use self::route::cluster::Cluster;
 use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, Holder, IfFree, InvalidUrl, Listener,
     Look, Node, NodeFault, Offer, Offered, Page, Place, Released, Remedy, Search, Succession,

@@ -7,13 +7,13 @@
 
 use std::time::Duration;
 
-use crate::node::redis::client::Command;
-use crate::node::redis::connect::address::Target;
-use crate::node::redis::doctor::examine::text;
-use crate::node::redis::doctor::finding::{Finding, Severity};
-use crate::node::redis::servers::discovery::query_all;
-use crate::node::redis::servers::sentinel::SentinelPrimary;
-use crate::node::redis::servers::slots::field_value;
+use super::examine::text;
+use super::finding::{Finding, Severity};
+use crate::node::redis::config::address::Target;
+use crate::node::redis::connection::discovery::query_all;
+use crate::node::redis::connection::sentinel::SentinelPrimary;
+use crate::node::redis::dialect::client::Command;
+use crate::node::redis::dialect::slots::field_value;
 use crate::node::redis::wire::Value;
 use crate::node::redis::{RedisNode, Server};
 use crate::protocol::Expiry;

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use super::examine::withheld;
 use super::finding::{Finding, Severity};
-use crate::node::redis::servers::cluster::Cluster;
-use crate::node::redis::servers::slots::marker_rank;
+use crate::node::redis::dialect::slots::marker_rank;
+use crate::node::redis::route::cluster::Cluster;
 use crate::protocol::Expiry;
 use crate::protocol::words::in_words;
 

@@ -1,0 +1,348 @@
+//! Builds the rustls configuration: which servers the client trusts, and which certificate it
+//! presents. It also classifies failed handshakes, so that a fault can say what to change.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{ResolvesClientCert, WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme,
+};
+
+use super::pem::Pem;
+use crate::protocol::words::Message;
+
+/// Builds the TLS settings for connections to a server. If the client connects to an IP address, it
+/// also accepts a certificate that was issued for one of the names in `hosts`.
+pub(crate) fn config(
+    trust: &Trust,
+    hosts: &[ServerName<'static>],
+    identity: Option<&Identity>,
+) -> Result<ClientConfig, Message> {
+    let verifier: Arc<dyn ServerCertVerifier> = match trust {
+        Trust::Only(verifier) => Arc::new(SignedOrPinned {
+            hosts: hosts.to_vec(),
+            ..verifier.clone()
+        }),
+        Trust::AcceptAnyCertificate => Arc::new(AcceptAnyCertificate(provider())),
+    };
+
+    let config = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
+    Ok(match identity {
+        None => config.with_no_client_auth(),
+        Some(identity) => config.with_client_cert_resolver(Arc::clone(identity)),
+    })
+}
+
+/// Which certificates the client accepts.
+pub(crate) enum Trust {
+    Only(SignedOrPinned),
+    /// `tls=insecure`
+    AcceptAnyCertificate,
+}
+
+impl Trust {
+    /// Trusts the system's authorities unless `authorities` names others. The error is a message
+    /// for a person, and names the file.
+    pub(crate) fn new(authorities: Option<&Pem>) -> Result<Self, Message> {
+        SignedOrPinned::new(authorities).map(Self::Only)
+    }
+}
+
+/// The client's certificate and its key.
+pub(crate) type Identity = Arc<dyn ResolvesClientCert>;
+
+/// Builds the settings for a handshake that always fails. It only shows whether the server speaks
+/// TLS.
+pub(crate) fn probe_config() -> Result<ClientConfig, Error> {
+    let config =
+        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+    Ok(config
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth())
+}
+
+#[allow(
+    deprecated,
+    reason = "rustls 0.23.48 prefers aws-lc-rs for its post-quantum key exchange; ring builds everywhere"
+)]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+fn system_authorities() -> Result<Vec<CertificateDer<'static>>, Message> {
+    let found = rustls_native_certs::load_native_certs();
+    match found.errors.first() {
+        Some(error) if found.certs.is_empty() => {
+            Err(format!("the system's certificate authorities cannot be read: {error}").into())
+        }
+        None if found.certs.is_empty() => {
+            Err(Message::new("this system has no certificate authorities")
+                .with_fix("name one: ca=FILE"))
+        }
+        _ => Ok(found.certs),
+    }
+}
+
+/// Builds the client certificate. The error is a message for a person, and names the file.
+pub(crate) fn identity(certificate: &Pem, key: &Pem) -> Result<Identity, Message> {
+    let provider = provider();
+    let chain = certificate.certificates()?;
+    let private_key = key.private_key()?;
+    let mismatch = || {
+        format!(
+            "{} and {} do not belong together",
+            certificate.path, key.path
+        )
+    };
+
+    let certified = match CertifiedKey::from_der(chain.clone(), private_key.clone_key(), &provider)
+    {
+        Ok(certified) => certified,
+        Err(Error::InconsistentKeys(_)) => return Err(mismatch().into()),
+        // This library cannot check a certificate of version 1. The server decides whether to
+        // accept it.
+        Err(Error::InvalidCertificate(_)) => {
+            let signing = provider.key_provider.load_private_key(private_key);
+            let signing = signing.map_err(|error| format!("{}: {error}", key.path))?;
+
+            // A certificate contains its public key byte for byte.
+            let is_in = |public: &[u8], own: &CertificateDer<'_>| {
+                own.windows(public.len()).any(|part| part == public)
+            };
+            if signing
+                .public_key()
+                .zip(chain.first())
+                .is_some_and(|(public, own)| !is_in(&public, own))
+            {
+                return Err(mismatch().into());
+            }
+
+            CertifiedKey::new(chain, signing)
+        }
+        Err(error) => return Err(format!("{}: {error}", certificate.path).into()),
+    };
+    Ok(Arc::new(SingleCertAndKey::from(certified)))
+}
+
+/// Trusts certificates that an authority has signed, and the exact certificate in `ca=FILE`, even
+/// if that is marked as an authority.
+///
+/// `openssl req -x509` makes such certificates: self-signed, and marked as an authority. By the
+/// usual rules, an authority cannot be a server. Here the URL names this certificate byte for byte,
+/// so the server that has its key is the right one. All other checks stay: the dates, the host's
+/// name, and the proof that the server has the key.
+#[derive(Clone, Debug)]
+pub(crate) struct SignedOrPinned {
+    signed: Arc<WebPkiServerVerifier>,
+    pinned: Vec<CertificateDer<'static>>,
+    /// The names that a certificate may have in place of the server's IP address.
+    hosts: Vec<ServerName<'static>>,
+}
+
+impl SignedOrPinned {
+    fn new(authorities: Option<&Pem>) -> Result<Self, Message> {
+        let trusted = match authorities {
+            Some(pem) => pem.certificates()?,
+            None => system_authorities()?,
+        };
+
+        let mut roots = RootCertStore::empty();
+        let (added, _) = roots.add_parsable_certificates(trusted.iter().cloned());
+        // A certificate that cannot be an authority is skipped here, because it may be the server's
+        // own. The verifier still needs at least one authority, so a file with none is an error.
+        if let Some(pem) = authorities
+            && added == 0
+        {
+            let path = &pem.path;
+            return Err(
+                format!("{path} holds no certificate that can be trusted as an authority").into(),
+            );
+        }
+
+        let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider());
+        let signed = signed.build().map_err(|error| error.to_string())?;
+        let pinned = if authorities.is_some() {
+            trusted
+        } else {
+            Vec::new()
+        };
+        Ok(Self {
+            signed,
+            pinned,
+            hosts: Vec::new(),
+        })
+    }
+}
+
+impl ServerCertVerifier for SignedOrPinned {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let verify = |name: &ServerName<'_>| {
+            match self.signed.verify_server_cert(
+                end_entity,
+                intermediates,
+                name,
+                ocsp_response,
+                now,
+            ) {
+                // rustls checks the dates before it returns this error.
+                Err(error)
+                    if is_authority_as_server(&error) && self.pinned.contains(end_entity) =>
+                {
+                    verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
+                    Ok(ServerCertVerified::assertion())
+                }
+                verified => verified,
+            }
+        };
+
+        // The servers of a hosted Redis service announce IP addresses, but all present the
+        // certificate for the host name in the URL. A server with that certificate's key could
+        // already answer for that host, so accepting it does not trust anyone new.
+        verify(server_name).or_else(|error| match server_name {
+            ServerName::IpAddress(_) => self
+                .hosts
+                .iter()
+                .find_map(|host| verify(host).ok())
+                .ok_or(error),
+            _ => Err(error),
+        })
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.signed
+            .verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.signed
+            .verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.signed.supported_verify_schemes()
+    }
+}
+
+/// Accepts any certificate: `tls=insecure`. An attacker who can change the traffic can read it, and
+/// can pretend to be the server.
+#[derive(Debug)]
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
+
+impl ServerCertVerifier for AcceptAnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+fn is_authority_as_server(error: &Error) -> bool {
+    matches!(error, Error::InvalidCertificate(CertificateError::Other(other)) if other.to_string().contains("CaUsedAsEndEntity"))
+}
+
+/// Why TLS failed.
+pub(crate) enum Failure {
+    /// The client does not trust the server's certificate. The text says what to do.
+    Distrusted(&'static str),
+    /// The server does not accept the client. The text says what to do.
+    Refused(&'static str),
+    /// The server does not speak TLS.
+    NoTls,
+}
+
+impl Failure {
+    /// Finds the TLS failure in an I/O error, if it is one that a retry cannot fix.
+    pub(crate) fn from_io_error(error: &std::io::Error) -> Option<Self> {
+        let error = error.get_ref()?.downcast_ref::<Error>()?;
+        Some(match error {
+            Error::InvalidCertificate(why) => Self::Distrusted(match why {
+                CertificateError::UnknownIssuer => {
+                    "if it is the right server, name the authority that signed its certificate: ca=FILE"
+                }
+                CertificateError::NotValidForName
+                | CertificateError::NotValidForNameContext { .. } => {
+                    "write the host as it appears in the certificate, or issue a certificate for \
+                     this name (subjectAltName)"
+                }
+                _ if is_authority_as_server(error) => {
+                    "it is self-signed: if it is the right server, name its certificate itself: ca=FILE"
+                }
+                CertificateError::Other(other)
+                    if other.to_string().contains("UnsupportedCertVersion") =>
+                {
+                    "the server's certificate is X.509 version 1, which names no host: issue a \
+                     version 3 certificate with subjectAltName"
+                }
+                _ => "check the server's certificate",
+            }),
+            Error::AlertReceived(AlertDescription::CertificateRequired) => {
+                Self::Refused("give it a client certificate: cert=FILE&key=FILE")
+            }
+            Error::AlertReceived(
+                AlertDescription::UnknownCA
+                | AlertDescription::BadCertificate
+                | AlertDescription::UnsupportedCertificate
+                | AlertDescription::CertificateRevoked
+                | AlertDescription::CertificateExpired
+                | AlertDescription::CertificateUnknown
+                | AlertDescription::AccessDenied,
+            ) => Self::Refused("the server does not accept the client certificate in cert=FILE"),
+            Error::InvalidMessage(_) => Self::NoTls,
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,177 @@
+//! Tracks the capabilities of the server behind one connection: which fast paths the client may use
+//! there.
+//!
+//! SAFETY RULE (protocol §5): the fast paths assume a direct connection to a genuine Redis or
+//! Valkey. A proxy may send a batch to the wrong shard, or report no receivers for a message that
+//! it does deliver. So these paths need proof. Any other server gets `SET NX PX`, one script per
+//! lock, and pushes that the waiter confirms.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize};
+
+use crate::node::redis::dialect::info::{DeleteIf, ServerInfo};
+use crate::node::redis::dialect::slots::field_value;
+use crate::node::redis::ops::permissions::PermittedNames;
+use crate::node::redis::wire::Value;
+use crate::sync::Mutex;
+
+/// What one connection may use. The handshake decides most of it. The [`ProbedCapability`]
+/// fields are tested at their first use.
+#[derive(Debug, Default)]
+pub(crate) struct Capabilities {
+    /// True if the server has proved to be a genuine Redis or Valkey: it speaks RESP3, names itself
+    /// in HELLO, and shows its run id, uptime and replication id in INFO. Proxies and compatible
+    /// servers lack at least one of these.
+    pub(crate) is_genuine: bool,
+    pub(crate) is_cluster: bool,
+    /// False if the server cannot notify the client.
+    pub(crate) has_pushes: bool,
+    /// True if the server does not know SCRIPT. The client then sends each script's source.
+    pub(crate) needs_sources: bool,
+    /// True if its scripts ignore `min-replicas-to-write`; see `lax_servers`.
+    pub(crate) has_lax_scripts: bool,
+    /// True if that option is also set. Batches and pushes then grant nothing, because no check
+    /// follows them. If it is set later, the first refusal replaces the connection.
+    pub(crate) checks_each_grant: bool,
+    /// True if the server was a replica when the client last read its role, unless the URL has
+    /// `failover=off`.
+    pub(crate) was_replica: AtomicBool,
+    /// The server's own command to delete a key that has a certain value, if it has one.
+    pub(crate) delete_if: Option<DeleteIf>,
+    /// Whether `SET` with both `NX` and `GET` returns the value of a key that exists. Redis 6
+    /// refuses it. miniredis 2.30 returns nil, which would mean a grant. The connection's first
+    /// acquisition tests it.
+    pub(crate) set_get: ProbedCapability,
+    /// Whether one script reaches all keys; see `batch`.
+    pub(crate) unsharded: ProbedCapability,
+    /// How many fenced locks were acquired one by one, for lack of that proof.
+    pub(crate) unbatched_grants: AtomicUsize,
+    /// Whether one script reaches all keys with one hash tag; see `holders`.
+    pub(crate) keeps_hash_tags: ProbedCapability,
+    /// How many slots of semaphores were read one by one, for lack of that proof.
+    pub(crate) slots_read: AtomicUsize,
+    /// Whether `PUBLISH` in a script counts every client that receives the message. If not, the
+    /// script may withdraw a grant that the waiter has already received. The first subscription
+    /// tests it. In a cluster, the channel is in the lock's slot, so no test is needed.
+    pub(crate) counts_receivers: Arc<ProbedCapability>,
+    /// True if that test has failed only because the user may not use its keys.
+    pub(crate) is_echo_denied: AtomicBool,
+    /// The lock names that need no permission check on this server.
+    pub(crate) permitted_names: Mutex<PermittedNames>,
+}
+
+impl Capabilities {
+    /// Derives a server's capabilities from its replies to HELLO and INFO.
+    pub(crate) fn from_replies(hello: Option<&Value>, server_info: Option<&ServerInfo>) -> Self {
+        let field = |name| {
+            hello
+                .and_then(|hello| field_value(hello, name))
+                .map(Vec::as_slice)
+        };
+        let says_cluster = field("mode") == Some(b"cluster");
+        let is_genuine = matches!(field("server"), Some(b"redis" | b"valkey"))
+            && server_info.is_some_and(|server_info| {
+                server_info.is_complete() && server_info.is_cluster == says_cluster
+            });
+
+        let counts_receivers = Arc::new(ProbedCapability::untested_if(is_genuine));
+        if says_cluster {
+            counts_receivers.settle(true);
+        }
+
+        let lax = server_info.filter(|it| it.is_complete() && it.has_lax_scripts);
+        Self {
+            counts_receivers,
+            is_echo_denied: AtomicBool::new(false),
+            permitted_names: Mutex::default(),
+            is_genuine,
+            is_cluster: server_info.map_or(says_cluster, |server_info| server_info.is_cluster),
+            has_pushes: hello.is_some(),
+            needs_sources: false,
+            has_lax_scripts: lax.is_some(),
+            checks_each_grant: lax.is_some_and(|it| it.needs_replicas),
+            was_replica: AtomicBool::new(false),
+            delete_if: server_info
+                .filter(|_| is_genuine)
+                .and_then(|server_info| server_info.delete_if),
+            set_get: ProbedCapability::untested_if(is_genuine),
+            unsharded: ProbedCapability::untested_if(is_genuine && !says_cluster),
+            keeps_hash_tags: ProbedCapability::untested_if(is_genuine),
+            slots_read: AtomicUsize::new(0),
+            unbatched_grants: AtomicUsize::new(0),
+        }
+    }
+
+    /// True if one script may serve several locks, and a release may do without a script.
+    pub(crate) const fn has_all_keys(&self) -> bool {
+        self.is_genuine && !self.is_cluster
+    }
+}
+
+/// A capability that must be tested in use, even on a server that seems genuine.
+#[derive(Debug, Default)]
+pub(crate) struct ProbedCapability(AtomicU8);
+
+/// The state of a capability's test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Probe {
+    /// The server lacks the capability, or is not trusted to have it.
+    Failed,
+    /// Not tested yet.
+    Untested,
+    /// A caller is running the test.
+    Running,
+    /// The test has passed.
+    Passed,
+}
+
+impl ProbedCapability {
+    pub(crate) const fn untested_if(may_hold: bool) -> Self {
+        Self(AtomicU8::new(if may_hold {
+            Probe::Untested
+        } else {
+            Probe::Failed
+        } as u8))
+    }
+
+    pub(crate) fn get(&self) -> Probe {
+        [
+            Probe::Failed,
+            Probe::Untested,
+            Probe::Running,
+            Probe::Passed,
+        ][usize::from(self.0.load(Relaxed))]
+    }
+
+    /// Returns true for the first caller, which then runs the test.
+    pub(crate) fn begin(&self) -> bool {
+        self.0
+            .compare_exchange(
+                Probe::Untested as u8,
+                Probe::Running as u8,
+                Relaxed,
+                Relaxed,
+            )
+            .is_ok()
+    }
+
+    /// Ends a running test without a result, so that a later caller runs it again.
+    pub(crate) fn reopen(&self) {
+        _ = self.0.compare_exchange(
+            Probe::Running as u8,
+            Probe::Untested as u8,
+            Relaxed,
+            Relaxed,
+        );
+    }
+
+    /// Records the result. The first one is final.
+    pub(crate) fn settle(&self, holds: bool) {
+        let result = if holds { Probe::Passed } else { Probe::Failed } as u8;
+        let is_open = |probe| probe == Probe::Untested as u8 || probe == Probe::Running as u8;
+        _ = self
+            .0
+            .fetch_update(Relaxed, Relaxed, |probe| is_open(probe).then_some(result));
+    }
+}

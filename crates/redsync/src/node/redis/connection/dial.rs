@@ -1,0 +1,496 @@
+//! Opens a connection and prepares it for requests.
+//!
+//! An attempt finds the server, performs the handshake, reads INFO, loads the release script and,
+//! if the server may fail over, reads its epoch. While an attempt gets no reply, further ones start
+//! in parallel.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::capabilities::{Capabilities, Probe};
+use super::epoch::{EpochSource, PrimaryEpoch};
+use super::handshake::{Established, Handshake, HandshakeMode, RawConnection};
+use super::open::{Connection, ConnectionDriver};
+use super::predecessor::Predecessors;
+use crate::events;
+use crate::node::NodeFault;
+use crate::node::fault::passes;
+use crate::node::latency::LatencyEstimate;
+use crate::node::redis::config::account::Account;
+use crate::node::redis::config::address::{Address, Failover, Target};
+use crate::node::redis::config::auth::Login;
+use crate::node::redis::config::credentials::Credentials;
+use crate::node::redis::config::lookups::{LOOKUP_TIMEOUT, Lookups};
+use crate::node::redis::dialect::client::{Command, Reply};
+use crate::node::redis::dialect::faults::{
+    UNDER_SENTINEL, disconnect_before_use, is_denial, no_scripts, scripts_denied,
+};
+use crate::node::redis::dialect::info::{self, ServerInfo};
+use crate::node::redis::dialect::keys::Key;
+use crate::node::redis::dialect::pushes::Pushes;
+use crate::node::redis::dialect::slots::HostAndPort;
+use crate::node::redis::dialect::{replies, scripts};
+use crate::node::redis::wire::{Multiplexer, OnPush, Value};
+use crate::sync::Mutex;
+
+/// The timeout for connecting. Lookups of addresses and passwords do not count against it.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// While an attempt gets no reply, another starts in parallel at this interval. After packet loss,
+/// the first attempt may never complete although the server is back.
+pub(crate) const DIAL_AGAIN: Duration = Duration::from_millis(500);
+
+/// The maximum number of parallel attempts, because each needs memory for a server's first replies.
+/// The first attempt and the latest ones keep running.
+const MAX_PARALLEL_DIALS: usize = 3;
+
+/// Some proxies close the connection at SUBSCRIBE. A single such disconnect may be a coincidence.
+pub(crate) const MAX_FAILED_SUBSCRIPTIONS: u32 = 2;
+
+/// Connects to one server.
+pub(crate) struct Dialler {
+    pub(crate) address: Address,
+    /// The listeners for the server's messages.
+    pub(crate) pushes: Arc<Pushes>,
+    /// True if the server has accepted a connection during the current attempt.
+    is_connected: AtomicBool,
+    /// The server that the sentinels have named in the latest attempt.
+    named_primary: Mutex<Option<HostAndPort>>,
+    /// How many subscriptions in a row have broken their connection. Once this reaches
+    /// [`MAX_FAILED_SUBSCRIPTIONS`], waiters poll the server.
+    pub(crate) failed_subscriptions: AtomicU32,
+    pub(crate) lookups: Lookups,
+    pub(crate) predecessors: Arc<Predecessors>,
+}
+
+/// A new connection, a signal that it has closed, and the server's INFO.
+pub(crate) struct Dialled {
+    pub(crate) connection: Arc<Connection>,
+    pub(crate) is_gone: watch::Receiver<bool>,
+    pub(crate) server_info: Option<ServerInfo>,
+}
+
+impl Dialler {
+    pub(crate) fn new(
+        address: Address,
+        pushes: Arc<Pushes>,
+        predecessors: Arc<Predecessors>,
+    ) -> Self {
+        Self {
+            address,
+            pushes,
+            is_connected: AtomicBool::new(false),
+            named_primary: Mutex::default(),
+            failed_subscriptions: AtomicU32::new(0),
+            lookups: Lookups::default(),
+            predecessors,
+        }
+    }
+
+    /// Adds to `fault` which server has failed, unless the URL shows that.
+    pub(crate) fn name_server(&self, fault: NodeFault) -> NodeFault {
+        let (who, server) = match &self.address.target {
+            // The key is the cause, wherever it is.
+            _ if fault.code() == Some("WRONGTYPE") => return fault,
+            Target::Server(_) => return fault,
+            Target::Member(endpoint) => ("the cluster names", endpoint.host_and_port()),
+            Target::SentinelPrimary(_) => ("the sentinels name", self.named_primary.lock().clone()),
+        };
+        let Some((host, port)) = server else {
+            return fault;
+        };
+
+        let context = format!("{who} {host}:{port} as the primary, but ");
+        fault.reworded(|message| message.preceded_by(context))
+    }
+
+    /// Connects. The fault names the server.
+    pub(crate) async fn connect(self: &Arc<Self>) -> Result<Dialled, NodeFault> {
+        self.is_connected.store(false, Ordering::Relaxed);
+        *self.named_primary.lock() = None;
+
+        self.dial_until_answered().await.map_err(|fault| {
+            let is_member = matches!(self.address.target, Target::Member(_));
+            let is_unanswered = !self.is_connected.load(Ordering::Relaxed);
+            if is_member && is_unanswered && fault.remedy().is_none() {
+                self.name_server(fault).with_fix(
+                    "if that server is up, make it announce an address that clients can reach \
+                     (cluster-announce-ip, cluster-announce-port)",
+                )
+            } else {
+                self.name_server(fault)
+            }
+        })
+    }
+
+    /// Starts attempts in parallel until one of them finishes, or until the timeout.
+    async fn dial_until_answered(self: &Arc<Self>) -> Result<Dialled, NodeFault> {
+        let in_time = async {
+            let mut dialling = JoinSet::new();
+            let mut attempts = VecDeque::<AbortHandle>::with_capacity(MAX_PARALLEL_DIALS);
+            loop {
+                if attempts.len() == MAX_PARALLEL_DIALS
+                    && let Some(attempt) = attempts.remove(1)
+                {
+                    // The first attempt goes on, in case the server is far away.
+                    attempt.abort();
+                }
+
+                // Only the first attempt's steps count as progress, because a frozen server accepts
+                // every connection.
+                let dial = LatencyEstimate::scope(
+                    LatencyEstimate::current().filter(|_| attempts.is_empty()),
+                    Arc::clone(self).dial(),
+                );
+                attempts.push_back(dialling.spawn(self.lookups.scope(dial)));
+
+                let again = tokio::time::sleep(DIAL_AGAIN);
+                let mut again = pin!(again);
+                loop {
+                    tokio::select! {
+                        biased;
+                        Some(dialled) = dialling.join_next() => match dialled {
+                            Ok(dialled) => return dialled,
+                            Err(error)
+                                if error.is_cancelled()
+                                    && attempts.len() == MAX_PARALLEL_DIALS => {}
+                            Err(_) => {
+                                return Err(NodeFault::unreachable("the runtime is shutting down"));
+                            }
+                        },
+                        () = &mut again => {
+                            if !self.lookups.is_pending() {
+                                break;
+                            }
+                            // A second lookup would be no faster.
+                            again.set(tokio::time::sleep(DIAL_AGAIN));
+                        }
+                    }
+                }
+            }
+        };
+
+        let mut in_time = pin!(in_time);
+        if let Some(dialled) = self
+            .lookups
+            .timeout(CONNECT_TIMEOUT, in_time.as_mut())
+            .await
+        {
+            return dialled;
+        }
+
+        let message = if self.is_connected.load(Ordering::Relaxed) {
+            format!(
+                "it accepts connections but sends nothing within {CONNECT_TIMEOUT:?}; it may be \
+                 hung, or not be a Redis server"
+            )
+        } else if self.lookups.is_pending() {
+            format!(
+                "the lookup of its address or password did not finish within {LOOKUP_TIMEOUT:?}"
+            )
+        } else {
+            format!("no connection within {CONNECT_TIMEOUT:?}")
+        };
+        Err(NodeFault::unreachable(message))
+    }
+
+    /// Makes one attempt to connect.
+    async fn dial(self: Arc<Self>) -> Result<Dialled, NodeFault> {
+        let Address {
+            target,
+            login,
+            account,
+            ..
+        } = &self.address;
+
+        let found;
+        let (endpoint, sentinels) = match target {
+            Target::SentinelPrimary(watched) => {
+                let sentinels;
+                (found, sentinels) = watched
+                    .find()
+                    .await
+                    .inspect_err(|_| *self.named_primary.lock() = None)?;
+                *self.named_primary.lock() = found.host_and_port();
+                (&found, Some(sentinels))
+            }
+            Target::Server(endpoint) | Target::Member(endpoint) => (endpoint, None),
+        };
+
+        let commands = greeting();
+        let probe = scripts::PROBE.by_source(&[PROBE_KEY]);
+
+        let on_connected = &|| self.is_connected.store(true, Ordering::Relaxed);
+        let handshake = Handshake {
+            endpoint,
+            login,
+            account,
+            commands: &commands,
+            fallback: Some(&probe),
+            on_connected,
+        };
+        let established = handshake.perform().await.map_err(|fault| {
+            if sentinels.is_some() && fault.remedy().is_none() {
+                NodeFault::unreachable_with(&fault.message())
+            } else {
+                fault
+            }
+        })?;
+        let Established {
+            mut open,
+            credentials,
+            hello,
+            answers,
+            mode,
+        } = established;
+
+        let mut answers = answers.into_iter();
+        let mut info = [const { String::new() }; 3];
+        let mut stats = String::new();
+        if mode == HandshakeMode::KeysOnly {
+            open.wire.refuse_commands_without_keys();
+        } else {
+            for (text, answer) in info.iter_mut().chain([&mut stats]).zip(&mut answers) {
+                *text = replies::text(Reply::read(answer, account))?;
+            }
+        }
+        if let Some(fault) = info::no_store(&info[0]) {
+            return Err(fault);
+        }
+
+        // `None` if the server refuses INFO.
+        let mut server_info =
+            ServerInfo::read(&info, Instant::now()).map(|info| info.with_command_stats(&stats));
+        let mut capabilities = Capabilities::from_replies(hello.as_ref(), server_info.as_ref());
+
+        capabilities.needs_sources =
+            check_scripts(&mut open, mode, answers.next(), account).await?;
+
+        capabilities.has_pushes &=
+            self.failed_subscriptions.load(Ordering::Relaxed) < MAX_FAILED_SUBSCRIPTIONS;
+        if !endpoint.is_verified() {
+            server_info.get_or_insert_default().warn_unverified();
+        }
+
+        let (gone, is_gone) = watch::channel(false);
+        let RawConnection { wire, driver } = open;
+        let driver = driver.with_pushes(self.on_push(&capabilities, gone.clone()));
+        let logging_in = log_in_again(
+            login.clone(),
+            self.address.label.clone(),
+            Arc::clone(&wire),
+            credentials,
+        );
+        let driver = tokio::spawn(async move {
+            // This is a separate task because it calls the program's own function.
+            let _logging_in =
+                logging_in.map(|task| ConnectionDriver(tokio::spawn(task).abort_handle()));
+            driver.await;
+            gone.send_replace(true);
+        });
+        let driver = ConnectionDriver(driver.abort_handle());
+
+        let send = |command: Command| LatencyEstimate::step(wire.send(&command));
+        let Capabilities {
+            is_cluster,
+            is_genuine,
+            ..
+        } = capabilities;
+        let is_replica = server_info.as_ref().is_some_and(ServerInfo::is_replica);
+        *capabilities.was_replica.get_mut() = is_replica && self.address.failover != Failover::Off;
+        let epoch = match self.address.failover {
+            Failover::Never | Failover::Off => None,
+            Failover::Possible(_) if is_replica => {
+                if let Some(server_info) = &server_info {
+                    self.predecessors.record_replica(server_info.run_id());
+                }
+                let fault = NodeFault::unreachable(
+                    "the server there is a replica now; its primary may have just changed",
+                );
+                return Err(match target {
+                    Target::Server(_) => fault.with_fix(format!(
+                        "if it stays one, name its primary; {UNDER_SENTINEL}"
+                    )),
+                    Target::Member(_) | Target::SentinelPrimary(_) => fault,
+                });
+            }
+            Failover::Possible(cut_off) => {
+                if sentinels.is_some()
+                    && let Some(server_info) = &mut server_info
+                {
+                    server_info.warn_under_sentinel();
+                }
+
+                let endpoint = endpoint.clone();
+                let predecessors = Arc::clone(&self.predecessors);
+                let source = EpochSource {
+                    endpoint,
+                    predecessors,
+                    sentinels,
+                    is_cluster,
+                    is_genuine,
+                    cut_off,
+                };
+                Some(PrimaryEpoch::open(send, source, account).await?)
+            }
+        };
+
+        let connection = Connection::new(wire, driver, epoch, capabilities);
+        Ok(Dialled {
+            connection: Arc::new(connection),
+            is_gone,
+            server_info,
+        })
+    }
+
+    /// Returns the handler for the server's pushes. Waiters must confirm a pushed grant unless the
+    /// server counts its receivers, and its grants need no check. Setting `gone` ends the
+    /// connection.
+    fn on_push(&self, capabilities: &Capabilities, gone: watch::Sender<bool>) -> OnPush {
+        let counts_receivers = Arc::clone(&capabilities.counts_receivers);
+        let checks_each_grant = capabilities.checks_each_grant;
+        let pushes = Arc::clone(&self.pushes);
+
+        Box::new(move |push| match push {
+            [
+                Value::Text(kind),
+                Value::Text(channel),
+                Value::Text(payload),
+            ] if matches!(&**kind, b"message" | b"smessage") => {
+                let is_trusted = counts_receivers.get() == Probe::Passed && !checks_each_grant;
+                pushes.message(&String::from_utf8_lossy(channel), payload, is_trusted);
+            }
+            // The client never unsubscribes. If the server does, the channel's slot has moved.
+            [Value::Text(kind), ..] if kind == b"sunsubscribe" => _ = gone.send_replace(true),
+            _ => {}
+        })
+    }
+}
+
+/// Fails if the server runs no scripts, because it would grant a lease and never release it. Returns
+/// true if it needs the source of each script.
+///
+/// `last_reply` answers `SCRIPT LOAD`, or with [`HandshakeMode::KeysOnly`] the no-op script.
+async fn check_scripts(
+    open: &mut RawConnection,
+    mode: HandshakeMode,
+    last_reply: Option<Value>,
+    account: &Account,
+) -> Result<bool, NodeFault> {
+    let broken = |error| disconnect_before_use(&error);
+    let (refusal, needs_sources) = match last_reply {
+        Some(reply) if mode == HandshakeMode::KeysOnly => (no_scripts(&reply, account), true),
+        Some(Value::Error(error)) if !is_denial(error.code(), error.details()) => {
+            let reply = open.request(&scripts::PROBE.by_source(&[PROBE_KEY])).await;
+            (
+                no_scripts(&reply.map_err(broken)?, account),
+                !passes(error.code()),
+            )
+        }
+        // The permissions of a named user are checked before its first grant.
+        Some(Value::Error(_)) if !account.names_a_user() => {
+            // By its hash, because `EVALSHA` is enough if another user has loaded the scripts.
+            let reply = open.request(&scripts::PROBE.by_hash(&[PROBE_KEY])).await;
+            (scripts_denied(&reply.map_err(broken)?, account), false)
+        }
+        _ => (None, false),
+    };
+    refusal.map_or(Ok(needs_sources), Err)
+}
+
+/// A key that never exists.
+const PROBE_KEY: Key<'_> = ["{}:redsync:none", "", ""];
+
+/// Returns the commands of the handshake. They fit into the ten segments that TCP sends before it
+/// waits for a reply.
+fn greeting() -> [Command; 5] {
+    let [server, replication, memory] = ServerInfo::commands();
+    // A process that is exiting has no time for a second round trip after NOSCRIPT.
+    let release = scripts::RELEASE.load();
+    [
+        server,
+        replication,
+        memory,
+        ServerInfo::command_stats(),
+        release,
+    ]
+}
+
+/// Returns the future that logs an open connection in again whenever the credentials change. `None`
+/// if they cannot change.
+///
+/// Azure closes a connection whose token has expired, and AWS one that has not logged in for 12
+/// hours. After a refused login, the connection goes on with the former credentials, and the client
+/// tries again.
+fn log_in_again(
+    login: Login,
+    node: String,
+    wire: Arc<Multiplexer>,
+    mut used: Credentials,
+) -> Option<impl Future<Output = ()>> {
+    login.may_change().then_some(async move {
+        let mut is_failing = false;
+        loop {
+            tokio::time::sleep(CREDENTIALS_POLL_INTERVAL).await;
+
+            let logged_in = async {
+                let present = tokio::time::timeout(LOOKUP_TIMEOUT, login.fetch_credentials()).await;
+                let present = present
+                    .map_err(|_| NodeFault::unreachable("the credentials did not arrive"))??;
+
+                if let Some(auth) = present.auth().filter(|_| present != used) {
+                    let reply = wire
+                        .send(&auth)
+                        .await
+                        .map_err(|error| disconnect_before_use(&error))?;
+                    if let Err(fault) = Reply::read(reply, &present.account()) {
+                        // Envoy ends the former login, too.
+                        if let Some(auth) = used.auth() {
+                            drop(wire.send(&auth));
+                        }
+                        return Err(fault);
+                    }
+                    login.record_accepted(&present);
+                }
+                Ok(present)
+            };
+
+            match logged_in.await {
+                Ok(present) => {
+                    used = present;
+                    is_failing = false;
+                }
+                Err(fault) => {
+                    // Report only the first failure of a series.
+                    if !is_failing {
+                        is_failing = true;
+                        events::login_not_renewed(&node, &fault);
+                    }
+                }
+            }
+        }
+    })
+}
+
+/// How often an open connection reads credentials that may change.
+const CREDENTIALS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_greeting_fits_the_first_window_of_tcp_and_the_limits_before_a_login() {
+        let words = greeting().map(|command| command.parts().map(<[u8]>::len).collect::<Vec<_>>());
+
+        assert!(words.iter().all(|command| command.len() <= 10));
+        // Leaves room for the framing, the login and TLS.
+        assert!(words.iter().flatten().sum::<usize>() <= 12_000);
+    }
+}

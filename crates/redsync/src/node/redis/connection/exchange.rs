@@ -1,0 +1,113 @@
+//! Implements the future of one request on an open connection.
+//!
+//! It reports the outcome to the reconnecting connection: a reply, a broken connection, or a
+//! timeout if the caller drops it. These reports decide when the connection is replaced.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use super::open::Connection;
+use super::reconnecting::Shared;
+use crate::node::redis::dialect::client::{Command, Reply};
+use crate::node::redis::wire::{Pending, Value};
+use crate::node::{Answer, NodeFault};
+use crate::{clock, protocol};
+
+/// The future of a command's reply.
+pub(crate) enum Executing<'a> {
+    /// On an open connection. The future is written by hand because it is on the hot path: each
+    /// lock polls several of them.
+    Direct(Exchange<'a>),
+    /// On a connection that has yet to be made, or by another client.
+    Boxed(Answer<'a, Reply>),
+}
+
+impl Future for Executing<'_> {
+    type Output = Result<Reply, NodeFault>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match self.get_mut() {
+            Self::Direct(exchange) => {
+                let shared = exchange.shared;
+                Pin::new(exchange)
+                    .poll(context)
+                    .map(|value| shared.read(value?))
+            }
+            Self::Boxed(answer) => answer.as_mut().poll(context),
+        }
+    }
+}
+
+/// One command and its reply.
+pub(crate) struct Exchange<'a> {
+    shared: &'a Arc<Shared>,
+    connection: Arc<Connection>,
+    since: protocol::Instant,
+    stage: Stage,
+}
+
+enum Stage {
+    /// Sent when the future is first polled.
+    Unsent(Command),
+    Sent(Pending),
+    Answered,
+}
+
+impl<'a> Exchange<'a> {
+    #[inline]
+    pub(crate) fn begin(
+        shared: &'a Arc<Shared>,
+        connection: Arc<Connection>,
+        command: Command,
+    ) -> Self {
+        Self {
+            shared,
+            connection,
+            since: clock::coarse_now(),
+            stage: Stage::Unsent(command),
+        }
+    }
+
+    /// Creates an exchange whose command has already been sent.
+    pub(crate) fn sent(
+        shared: &'a Arc<Shared>,
+        connection: Arc<Connection>,
+        reply: Pending,
+    ) -> Self {
+        Self {
+            shared,
+            connection,
+            since: clock::coarse_now(),
+            stage: Stage::Sent(reply),
+        }
+    }
+}
+
+impl Future for Exchange<'_> {
+    type Output = Result<Value, NodeFault>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.get_mut();
+        if let Stage::Unsent(command) = &this.stage {
+            this.stage = Stage::Sent(this.connection.wire.send(command));
+        }
+
+        let Stage::Sent(reply) = &mut this.stage else {
+            unreachable!("a future is not polled any more after it has completed");
+        };
+        let reply = ready!(Pin::new(reply).poll(context));
+
+        this.stage = Stage::Answered;
+        Poll::Ready(this.shared.on_reply(&this.connection, this.since, reply))
+    }
+}
+
+impl Drop for Exchange<'_> {
+    fn drop(&mut self) {
+        if matches!(self.stage, Stage::Sent(_)) {
+            self.shared.on_timeout(&self.connection, self.since);
+        }
+    }
+}

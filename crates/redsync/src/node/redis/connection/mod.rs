@@ -1,0 +1,22 @@
+//! Keeps a connection to one server open, and sends requests on it.
+//!
+//! `dial` opens a connection by way of `stream` and `handshake`, after `sentinel` and `discovery` have
+//! found the primary. `open` holds it with its `capabilities`, and `reconnecting` replaces it when it
+//! breaks. `requests` sends each request with its checks: `epoch` and `predecessor` for failovers,
+//! `replicas` for replication, and `lax_servers`. `uptime` shares readings of the uptime.
+
+pub(crate) mod capabilities;
+pub(crate) mod dial;
+pub(crate) mod discovery;
+pub(crate) mod epoch;
+pub(crate) mod exchange;
+pub(crate) mod handshake;
+pub(crate) mod lax_servers;
+pub(crate) mod open;
+pub(crate) mod predecessor;
+pub(crate) mod reconnecting;
+pub(crate) mod replicas;
+pub(crate) mod requests;
+pub(crate) mod sentinel;
+pub(crate) mod stream;
+pub(crate) mod uptime;

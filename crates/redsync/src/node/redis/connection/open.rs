@@ -1,0 +1,124 @@
+//! Holds an open connection and its state: the server's capabilities, the subscriptions, and the
+//! epoch. A new connection starts without any of it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::time::Instant;
+
+use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
+
+use super::capabilities::Capabilities;
+use super::epoch::PrimaryEpoch;
+use crate::clock;
+use crate::node::fault::passes;
+use crate::node::redis::dialect::pushes::Channels;
+use crate::node::redis::dialect::scripts;
+use crate::node::redis::wire::{Multiplexer, Value};
+
+/// A connection that works as far as the client knows.
+pub(crate) struct Connection {
+    pub(crate) wire: Arc<Multiplexer>,
+    /// Requests in a row that were dropped unanswered.
+    pub(crate) silent_requests: AtomicU32,
+    /// When the client sent the last request that was answered, in nanoseconds of the system's
+    /// clock.
+    pub(crate) used: AtomicU64,
+    pub(crate) capabilities: Capabilities,
+    pub(crate) channels: Channels,
+    /// For each [`Preloaded`] script, whether it has been sent.
+    preloaded: [AtomicBool; 4],
+    /// Present if the server may fail over.
+    pub(crate) epoch: Option<PrimaryEpoch>,
+    pub(crate) since: Instant,
+    /// Where the connection's driver runs.
+    pub(crate) runtime: Handle,
+    _driver: ConnectionDriver,
+}
+
+/// The task that moves a connection's bytes. It ends when this is dropped.
+pub(crate) struct ConnectionDriver(pub(crate) AbortHandle);
+
+impl Drop for ConnectionDriver {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Connection {
+    /// Wraps a connection that has just been opened in the current runtime.
+    pub(crate) fn new(
+        wire: Arc<Multiplexer>,
+        driver: ConnectionDriver,
+        epoch: Option<PrimaryEpoch>,
+        capabilities: Capabilities,
+    ) -> Self {
+        Self {
+            wire,
+            silent_requests: AtomicU32::new(0),
+            used: AtomicU64::new(clock::coarse_now().as_nanos()),
+            capabilities,
+            channels: Channels::default(),
+            preloaded: Default::default(),
+            epoch,
+            since: Instant::now(),
+            runtime: Handle::current(),
+            _driver: driver,
+        }
+    }
+
+    /// Loads `script` into the server's cache, once. The caller's next request follows without a
+    /// wait.
+    pub(crate) fn preload(self: &Arc<Self>, script: Preloaded) {
+        if self.has_preloaded(script) {
+            return;
+        }
+
+        let source = match script {
+            Preloaded::Enter => &scripts::ENTER,
+            Preloaded::Batch => &scripts::BATCH,
+            Preloaded::AcquireFenced => &scripts::ACQUIRE_FENCED,
+            Preloaded::AcquireChecked => &scripts::ACQUIRE_CHECKED,
+        };
+        let reply = self.wire.send(&source.load());
+        // Set after sending, so that no other thread's call overtakes the load.
+        self.preloaded[script as usize].store(true, Ordering::Release);
+
+        let weak = Arc::downgrade(self);
+        self.runtime.spawn(async move {
+            if matches!(reply.await, Ok(Value::Error(error)) if passes(error.code()))
+                && let Some(connection) = weak.upgrade()
+            {
+                connection.preloaded[script as usize].store(false, Ordering::Release);
+            }
+        });
+    }
+
+    pub(crate) fn has_preloaded(&self, script: Preloaded) -> bool {
+        self.capabilities.needs_sources || self.preloaded[script as usize].load(Ordering::Acquire)
+    }
+
+    /// True if every request that may grant a lease needs additional checks; see
+    /// `ReconnectingConnection::exchange`.
+    pub(crate) fn checks_grants(&self) -> bool {
+        let Capabilities {
+            checks_each_grant,
+            was_replica,
+            ..
+        } = &self.capabilities;
+        self.epoch.is_some() || *checks_each_grant || was_replica.load(Ordering::Relaxed)
+    }
+}
+
+/// The scripts whose first call must not fail with NOSCRIPT.
+#[derive(Clone, Copy)]
+pub(crate) enum Preloaded {
+    /// It would be sent again, and the release that undoes it could overtake it.
+    Enter,
+    /// All requests of the batch would be sent again.
+    Batch,
+    /// On a distant server, the first attempt has time for only a few round trips.
+    AcquireFenced,
+    /// Likewise.
+    AcquireChecked,
+}

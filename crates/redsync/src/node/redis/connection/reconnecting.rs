@@ -1,0 +1,790 @@
+//! Implements a reconnecting connection to one server: it keeps one connection open, and replaces
+//! it when necessary. `requests` sends the requests on it.
+//!
+//! All requests share one multiplexed connection. One task connects at a time. Callers wait for it
+//! before their deadlines begin, and fail fast while the server is known to be down. A connection
+//! is replaced if it leaves requests unanswered, or if its server refuses to write and may have
+//! been demoted.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use rand::RngExt;
+use tokio::runtime::{self, Handle};
+use tokio::sync::watch;
+
+use super::capabilities::Capabilities;
+use super::dial::{CONNECT_TIMEOUT, DIAL_AGAIN, Dialled, Dialler, MAX_FAILED_SUBSCRIPTIONS};
+use super::epoch::PrimaryEpoch;
+use super::open::Connection;
+use super::predecessor::Predecessors;
+use super::replicas::Replicas;
+use super::sentinel::{self};
+use super::uptime::UptimeReadings;
+use crate::node::latency::LatencyEstimate;
+use crate::node::redis::config::account::Account;
+use crate::node::redis::config::address::{Address, Failover, Target};
+use crate::node::redis::dialect::client::Reply;
+use crate::node::redis::dialect::faults::{
+    disconnect_fault, is_for_subscriptions_only, is_lasting_refusal, lacks_lua,
+};
+use crate::node::redis::dialect::info::{ServerHistory, ServerInfo};
+use crate::node::redis::dialect::pushes::Pushes;
+use crate::node::redis::dialect::replies;
+use crate::node::redis::wire::{ErrorReply, RequestError, Value};
+use crate::node::{NodeFault, Uptime};
+use crate::runtime::connection_owners::{self, ConnectionOwner};
+use crate::sync::Mutex;
+use crate::{clock, events, protocol};
+
+/// How long a caller waits for a new connection to a server that was down: enough to reach a nearby
+/// one.
+const RECONNECT_GRACE: Duration = Duration::from_millis(30);
+
+/// After this long, a failed attempt to connect says nothing about the next one.
+const FAILURE_FORGOTTEN: Duration = Duration::from_secs(2);
+
+/// A reconnect may take this many times as long as the last connect, plus [`RECONNECT_GRACE`]. If
+/// it takes longer, the server probably hangs, and the request's deadline starts to run.
+const RECONNECT_FACTOR: u32 = 3;
+
+/// The backoff after a failed attempt to connect, during which callers fail at once. It doubles
+/// with each failure, with jitter.
+const MIN_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_millis(500);
+
+/// A request that is dropped unanswered after this long counts against its connection.
+const SILENCE: Duration = Duration::from_millis(40);
+
+/// After this many such requests in a row, the connection is replaced.
+const SILENT_REQUESTS: u32 = 2;
+
+/// One such request is enough if the connection was idle for this long. Load balancers and NAT
+/// forget idle connections silently.
+const IDLE: Duration = Duration::from_secs(1);
+
+/// One is also enough if nothing has been answered for this long since it was sent. On a machine
+/// that was frozen, no clock may show that the connection was idle.
+const LONG_SILENCE: Duration = Duration::from_millis(300);
+
+/// Reconnects are rate-limited: a burst of this many, then one per [`RECONNECT_INTERVAL`]. Some
+/// servers accept every connection and then break it.
+const RECONNECT_BURST: u32 = 32;
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The error codes of a server that cannot write now: it is a replica, lacks its own replicas, or
+/// is loading data.
+pub(crate) const DEMOTED: [&str; 4] = ["READONLY", "MASTERDOWN", "LOADING", "NOREPLICAS"];
+
+/// The code of a request that the server has refused because the connection has a subscription.
+pub(crate) const SUBSCRIBED: &str = "SUBSCRIBED";
+
+/// The code of a request that the server has refused because the login has ended, as that of an
+/// expired token does.
+pub(crate) const LOGGED_OUT: &str = "NOAUTH";
+
+/// A connection is replaced when its server refuses to write, because the host name may lead to a
+/// new primary by now. If the next server refuses too, its connection is kept for at least this
+/// long. That backoff doubles with each refusal.
+const MIN_DEMOTED_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_DEMOTED_BACKOFF: Duration = Duration::from_secs(1);
+
+/// If a connection without pushes has lasted this long, the next one tries a subscription again.
+const SUBSCRIBE_RETRY: Duration = Duration::from_secs(60);
+
+/// A refusal on a connection of this age resets the backoff.
+const DEMOTED_BACKOFF_RESET: Duration = Duration::from_secs(30);
+
+pub(crate) struct ReconnectingConnection {
+    pub(crate) shared: Arc<Shared>,
+    /// Present if leases count only once replicas have them.
+    pub(crate) replicas: Option<Box<Replicas>>,
+}
+
+pub(crate) struct Shared {
+    pub(crate) dialler: Arc<Dialler>,
+    state: Mutex<State>,
+    /// The INFO of the current and the previous server. Updated before a connection is used.
+    history: ServerHistory,
+    readings: UptimeReadings,
+    /// When the rate limit for reconnects permits a full burst again.
+    replaced: Mutex<Option<Instant>>,
+    /// How many connections in a row were given up because their server refused to write.
+    demotions: AtomicU32,
+    /// True if the latest connection led to a genuine Redis or Valkey.
+    was_genuine: AtomicBool,
+    /// How long the last successful attempt to connect took.
+    connected_in: Mutex<Option<Duration>>,
+    /// The engine's estimate for this node. It learns of each new connection, also of one that a
+    /// release or a waiter opens outside of its scope.
+    latency: Mutex<Option<Arc<LatencyEstimate>>>,
+    is_reported: bool,
+}
+
+enum State {
+    /// No request yet, or the last connection was given up.
+    Idle,
+    /// A task is connecting.
+    Connecting {
+        /// Closed when the task has finished.
+        done: watch::Receiver<()>,
+        /// The error of the previous attempt, if it failed.
+        failed: Option<NodeFault>,
+        since: Instant,
+        /// Where the task runs.
+        runtime: runtime::Id,
+    },
+    Up(Arc<Connection>),
+    Down {
+        fault: NodeFault,
+        failures: u32,
+        retry_at: Instant,
+    },
+}
+
+impl ReconnectingConnection {
+    pub(crate) fn new(address: Address, pushes: Arc<Pushes>) -> Self {
+        Self::from_dialler(Dialler::new(address, pushes, Arc::default()), true)
+    }
+
+    /// Creates the connection to a cluster member. All members of one node share their
+    /// `predecessors`.
+    pub(crate) fn member(
+        address: Address,
+        pushes: Arc<Pushes>,
+        predecessors: Arc<Predecessors>,
+    ) -> Self {
+        Self::from_dialler(Dialler::new(address, pushes, predecessors), true)
+    }
+
+    /// Creates the connection to a server that is expected to be unfit or gone. It emits no events.
+    pub(crate) fn unreported(address: Address) -> Self {
+        Self::from_dialler(Dialler::new(address, Arc::default(), Arc::default()), false)
+    }
+
+    fn from_dialler(dialler: Dialler, is_reported: bool) -> Self {
+        let address = &dialler.address;
+        let needed = address.replicas;
+        let replicas = (needed > 0).then(|| {
+            let address = Address {
+                replicas: 0,
+                failover: Failover::Never,
+                ..address.clone()
+            };
+            Box::new(Replicas::new(needed, Self::new(address, Arc::default())))
+        });
+
+        let shared = Shared {
+            dialler: Arc::new(dialler),
+            state: Mutex::new(State::Idle),
+            history: ServerHistory::default(),
+            replaced: Mutex::default(),
+            demotions: AtomicU32::new(0),
+            readings: UptimeReadings::default(),
+            was_genuine: AtomicBool::new(false),
+            connected_in: Mutex::default(),
+            latency: Mutex::default(),
+            is_reported,
+        };
+        Self {
+            shared: Arc::new(shared),
+            replicas,
+        }
+    }
+
+    /// Returns the open connection, if there is one.
+    #[inline]
+    pub(crate) fn current(&self) -> Option<Arc<Connection>> {
+        match &*self.shared.state.lock() {
+            State::Up(connection) => Some(Arc::clone(connection)),
+            State::Idle | State::Connecting { .. } | State::Down { .. } => None,
+        }
+    }
+
+    /// Applies `read` to the capabilities of the open connection, if there is one.
+    #[inline]
+    pub(crate) fn capabilities<T>(&self, read: impl FnOnce(&Capabilities) -> T) -> Option<T> {
+        match &*self.shared.state.lock() {
+            State::Up(connection) => Some(read(&connection.capabilities)),
+            State::Idle | State::Connecting { .. } | State::Down { .. } => None,
+        }
+    }
+
+    /// Waits for a connection for as long as a healthy server may need. The attempt goes on after
+    /// that.
+    pub(crate) async fn connect(&self) -> Result<(), NodeFault> {
+        let usual = *self.shared.connected_in.lock();
+        let Some(usual) = usual else {
+            return self.connection().await.map(drop);
+        };
+
+        let has_sentinels = matches!(
+            self.shared.dialler.address.target,
+            Target::SentinelPrimary(_)
+        );
+        let for_sentinels = if has_sentinels {
+            sentinel::REPLY_TIMEOUT
+        } else {
+            Duration::ZERO
+        };
+        let limit =
+            (usual * RECONNECT_FACTOR + RECONNECT_GRACE + for_sentinels).min(CONNECT_TIMEOUT);
+
+        let lookups = &self.shared.dialler.lookups;
+        match lookups.timeout(limit, self.connection()).await {
+            Some(connected) => connected.map(drop),
+            None => {
+                let fault = NodeFault::unreachable(format!("no new connection within {limit:.0?}"));
+                Err(self.shared.dialler.name_server(fault))
+            }
+        }
+    }
+
+    /// Returns the open connection, or waits for a new one.
+    pub(crate) async fn connection(&self) -> Result<Arc<Connection>, NodeFault> {
+        let mut has_tried = false;
+        let limit = || CONNECT_TIMEOUT + DIAL_AGAIN + self.shared.dialler.lookups.allowance();
+
+        loop {
+            let (mut connecting, failed) = {
+                let mut state = self.shared.state.lock();
+                match &*state {
+                    State::Up(connection) => return Ok(Arc::clone(connection)),
+                    State::Down {
+                        fault, retry_at, ..
+                    } if Instant::now() < *retry_at => {
+                        return Err(fault.clone());
+                    }
+                    // If the task's runtime has ended, the sender is gone. If that runtime is
+                    // stalled, the attempt exceeds its limit. Either way, this caller starts a new
+                    // attempt.
+                    State::Connecting {
+                        done,
+                        failed,
+                        since,
+                        ..
+                    } if done.has_changed().is_ok() && since.elapsed() < limit() => {
+                        (done.clone(), failed.clone())
+                    }
+                    // This caller's own attempt is gone too: its runtime is ending and drops new
+                    // tasks.
+                    State::Connecting { .. } if has_tried => {
+                        *state = State::Idle;
+                        return Err(NodeFault::unreachable("the runtime is shutting down"));
+                    }
+                    State::Idle | State::Down { .. } | State::Connecting { .. } => {
+                        let (failed, failures) = match &*state {
+                            State::Down {
+                                fault,
+                                failures,
+                                retry_at,
+                            } => (
+                                (retry_at.elapsed() < FAILURE_FORGOTTEN).then(|| fault.clone()),
+                                *failures,
+                            ),
+                            _ => (None, 0),
+                        };
+
+                        let (finished, done) = watch::channel(());
+                        has_tried = true;
+                        let since = Instant::now();
+                        let runtime = Handle::current().id();
+                        connection_owners::register(
+                            runtime,
+                            Arc::<Shared>::downgrade(&self.shared),
+                        );
+                        *state = State::Connecting {
+                            done: done.clone(),
+                            failed: failed.clone(),
+                            since,
+                            runtime,
+                        };
+
+                        let connecting = Arc::clone(&self.shared).connect(failures, finished);
+                        if let Some(latency) = LatencyEstimate::current() {
+                            *self.shared.latency.lock() = Some(latency);
+                        }
+                        tokio::spawn(LatencyEstimate::scope(
+                            LatencyEstimate::current(),
+                            connecting,
+                        ));
+                        (done, failed)
+                    }
+                }
+            };
+
+            // An error means that the task is gone. The loop checks the state again.
+            let connected = connecting.changed();
+            match failed {
+                // With a timeout, because the task's runtime may be stalled.
+                None => _ = tokio::time::timeout(DIAL_AGAIN, connected).await,
+                // The server was down a moment ago, so wait only briefly.
+                Some(fault) => {
+                    if tokio::time::timeout(RECONNECT_GRACE, connected)
+                        .await
+                        .is_err()
+                    {
+                        return Err(fault);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the user's account on the server.
+    pub(crate) fn account(&self) -> &Account {
+        &self.shared.dialler.address.account
+    }
+
+    /// Returns the server's INFO, after connecting if necessary. `None` if the server refuses INFO.
+    pub(crate) async fn server_info(&self) -> Result<Option<Arc<ServerInfo>>, NodeFault> {
+        self.connection().await?;
+        Ok(self.known_info())
+    }
+
+    /// Closes the connection, so that the next request reconnects and reads INFO again. A replica
+    /// may have been promoted meanwhile.
+    pub(crate) fn disconnect(&self) {
+        if let Some(connection) = self.current() {
+            self.shared.replace(&connection, None);
+        }
+    }
+
+    /// True if the server may fail over.
+    pub(crate) fn may_fail_over(&self) -> bool {
+        self.shared.dialler.address.failover.is_possible()
+    }
+
+    /// Returns how long the current server has certainly remembered every lease. `None` if that
+    /// takes a round trip.
+    pub(crate) fn known_uptime(&self) -> Option<Uptime> {
+        if self.may_fail_over() {
+            return self
+                .current()?
+                .epoch
+                .as_ref()
+                .map(PrimaryEpoch::uptime)
+                .filter(|uptime| *uptime != Uptime::Unknown);
+        }
+
+        // The last INFO is available even if the connection has just broken.
+        let known = self.known_info()?;
+        if known.is_replica() {
+            self.disconnect();
+        }
+        self.shared
+            .was_genuine
+            .load(Ordering::Relaxed)
+            .then(|| known.uptime(Instant::now()))
+    }
+
+    /// As [`known_uptime`](Self::known_uptime), but connects or sends INFO if necessary.
+    pub(crate) async fn uptime(&self) -> Result<Uptime, NodeFault> {
+        self.shared.readings.share(|| self.read_uptime()).await
+    }
+
+    async fn read_uptime(&self) -> Result<Uptime, NodeFault> {
+        let connection = self.connection().await?;
+        if let Some(uptime) = self.known_uptime() {
+            return Ok(uptime);
+        }
+
+        if self.may_fail_over() {
+            return Err(NodeFault::disconnected(
+                "it has not reported how long it has been the primary",
+            ));
+        }
+
+        // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the
+        // server. So the client sends INFO each time.
+        let [server, replication, memory] = ServerInfo::commands();
+        let [pending @ .., stats] = connection.wire.send_all([
+            &server,
+            &replication,
+            &memory,
+            &ServerInfo::command_stats(),
+        ]);
+        let mut answers = [const { String::new() }; 3];
+        for (answer, reply) in answers.iter_mut().zip(pending) {
+            let value = self
+                .shared
+                .on_reply(&connection, clock::coarse_now(), reply.await)?;
+            match Reply::read(value, self.account()) {
+                Err(fault) if !is_lasting_refusal(&fault) => return Err(fault),
+                reply => *answer = replies::text(reply)?,
+            }
+        }
+
+        // The statistics are optional, so a proxy may refuse them in any words.
+        let stats = self
+            .shared
+            .on_reply(&connection, clock::coarse_now(), stats.await)?;
+        let stats = replies::text(Reply::read(stats, self.account())).unwrap_or_default();
+
+        let Some(server_info) = ServerInfo::read(&answers, Instant::now()) else {
+            return Ok(Uptime::Unknown);
+        };
+        let server_info = server_info.with_command_stats(&stats);
+        let recorded = self.shared.history.record_again(server_info);
+        Ok(recorded.uptime(Instant::now()))
+    }
+
+    /// Returns the latest INFO, without a round trip.
+    pub(crate) fn known_info(&self) -> Option<Arc<ServerInfo>> {
+        self.shared.history.last()
+    }
+}
+
+impl Shared {
+    /// Connects, and stores the outcome in the state. Dropping `finished` wakes the waiting
+    /// callers.
+    async fn connect(self: Arc<Self>, failures: u32, finished: watch::Sender<()>) {
+        let began = Instant::now();
+        let connected = self.dialler.connect().await;
+        if connected.is_ok() {
+            *self.connected_in.lock() = Some(began.elapsed());
+        }
+
+        {
+            let mut state = self.state.lock();
+            // If this task was stalled for long, another attempt has superseded it.
+            let ours = finished.subscribe();
+            if !matches!(&*state, State::Connecting { done, .. } if done.same_channel(&ours)) {
+                return;
+            }
+
+            *state = match &connected {
+                Ok(Dialled {
+                    connection,
+                    server_info,
+                    ..
+                }) => {
+                    self.history.record(server_info.clone());
+                    self.was_genuine
+                        .store(connection.capabilities.is_genuine, Ordering::Relaxed);
+                    if let Some(latency) = &*self.latency.lock() {
+                        latency.record_connection();
+                    }
+                    State::Up(Arc::clone(connection))
+                }
+                Err(fault) => down_state(fault.clone(), failures),
+            };
+        }
+
+        drop(finished);
+        if self.is_reported {
+            self.report(&connected, failures);
+        }
+
+        if let Ok(Dialled {
+            connection,
+            is_gone,
+            ..
+        }) = connected
+        {
+            // Waiters that could not reach the server may retry now.
+            self.dialler.pushes.interrupted();
+            // The connection's driver runs in this runtime. If the runtime ends, this task ends
+            // too, and gives the connection up.
+            let end = ReplaceOnDrop {
+                shared: Arc::downgrade(&self),
+                connection: Arc::downgrade(&connection),
+            };
+            tokio::spawn(replace_when_closed(end, is_gone));
+        }
+    }
+
+    /// Reports that a server is lost, and that it is back. Further failures in between are not
+    /// reported.
+    fn report(&self, connected: &Result<Dialled, NodeFault>, failures: u32) {
+        let node = &self.dialler.address.label;
+        match connected {
+            Ok(Dialled { server_info, .. }) => {
+                let warnings = server_info
+                    .as_ref()
+                    .map_or(&[][..], |server_info| &server_info.health_warnings);
+                events::connected(node, failures, warnings);
+            }
+            Err(fault) if failures == 0 => events::unreachable(node, fault),
+            Err(_) => {}
+        }
+    }
+
+    /// Converts the server's reply. An error becomes a fault that names the server.
+    pub(crate) fn read(&self, value: Value) -> Result<Reply, NodeFault> {
+        Reply::read(value, &self.dialler.address.account)
+            .map_err(|fault| self.dialler.name_server(fault))
+    }
+
+    /// Updates the connection's health from the outcome of a request that was sent at `since`.
+    /// Replaces the connection if it is broken, logged out, or leads to a demoted server.
+    pub(crate) fn on_reply(
+        &self,
+        connection: &Arc<Connection>,
+        since: protocol::Instant,
+        reply: Result<Value, RequestError>,
+    ) -> Result<Value, NodeFault> {
+        match reply {
+            Ok(value) => {
+                if connection.silent_requests.load(Ordering::Relaxed) > 0 {
+                    connection.silent_requests.store(0, Ordering::Relaxed);
+                }
+                connection.used.store(since.as_nanos(), Ordering::Relaxed);
+
+                match &value {
+                    Value::Error(error) if is_demotion(error) => {
+                        if let Some(epoch) = &connection.epoch
+                            && error.code() == "READONLY"
+                        {
+                            epoch.record_replica(error);
+                        }
+                        self.refused_to_write(connection);
+                    }
+                    Value::Error(error) if error.code() == "NOAUTH" => {
+                        self.replace(connection, None);
+                        return Err(NodeFault::refused(
+                            LOGGED_OUT,
+                            "the server has logged this connection out",
+                        ));
+                    }
+                    // The next handshake refuses the server, so it grants no more leases.
+                    Value::Error(error) if lacks_lua(error) => self.replace(connection, None),
+                    Value::Error(error) if is_for_subscriptions_only(error) => {
+                        self.dialler
+                            .failed_subscriptions
+                            .store(MAX_FAILED_SUBSCRIPTIONS, Ordering::Relaxed);
+                        self.replace(connection, None);
+                        let message = "it refuses lock commands on a connection with a \
+                                       subscription; waiters poll it from now on";
+                        return Err(NodeFault::refused(SUBSCRIBED, message));
+                    }
+                    _ => {}
+                }
+                Ok(value)
+            }
+            Err(broken) => {
+                let fault = disconnect_fault(&broken);
+                self.replace(connection, Some(&fault));
+                Err(self.dialler.name_server(fault))
+            }
+        }
+    }
+
+    /// Counts a request, sent at `since`, that its caller has dropped, if the server had time to
+    /// answer. Without this count, a half-open connection would time out forever, and never be
+    /// replaced.
+    pub(crate) fn on_timeout(&self, connection: &Arc<Connection>, since: protocol::Instant) {
+        let waited = clock::coarse_now().saturating_since(since);
+        if waited < SILENCE {
+            return;
+        }
+
+        let silent = connection.silent_requests.fetch_add(1, Ordering::Relaxed) + 1;
+        let used = protocol::Instant::from_nanos(connection.used.load(Ordering::Relaxed));
+        let was_idle = since.saturating_since(used) >= IDLE;
+        let is_long_silent = used <= since && waited >= LONG_SILENCE;
+        if silent >= SILENT_REQUESTS || was_idle || is_long_silent {
+            self.replace(connection, None);
+        }
+    }
+
+    /// Gives up the connection to a server that refused to write. It may have been demoted, and its
+    /// connections can stay open although its name, or a proxy's address, leads to a new primary.
+    pub(super) fn refused_to_write(&self, connection: &Arc<Connection>) {
+        let age = connection.since.elapsed();
+        let demotions = if age >= DEMOTED_BACKOFF_RESET {
+            0
+        } else {
+            self.demotions.load(Ordering::Relaxed)
+        };
+        let pause = match demotions {
+            0 => Duration::ZERO,
+            more => MIN_DEMOTED_BACKOFF
+                .saturating_mul(1 << (more - 1).min(10))
+                .min(MAX_DEMOTED_BACKOFF),
+        };
+
+        if age < pause
+            || !matches!(&*self.state.lock(), State::Up(open) if Arc::ptr_eq(open, connection))
+        {
+            return;
+        }
+
+        self.demotions
+            .store(demotions.saturating_add(1), Ordering::Relaxed);
+        self.replace(connection, None);
+    }
+
+    /// Gives a connection up, for the reason `why` if it is known. The next caller opens a new one.
+    pub(crate) fn replace(&self, gone: &Arc<Connection>, why: Option<&NodeFault>) {
+        self.give_up(gone, || {
+            let Some(retry_at) = self.count_replacement() else {
+                return State::Idle;
+            };
+            let is_too_large = why.is_some_and(NodeFault::is_reply_too_large);
+            let why = why.map(|fault| format!(": {fault}")).unwrap_or_default();
+            let fault = NodeFault::unreachable(format!("{KEEPS_BREAKING}{why}"))
+                .with_reply_too_large(is_too_large);
+            State::Down {
+                fault: self.dialler.name_server(fault),
+                failures: 0,
+                retry_at,
+            }
+        });
+    }
+
+    /// Gives up a connection whose runtime has ended. That says nothing about its server, so the
+    /// rate limit does not count it.
+    fn lose_runtime(&self, gone: &Arc<Connection>) {
+        self.give_up(gone, || State::Idle);
+    }
+
+    /// Changes to the `next` state, if `gone` is still the open connection.
+    fn give_up(&self, gone: &Arc<Connection>, next: impl FnOnce() -> State) {
+        {
+            let mut state = self.state.lock();
+            if !matches!(&*state, State::Up(connection) if Arc::ptr_eq(connection, gone)) {
+                return;
+            }
+            *state = next();
+
+            self.history.record_end();
+            if gone.since.elapsed() >= SUBSCRIBE_RETRY && !gone.capabilities.has_pushes {
+                self.dialler
+                    .failed_subscriptions
+                    .store(0, Ordering::Relaxed);
+            }
+        }
+        self.dialler.pushes.interrupted();
+    }
+
+    /// Counts a replaced connection. If there were too many, returns when the next caller may
+    /// connect.
+    fn count_replacement(&self) -> Option<Instant> {
+        let mut replaced = self.replaced.lock();
+        let now = Instant::now();
+        let full_at = replaced.map_or(now, |full_at| full_at.max(now)) + RECONNECT_INTERVAL;
+        *replaced = Some(full_at);
+
+        let wait = full_at
+            .saturating_duration_since(now)
+            .checked_sub(RECONNECT_INTERVAL * RECONNECT_BURST)?;
+        Some(now + wait)
+    }
+}
+
+impl ConnectionOwner for Shared {
+    fn leave(&self, ending: runtime::Id) {
+        let mut state = self.state.lock();
+        match &*state {
+            State::Connecting { runtime, .. } if *runtime == ending => *state = State::Idle,
+            State::Up(connection) if connection.runtime.id() == ending => {
+                let connection = Arc::clone(connection);
+                drop(state);
+                self.lose_runtime(&connection);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Gives a connection up as soon as the server closes it, so that no request fails because of that.
+/// Servers and load balancers close idle connections.
+async fn replace_when_closed(end: ReplaceOnDrop, mut is_gone: watch::Receiver<bool>) {
+    // An error means that the connection's driver was dropped, as it is with its runtime.
+    if is_gone.wait_for(|gone| *gone).await.is_ok()
+        && let Some((shared, connection)) = end.upgrade()
+    {
+        shared.replace(&connection, None);
+    }
+}
+
+/// Gives a connection up when its runtime drops this.
+struct ReplaceOnDrop {
+    shared: Weak<Shared>,
+    connection: Weak<Connection>,
+}
+
+impl ReplaceOnDrop {
+    fn upgrade(&self) -> Option<(Arc<Shared>, Arc<Connection>)> {
+        self.shared.upgrade().zip(self.connection.upgrade())
+    }
+}
+
+impl Drop for ReplaceOnDrop {
+    fn drop(&mut self) {
+        if let Some((shared, connection)) = self.upgrade() {
+            shared.lose_runtime(&connection);
+        }
+    }
+}
+
+fn is_demotion(error: &ErrorReply) -> bool {
+    DEMOTED.contains(&error.code())
+        // Before Redis 7.0, the error of a command in a script is a part of the script's error.
+        || ["-READONLY ", "-NOREPLICAS "].iter().any(|code| error.details().contains(code))
+}
+
+const KEEPS_BREAKING: &str = "the connection keeps breaking soon after it is made";
+
+/// Returns the state after a failed attempt to connect, with a jittered backoff.
+fn down_state(fault: NodeFault, failures: u32) -> State {
+    let most = MIN_BACKOFF
+        .saturating_mul(1 << failures.min(10))
+        .min(MAX_BACKOFF);
+    let backoff = rand::rng().random_range(most / 2..=most);
+
+    State::Down {
+        fault,
+        failures: failures.saturating_add(1),
+        retry_at: Instant::now() + backoff,
+    }
+}
+
+impl fmt::Display for ReconnectingConnection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.shared.dialler.address.label)
+    }
+}
+
+impl fmt::Debug for ReconnectingConnection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ReconnectingConnection({self})")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::mpsc;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+    use crate::node::redis::config::address;
+
+    #[test]
+    fn connecting_in_a_runtime_that_has_ended_fails_and_does_not_spin() {
+        let (sender, result) = mpsc::channel();
+        std::thread::spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap();
+            let handle = runtime.handle().clone();
+            drop(runtime);
+            let _inside = handle.enter();
+            let server = ReconnectingConnection::new(
+                address::parse("redis://127.0.0.1:1").unwrap(),
+                Arc::default(),
+            );
+            let polled = pin!(server.connection()).poll(&mut Context::from_waker(Waker::noop()));
+            sender.send(matches!(polled, Poll::Ready(Err(_)))).unwrap();
+        });
+        let failed = result
+            .recv_timeout(Duration::from_secs(10))
+            .expect("it ends");
+        assert!(failed);
+    }
+}

@@ -1,0 +1,166 @@
+//! Implements leases that count only once replicas have them: `?replicas=N`.
+//!
+//! `WAIT` reports how many replicas have received the last write of its own connection, and blocks
+//! that connection. So it has a connection of its own, which first writes a small key. Replication
+//! is one ordered stream, so replicas that have this key have every lease that was granted before.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+
+use super::reconnecting::ReconnectingConnection;
+use crate::node::NodeFault;
+use crate::node::redis::dialect::client::{Command, Reply};
+use crate::node::redis::dialect::replies::unexpected;
+
+/// Confirms leases on a server's replicas.
+pub(crate) struct Replicas {
+    pub(crate) needed: u32,
+    /// A second connection, because `WAIT` blocks it.
+    server: ReconnectingConnection,
+    rounds: Rounds,
+}
+
+impl Replicas {
+    pub(crate) fn new(needed: u32, server: ReconnectingConnection) -> Self {
+        Self {
+            needed,
+            server,
+            rounds: Rounds::default(),
+        }
+    }
+
+    /// Waits until enough replicas have the lease that the server has just granted.
+    ///
+    /// SAFETY RULE (protocol §10): the required number of replicas comes from the configuration,
+    /// never from how many are connected.
+    ///
+    /// # Errors
+    ///
+    /// If too few replicas have it in time. The lease remains on the server nevertheless.
+    pub(crate) async fn confirm(&self, primary: &ReconnectingConnection) -> Result<(), NodeFault> {
+        // A key in the marker's slot stays on this server while the lock's slot moves.
+        let connection = primary.current();
+        let key = connection
+            .as_ref()
+            .and_then(|connection| Some(connection.epoch.as_ref()?.beside("replicated")));
+        let (Some(connection), Some(key)) = (connection, key) else {
+            return Err(NodeFault::disconnected("the connection broke"));
+        };
+
+        let server_info = primary.known_info();
+        let run_id = server_info
+            .as_ref()
+            .map_or("", |server_info| server_info.run_id());
+        let count = async {
+            // While this caller waited for its turn, another one may have given the connection up.
+            match primary.current() {
+                Some(present) if Arc::ptr_eq(&present, &connection) => {
+                    self.count(&key, run_id).await
+                }
+                _ => Err(NodeFault::disconnected("the connection broke")),
+            }
+        };
+
+        let confirmed = match self.rounds.next(count).await {
+            Ok(confirmed) => confirmed,
+            Err(fault) => {
+                if fault.code() == Some(TAKEN_OVER) {
+                    // Either connection may be the one that still leads to the former server.
+                    primary.shared.replace(&connection, Some(&fault));
+                }
+                return Err(fault.perhaps_applied());
+            }
+        };
+
+        let needed = self.needed;
+        if confirmed >= needed {
+            return Ok(());
+        }
+        let message = format!(
+            "only {confirmed} of {needed} replicas have confirmed the lease, so it does not count"
+        );
+        Err(NodeFault::refused("NOREPLICAS", message).perhaps_applied())
+    }
+
+    async fn count(&self, key: &str, run_id: &str) -> Result<u32, NodeFault> {
+        let write = Command::new("SET")
+            .arg(key)
+            .arg("")
+            .arg("PX")
+            .number(KEY_EXPIRY);
+        let wait = Command::new("WAIT")
+            .number(self.needed.into())
+            .number(WAIT_TIMEOUT.as_millis() as u64);
+
+        // The server executes them in this order.
+        let (written, replicas) =
+            tokio::join!(biased; self.server.execute(write), self.server.execute(wait));
+        written?;
+
+        // The address may lead to another server by now.
+        if self
+            .server
+            .known_info()
+            .is_none_or(|server_info| server_info.run_id() != run_id)
+        {
+            self.server.disconnect();
+            return Err(NodeFault::refused(
+                TAKEN_OVER,
+                "another server has just taken over",
+            ));
+        }
+
+        match replicas? {
+            Reply::Int(replicas) => Ok(u32::try_from(replicas).unwrap_or_default()),
+            reply => Err(unexpected("WAIT", &reply)),
+        }
+    }
+}
+
+/// Coalesces calls of `WAIT`: one round serves all callers that arrived before it began.
+#[derive(Default)]
+struct Rounds {
+    /// The number of the latest caller.
+    callers: AtomicU64,
+    last: Mutex<Round>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Round {
+    /// The number of the last caller that this round serves.
+    last_caller: u64,
+    /// How many replicas had their leases.
+    replicas: u32,
+}
+
+impl Rounds {
+    /// Returns how many replicas have every lease that was granted before this call. `count` finds
+    /// out, unless another caller has just done so.
+    async fn next(
+        &self,
+        count: impl Future<Output = Result<u32, NodeFault>>,
+    ) -> Result<u32, NodeFault> {
+        let number = self.callers.fetch_add(1, Ordering::Relaxed) + 1;
+        let mut last = self.last.lock().await;
+        if last.last_caller < number {
+            let last_caller = self.callers.load(Ordering::Relaxed);
+            *last = Round {
+                last_caller,
+                replicas: count.await?,
+            };
+        }
+
+        Ok(last.replicas)
+    }
+}
+
+const TAKEN_OVER: &str = "FAILOVER";
+
+/// How long the key for `WAIT` lasts, in milliseconds.
+const KEY_EXPIRY: u64 = 100;
+
+/// The timeout of `WAIT`. Meanwhile, other leases wait for the next round.
+const WAIT_TIMEOUT: Duration = Duration::from_millis(250);

@@ -1,0 +1,276 @@
+//! Sends requests on a [`ReconnectingConnection`], each with the checks that it needs. No request is
+//! sent twice.
+//!
+//! If the server may fail over, each request that may grant or extend a lease is followed by a
+//! check of the primary's epoch; see `failover::epoch`. `lax_servers` adds two more checks of such
+//! requests.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::capabilities::Probe;
+use super::epoch::PrimaryEpoch;
+use super::exchange::{Exchange, Executing};
+use super::open::Connection;
+use super::sentinel::Sentinels;
+use crate::clock::{Clock, SystemClock};
+use crate::node::redis::dialect::client::{Command, Effect};
+use crate::node::redis::dialect::faults::unless_passing;
+use crate::node::redis::dialect::pushes::echo_command;
+use crate::node::redis::dialect::slots::has_moved;
+use crate::node::redis::wire::Value;
+use crate::node::{Applied, NodeFault};
+use crate::protocol::LockName;
+
+use super::reconnecting::ReconnectingConnection;
+
+impl ReconnectingConnection {
+    /// Sends `command` once; see [`Client::execute`](crate::redis::Client::execute).
+    #[inline]
+    pub(crate) fn execute(&self, command: Command) -> Executing<'_> {
+        let is_plain = |connection: &Connection| {
+            !connection.checks_grants() && !connection.capabilities.has_lax_scripts
+        };
+        match self.current() {
+            Some(connection) if command.effect() == Effect::None || is_plain(&connection) => {
+                Executing::Direct(Exchange::begin(&self.shared, connection, command))
+            }
+            _ => Executing::Boxed(Box::pin(async move {
+                self.shared.read(self.exchange(command).await?)
+            })),
+        }
+    }
+
+    /// As [`execute`](Self::execute), but returns an error reply as a value, not as a fault.
+    pub(crate) async fn exchange(&self, command: Command) -> Result<Value, NodeFault> {
+        let mut connection = self.connection().await?;
+        if command.effect() == Effect::None {
+            return Exchange::begin(&self.shared, connection, command).await;
+        }
+
+        if let Some(refusal) = self.refresh_epoch(&mut connection).await? {
+            return Ok(refusal);
+        }
+        self.refuse_replica(&connection).await?;
+        let request = || self.exchange_if_writable(&connection, command);
+        match &connection.epoch {
+            Some(epoch) => self.exchange_with_epoch(&connection, epoch, request).await,
+            None => request().await,
+        }
+    }
+
+    /// Follows an ASK redirection: sends `command` to the member of a cluster that is importing its
+    /// slot.
+    pub(crate) async fn exchange_with_asking(&self, command: Command) -> Result<Value, NodeFault> {
+        let mut connection = self.connection().await?;
+        if let Some(refusal) = self.refresh_epoch(&mut connection).await? {
+            return Ok(refusal);
+        }
+
+        // ASKING applies only to the next command, so both are sent together.
+        let request = || {
+            let [_, reply] = connection
+                .wire
+                .send_all([&Command::new("ASKING"), &command]);
+            Exchange::sent(&self.shared, Arc::clone(&connection), reply)
+        };
+        match &connection.epoch {
+            Some(epoch) => self.exchange_with_epoch(&connection, epoch, request).await,
+            None => request().await,
+        }
+    }
+
+    /// Refreshes the epoch if it is stale. Returns the server's error if the server must not grant
+    /// leases. Reconnects if the marker key's slot has moved to another server.
+    async fn refresh_epoch(
+        &self,
+        connection: &mut Arc<Connection>,
+    ) -> Result<Option<Value>, NodeFault> {
+        if let Some(sentinels) = connection
+            .epoch
+            .as_ref()
+            .and_then(|epoch| epoch.sentinels.as_ref())
+        {
+            self.poll_sentinels(sentinels, connection);
+        }
+
+        let Some(epoch) = connection.epoch.as_ref().filter(|epoch| epoch.is_stale()) else {
+            return Ok(None);
+        };
+
+        let asked = SystemClock.now();
+        let reply = Exchange::begin(
+            &self.shared,
+            Arc::clone(connection),
+            epoch.refresh_command(),
+        )
+        .await?;
+        epoch.record_refresh(&reply, asked);
+
+        if has_moved(&reply) {
+            self.shared.replace(connection, None);
+            *connection = self.connection().await?;
+            return Ok(None);
+        }
+        Ok(matches!(reply, Value::Error(_)).then_some(reply))
+    }
+
+    /// True if the next reply of the server might have to wait for the sentinels.
+    pub(crate) fn must_wait_for_sentinels(&self) -> bool {
+        self.may_fail_over()
+            && self.current().is_some_and(|connection| {
+                connection
+                    .epoch
+                    .iter()
+                    .flat_map(|it| &it.sentinels)
+                    .any(|it| it.is_awaited())
+            })
+    }
+
+    /// Waits for the sentinels before a request, so that unresponsive sentinels do not use up the
+    /// request's deadline.
+    pub(crate) async fn wait_for_sentinels(&self) {
+        let Some(connection) = self.current() else {
+            return;
+        };
+        let Some(sentinels) = connection
+            .epoch
+            .as_ref()
+            .and_then(|epoch| epoch.sentinels.as_ref())
+        else {
+            return;
+        };
+
+        self.poll_sentinels(sentinels, &connection);
+        if sentinels.prepare().await.is_err() {
+            self.shared.replace(&connection, None);
+        }
+    }
+
+    /// Polls the sentinels in the background if that is due, and replaces `connection` if they
+    /// name another primary.
+    pub(crate) fn poll_sentinels(&self, sentinels: &Arc<Sentinels>, connection: &Arc<Connection>) {
+        let shared = Arc::clone(&self.shared);
+        let weak = Arc::downgrade(connection);
+        sentinels.poll_if_due(&connection.runtime, move || {
+            if let Some(connection) = weak.upgrade() {
+                shared.replace(&connection, None);
+            }
+        });
+    }
+
+    /// Sends a request that may grant or extend a lease, and reads the marker key in the same
+    /// write.
+    ///
+    /// SAFETY RULE (protocol §10): the server reads the marker after the grant. If it loses data in
+    /// between, the marker differs.
+    async fn exchange_with_epoch<F: Future<Output = Result<Value, NodeFault>>>(
+        &self,
+        connection: &Arc<Connection>,
+        epoch: &PrimaryEpoch,
+        request: impl FnOnce() -> F,
+    ) -> Result<Value, NodeFault> {
+        let begin = |command| Exchange::begin(&self.shared, Arc::clone(connection), command);
+        let sent = SystemClock.now();
+        let (value, shown) = tokio::join!(biased; request(), begin(epoch.read_command()));
+        let value = value?;
+
+        // After READONLY, the marker script's error identifies the server that has become a
+        // replica.
+        if !epoch.is_confirmed_by(&shown)
+            || matches!(&value, Value::Error(error) if error.code() == "READONLY")
+        {
+            let asked = SystemClock.now();
+            let reply = begin(epoch.refresh_command()).await.unwrap_or(Value::Nil);
+            epoch.record_refresh(&reply, asked);
+            if has_moved(&reply) {
+                self.shared.replace(connection, None);
+            }
+        }
+
+        if let Some(sentinels) = &epoch.sentinels {
+            // The last poll may be much older than this reply.
+            self.poll_sentinels(sentinels, connection);
+            sentinels.confirm().await?;
+        }
+        if !matches!(value, Value::Error(_)) {
+            epoch.record_sight(sent);
+        }
+        Ok(value)
+    }
+
+    /// Subscribes to `channel`, once for each connection. Returns false if the user may not
+    /// subscribe.
+    ///
+    /// The caller's next request uses this connection or a later one. On a later one, it has to
+    /// subscribe again.
+    pub(crate) async fn subscribe(
+        &self,
+        name: &LockName,
+        verb: &str,
+        channel: &str,
+    ) -> Result<bool, NodeFault> {
+        let connection = match self.current() {
+            Some(connection) => connection,
+            None => Box::pin(self.connection()).await?,
+        };
+        if !connection.capabilities.has_pushes {
+            return Ok(false);
+        }
+
+        let subscribing = || async {
+            let subscribe = Command::new(verb).arg(channel);
+            let begin = |command| Exchange::begin(&self.shared, Arc::clone(&connection), command);
+            // Tests whether `PUBLISH` in a script counts this subscriber.
+            let proving = async {
+                let probe = &connection.capabilities.counts_receivers;
+                if probe.get() != Probe::Untested {
+                    return Ok(());
+                }
+
+                let echo =
+                    unless_passing(begin(echo_command(name, channel)).await?, self.account())?;
+                if let Value::Error(error) = &echo
+                    && error.code() == "NOPERM"
+                    && error.details().contains("key")
+                {
+                    connection
+                        .capabilities
+                        .is_echo_denied
+                        .store(true, Ordering::Relaxed);
+                }
+                probe.settle(matches!(echo, Value::Int(1..)));
+                Ok(())
+            };
+            let (reply, proved) = tokio::join!(biased; begin(subscribe), proving);
+
+            let failed = &self.shared.dialler.failed_subscriptions;
+            match &reply {
+                Ok(_) => _ = failed.compare_exchange(1, 0, Ordering::Relaxed, Ordering::Relaxed),
+                Err(fault) => {
+                    let may_be_cause = fault.applied() == Applied::Unknown;
+                    failed.fetch_add(may_be_cause.into(), Ordering::Relaxed);
+                }
+            }
+            match unless_passing(reply?, self.account())? {
+                // The slot may come back to this server.
+                reply if connection.capabilities.is_cluster && has_moved(&reply) => Err(
+                    NodeFault::refused("TRYAGAIN", "the channel's slot has moved"),
+                ),
+                Value::Error(_) => Ok(false),
+                _ => proved.map(|()| true),
+            }
+        };
+
+        connection.channels.subscribe(channel, subscribing).await
+    }
+
+    /// Waits until enough replicas have the lease that the server has just granted, if the URL sets
+    /// `replicas=N`.
+    pub(crate) async fn confirm_replicas(&self) -> Result<(), NodeFault> {
+        let Some(replicas) = &self.replicas else {
+            return Ok(());
+        };
+        replicas.confirm(self).await
+    }
+}

@@ -1,0 +1,447 @@
+//! Supports a server that Sentinel watches. The sentinels know which one is the primary.
+//!
+//! Before each connection, the client queries all sentinels in parallel, and connects to the
+//! address that most of them name. A sentinel may be out of date, so the server itself has to say
+//! that it is the primary.
+//!
+//! A primary that is replaced for maintenance does not notice it for a while, and goes on granting
+//! leases. So the client polls the sentinels while it sends requests, and disconnects from a server
+//! that they no longer name.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::discovery::{IdleConnection, Replies, most_useful_fault, query_all_reusing};
+use crate::clock::{Clock, SystemClock};
+use crate::node::redis::config::account::Account;
+use crate::node::redis::config::auth::Login;
+use crate::node::redis::config::endpoint::Endpoint;
+use crate::node::redis::dialect::client::Command;
+use crate::node::redis::wire::Value;
+use crate::node::{NodeFault, Remedy};
+use crate::protocol::words::Message;
+use crate::protocol::{Instant, Quorum};
+
+/// A primary, identified by the name under which its sentinels watch it.
+#[derive(Clone)]
+pub(crate) struct SentinelPrimary {
+    pub(crate) sentinels: Vec<Endpoint>,
+    /// The login to the sentinels. They do not know the servers' users.
+    pub(crate) login: Login,
+    pub(crate) account: Account,
+    pub(crate) primary: String,
+}
+
+/// An address, or `None` from a sentinel that does not know the name.
+type Named = Option<(String, u16)>;
+
+impl SentinelPrimary {
+    /// Queries the sentinels for the primary's address. Keeps the connections to them for later
+    /// polls.
+    ///
+    /// # Errors
+    ///
+    /// If no sentinel answers, or if none knows the name.
+    pub(crate) async fn find(&self) -> Result<(Endpoint, Sentinels), NodeFault> {
+        let asked = SystemClock.now();
+        let connections: Vec<IdleConnection> = self
+            .sentinels
+            .iter()
+            .map(|_| IdleConnection::default())
+            .collect();
+        let answers = self.query(&connections).await;
+
+        match most_named(&answers) {
+            Some((Some((host, port)), _)) => {
+                let server = self.sentinels[0].at(host.clone(), port).map_err(|error| {
+                    NodeFault::unreachable(format!("the sentinels name {host:?}: {error}"))
+                })?;
+
+                let named = Some((host, port));
+                let is_agreed = self.decided(&answers).as_ref() == Some(&named);
+                let status = Status {
+                    asked,
+                    named: asked,
+                    agreed: if is_agreed { asked } else { Instant::default() },
+                    answering: count_votes(&named, &answers),
+                    is_awaited: true,
+                    is_replaced: false,
+                };
+                let sentinels = Sentinels {
+                    watched: self.clone(),
+                    connections,
+                    server: named,
+                    status: watch::Sender::new(status),
+                };
+                Ok((server, sentinels))
+            }
+            Some((None, _)) => {
+                let name = &self.primary;
+                let message = format!("the sentinels do not monitor a primary called {name:?}");
+                Err(NodeFault::unreachable(message)
+                    .with_fix("`SENTINEL masters` lists them")
+                    .with_remedy(Remedy::Node))
+            }
+            None => Err(no_answer_fault(answers)),
+        }
+    }
+
+    /// Returns the answers as soon as most sentinels agree. Waits for the others at most for
+    /// [`REPLY_TIMEOUT`] after the first address.
+    async fn query(&self, connections: &[IdleConnection]) -> Replies {
+        let (received, mut so_far) = watch::channel(Replies::new());
+        let is_decided = |answers: &Replies| {
+            received.send_if_modified(|known| {
+                let is_news = known.len() < answers.len();
+                known.clone_from(answers);
+                is_news
+            });
+            self.decided(answers).is_some()
+        };
+        let others_are_silent = async {
+            _ = so_far
+                .wait_for(|answers| named_servers(answers).any(|named| named.is_some()))
+                .await;
+            sleep(REPLY_TIMEOUT).await;
+        };
+
+        let login = (&self.login, &self.account);
+        let command = self.command();
+        tokio::select! {
+            biased;
+            answers = query_all_reusing(connections, &self.sentinels, login, &command, is_decided) => answers,
+            () = others_are_silent => received.borrow().clone(),
+        }
+    }
+
+    fn command(&self) -> Command {
+        Command::new("SENTINEL")
+            .arg("GET-MASTER-ADDR-BY-NAME")
+            .arg(&self.primary)
+    }
+
+    /// Returns the answer that more than half of all sentinels gave.
+    fn decided(&self, answers: &Replies) -> Option<Named> {
+        let (named, votes) = most_named(answers)?;
+        (votes >= Quorum::majority_of(self.sentinels.len())).then_some(named)
+    }
+}
+
+/// The sentinels of an open connection, which polls them.
+///
+/// SAFETY RULE (protocol §10): a grant or an extension counts only if the sentinels have named its
+/// server within [`RECENT`]. If they are silent, it counts nevertheless. Otherwise no lock could be
+/// taken while they are down.
+pub(crate) struct Sentinels {
+    watched: SentinelPrimary,
+    connections: Vec<IdleConnection>,
+    /// The server to which the connection leads.
+    server: Named,
+    status: watch::Sender<Status>,
+}
+
+#[derive(Clone, Copy)]
+struct Status {
+    /// When the last poll began.
+    asked: Instant,
+    /// When the last poll began in which the sentinels named this server.
+    named: Instant,
+    /// When the last poll began in which more than half of all sentinels named this server.
+    agreed: Instant,
+    /// How many sentinels named this server in the last complete poll. Requests do not wait for
+    /// more replies than that.
+    answering: usize,
+    /// False if they did not answer in time. No request waits for them then.
+    is_awaited: bool,
+    /// True if they name another server.
+    is_replaced: bool,
+}
+
+impl Sentinels {
+    /// Starts a poll in `runtime`, if [`POLL_INTERVAL`] has passed since the last. Calls `leave` if
+    /// the sentinels name another server.
+    pub(crate) fn poll_if_due(
+        self: &Arc<Self>,
+        runtime: &Handle,
+        leave: impl FnOnce() + Send + 'static,
+    ) {
+        let now = SystemClock.now();
+        let is_due = self.status.send_if_modified(|status| {
+            let since = now.saturating_since(status.asked);
+            if since < POLL_INTERVAL {
+                return false;
+            }
+
+            // After an idle period, requests wait for the sentinels again, even if the last poll
+            // had no reply.
+            status.asked = now;
+            status.is_awaited |= since >= FRESH;
+            true
+        });
+        if !is_due {
+            return;
+        }
+
+        let sentinels = Arc::clone(self);
+        runtime.spawn(async move {
+            if sentinels.poll(now).await == Verdict::Another {
+                leave();
+            }
+        });
+    }
+
+    /// Polls all sentinels. Publishes the verdict as soon as enough have replied, so that requests
+    /// need not wait for the slowest.
+    async fn poll(&self, asked: Instant) -> Verdict {
+        let SentinelPrimary {
+            sentinels,
+            login,
+            account,
+            ..
+        } = &self.watched;
+        let answering = self.status.borrow().answering;
+        let is_replaced = |answers: &Replies| {
+            let named = self.watched.decided(answers).flatten();
+            self.record_agreement(asked, answers);
+            let votes = count_votes(&self.server, answers);
+            if named == self.server || (votes >= answering && self.judge(answers) == Verdict::This)
+            {
+                self.record(asked, Verdict::This);
+            }
+            named.is_some() && named != self.server
+        };
+
+        let command = self.watched.command();
+        let answers = query_all_reusing(
+            &self.connections,
+            sentinels,
+            (login, account),
+            &command,
+            is_replaced,
+        );
+
+        let verdict = match timeout(POLL_INTERVAL, answers).await {
+            Ok(answers) => {
+                self.record_agreement(asked, &answers);
+                let votes = count_votes(&self.server, &answers);
+                // If none named this server, the next poll must not be decided by its first reply.
+                self.status.send_modify(|status| {
+                    status.answering = if votes > 0 { votes } else { usize::MAX }
+                });
+                self.judge(&answers)
+            }
+            Err(_) => Verdict::Nothing,
+        };
+
+        self.record(asked, verdict);
+        verdict
+    }
+
+    fn record_agreement(&self, asked: Instant, answers: &Replies) {
+        if self.watched.decided(answers).as_ref() == Some(&self.server) {
+            self.status
+                .send_modify(|status| status.agreed = status.agreed.max(asked));
+        }
+    }
+
+    fn judge(&self, answers: &Replies) -> Verdict {
+        match most_named(answers) {
+            Some((named, _)) if named == self.server => Verdict::This,
+            // They do not know the primary.
+            Some((None, _)) | None => Verdict::Nothing,
+            Some((_, votes)) if votes == count_votes(&self.server, answers) => Verdict::Nothing,
+            Some(_) => Verdict::Another,
+        }
+    }
+
+    fn record(&self, asked: Instant, verdict: Verdict) {
+        self.status.send_modify(|status| match verdict {
+            Verdict::This => {
+                status.named = status.named.max(asked);
+                status.is_awaited = true;
+            }
+            Verdict::Another => status.is_replaced = true,
+            Verdict::Nothing => status.is_awaited = false,
+        });
+    }
+
+    /// Waits until the sentinels have named this server within [`RECENT`], or have timed out.
+    ///
+    /// # Errors
+    ///
+    /// If they name another server. The reply that has just arrived from this one does not count
+    /// then.
+    pub(crate) async fn confirm(&self) -> Result<(), NodeFault> {
+        self.wait_for_verdict(RECENT).await
+    }
+
+    /// Does what [`confirm`](Self::confirm) does, but before a request, so that its reply need not
+    /// wait.
+    pub(crate) async fn prepare(&self) -> Result<(), NodeFault> {
+        self.wait_for_verdict(FRESH).await
+    }
+
+    /// Returns true if [`poll_if_due`](Self::poll_if_due) and [`prepare`](Self::prepare) would wait
+    /// for the sentinels.
+    pub(crate) fn is_awaited(&self) -> bool {
+        let now = SystemClock.now();
+        let status = *self.status.borrow();
+
+        let is_awaited = status.is_awaited || now.saturating_since(status.asked) >= FRESH;
+        is_awaited && now.saturating_since(status.named) >= FRESH
+    }
+
+    /// Returns an instant at which the server was certainly not replaced yet.
+    pub(crate) fn last_sight(&self) -> Instant {
+        self.status.borrow().agreed - LEFT_WITHIN.saturating_sub(RECENT)
+    }
+
+    /// Returns [`last_sight`](Self::last_sight), if most sentinels have named the server lately.
+    /// Their silence does not count here.
+    pub(crate) fn recent_sight(&self) -> Option<Instant> {
+        let seen = self.last_sight();
+        (SystemClock.now().saturating_since(seen) < LEFT_WITHIN).then_some(seen)
+    }
+
+    async fn wait_for_verdict(&self, max_age: Duration) -> Result<(), NodeFault> {
+        let now = SystemClock.now();
+        let is_settled = |status: &Status| {
+            status.is_replaced || !status.is_awaited || now.saturating_since(status.named) < max_age
+        };
+
+        let mut status = *self.status.borrow();
+        if !is_settled(&status) {
+            let mut changes = self.status.subscribe();
+            let limit = REPLY_TIMEOUT.saturating_sub(now.saturating_since(status.asked));
+            match timeout(limit, changes.wait_for(is_settled)).await {
+                Ok(Ok(settled)) => status = *settled,
+                _ => self.record(now, Verdict::Nothing),
+            }
+        }
+
+        if status.is_replaced {
+            return Err(NodeFault::disconnected(
+                "the sentinels now name another primary",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Which server the sentinels name as the primary.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    This,
+    Another,
+    /// Most of them are silent, or they do not agree.
+    Nothing,
+}
+
+/// The shortest interval between two polls.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How old the sentinels' confirmation may be when the server's reply arrives. A busy client polls
+/// more often than that, and never waits.
+const RECENT: Duration = Duration::from_secs(2);
+
+/// For how long a former primary may go on granting leases that count. The sentinels tell each
+/// other of a takeover within a second.
+pub(crate) const LEFT_WITHIN: Duration = Duration::from_secs(3);
+
+/// How old the confirmation may be when a request begins, so that it is still [`RECENT`] when the
+/// reply arrives.
+const FRESH: Duration = Duration::from_millis(1_500);
+
+/// How long requests wait for the sentinels, from the start of a poll.
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Returns the answer that most sentinels gave, and their number. Any address wins over "unknown",
+/// because a sentinel may have lost its configuration.
+fn most_named(answers: &Replies) -> Option<(Named, usize)> {
+    let counted = named_servers(answers).map(|answer| (count_votes(&answer, answers), answer));
+    let (votes, most) = counted.max_by_key(|(votes, answer)| (answer.is_some(), *votes))?;
+    Some((most, votes))
+}
+
+fn count_votes(server: &Named, answers: &Replies) -> usize {
+    named_servers(answers)
+        .filter(|answer| answer == server)
+        .count()
+}
+
+fn named_servers(answers: &Replies) -> impl Iterator<Item = Named> {
+    answers
+        .iter()
+        .filter_map(|(_, answer)| parse_address(answer.as_ref().ok()?))
+}
+
+/// Reads a sentinel's answer: host and port, or nil. `None` if it is neither.
+fn parse_address(answer: &Value) -> Option<Named> {
+    match answer {
+        Value::Nil => Some(None),
+        Value::Array(parts) => match parts.as_slice() {
+            [Value::Text(host), Value::Text(port)] => {
+                let port = std::str::from_utf8(port).ok()?.parse().ok()?;
+                Some(Some((String::from_utf8(host.clone()).ok()?, port)))
+            }
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// Returns the fault for a query in which no sentinel gave an address.
+fn no_answer_fault(answers: Replies) -> NodeFault {
+    let Some(fault) = most_useful_fault(answers) else {
+        return NodeFault::unreachable("no sentinel gave an address");
+    };
+
+    let mut message = fault.message();
+    if fault.code() == Some("NOAUTH") {
+        // Its fix is the login before the hosts, which is only for the primary.
+        message = Message::new(message.cause());
+    }
+    if fault.remedy() == Some(Remedy::Access) {
+        message.push_fix("set their login with ?sentinel_user=USER&sentinel_password=PASSWORD");
+    }
+
+    let unreachable = NodeFault::unreachable_with(&message.preceded_by("no sentinel answers: "))
+        .with_acl_command(fault.has_acl_command());
+    match fault.remedy() {
+        Some(remedy) => unreachable.with_remedy(remedy),
+        None => unreachable,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn winner(ports: &[Option<u16>]) -> Option<(Option<u16>, usize)> {
+        let answer = |port: &Option<u16>| match port {
+            None => Value::Nil,
+            Some(port) => Value::Array(vec![
+                Value::Text(b"10.0.0.1".to_vec()),
+                Value::Text(port.to_string().into_bytes()),
+            ]),
+        };
+        let answers: Replies = ports.iter().map(|port| (0, Ok(answer(port)))).collect();
+        most_named(&answers).map(|(named, votes)| (named.map(|(_, port)| port), votes))
+    }
+
+    #[test]
+    fn the_address_that_most_sentinels_name_wins() {
+        assert_eq!(winner(&[Some(1), Some(2), Some(2)]), Some((Some(2), 2)));
+        assert_eq!(
+            winner(&[None, None, Some(1)]),
+            Some((Some(1), 1)),
+            "two sentinels forgot the name"
+        );
+        assert_eq!(winner(&[None]), Some((None, 1)));
+        assert_eq!(winner(&[]), None);
+    }
+}

@@ -1,0 +1,261 @@
+//! Opens the byte stream to a server: TCP, TLS over TCP, or a unix socket. It records the server's
+//! first bytes, so that a fault can say what answered if it is not Redis, or if only one side uses
+//! TLS.
+
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+
+use crate::node::latency::LatencyEstimate;
+use crate::node::redis::config::endpoint::Endpoint;
+use crate::node::redis::config::lookups::Lookups;
+use crate::node::redis::wire::Transport;
+use crate::runtime::fallback::spawn_blocking;
+use crate::sync::Mutex;
+use crate::sys;
+
+/// Resolves the name and connects. `first` keeps the first bytes from the server, before TLS
+/// decrypts them.
+pub(crate) async fn connect(
+    endpoint: &Endpoint,
+    first: &FirstBytes,
+) -> io::Result<Box<dyn Transport>> {
+    match endpoint {
+        Endpoint::Tcp { host, port } => Ok(Box::new(first.record(connect_tcp(host, *port).await?))),
+        #[cfg(feature = "tls")]
+        Endpoint::Tls {
+            host,
+            port,
+            name,
+            settings,
+            is_announced,
+        } => {
+            let config = settings.config(*is_announced).await;
+            let stream = connect_tcp(host, *port).await?;
+            let peer = stream.peer_addr()?;
+
+            let connector = tokio_rustls::TlsConnector::from(config);
+            tokio::select! {
+                biased;
+                secured = LatencyEstimate::step(connector.connect(name.clone(), first.record(stream))) => Ok(Box::new(secured?)),
+                said = probe_plaintext(peer) => {
+                    first.replace(said);
+                    Err(io::Error::other("the server does not answer in TLS"))
+                }
+            }
+        }
+        Endpoint::Unix(path) => Ok(Box::new(first.record(sys::connect_unix(path).await?))),
+    }
+}
+
+/// Finds out whether a server that does not answer a TLS handshake speaks plain Redis. Such a
+/// server takes the handshake for the beginning of a line, and waits for the rest. Never completes
+/// for other servers.
+#[cfg(feature = "tls")]
+async fn probe_plaintext(peer: SocketAddr) -> Vec<u8> {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    let ping = async {
+        tokio::time::sleep(SILENT_HANDSHAKE).await;
+        let mut stream = TcpStream::connect(peer).await?;
+        stream.write_all(b"PING\r\n").await?;
+        let mut said = vec![0; FirstBytes::KEPT];
+        let length = stream.read(&mut said).await?;
+        said.truncate(length);
+        io::Result::Ok(said)
+    };
+
+    match ping.await {
+        // A Redis reply or error.
+        Ok(said) if said.starts_with(b"+") || said.starts_with(b"-") => said,
+        _ => std::future::pending().await,
+    }
+}
+
+/// True if the server answers a TLS handshake. Called after it has closed a plain connection
+/// without a reply, as Redis does on its TLS port.
+#[cfg(feature = "tls")]
+pub(crate) async fn speaks_tls(endpoint: &Endpoint) -> bool {
+    let Endpoint::Tcp { host, port } = endpoint else {
+        return false;
+    };
+    let handshake = async {
+        let first = FirstBytes::default();
+        let config = crate::node::redis::config::tls::probe_config().ok()?;
+        let name = rustls::pki_types::ServerName::try_from(host.clone()).ok()?;
+        let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
+
+        // The handshake always fails. Only the first bytes of the answer matter.
+        let stream = first.record(connect_tcp(host, *port).await.ok()?);
+        let _ = connector.connect(name, stream).await;
+
+        // A TLS record begins with its type (alert or handshake) and the major version.
+        Some(matches!(first.read().as_slice(), [0x15 | 0x16, 0x03, ..]))
+    };
+
+    matches!(
+        tokio::time::timeout(TLS_PROBE_TIMEOUT, handshake).await,
+        Ok(Some(true))
+    )
+}
+
+#[cfg(not(feature = "tls"))]
+pub(crate) async fn speaks_tls(_: &Endpoint) -> bool {
+    false
+}
+
+/// Connects to the first of the name's addresses that answers.
+async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
+    let mut addresses = LatencyEstimate::step(resolve(host, port))
+        .await?
+        .take(MAX_ADDRESSES);
+
+    let (first, second) = (addresses.next(), addresses.next());
+    let stream = match (first, second) {
+        (None, _) => return Err(io::Error::other("no address found for host")),
+        (Some(only), None) => LatencyEstimate::step(TcpStream::connect(only)).await?,
+        (Some(first), Some(second)) => {
+            LatencyEstimate::step(first_to_answer(
+                [first, second].into_iter().chain(addresses),
+            ))
+            .await?
+        }
+    };
+
+    set_socket_options(&stream);
+    Ok(stream)
+}
+
+async fn resolve(host: &str, port: u16) -> io::Result<std::vec::IntoIter<SocketAddr>> {
+    if let Ok(address) = host.parse() {
+        return Ok(vec![SocketAddr::new(address, port)].into_iter());
+    }
+    let name = (host.to_owned(), port);
+    Lookups::wait_for(spawn_blocking(move || name.to_socket_addrs())).await?
+}
+
+async fn first_to_answer(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
+    let mut connecting = JoinSet::new();
+    for address in addresses {
+        connecting.spawn(TcpStream::connect(address));
+    }
+
+    let mut failure = io::Error::other("no address found for host");
+    while let Some(connected) = connecting.join_next().await {
+        match connected.map_err(io::Error::other) {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) | Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+/// Disables Nagle's algorithm, and enables TCP keepalive. Lets the kernel notice a vanished server
+/// within seconds, even without requests.
+///
+/// A system may refuse any of these options, as Windows Server 2016 does the number of probes.
+/// Locks are safe without them, because each request has a timeout.
+fn set_socket_options(stream: &TcpStream) {
+    let _ = stream.set_nodelay(true);
+    let socket = SockRef::from(stream);
+    let keepalive = TcpKeepalive::new()
+        .with_time(Duration::from_secs(5))
+        .with_interval(Duration::from_secs(2))
+        .with_retries(3);
+    let _ = socket.set_tcp_keepalive(&keepalive);
+    let _ = sys::limit_unacknowledged(&socket, Duration::from_secs(5));
+}
+
+/// The first bytes from a server on one connection. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct FirstBytes(Arc<Mutex<Vec<u8>>>);
+
+impl FirstBytes {
+    pub(crate) const KEPT: usize = 64;
+
+    /// Wraps `stream` so that its first bytes are kept here.
+    pub(crate) fn record<S>(&self, stream: S) -> Recorded<S> {
+        Recorded {
+            stream,
+            first: Some(self.clone()),
+        }
+    }
+
+    pub(crate) fn read(&self) -> Vec<u8> {
+        self.0.lock().clone()
+    }
+
+    /// Replaces the recorded bytes with the first bytes of another connection.
+    #[cfg(feature = "tls")]
+    pub(crate) fn replace(&self, bytes: Vec<u8>) {
+        *self.0.lock() = bytes;
+    }
+}
+
+/// A stream that keeps its first bytes.
+pub(crate) struct Recorded<S> {
+    stream: S,
+    /// `None` once enough bytes have come.
+    first: Option<FirstBytes>,
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Recorded<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
+
+        if let Some(first) = &self.first {
+            let mut kept = first.0.lock();
+            let room = FirstBytes::KEPT.saturating_sub(kept.len());
+            let new = buffer.filled().get(before..).unwrap_or_default();
+            kept.extend(new.iter().take(room));
+            let is_full = kept.len() >= FirstBytes::KEPT;
+            drop(kept);
+            if is_full {
+                self.first = None;
+            }
+        }
+        Poll::Ready(read)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Recorded<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+/// After this long without an answer to the handshake, a second connection sends PING without TLS.
+#[cfg(feature = "tls")]
+const SILENT_HANDSHAKE: Duration = Duration::from_secs(1);
+
+/// The limit for a handshake that only shows whether the server speaks TLS.
+#[cfg(feature = "tls")]
+const TLS_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How many of a name's addresses are tried.
+const MAX_ADDRESSES: usize = 8;

@@ -1,0 +1,642 @@
+//! Parses `INFO`: the server's identity, its uptime and its version.
+//!
+//! [`ServerHistory`] compares each connection's INFO with the previous one. That detects restarts
+//! and promotions, after which the server may have forgotten leases.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::client::Command;
+use super::risky_settings;
+use crate::node::{NodeFault, Remedy, Uptime};
+use crate::protocol::ServerRun;
+use crate::sync::Mutex;
+
+/// A server's INFO at one moment. Providers and compatible servers leave out any of it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ServerInfo {
+    /// Changes each time the server starts. Empty if it is unknown.
+    run_id: String,
+    /// How many restarts and promotions of the node's server the client has seen.
+    run_number: u64,
+    /// The id of the server's data history. A promotion begins a new history, but so may a backup.
+    replication_id: String,
+    /// `None` if the server hides its command statistics, or if the client has not asked for them.
+    command_counts: Option<CommandCounts>,
+    is_replica: bool,
+    /// True for a member of a cluster.
+    pub(crate) is_cluster: bool,
+    pub(crate) delete_if: Option<DeleteIf>,
+    /// True if its version runs scripts without checking `min-replicas-to-write`.
+    pub(crate) has_lax_scripts: bool,
+    /// True if the server was a replica before, or if it is a primary that restarted with its data.
+    /// INFO does not tell the two apart. A replica may lack leases that its former primary granted.
+    has_former_history: bool,
+    /// The latest possible start of the server. The runtime's clock stops during suspend, which
+    /// only makes the server look younger.
+    started: Option<Instant>,
+    /// When the client first saw that this server had replaced another, or had been promoted.
+    took_over: Option<Instant>,
+    /// True if `min-replicas-to-write` is set.
+    pub(crate) needs_replicas: bool,
+    grants_when_cut_off: bool,
+    pub(crate) health_warnings: Vec<String>,
+}
+
+impl ServerInfo {
+    /// Returns the INFO commands for [`read`](Self::read), in its order.
+    pub(crate) fn commands() -> [Command; 3] {
+        ["server", "replication", "memory"].map(|section| Command::new("INFO").arg(section))
+    }
+
+    /// Reads the replies to [`commands`](Self::commands), all of which had arrived at `now`. `None`
+    /// if the server has refused them all.
+    pub(crate) fn read(answers: &[String; 3], now: Instant) -> Option<Self> {
+        let [server, replication, _memory] = answers;
+        if answers.iter().all(String::is_empty) {
+            return None;
+        }
+
+        let replication_id = field(replication, "master_replid").unwrap_or_default();
+        // Zeros mean that there was none.
+        let former = field(replication, "master_replid2").unwrap_or_default();
+        Some(Self {
+            run_id: field(server, "run_id").unwrap_or_default().to_owned(),
+            run_number: 0,
+            replication_id: replication_id.to_owned(),
+            command_counts: None,
+            is_replica: field(replication, "role") == Some("slave"),
+            // Valkey has its own name for this field.
+            is_cluster: ["redis_mode", "server_mode"]
+                .iter()
+                .any(|mode| field(server, mode) == Some("cluster")),
+            delete_if: DeleteIf::from_info(server),
+            has_lax_scripts: is_keydb(server)
+                || version(server, "redis_version")
+                    .is_some_and(|it| it < [6, 0, 17] || ([6, 1, 0]..[6, 2, 7]).contains(&it)),
+            has_former_history: former.bytes().any(|digit| digit != b'0'),
+            // SAFETY RULE (protocol §10): the uptime is rounded down. The server counts both its
+            // start and the time in whole seconds, so its uptime may be up to one second too long.
+            started: parse_uptime(server).map(|uptime| {
+                now.checked_sub(uptime.saturating_sub(Duration::from_secs(1)))
+                    .unwrap_or_else(|| earliest(now))
+            }),
+            took_over: None,
+            needs_replicas: field(replication, "min_slaves_good_slaves").is_some(),
+            grants_when_cut_off: risky_settings::cut_off(replication).is_some(),
+            health_warnings: health_warnings(&answers.join("\n")),
+        })
+    }
+
+    /// Returns the command for [`with_command_stats`](Self::with_command_stats). Send it after the
+    /// others, so that its reply counts every call that has changed the replication id.
+    pub(crate) fn command_stats() -> Command {
+        Command::new("INFO").arg("commandstats")
+    }
+
+    /// Adds the reply to [`command_stats`](Self::command_stats), which is empty if it was refused.
+    pub(crate) fn with_command_stats(self, stats: &str) -> Self {
+        Self {
+            command_counts: CommandCounts::parse(stats),
+            ..self
+        }
+    }
+
+    /// Merges this INFO with the `earlier` one of the same node, whose server was last alive at
+    /// `alive`.
+    ///
+    /// SAFETY RULE (protocol §10): a server that replaced another one, or was promoted, does not
+    /// remember the leases that were granted before.
+    fn after(mut self, earlier: &Self, alive: Instant, now: Instant) -> Self {
+        let is_promoted = earlier.is_replica && !self.is_replica;
+        let is_same_run = match (self.run_id.is_empty(), self.started, earlier.started) {
+            // Without a run id, only the time of its start tells one run from another.
+            (true, Some(a), Some(b)) => {
+                earlier.run_id.is_empty() && a.max(b) - a.min(b) < SAME_START
+            }
+            _ => self.run_id == earlier.run_id,
+        };
+        self.run_number = earlier.run_number + u64::from(!is_same_run || is_promoted);
+
+        if !is_same_run {
+            // A server that restarted here began after it was last alive. One that claims to be
+            // older is another server, or its clock was set ahead and its uptime is wrong.
+            let is_restarted =
+                self.started >= Some(alive) && !is_promoted && !self.has_former_history;
+            self.took_over = (!is_restarted).then_some(now);
+        } else if is_promoted || self.may_have_failed_over_since(earlier) {
+            self.took_over = Some(now);
+        } else {
+            if !self.run_id.is_empty() && earlier.started.is_some() {
+                // Both are upper bounds of the start, so the earlier one is more exact.
+                self.started = self.started.min(earlier.started);
+            }
+            self.took_over = earlier.took_over;
+        }
+        self
+    }
+
+    /// Returns true if the server may have been demoted and promoted again since the `earlier` INFO
+    /// of the same run.
+    ///
+    /// A primary also takes a new replication id when it creates or frees its replication backlog,
+    /// as it does for `redis-cli --rdb`. It keeps all leases then.
+    ///
+    /// SAFETY RULE (protocol §10): a new id counts as a failover unless the server shows that its
+    /// role has not changed.
+    fn may_have_failed_over_since(&self, earlier: &Self) -> bool {
+        if self.replication_id == earlier.replication_id {
+            return false;
+        }
+
+        // A member of a cluster changes its role without a command.
+        if self.has_former_history || self.is_replica || self.is_cluster || !self.is_complete() {
+            return true;
+        }
+
+        // The server forgets its former history when it creates or frees its backlog. Only the
+        // counts show a promotion after that.
+        match (&self.command_counts, &earlier.command_counts) {
+            (Some(counts), Some(earlier)) => !counts.shows_no_role_change_since(earlier),
+            _ => true,
+        }
+    }
+
+    /// Returns for how long the server has certainly remembered every lease that this node has
+    /// granted.
+    pub(crate) fn uptime(&self, now: Instant) -> Uptime {
+        let Some(started) = self.started else {
+            return Uptime::Unknown;
+        };
+
+        // A replica grants nothing, so a grant means that it was promoted a moment ago.
+        let since = if self.is_replica {
+            now
+        } else {
+            self.took_over.unwrap_or(started).max(started)
+        };
+        Uptime::AtLeast(now.saturating_duration_since(since))
+    }
+
+    /// Returns the server's present run, or `None` if it does not report its uptime.
+    pub(crate) fn run(&self, now: Instant) -> Option<ServerRun> {
+        let Uptime::AtLeast(uptime) = self.uptime(now) else {
+            return None;
+        };
+        Some(ServerRun {
+            number: self.run_number,
+            uptime,
+        })
+    }
+
+    /// Returns true if the server reports its run id, replication id and uptime, as Redis and
+    /// Valkey do.
+    pub(crate) const fn is_complete(&self) -> bool {
+        !self.run_id.is_empty() && !self.replication_id.is_empty() && self.started.is_some()
+    }
+
+    pub(crate) fn run_id(&self) -> &str {
+        &self.run_id
+    }
+
+    pub(crate) const fn is_replica(&self) -> bool {
+        self.is_replica
+    }
+
+    /// Adds the warning that matters only under Sentinel. A cluster stops a primary that is cut off
+    /// by itself, and a provider's settings are not the user's to change.
+    pub(crate) fn warn_under_sentinel(&mut self) {
+        if self.grants_when_cut_off {
+            self.health_warnings
+                .push(risky_settings::CUT_OFF.in_words());
+        }
+    }
+
+    /// Adds the warning that the client has not checked the server's certificate.
+    pub(crate) fn warn_unverified(&mut self) {
+        self.health_warnings.push(UNVERIFIED.to_owned());
+    }
+}
+
+/// The parts of `INFO commandstats` that show whether a server was told to change its role.
+#[derive(Clone, Debug)]
+struct CommandCounts {
+    /// The calls of `REPLICAOF`, `SLAVEOF` and `FAILOVER`.
+    role_changes: [u64; 3],
+    /// The calls of `INFO`. They grow from one reading to the next, unless the counts are reset.
+    info_calls: u64,
+    /// The statistics of `CONFIG RESETSTAT`, whose duration usually tells one reset from another.
+    /// Redis 6 has only those of all `CONFIG` calls together.
+    last_reset: Option<String>,
+}
+
+impl CommandCounts {
+    /// Returns `None` if the counts are hidden. Real counts include the client's own `INFO` calls.
+    fn parse(stats: &str) -> Option<Self> {
+        let line = |command: &str| field(stats, &format!("cmdstat_{command}"));
+        let calls = |command: &str| match line(command) {
+            Some(line) => line.strip_prefix("calls=")?.split(',').next()?.parse().ok(),
+            None => Some(0),
+        };
+
+        Some(Self {
+            role_changes: [calls("replicaof")?, calls("slaveof")?, calls("failover")?],
+            info_calls: calls("info").filter(|calls| *calls > 0)?,
+            last_reset: line("config|resetstat")
+                .or_else(|| line("config"))
+                .map(str::to_owned),
+        })
+    }
+
+    fn shows_no_role_change_since(&self, earlier: &Self) -> bool {
+        let was_reset =
+            self.last_reset != earlier.last_reset || self.info_calls <= earlier.info_calls;
+        !was_reset && self.role_changes == earlier.role_changes
+    }
+}
+
+/// A command that deletes a key only if it has a certain value.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum DeleteIf {
+    /// Valkey 9.0 and later.
+    Delifeq,
+    /// Redis 8.4 and later.
+    Delex,
+}
+
+impl DeleteIf {
+    fn from_info(server: &str) -> Option<Self> {
+        match version(server, "valkey_version") {
+            Some(valkey) => (valkey >= [9, 0, 0]).then_some(Self::Delifeq),
+            None => (version(server, "redis_version")? >= [8, 4, 0]).then_some(Self::Delex),
+        }
+    }
+}
+
+const UNVERIFIED: &str = "with tls=insecure, an attacker on the network can pretend to be this \
+                          server and grant locks; name its certificate instead: ca=FILE";
+
+/// The history of a node's server.
+#[derive(Debug, Default)]
+pub(crate) struct ServerHistory(Mutex<Records>);
+
+#[derive(Debug, Default)]
+struct Records {
+    /// The latest INFO. `None` if the server refused it.
+    last: Option<Arc<ServerInfo>>,
+    /// The latest INFO that was not refused, and when its server was last alive.
+    known: Option<(Arc<ServerInfo>, Instant)>,
+}
+
+impl ServerHistory {
+    /// Records the INFO of a new connection. `None` if the server refused it.
+    pub(crate) fn record(&self, server_info: Option<ServerInfo>) -> Option<Arc<ServerInfo>> {
+        let now = Instant::now();
+        let mut history = self.0.lock();
+
+        history.last = server_info.map(|server_info| {
+            Arc::new(match &history.known {
+                Some((earlier, alive)) => server_info.after(earlier, *alive, now),
+                None => server_info,
+            })
+        });
+
+        if let Some(server_info) = &history.last {
+            history.known = Some((Arc::clone(server_info), now));
+        }
+        history.last.clone()
+    }
+
+    /// Records a further INFO on the same connection. The connection's health warnings are kept.
+    pub(crate) fn record_again(&self, mut server_info: ServerInfo) -> Arc<ServerInfo> {
+        if let Some(last) = self.last() {
+            server_info
+                .health_warnings
+                .clone_from(&last.health_warnings);
+        }
+
+        self.record(Some(server_info)).unwrap_or_default()
+    }
+
+    /// Records the end of the connection. The server may have been alive until now.
+    pub(crate) fn record_end(&self) {
+        let mut history = self.0.lock();
+        if let Some((_, alive)) = &mut history.known {
+            *alive = Instant::now();
+        }
+    }
+
+    pub(crate) fn last(&self) -> Option<Arc<ServerInfo>> {
+        self.0.lock().last.clone()
+    }
+}
+
+/// Returns the reason if the server that sent this answer to `INFO server` cannot keep locks at
+/// all.
+pub(crate) fn no_store(server: &str) -> Option<NodeFault> {
+    let mode = ["redis_mode", "server_mode"]
+        .iter()
+        .find_map(|mode| field(server, mode));
+    if mode != Some("sentinel") {
+        return None;
+    }
+
+    let message = "this is a Sentinel, which keeps no locks";
+    Some(
+        NodeFault::unreachable(message)
+            .with_fix("write redis+sentinel://HOST:PORT/NAME, with the NAME from SENTINEL masters")
+            .with_remedy(Remedy::Node),
+    )
+}
+
+/// Returns the uptime in an answer to INFO. `None` if there is none, or if it cannot be true.
+///
+/// SAFETY RULE (protocol §10): some providers show the time since 1970 there. Their restarted
+/// server would seem old enough to vote.
+pub(crate) fn parse_uptime(server: &str) -> Option<Duration> {
+    const THIRTY_YEARS: u64 = 30 * 365 * 24 * 3_600;
+    let seconds = field(server, "uptime_in_seconds")?.parse().ok()?;
+    (seconds < THIRTY_YEARS).then(|| Duration::from_secs(seconds))
+}
+
+/// Two readings of one server's start time differ by less than this: the server counts in whole
+/// seconds, and its reply takes time.
+const SAME_START: Duration = Duration::from_secs(3);
+
+/// Returns the earliest instant that this machine can represent, for a server that has been up for
+/// longer.
+pub(crate) fn earliest(now: Instant) -> Instant {
+    let reachable = (0..40).rev().map(|power| Duration::from_secs(1 << power));
+    reachable.fold(now, |instant, step| {
+        instant.checked_sub(step).unwrap_or(instant)
+    })
+}
+
+/// Returns the value of the field `name` in an answer to INFO.
+pub(crate) fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    let mut fields = info.lines().filter_map(|line| line.split_once(':'));
+    fields.find_map(|(field, value)| (field == name).then(|| value.trim()))
+}
+
+/// How many characters of a server's text a warning quotes.
+pub(crate) const SHOWN: usize = 100;
+
+/// Returns the version in the field `name` of an answer to INFO.
+pub(crate) fn version(info: &str, name: &str) -> Option<[u32; 3]> {
+    let mut numbers = field(info, name)?
+        .split('.')
+        .map(|number| number.parse().ok());
+    Some([
+        numbers.next()??,
+        numbers.next()??,
+        numbers.next().flatten().unwrap_or(0),
+    ])
+}
+
+/// Returns true for KeyDB, which shows its own version as that of Redis. Redis has no version 6.3.
+pub(crate) fn is_keydb(info: &str) -> bool {
+    let program = field(info, "executable").and_then(|path| path.rsplit('/').next());
+    program.is_some_and(|program| program.starts_with("keydb"))
+        || matches!(version(info, "redis_version"), Some([6, 3, _]))
+}
+
+/// Returns true if a replica refuses writes, according to its INFO.
+pub(crate) fn is_read_only(replication: &str) -> bool {
+    field(replication, "slave_read_only") == Some("1")
+}
+
+fn health_warnings(info: &str) -> Vec<String> {
+    risky_settings::replica(info)
+        .into_iter()
+        .chain(risky_settings::risks(info))
+        .map(|risk| risk.in_words())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn server_info(run_id: &str, uptime: u64, role: &str, now: Instant) -> ServerInfo {
+        let server = format!("# Server\r\nrun_id:{run_id}\r\nuptime_in_seconds:{uptime}\r\n");
+        let replication = format!("role:{role}\r\nmaster_replid:0123\r\n");
+        ServerInfo::read(&[server, replication, String::new()], now).unwrap()
+    }
+
+    impl ServerInfo {
+        fn age(&self, now: Instant) -> Duration {
+            let Uptime::AtLeast(uptime) = self.uptime(now) else {
+                panic!("its uptime is unknown")
+            };
+            uptime
+        }
+    }
+
+    /// An instant far enough from the machine's start to subtract from.
+    fn now() -> Instant {
+        Instant::now() + Duration::from_secs(1_000)
+    }
+
+    #[test]
+    fn whole_seconds_are_counted_conservatively() {
+        let now = now();
+        assert_eq!(server_info("a", 0, "master", now).age(now), Duration::ZERO);
+        assert_eq!(server_info("a", 1, "master", now).age(now), Duration::ZERO);
+        assert_eq!(
+            server_info("a", 10, "master", now).age(now + SECOND / 2),
+            9 * SECOND + SECOND / 2
+        );
+    }
+
+    #[test]
+    fn an_uptime_from_before_this_machine_started_does_not_overflow() {
+        let now = now();
+        assert!(server_info("a", 900_000_000, "master", now).age(now) >= 1_000 * SECOND);
+    }
+
+    #[test]
+    fn an_uptime_that_is_missing_or_cannot_be_true_is_unknown() {
+        let answers = ["run_id:a\r\n".into(), String::new(), String::new()];
+        assert_eq!(
+            ServerInfo::read(&answers, now()).unwrap().uptime(now()),
+            Uptime::Unknown
+        );
+        for seconds in [1_798_000_000, u64::MAX] {
+            assert_eq!(
+                server_info("a", seconds, "master", now()).uptime(now()),
+                Uptime::Unknown
+            );
+        }
+    }
+
+    #[test]
+    fn without_a_run_id_the_start_tells_one_server_from_another() {
+        let (first, seen) = (now(), now() + 10 * SECOND);
+        let earlier = server_info("", 500, "master", first);
+        let next = |uptime| {
+            server_info("", uptime, "master", seen)
+                .after(&earlier, first, seen)
+                .age(seen)
+        };
+        assert_eq!(next(510), 509 * SECOND, "the same server");
+        assert_eq!(next(5), 4 * SECOND, "it has restarted");
+        assert_eq!(
+            [next(100), next(900)],
+            [Duration::ZERO; 2],
+            "another one has taken its place"
+        );
+    }
+
+    #[test]
+    fn a_second_uptime_never_makes_a_server_younger() {
+        let first = now();
+        let earlier = server_info("a", 10, "master", first);
+        // The second uptime alone is rounded down, and would make the server look younger.
+        let again =
+            server_info("a", 10, "master", first + SECOND).after(&earlier, first, first + SECOND);
+        assert_eq!(again.age(first + SECOND), 10 * SECOND);
+    }
+
+    #[test]
+    fn a_restarted_server_counts_from_its_start() {
+        let died = now();
+        let earlier = server_info("a", 500, "master", died - 100 * SECOND);
+        let seen = died + 10 * SECOND;
+        let restarted = server_info("b", 9, "master", seen).after(&earlier, died, seen);
+        assert_eq!(restarted.age(seen), 8 * SECOND);
+    }
+
+    #[test]
+    fn an_older_server_in_its_place_counts_from_the_first_connection() {
+        let died = now();
+        let earlier = server_info("a", 500, "master", died - 100 * SECOND);
+        let seen = died + 10 * SECOND;
+        let another = server_info("b", 900, "master", seen).after(&earlier, died, seen);
+        assert_eq!(another.age(seen), Duration::ZERO);
+    }
+
+    #[test]
+    fn an_unseen_promotion_counts_from_the_next_connection() {
+        let (last_seen, now) = (now(), now() + 600 * SECOND);
+        let earlier = server_info("a", 500, "master", last_seen);
+        let promoted = ServerInfo {
+            has_former_history: true,
+            ..server_info("b", 500, "master", now)
+        };
+        assert_eq!(
+            promoted.after(&earlier, last_seen, now).age(now),
+            Duration::ZERO
+        );
+    }
+
+    #[test]
+    fn a_promoted_replica_counts_its_uptime_from_its_promotion() {
+        let first = now();
+        let replica = server_info("a", 500, "slave", first);
+        assert_eq!(
+            replica.age(first),
+            Duration::ZERO,
+            "what it grants, it grants as a primary"
+        );
+        let promoted =
+            server_info("a", 501, "master", first + SECOND).after(&replica, first, first + SECOND);
+        assert_eq!(promoted.age(first + SECOND), Duration::ZERO);
+        let again = server_info("a", 503, "master", first + 3 * SECOND).after(
+            &promoted,
+            first + 2 * SECOND,
+            first + 3 * SECOND,
+        );
+        assert_eq!(again.age(first + 3 * SECOND), 2 * SECOND);
+    }
+
+    #[test]
+    fn a_new_replication_id_is_a_failover_unless_the_server_shows_that_it_kept_its_role() {
+        let now = now();
+        let reading = |id: &str, info_calls: u64, stats: &str| {
+            let info = ServerInfo {
+                replication_id: id.into(),
+                ..server_info("a", 500, "master", now)
+            };
+            info.with_command_stats(&format!(
+                "cmdstat_info:calls={info_calls},usec=9\r\n{stats}\r\n"
+            ))
+        };
+        let is_failover = |earlier: &ServerInfo, later: ServerInfo| {
+            later.after(earlier, now, now).age(now).is_zero()
+        };
+        let earlier = reading("1", 3, "");
+        let backed_up = reading("2", 7, "cmdstat_sync:calls=1,usec=9");
+
+        assert!(!is_failover(&earlier, backed_up.clone()));
+        assert!(is_failover(
+            &earlier,
+            ServerInfo {
+                has_former_history: true,
+                ..backed_up.clone()
+            }
+        ));
+        assert!(is_failover(
+            &earlier,
+            ServerInfo {
+                is_cluster: true,
+                ..backed_up.clone()
+            }
+        ));
+        assert!(
+            is_failover(&earlier, backed_up.clone().with_command_stats("")),
+            "hidden now"
+        );
+        assert!(
+            is_failover(&earlier.clone().with_command_stats(""), backed_up),
+            "hidden before"
+        );
+        assert!(
+            is_failover(&earlier, reading("2", 3, "")),
+            "the calls of INFO were reset"
+        );
+        for command in [
+            "replicaof",
+            "slaveof",
+            "failover",
+            "config|resetstat",
+            "config",
+        ] {
+            let stats = format!("cmdstat_{command}:calls=1,usec=9");
+            assert!(is_failover(&earlier, reading("2", 7, &stats)), "{command}");
+            assert!(
+                !is_failover(&reading("1", 3, &stats), reading("2", 7, &stats)),
+                "an earlier {command}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_refused_info_keeps_the_known_history() {
+        let seen = ServerHistory::default();
+        seen.record(Some(server_info("a", 500, "slave", Instant::now())));
+        assert!(seen.record(None).is_none());
+        let promoted = seen
+            .record(Some(server_info("a", 500, "master", Instant::now())))
+            .unwrap();
+        assert!(promoted.age(Instant::now()) < SECOND);
+    }
+
+    #[test]
+    fn a_memory_limit_is_a_health_warning_only_with_eviction() {
+        let memory = |limit, policy| {
+            health_warnings(&format!(
+                "maxmemory:{limit}\r\nmaxmemory_policy:{policy}\r\n"
+            ))
+        };
+        assert_eq!(memory("0", "allkeys-lru").len(), 0);
+        assert_eq!(memory("1000", "noeviction").len(), 0);
+        assert_eq!(
+            memory("1000", "volatile-ttl"),
+            [
+                "it evicts keys when its memory is full, even locks (maxmemory-policy volatile-ttl); set noeviction"
+            ]
+        );
+    }
+}

@@ -1,0 +1,16 @@
+//! Defines what redsync says to a server, and how it reads the answers. Nothing here does any I/O.
+//!
+//! `keys`, `slots` and `scripts` build the requests. `replies`, `pushes` and `faults` parse what comes
+//! back. `info`, `risky_settings` and `shards` interpret what a server says about itself. `client` has
+//! the public types through which a program's own Redis client takes part.
+
+pub(crate) mod client;
+pub(crate) mod faults;
+pub(crate) mod info;
+pub(crate) mod keys;
+pub(crate) mod pushes;
+pub(crate) mod replies;
+pub(crate) mod risky_settings;
+pub(crate) mod scripts;
+pub(crate) mod shards;
+pub(crate) mod slots;

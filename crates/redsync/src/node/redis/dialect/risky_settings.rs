@@ -1,0 +1,106 @@
+//! Finds the settings in a server's INFO that put locks at risk. A connection's health warnings and
+//! `doctor` both come from here, so they agree on what is serious.
+
+use std::borrow::Cow;
+
+use super::info::{SHOWN, field, is_read_only};
+use crate::protocol::words::clean;
+
+/// One reason why a server is unfit to hold locks.
+pub(crate) struct RiskySetting {
+    /// The name of `doctor`'s finding.
+    pub(crate) kind: &'static str,
+    pub(crate) message: Cow<'static, str>,
+    pub(crate) fix: &'static str,
+}
+
+impl RiskySetting {
+    pub(crate) fn in_words(&self) -> String {
+        format!("{}; {}", self.message, self.fix)
+    }
+}
+
+/// Returns a risk if the server is a replica.
+pub(crate) fn replica(info: &str) -> Option<RiskySetting> {
+    if field(info, "role") != Some("slave") {
+        return None;
+    }
+
+    let primary = clean(
+        field(info, "master_host").unwrap_or("another server"),
+        SHOWN,
+    );
+    let port = field(info, "master_port")
+        .map(|port| format!(":{}", clean(port, SHOWN)))
+        .unwrap_or_default();
+    let effect = if is_read_only(info) {
+        "and grants no locks"
+    } else {
+        "which does not see its locks"
+    };
+
+    let message = format!("it is a replica of {primary}{port}, {effect}").into();
+    Some(RiskySetting {
+        kind: "replica",
+        message,
+        fix: "name an independent server instead, or its primary; under Sentinel, write \
+              redis+sentinel://HOST:26379/NAME",
+    })
+}
+
+/// Finds what may let a server that grants locks lose one, or grant one twice.
+pub(crate) fn risks(info: &str) -> impl Iterator<Item = RiskySetting> {
+    let active_replica = (field(info, "role") == Some("active-replica")).then_some(ACTIVE_REPLICA);
+    let garnet = field(info, "garnet_version").map(|_| GARNET);
+    [eviction(info), active_replica, garnet]
+        .into_iter()
+        .flatten()
+}
+
+fn eviction(info: &str) -> Option<RiskySetting> {
+    // If a provider hides the limit, assume that there is one.
+    let is_limited = field(info, "maxmemory") != Some("0");
+    let policy =
+        field(info, "maxmemory_policy").filter(|policy| is_limited && *policy != "noeviction")?;
+
+    let policy = clean(policy, SHOWN);
+    let message =
+        format!("it evicts keys when its memory is full, even locks (maxmemory-policy {policy})");
+    Some(RiskySetting {
+        kind: "evicts_keys",
+        message: message.into(),
+        fix: "set noeviction",
+    })
+}
+
+/// Finds a primary that accepts writes although its replicas are unreachable. That is serious under
+/// Sentinel.
+pub(crate) fn cut_off(info: &str) -> Option<RiskySetting> {
+    let has_replicas = field(info, "connected_slaves").is_some_and(|number| number != "0");
+    // The server shows this field if min-replicas-to-write is set.
+    (has_replicas && field(info, "min_slaves_good_slaves").is_none()).then_some(CUT_OFF)
+}
+
+pub(crate) const CUT_OFF: RiskySetting = RiskySetting {
+    kind: "failover",
+    message: Cow::Borrowed("if it is cut off and replaced, it goes on granting locks"),
+    fix: "set min-replicas-to-write 1 and min-replicas-max-lag 1",
+};
+
+const ACTIVE_REPLICA: RiskySetting = RiskySetting {
+    kind: "active_replica",
+    message: Cow::Borrowed(
+        "it is an active replica of KeyDB: its peers may grant the same lock, and are not \
+         independent nodes",
+    ),
+    fix: "lock on servers without active-replica",
+};
+
+/// INFO does not show whether the option is set.
+const GARNET: RiskySetting = RiskySetting {
+    kind: "scripts_not_atomic",
+    message: Cow::Borrowed(
+        "Garnet's scripts are not atomic by default, so two clients may hold a lock",
+    ),
+    fix: "make sure that it runs with --lua-transaction-mode",
+};

@@ -1,0 +1,184 @@
+//! Contains the Lua scripts that run on the server. Each `.lua` file has a header with its keys,
+//! arguments and reply.
+//!
+//! Redis has no `require`, so shared code is in `lib/`, and a script names it in a line such as
+//! `--#include lib/fence.lua: counter_at, is_fence`. The client replaces that line with the file,
+//! once per process. The names after the colon are the file's locals that the script uses. A file
+//! in `lib/` includes nothing; its header says what must precede it.
+//!
+//! Each script declares every key that it uses, the lease first: proxies choose the shard by it,
+//! and Dragonfly refuses other keys. Each works in Lua 5.1 and 5.4, and takes a score as a text or
+//! as a number.
+
+use std::sync::LazyLock;
+
+use super::client::{Command, Effect};
+use super::keys::Key;
+
+/// A script's source, and the SHA-1 by which the server knows it.
+pub(crate) struct Script {
+    source: String,
+    hash: String,
+    effect: Effect,
+}
+
+/// Declares scripts, each with its effect and its file.
+macro_rules! scripts {
+    ($($name:ident, $effect:ident: $file:literal;)*) => {
+        $(pub(crate) static $name: LazyLock<Script> =
+            LazyLock::new(|| Script::new(Effect::$effect, include_str!($file)));)*
+
+        const FILES: &[(&str, &str)] = &[$(($file, include_str!($file))),*];
+    };
+}
+
+scripts! {
+    ACQUIRE, Grants: "acquire.lua";
+    ACQUIRE_CHECKED, Grants: "acquire_checked.lua";
+    ACQUIRE_FENCED, Grants: "acquire_fenced.lua";
+    ACQUIRE_SHARED, Grants: "acquire_shared.lua";
+    BATCH, Grants: "batch.lua";
+    DISPLACE, None: "displace.lua";
+    ENTER, Queues: "enter.lua";
+    EXTEND, Grants: "extend.lua";
+    EXTEND_SHARED, Grants: "extend_shared.lua";
+    RELEASE, None: "release.lua";
+    RELEASE_SHARED, None: "release_shared.lua";
+    INSPECT, None: "inspect.lua";
+    HOLDERS, None: "holders.lua";
+    OFFER, None: "offer.lua";
+    LIST, None: "list.lua";
+    SPREAD, None: "spread.lua";
+    ECHO, None: "echo.lua";
+    PROBE, None: "probe.lua";
+    DENIALS, None: "denials.lua";
+    PERMITTED_NAMES, None: "permitted_names.lua";
+    MARKER, None: "marker.lua";
+    RUN_ID, None: "run_id.lua";
+}
+
+/// The files that an include line can name, besides whole scripts.
+const LIB: [(&str, &str); 9] = [
+    ("lib/clock.lua", include_str!("lib/clock.lua")),
+    ("lib/fence.lua", include_str!("lib/fence.lua")),
+    ("lib/hand_over.lua", include_str!("lib/hand_over.lua")),
+    ("lib/permissions.lua", include_str!("lib/permissions.lua")),
+    ("lib/queue.lua", include_str!("lib/queue.lua")),
+    ("lib/raise.lua", include_str!("lib/raise.lua")),
+    ("lib/readers.lua", include_str!("lib/readers.lua")),
+    ("lib/release_body.lua", include_str!("lib/release_body.lua")),
+    ("lib/wake.lua", include_str!("lib/wake.lua")),
+];
+
+impl Script {
+    fn new(effect: Effect, file: &str) -> Self {
+        let mut source = String::new();
+        assemble(file, &mut source);
+        Self {
+            hash: sha1_smol::Sha1::from(&source).digest().to_string(),
+            source,
+            effect,
+        }
+    }
+
+    /// Returns the command that loads the script into the server's cache without running it.
+    pub(crate) fn load(&self) -> Command {
+        Command::new("SCRIPT").arg("LOAD").arg(&self.source)
+    }
+
+    /// Returns the start of a call, up to the number of keys.
+    pub(crate) fn head(&self, needs_source: bool) -> Command {
+        let (verb, script) = if needs_source {
+            ("EVAL", &self.source)
+        } else {
+            ("EVALSHA", &self.hash)
+        };
+        Command::with_room(verb, 2, script.len()).arg(script)
+    }
+
+    /// Returns the command that runs the cached script on `keys`. The caller adds the arguments.
+    pub(crate) fn by_hash(&self, keys: &[Key<'_>]) -> Command {
+        call_command("EVALSHA", &self.hash, keys).with_effect(self.effect)
+    }
+
+    /// Returns the command that runs the script from its source, which also caches it. The caller
+    /// adds the arguments.
+    pub(crate) fn by_source(&self, keys: &[Key<'_>]) -> Command {
+        call_command("EVAL", &self.source, keys).with_effect(self.effect)
+    }
+}
+
+/// Appends `file` with its includes to `source`. Strips comments and indentation: they are half of
+/// the bytes that each new connection sends, and that both sides hash.
+fn assemble(file: &str, source: &mut String) {
+    for line in file.split_inclusive('\n').map(str::trim_ascii_start) {
+        if !line.starts_with("--") {
+            source.push_str(line);
+        } else if let Some((included, _)) = parse_include(line) {
+            assemble(included, source);
+        }
+    }
+}
+
+/// Reads an include line. Returns the included file's text, and the list of names.
+fn parse_include(line: &str) -> Option<(&'static str, &str)> {
+    let rest = line.strip_prefix("--#include ")?.trim_ascii_end();
+    let (path, names) = rest.split_once(": ").unwrap_or((rest, ""));
+    let Some((_, included)) = LIB.iter().chain(FILES).find(|(known, _)| *known == path) else {
+        unreachable!(
+            "the scripts are constants, and a unit test resolves all their includes: {path}"
+        );
+    };
+    Some((included, names))
+}
+
+fn call_command(verb: &str, script: &str, keys: &[Key<'_>]) -> Command {
+    // Room for a token and a few numbers.
+    const ARGUMENTS: (usize, usize) = (5, 120);
+    let bytes: usize = keys.iter().flatten().map(|part| part.len()).sum();
+    let command = Command::with_room(
+        verb,
+        2 + keys.len() + ARGUMENTS.0,
+        script.len() + 1 + bytes + ARGUMENTS.1,
+    );
+
+    let command = command.arg(script).number(keys.len() as u64);
+    keys.iter()
+        .fold(command, |command, key| command.joined(key))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn an_include_line_names_exactly_the_locals_that_the_script_uses() {
+        for (path, file) in FILES {
+            let code = file
+                .lines()
+                .filter(|line| !line.trim_start().starts_with("--"));
+            let outside_of_strings = code.flat_map(|line| line.split('\'').step_by(2));
+            let used: BTreeSet<_> = outside_of_strings.flat_map(words).collect();
+            for (included, names) in file.lines().filter_map(parse_include) {
+                let declarations = included
+                    .lines()
+                    .filter_map(|line| line.strip_prefix("local "));
+                let locals =
+                    declarations.flat_map(|line| words(line.split(['=', '(']).next().unwrap()));
+                let needed = locals.filter(|local| *local != "function" && used.contains(local));
+                assert_eq!(
+                    words(names).collect::<BTreeSet<_>>(),
+                    needed.collect(),
+                    "{path}"
+                );
+            }
+        }
+    }
+
+    fn words(text: &str) -> impl Iterator<Item = &str> {
+        text.split(|letter: char| !letter.is_alphanumeric() && letter != '_')
+            .filter(|word| !word.is_empty())
+    }
+}

@@ -1,0 +1,134 @@
+//! Reads the holders of a semaphore's slots, by `holders.lua`.
+//!
+//! Behind a proxy, the slots may be on several shards, and the script would report some as free. So
+//! it needs a cluster, or a proof that one server has them all. That proof only reads, because a
+//! dashboard that counts permits may have no right to write.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use crate::node::fault::passes;
+use crate::node::redis::RedisNode;
+use crate::node::redis::connection::capabilities::{Capabilities, Probe};
+use crate::node::redis::connection::open::Connection;
+use crate::node::redis::dialect::client::{Command, Reply};
+use crate::node::redis::dialect::keys::{self, Keys};
+use crate::node::redis::dialect::replies::unexpected;
+use crate::node::redis::dialect::scripts;
+use crate::node::redis::wire::Value;
+use crate::node::{Answer, Holder, NodeFault, TimeLeft};
+use crate::protocol::{LockName, RequestTimeout};
+use crate::sync::join_all;
+
+impl RedisNode {
+    pub(crate) fn read_holders<'a>(
+        &'a self,
+        names: &'a [LockName],
+    ) -> Option<Answer<'a, Vec<Option<Holder>>>> {
+        let connection = self.open_connection(names.first()?)?;
+        let capabilities = &connection.capabilities;
+
+        // The proof begins once reading slots one by one would cost more than it does.
+        let is_proof_due = capabilities.keeps_hash_tags.get() == Probe::Untested
+            && capabilities.slots_read.load(Ordering::Relaxed) + names.len() > PROOF_KEYS;
+        if !reaches_all(capabilities) && !is_proof_due {
+            capabilities
+                .slots_read
+                .fetch_add(names.len(), Ordering::Relaxed);
+            return None;
+        }
+        Some(Box::pin(self.run_holders_script(connection, names)))
+    }
+
+    /// Returns keys with different hash tags, which expose any sharding. A named user's keys keep the tag
+    /// of `slot`, because each denied key would enter the ACL log.
+    fn proof_keys(&self, slot: &LockName) -> Vec<String> {
+        if self.account().names_a_user() {
+            return (0..PROOF_KEYS)
+                .map(|number| format!("{slot}{number}"))
+                .collect();
+        }
+        keys::spread(slot, PROOF_KEYS)
+    }
+
+    /// Fails if the proof is not there in time, and while a cluster's slot moves.
+    async fn run_holders_script(
+        &self,
+        connection: Arc<Connection>,
+        names: &[LockName],
+    ) -> Result<Vec<Option<Holder>>, NodeFault> {
+        if !reaches_all(&connection.capabilities) && connection.capabilities.keeps_hash_tags.begin()
+        {
+            let proof = test_hash_tags(&connection, &self.proof_keys(&names[0]));
+            // The caller's timeout must leave time to read the slots one by one.
+            _ = tokio::time::timeout(RequestTimeout::LEAST, connection.runtime.spawn(proof)).await;
+        }
+        if !reaches_all(&connection.capabilities) {
+            return Err(NodeFault::nonsense("the server may be sharded"));
+        }
+
+        let keys: Vec<_> = names.iter().map(|name| Keys::new(name).lease()).collect();
+        let holder = |reply| match reply {
+            Reply::Text(token) => Ok(Some(Holder::from_bytes(&token, TimeLeft::Unknown))),
+            Reply::Nil => Ok(None),
+            reply => Err(unexpected("the holders script", &reply)),
+        };
+        let reply = self.evaluate(
+            &names[0],
+            &scripts::HOLDERS,
+            &keys,
+            Command::unless_slot_moves,
+        );
+        match reply.await? {
+            Reply::Array(holders) => holders.into_iter().map(holder).collect(),
+            reply => Err(unexpected("the holders script", &reply)),
+        }
+    }
+}
+
+/// Asks for the run id behind each of `keys`. The future records whether all lead to one server.
+fn test_hash_tags(
+    connection: &Arc<Connection>,
+    keys: &[String],
+) -> impl Future<Output = ()> + use<> {
+    let ask = |key: &String| {
+        connection
+            .wire
+            .send(&scripts::RUN_ID.by_source(&[[key, "", ""]]))
+    };
+    let replies: Vec<_> = keys.iter().map(ask).collect();
+    let connection = Arc::downgrade(connection);
+
+    async move {
+        let run_ids = join_all(replies).await;
+        let Some(connection) = connection.upgrade() else {
+            return;
+        };
+
+        let Capabilities {
+            keeps_hash_tags,
+            slots_read,
+            ..
+        } = &connection.capabilities;
+        if run_ids
+            .iter()
+            .any(|reply| matches!(reply, Ok(Value::Error(error)) if passes(error.code())))
+        {
+            slots_read.store(0, Ordering::Relaxed);
+            return keeps_hash_tags.reopen();
+        }
+        let is_same =
+            |pair: &[_]| matches!(pair, [Ok(Value::Text(a)), Ok(Value::Text(b))] if a == b);
+        keeps_hash_tags.settle(run_ids.windows(2).all(is_same));
+    }
+}
+
+/// Returns true if one script reaches all keys that share a hash tag.
+fn reaches_all(capabilities: &Capabilities) -> bool {
+    (capabilities.is_genuine && capabilities.is_cluster)
+        || capabilities.unsharded.get() == Probe::Passed
+        || capabilities.keeps_hash_tags.get() == Probe::Passed
+}
+
+/// If a proxy spreads these keys over two shards, the chance that all are on one is 2⁻³¹.
+const PROOF_KEYS: usize = 32;

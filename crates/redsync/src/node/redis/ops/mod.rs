@@ -1,0 +1,19 @@
+//! Implements the operations of a node, as functions of its route.
+//!
+//! `acquire` (also extensions), `queue`, `release`, `offer`, `holders` and `list` are the requests.
+//! They run their scripts through `eval`, after the check of `permissions`. `batch` and
+//! `compare_delete` are fast paths. `failover` and `takeovers` keep leases while a new primary takes
+//! over.
+
+pub(crate) mod acquire;
+pub(crate) mod batch;
+pub(crate) mod compare_delete;
+pub(crate) mod eval;
+pub(crate) mod failover;
+pub(crate) mod holders;
+pub(crate) mod list;
+pub(crate) mod offer;
+pub(crate) mod permissions;
+pub(crate) mod queue;
+pub(crate) mod release;
+pub(crate) mod takeovers;

@@ -1,0 +1,589 @@
+//! Supports Redis Cluster, where each lock is on the primary that keeps its slot.
+//!
+//! The client gets the slot map from any member, by `CLUSTER SLOTS`. A member that no longer has a
+//! slot replies `MOVED` or `ASK` without applying the request, so the client follows the
+//! redirection. It never repeats a request whose outcome is unknown.
+//!
+//! A hung primary sends no redirection. So while a request has no reply, the client polls the other
+//! members for the slot map.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rand::RngExt;
+use tokio::time::{sleep, timeout};
+
+use crate::node::redis::config::account::Account;
+use crate::node::redis::config::address::{Address, Members, Target};
+use crate::node::redis::config::endpoint::Endpoint;
+use crate::node::redis::connection::discovery::{Replies, most_useful_fault, query_all};
+use crate::node::redis::connection::predecessor::Predecessors;
+use crate::node::redis::connection::reconnecting::ReconnectingConnection;
+use crate::node::redis::dialect::client::{Command, Effect, Reply};
+use crate::node::redis::dialect::pushes::Pushes;
+use crate::node::redis::dialect::slots::{
+    HostAndPort, Redirected, SLOTS, SlotMap, has_moved, redirection, slot_of,
+};
+use crate::node::redis::wire::Value;
+use crate::node::{Applied, NodeFault, identities};
+use crate::protocol::LockName;
+use crate::sync::Mutex;
+
+pub(crate) struct Cluster {
+    members: Members,
+    pushes: Arc<Pushes>,
+    pub(crate) predecessors: Arc<Predecessors>,
+    topology: Mutex<Topology>,
+    /// Held while the slot map is refreshed.
+    refreshing: tokio::sync::Mutex<()>,
+}
+
+/// What the client knows of the cluster.
+#[derive(Default)]
+struct Topology {
+    /// The connection to each primary. It stays for as long as the primary has slots.
+    servers: BTreeMap<HostAndPort, Arc<ReconnectingConnection>>,
+    /// The primary that keeps each slot. Empty until the first refresh.
+    owners: Vec<Option<HostAndPort>>,
+    /// All members in the latest slot map, including replicas.
+    known: Vec<HostAndPort>,
+    /// Identifies the cluster: the smallest server id. It is the same on all clients, and a
+    /// failover does not change it.
+    identity: String,
+    /// For each unresponsive primary, when a request last waited for it for [`SILENCE`].
+    silent: BTreeMap<HostAndPort, Instant>,
+    /// When the slot map was last refreshed, and the fault if that failed.
+    refreshed_at: Option<Instant>,
+    failed: Option<NodeFault>,
+}
+
+impl Cluster {
+    pub(crate) fn new(members: Members, pushes: Arc<Pushes>) -> Self {
+        Self {
+            members,
+            pushes,
+            predecessors: Arc::default(),
+            topology: Mutex::default(),
+            refreshing: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub(crate) fn account(&self) -> &Account {
+        &self.members.account
+    }
+
+    pub(crate) const fn needs_replicas(&self) -> bool {
+        self.members.replicas > 0
+    }
+
+    pub(crate) const fn may_fail_over(&self) -> bool {
+        self.members.may_fail_over()
+    }
+
+    /// Sends `command` to the primary that keeps its key. Follows redirections, including those for
+    /// a migrating slot.
+    ///
+    /// The caller's deadline ends it. A request is repeated only if a server has refused it or
+    /// never received it.
+    pub(crate) async fn execute(self: &Arc<Self>, command: Command) -> Result<Reply, NodeFault> {
+        let slot = routing_key(&command).map(slot_of);
+        let mut pause = FIRST_PAUSE;
+        let mut moves = 0;
+
+        while moves < MAX_MOVES {
+            let (address, server) = self.server(slot).await?;
+            let value = match self
+                .unless_replaced(slot, &address, server.exchange(command.clone()))
+                .await
+            {
+                Ok(value) => value,
+                Err(fault) => {
+                    let has_moved = self
+                        .server(slot)
+                        .await
+                        .is_ok_and(|(present, _)| present != address);
+                    if fault.applied() != Applied::No || !has_moved {
+                        return Err(fault);
+                    }
+                    moves += 1;
+                    continue;
+                }
+            };
+
+            let value = match parse_redirect(&value, &address) {
+                Some(("MOVED", slot, owner)) => {
+                    match owner {
+                        Redirected::To(owner) => self.record_move(slot, &owner),
+                        // The redirection names no host, but the slot map does.
+                        Redirected::Unnamed(_) => {
+                            self.apply_slots(self.fetch_slots(&address).await?);
+                        }
+                    }
+                    if command.effect() == Effect::Queues {
+                        // The waiter's subscription is on the former server, so the caller must
+                        // subscribe and enter again.
+                        return Err(NodeFault::refused(
+                            "MOVED",
+                            "the lock has just moved to another server",
+                        ));
+                    }
+                    moves += 1;
+                    continue;
+                }
+                Some(("ASK", _, importer)) => self.ask(&importer, &command).await?.unwrap_or(value),
+                _ => value,
+            };
+
+            let Value::Error(error) = &value else {
+                return server.shared.read(value);
+            };
+            match error.code() {
+                "TRYAGAIN" if !command.waits_for_slot() => {
+                    return server.shared.read(value);
+                }
+                // The slot is moving. Only some of the lock's keys have moved, or the importer
+                // disagrees with the owner for a moment. The next try begins at the owner again.
+                "TRYAGAIN" | "MOVED" | "ASK" => {
+                    sleep(pause).await;
+                    pause = (pause * 2).min(MAX_PAUSE);
+                }
+                "CLUSTERDOWN" => {
+                    self.refresh_after_fault(&address).await;
+                    let message =
+                        "the cluster is down, or no server keeps this lock's slot (CLUSTERDOWN)";
+                    return Err(NodeFault::refused("CLUSTERDOWN", message));
+                }
+                "READONLY" | "MASTERDOWN" => {
+                    self.refresh_after_fault(&address).await;
+                    return server.shared.read(value);
+                }
+                _ => return server.shared.read(value),
+            }
+        }
+
+        Err(NodeFault::refused(
+            "MOVED",
+            "the members of the cluster keep redirecting this lock to each other",
+        ))
+    }
+
+    /// Sends `command` to the server that imports its slot. `None` if that server redirects it, or
+    /// is unknown.
+    async fn ask(
+        &self,
+        importer: &Redirected,
+        command: &Command,
+    ) -> Result<Option<Value>, NodeFault> {
+        for server in self.redirect_servers(importer) {
+            let value = server.exchange_with_asking(command.clone()).await?;
+            if !has_moved(&value) {
+                return Ok(Some(value));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Waits for the `answer` of the primary at `address`, which keeps `slot`. Fails as soon as the
+    /// client learns that this server keeps no slots any more. It may still apply the request.
+    /// After a fault, the client refreshes the slot map.
+    pub(crate) async fn unless_replaced<T>(
+        self: &Arc<Self>,
+        slot: Option<u16>,
+        address: &HostAndPort,
+        answer: impl Future<Output = Result<T, NodeFault>>,
+    ) -> Result<T, NodeFault> {
+        let mut answer = pin!(answer);
+        loop {
+            if let Ok(answer) = timeout(SILENCE, answer.as_mut()).await {
+                if answer.is_err() {
+                    self.refresh_after_fault(address).await;
+                }
+                return answer;
+            }
+
+            if !self.topology.lock().servers.contains_key(address) {
+                let (host, port) = address;
+                let message = format!(
+                    "{host}:{port} does not answer, and another server has taken its place"
+                );
+                return Err(NodeFault::disconnected(message));
+            }
+
+            let before = self
+                .topology
+                .lock()
+                .silent
+                .insert(address.clone(), Instant::now());
+            if before.is_none_or(|at| at.elapsed() >= SEARCH_DURATION) {
+                tokio::spawn(Arc::clone(self).seek_successor(slot, address.clone()));
+            }
+        }
+    }
+
+    /// Polls the other members for the slot map until the `silent` one has lost all its slots,
+    /// because a replica has taken over. Stops if no request has waited for it for a while.
+    async fn seek_successor(self: Arc<Self>, slot: Option<u16>, silent: HostAndPort) {
+        while self
+            .topology
+            .lock()
+            .silent
+            .get(&silent)
+            .is_some_and(|at| at.elapsed() < SEARCH_DURATION)
+        {
+            let mut others = self.topology.lock().known.clone();
+            others.retain(|address| *address != silent);
+            if others.is_empty() {
+                return;
+            }
+
+            // Only one member per poll, because all clients of the unresponsive server are polling
+            // now.
+            let other = others.swap_remove(rand::rng().random_range(0..others.len()));
+            if let Ok(Ok(map)) = timeout(REFRESH_INTERVAL, self.fetch_slots(&other)).await
+                && !map.has_primary(&silent)
+            {
+                self.apply_slots(map);
+                if let Some((_, successor)) = self.known_server(slot) {
+                    // The first connection starts the new primary's epoch, and with it the wait
+                    // until its votes count.
+                    let _ = successor.connection().await;
+                }
+                return;
+            }
+            sleep(REFRESH_INTERVAL).await;
+        }
+    }
+
+    /// Returns the connection to the primary that keeps `slot`, or to any primary.
+    pub(crate) async fn server(
+        &self,
+        slot: Option<u16>,
+    ) -> Result<(HostAndPort, Arc<ReconnectingConnection>), NodeFault> {
+        if let Some(found) = self.known_server(slot) {
+            return Ok(found);
+        }
+        self.refresh_slots().await?;
+        self.known_server(slot).ok_or_else(|| {
+            NodeFault::refused(
+                "CLUSTERDOWN",
+                "no server of the cluster keeps the slot of this lock now",
+            )
+        })
+    }
+
+    /// Does what [`server`](Self::server) does, but uses only the cached slot map.
+    pub(crate) fn known_server(
+        &self,
+        slot: Option<u16>,
+    ) -> Option<(HostAndPort, Arc<ReconnectingConnection>)> {
+        let topology = self.topology.lock();
+        let owner = match slot {
+            Some(slot) => topology.owners.get(usize::from(slot))?.as_ref()?,
+            None => topology.owners.iter().flatten().next()?,
+        };
+        Some((owner.clone(), Arc::clone(topology.servers.get(owner)?)))
+    }
+
+    /// Returns the connection to the primary that keeps the lock `name`.
+    pub(crate) async fn lock_server(
+        &self,
+        name: &LockName,
+    ) -> Result<Arc<ReconnectingConnection>, NodeFault> {
+        Ok(self
+            .server(Some(slot_of(name.as_str().as_bytes())))
+            .await?
+            .1)
+    }
+
+    /// Does what [`lock_server`](Self::lock_server) does, but uses only the cached slot map.
+    pub(crate) fn known_lock_server(&self, name: &LockName) -> Option<Arc<ReconnectingConnection>> {
+        Some(
+            self.known_server(Some(slot_of(name.as_str().as_bytes())))?
+                .1,
+        )
+    }
+
+    /// Returns the connections to all primaries with their addresses, in a stable order.
+    pub(crate) async fn servers(
+        &self,
+    ) -> Result<Vec<(String, Arc<ReconnectingConnection>)>, NodeFault> {
+        self.server(None).await?;
+        let named = |((host, port), server): (&HostAndPort, &Arc<ReconnectingConnection>)| {
+            (format!("{host}:{port}"), Arc::clone(server))
+        };
+        Ok(self.topology.lock().servers.iter().map(named).collect())
+    }
+
+    /// Returns each slot with its primary, by the cached slot map.
+    pub(crate) fn slot_owners(&self) -> Vec<(u16, HostAndPort)> {
+        let topology = self.topology.lock();
+        let slots = (0..).zip(&topology.owners);
+        slots
+            .filter_map(|(slot, owner)| Some((slot, owner.clone()?)))
+            .collect()
+    }
+
+    /// Returns a string that identifies the cluster.
+    pub(crate) async fn identity(&self) -> Result<String, NodeFault> {
+        let read_at = {
+            let topology = self.topology.lock();
+            topology.refreshed_at.filter(|_| topology.failed.is_none())
+        };
+        if !read_at.is_some_and(identities::accepts_reading) {
+            self.refresh_slots().await?;
+        }
+        Ok(format!("redis cluster {}", self.topology.lock().identity))
+    }
+
+    /// Records that `owner` keeps `slot` now.
+    fn record_move(&self, slot: u16, owner: &HostAndPort) {
+        self.get_or_add_server(owner);
+        if let Some(present) = self.topology.lock().owners.get_mut(usize::from(slot)) {
+            *present = Some(owner.clone());
+        }
+    }
+
+    /// Returns the connection to the server that a redirection names. If its name is unknown,
+    /// returns those to all primaries that it may be.
+    fn redirect_servers(&self, named: &Redirected) -> Vec<Arc<ReconnectingConnection>> {
+        match named {
+            Redirected::To(address) => vec![self.get_or_add_server(address)],
+            Redirected::Unnamed(port) => {
+                let topology = self.topology.lock();
+                let servers = topology.servers.iter().filter(|((_, own), _)| own == port);
+                servers.map(|(_, server)| Arc::clone(server)).collect()
+            }
+        }
+    }
+
+    fn get_or_add_server(&self, address: &HostAndPort) -> Arc<ReconnectingConnection> {
+        let mut topology = self.topology.lock();
+        let server = topology.servers.entry(address.clone());
+        Arc::clone(server.or_insert_with(|| Arc::new(self.open(address))))
+    }
+
+    fn open(&self, address: &HostAndPort) -> ReconnectingConnection {
+        ReconnectingConnection::member(
+            self.member_address(address),
+            Arc::clone(&self.pushes),
+            Arc::clone(&self.predecessors),
+        )
+    }
+
+    /// Returns how to reach a member.
+    pub(crate) fn member_address(&self, address: &HostAndPort) -> Address {
+        let Members {
+            login,
+            account,
+            failover,
+            replicas,
+            label,
+            ..
+        } = &self.members;
+        // A host that no certificate can name fails when the client connects to it.
+        let endpoint = self.endpoint(address).unwrap_or(Endpoint::Tcp {
+            host: String::new(),
+            port: 0,
+        });
+        let label = format!("{label} ({}:{})", address.0, address.1);
+
+        Address {
+            target: Target::Member(endpoint),
+            login: login.clone(),
+            account: account.clone(),
+            label,
+            failover: *failover,
+            replicas: *replicas,
+        }
+    }
+
+    fn endpoint(&self, (host, port): &HostAndPort) -> Option<Endpoint> {
+        self.members.seeds.first()?.at(host.clone(), *port).ok()
+    }
+
+    /// Refreshes the slot map after a fault of the server at `suspect`, at most once per
+    /// [`REFRESH_INTERVAL`].
+    async fn refresh_after_fault(&self, suspect: &HostAndPort) {
+        let is_recent = self
+            .topology
+            .lock()
+            .refreshed_at
+            .is_some_and(|at| at.elapsed() < REFRESH_INTERVAL);
+        if !is_recent && self.refresh_slots().await.is_ok() {
+            tracing::debug!(suspect = %suspect.0, port = suspect.1, "asked the cluster for its slots");
+        }
+    }
+
+    /// Fetches the slot map from one member.
+    async fn fetch_slots(&self, address: &HostAndPort) -> Result<SlotMap, NodeFault> {
+        let endpoint = self.endpoint(address).into_iter().collect::<Vec<_>>();
+        let answers = query_all(
+            &endpoint,
+            (&self.members.login, &self.members.account),
+            &slots_command(),
+            |_| false,
+        )
+        .await;
+
+        let answer = answers
+            .into_iter()
+            .next()
+            .map(|(_, answer)| answer)
+            .transpose()?;
+        let map = answer.and_then(|answer| SlotMap::read(&answer, &address.0));
+        map.ok_or_else(no_slots)
+    }
+
+    /// Requests the slot map from all known members, and takes the first reply.
+    async fn refresh_slots(&self) -> Result<(), NodeFault> {
+        let before = self.topology.lock().refreshed_at;
+        let _refreshing = self.refreshing.lock().await;
+        {
+            let topology = self.topology.lock();
+            let is_recent = topology
+                .refreshed_at
+                .is_some_and(|at| at.elapsed() < REFRESH_INTERVAL);
+            if topology.refreshed_at != before || (topology.failed.is_some() && is_recent) {
+                // Another caller has refreshed it meanwhile, or no member answered a moment ago.
+                return topology.failed.clone().map_or(Ok(()), Err);
+            }
+        }
+
+        let mut hosts: Vec<HostAndPort> = self
+            .members
+            .seeds
+            .iter()
+            .filter_map(Endpoint::host_and_port)
+            .collect();
+        let known = self.topology.lock().known.clone();
+        for address in known {
+            if !hosts.contains(&address) {
+                hosts.push(address);
+            }
+        }
+        let endpoints: Vec<Endpoint> = hosts
+            .iter()
+            .filter_map(|address| self.endpoint(address))
+            .collect();
+
+        let read = |answers: &Replies| {
+            answers
+                .iter()
+                .find_map(|(index, answer)| SlotMap::read(answer.as_ref().ok()?, &hosts[*index].0))
+        };
+        let login = (&self.members.login, &self.members.account);
+        let answers = query_all(&endpoints, login, &slots_command(), |answers| {
+            read(answers).is_some()
+        })
+        .await;
+
+        match read(&answers) {
+            Some(map) => {
+                self.apply_slots(map);
+                Ok(())
+            }
+            None => {
+                let fault = most_useful_fault(answers).unwrap_or_else(no_slots);
+                let mut topology = self.topology.lock();
+                topology.refreshed_at = Some(Instant::now());
+                topology.failed = Some(fault.clone());
+                Err(fault)
+            }
+        }
+    }
+
+    fn apply_slots(&self, map: SlotMap) {
+        let mut owners = vec![None; usize::from(SLOTS)];
+        for (first, last, primary) in &map.ranges {
+            let range = usize::from(*first)..=usize::from(*last).min(owners.len() - 1);
+            owners[range].fill(Some(primary.address.clone()));
+            self.get_or_add_server(&primary.address);
+        }
+
+        let mut topology = self.topology.lock();
+        let has_moved = !topology.owners.is_empty() && topology.owners != owners;
+        topology
+            .servers
+            .retain(|address, _| map.has_primary(address));
+        topology
+            .silent
+            .retain(|address, _| map.has_primary(address));
+        topology.identity = map
+            .members
+            .iter()
+            .map(|member| member.id.clone())
+            .min()
+            .unwrap_or_default();
+        topology.known = map
+            .members
+            .into_iter()
+            .map(|member| member.address)
+            .collect();
+        topology.owners = owners;
+        topology.refreshed_at = Some(Instant::now());
+        topology.failed = None;
+        drop(topology);
+
+        if has_moved {
+            // Makes the waiters subscribe and enter again, on the new servers.
+            self.pushes.interrupted();
+        }
+    }
+}
+
+/// Reads a reply of the server at `from` as a redirection: its code, the slot, and where it leads.
+fn parse_redirect<'a>(reply: &'a Value, from: &HostAndPort) -> Option<(&'a str, u16, Redirected)> {
+    let Value::Error(error) = reply else {
+        return None;
+    };
+    let (slot, target) = redirection(error.details(), &from.0)?;
+    Some((error.code(), slot, target))
+}
+
+fn no_slots() -> NodeFault {
+    NodeFault::unreachable("the cluster has no slots yet").with_fix(
+        "if it is new, create it with `redis-cli --cluster create`, or set cluster-enabled no on a \
+         single server",
+    )
+}
+
+fn slots_command() -> Command {
+    Command::new("CLUSTER").arg("SLOTS")
+}
+
+/// Returns the key that decides where `command` goes: the lock's name. Scripts without keys pass it
+/// as their first argument.
+fn routing_key(command: &Command) -> Option<&[u8]> {
+    let mut parts = command.parts();
+    match parts.next()? {
+        b"SET" | b"GET" | b"SPUBLISH" => parts.next(),
+        b"EVALSHA" | b"EVAL" => parts.nth(2),
+        _ => None,
+    }
+}
+
+impl fmt::Display for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.members.label)
+    }
+}
+
+/// How often the slot of one request may change its owner.
+const MAX_MOVES: u32 = 100;
+
+/// The first and the longest backoff while a slot is migrating.
+const FIRST_PAUSE: Duration = Duration::from_millis(1);
+const MAX_PAUSE: Duration = Duration::from_millis(20);
+
+/// The shortest interval between refreshes of the slot map after faults.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a request may be unanswered before the client polls other members.
+const SILENCE: Duration = Duration::from_millis(200);
+
+/// How long that polling continues after the last unanswered request. Longer than the pause between
+/// two attempts to renew.
+const SEARCH_DURATION: Duration = Duration::from_secs(2);

@@ -1,0 +1,308 @@
+//! Adapts connections of the redis crate, for programs that already have one.
+//!
+//! [`RedisRs`] implements [`Client`] by converting commands and replies. [`RedisRsPushes`] forwards
+//! Pub/Sub messages and counts disconnections, so that the next command can restore the
+//! subscriptions.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use redis::aio::ConnectionLike;
+use redis::{PushInfo, PushKind, RedisError, Value};
+
+use crate::node::redis::config::account::Account;
+use crate::node::redis::dialect::client::{Client, Command, Messages, Reply};
+use crate::node::redis::dialect::faults::refused;
+use crate::node::{Answer, NodeFault};
+use crate::sync::Mutex;
+
+/// A connection of the [redis crate](https://docs.rs/redis) as a [`Client`]: a
+/// `MultiplexedConnection` or a `ConnectionManager` from version 1 of that crate, not its `Client`
+/// or a pool. The examples need its features `tokio-comp` and `connection-manager`.
+///
+/// ```no_run
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// use redsync::Redsync;
+/// use redsync::redis::{RedisNode, RedisRs};
+///
+/// let client = redis::Client::open("redis://10.0.0.1")?;
+/// let connection = client.get_connection_manager().await?;
+///
+/// let node = RedisNode::with_client(RedisRs::new("redis://10.0.0.1", connection));
+/// let redsync = Redsync::new([node])?;
+/// # Ok(()) }
+/// ```
+///
+/// Waiters poll the server, unless it can notify them: see [`with_pushes`](Self::with_pushes).
+///
+/// **Do not** use a `MultiplexedConnection` for long-lived programs: it does not connect again
+/// after it has broken. The other connections of redsync, which
+/// [`Redsync::connect`](crate::Redsync::connect) makes, are faster and notice failovers.
+pub struct RedisRs<C> {
+    name: String,
+    connection: C,
+    pushes: Option<RedisRsPushes>,
+    /// The value of `Subscribed::breaks` when the client last subscribed to all channels.
+    resubscribed_at: AtomicU64,
+}
+
+/// Receives the server's messages from a connection of the redis crate, so that waiters learn of
+/// their turn at once.
+///
+/// Pass [`sender`](Self::sender) to the connection's `set_push_sender`, and this value to
+/// [`RedisRs::with_pushes`]. The connection must use RESP3 (`?protocol=resp3`).
+///
+/// ```
+/// use redsync::redis::{RedisNode, RedisRs, RedisRsPushes};
+///
+/// async fn locks() -> Result<redsync::Redsync, Box<dyn std::error::Error>> {
+///     let pushes = RedisRsPushes::default();
+///     let config = redis::aio::ConnectionManagerConfig::new().set_push_sender(pushes.sender());
+///     let client = redis::Client::open("redis://127.0.0.1?protocol=resp3")?;
+///     let manager = client.get_connection_manager_with_config(config).await?;
+///
+///     let node = RedisNode::with_client(RedisRs::new("127.0.0.1", manager).with_pushes(&pushes));
+///     Ok(redsync::Redsync::new([node])?)
+/// }
+/// ```
+#[derive(Clone, Default)]
+pub struct RedisRsPushes(Arc<Mutex<Subscribed>>);
+
+#[derive(Default)]
+struct Subscribed {
+    channels: Vec<(String, Messages)>,
+    /// How often a connection has broken.
+    breaks: u64,
+}
+
+impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
+    /// Creates a client that uses `connection`. Messages call the server `name`, which must not
+    /// contain a password.
+    pub fn new(name: impl Into<String>, connection: C) -> Self {
+        Self {
+            name: name.into(),
+            connection,
+            pushes: None,
+            resubscribed_at: AtomicU64::new(0),
+        }
+    }
+
+    /// Makes the server notify waiters through `pushes`.
+    #[must_use]
+    pub fn with_pushes(self, pushes: &RedisRsPushes) -> Self {
+        Self {
+            pushes: Some(pushes.clone()),
+            ..self
+        }
+    }
+
+    async fn send(mut connection: C, command: &Command) -> Result<Reply, NodeFault> {
+        let mut request = redis::Cmd::new();
+        for part in command.parts() {
+            request.arg(part);
+        }
+
+        let value = connection
+            .req_packed_command(&request)
+            .await
+            .map_err(|error| to_fault(&error))?;
+        to_reply(value)
+    }
+
+    /// Subscribes to all channels again if the connection has broken since.
+    async fn subscribe_again(&self) {
+        let Some(pushes) = &self.pushes else { return };
+        let breaks = pushes.0.lock().breaks;
+        if self.resubscribed_at.load(Relaxed) >= breaks {
+            return;
+        }
+
+        let channels = pushes.0.lock().channels.clone();
+        let Ok(supports_pushes) = self.supports_pushes().await else {
+            return;
+        };
+        if supports_pushes {
+            for (channel, _) in &channels {
+                let sent = Self::send(
+                    self.connection.clone(),
+                    &Command::new("SUBSCRIBE").arg(channel),
+                )
+                .await;
+                if sent.is_err_and(|fault| !is_lasting(&fault)) {
+                    return;
+                }
+            }
+        }
+
+        // Recorded last, because the caller may drop this future before.
+        self.resubscribed_at.fetch_max(breaks, Relaxed);
+        pushes.interrupted();
+    }
+
+    /// Returns true if the connection uses RESP3. Otherwise a subscription would make it useless
+    /// for all other commands.
+    async fn supports_pushes(&self) -> Result<bool, NodeFault> {
+        match Self::send(self.connection.clone(), &Command::new("HELLO")).await {
+            Ok(Reply::Array(fields)) => Ok(fields
+                .chunks(2)
+                .any(|field| field == [Reply::Text(b"proto".into()), Reply::Int(3)])),
+            Err(fault) if !is_lasting(&fault) => Err(fault),
+            _ => Ok(false),
+        }
+    }
+}
+
+impl RedisRsPushes {
+    /// Returns the function for the redis crate's `set_push_sender`.
+    pub fn sender(
+        &self,
+    ) -> impl Fn(PushInfo) -> Result<(), redis::aio::SendError> + Send + Sync + 'static {
+        let pushes = self.clone();
+        move |push| {
+            pushes.dispatch(&push);
+            Ok(())
+        }
+    }
+
+    fn dispatch(&self, push: &PushInfo) {
+        match (&push.kind, push.data.as_slice()) {
+            (PushKind::Disconnection, _) => {
+                self.0.lock().breaks += 1;
+                self.interrupted();
+            }
+            (PushKind::Message, [Value::BulkString(channel), Value::BulkString(payload)]) => {
+                let found = self.0.lock().channels.iter().find_map(|(name, messages)| {
+                    (name.as_bytes() == channel).then(|| messages.clone())
+                });
+                if let Some(messages) = found {
+                    messages.message(payload);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Makes the waiters poll the server, because pushes may have been lost.
+    fn interrupted(&self) {
+        let channels = self.0.lock().channels.clone();
+        for (_, messages) in &channels {
+            messages.interrupted();
+        }
+    }
+}
+
+impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
+    fn execute(&self, command: Command) -> Answer<'_, Reply> {
+        Box::pin(async move {
+            // The command does not wait for the subscriptions, or a later command could overtake
+            // it.
+            tokio::join!(biased; self.subscribe_again(), Self::send(self.connection.clone(), &command)).1
+        })
+    }
+
+    fn subscribe<'a>(&'a self, channel: &'a str, messages: Messages) -> Answer<'a, bool> {
+        Box::pin(async move {
+            let Some(pushes) = &self.pushes else {
+                return Ok(false);
+            };
+            if !self.supports_pushes().await? {
+                return Ok(false);
+            }
+
+            let subscribe = Command::new("SUBSCRIBE").arg(channel);
+            pushes
+                .0
+                .lock()
+                .channels
+                .push((channel.to_owned(), messages));
+
+            match Self::send(self.connection.clone(), &subscribe).await {
+                Ok(_) => Ok(true),
+                Err(fault) => {
+                    pushes.0.lock().channels.retain(|(name, _)| name != channel);
+                    // The user may lack the permission.
+                    if is_lasting(&fault) {
+                        Ok(false)
+                    } else {
+                        Err(fault)
+                    }
+                }
+            }
+        })
+    }
+}
+
+/// Returns true if the server has refused, and would refuse again.
+fn is_lasting(fault: &NodeFault) -> bool {
+    fault.code().is_some() && !fault.may_pass()
+}
+
+fn to_fault(error: &RedisError) -> NodeFault {
+    match error.code() {
+        Some(code) => refused(
+            code,
+            error.detail().unwrap_or_default(),
+            &Account::default(),
+        ),
+        None if error.is_connection_refusal() => NodeFault::unreachable(error.to_string()),
+        // The server may have got the command.
+        None => NodeFault::disconnected(error.to_string()),
+    }
+}
+
+fn to_reply(value: Value) -> Result<Reply, NodeFault> {
+    let all = |values: Vec<Value>| {
+        values
+            .into_iter()
+            .map(to_reply)
+            .collect::<Result<_, _>>()
+            .map(Reply::Array)
+    };
+
+    match value {
+        Value::Nil => Ok(Reply::Nil),
+        Value::Int(number) => Ok(Reply::Int(number)),
+        Value::Boolean(yes) => Ok(Reply::Int(yes.into())),
+        Value::BulkString(text) => Ok(Reply::Text(text)),
+        Value::SimpleString(text) | Value::VerbatimString { text, .. } => {
+            Ok(Reply::Text(text.into_bytes()))
+        }
+        Value::Okay => Ok(Reply::Text(b"OK".to_vec())),
+        Value::Array(values) | Value::Set(values) => all(values),
+        Value::Map(pairs) => all(pairs.into_iter().flat_map(<[Value; 2]>::from).collect()),
+        Value::ServerError(error) => Err(refused(
+            error.code(),
+            error.details().unwrap_or_default(),
+            &Account::default(),
+        )),
+        // The confirmation of a subscription.
+        Value::Push { .. } => Ok(Reply::Nil),
+        _ => Err(NodeFault::nonsense(
+            "the server sent a reply of an unknown type",
+        )),
+    }
+}
+
+impl<C> fmt::Display for RedisRs<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
+impl<C> fmt::Debug for RedisRs<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RedisRs({})", self.name)
+    }
+}
+
+impl fmt::Debug for RedisRsPushes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "RedisRsPushes({} channels)",
+            self.0.lock().channels.len()
+        )
+    }
+}
