@@ -5,12 +5,16 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::future::ready;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use redsync_testkit::fuzz;
 use tokio::io::AsyncWriteExt;
 
+use super::dialect::pushes::Pushes;
+use super::dialect::{faults, keys};
+use super::wire::Command;
 use super::*;
 use crate::node::Grant;
 use crate::node::redis::config::account::Account;

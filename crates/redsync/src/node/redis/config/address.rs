@@ -14,7 +14,6 @@ use super::pem::Pem;
 #[cfg(feature = "tls")]
 use super::tls_settings::{TlsOptions, TlsSettings};
 use crate::node::InvalidUrl;
-use crate::node::redis::connection::sentinel::SentinelPrimary;
 use crate::node::url::parameters::{Parameters, Setting};
 use crate::node::url::scheme::{self, Kind, Scheme};
 use crate::node::url::secret::has_password;
@@ -58,6 +57,16 @@ pub(crate) enum Target {
     Member(Endpoint),
     /// The primary that the sentinels name. The client queries them before each connection.
     SentinelPrimary(Box<SentinelPrimary>),
+}
+
+/// A primary, identified by the name under which its sentinels watch it.
+#[derive(Clone)]
+pub(crate) struct SentinelPrimary {
+    pub(crate) sentinels: Vec<Endpoint>,
+    /// The login to the sentinels. They do not know the servers' users.
+    pub(crate) login: Login,
+    pub(crate) account: Account,
+    pub(crate) primary: String,
 }
 
 /// Parses a URL as [`RedisNode::open`](crate::node::redis::RedisNode::open) describes it. For a

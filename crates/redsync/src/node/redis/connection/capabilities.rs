@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize};
 
 use crate::node::redis::dialect::info::{DeleteIf, ServerInfo};
 use crate::node::redis::dialect::slots::field_value;
-use crate::node::redis::ops::permissions::PermittedNames;
 use crate::node::redis::wire::Value;
+use crate::protocol::Pattern;
 use crate::sync::Mutex;
 
 /// What one connection may use. The handshake decides most of it. The [`ProbedCapability`]
@@ -174,4 +174,16 @@ impl ProbedCapability {
             .0
             .fetch_update(Relaxed, Relaxed, |probe| is_open(probe).then_some(result));
     }
+}
+
+/// The patterns of lock names that one server permits, as far as the client has learned them.
+#[derive(Debug, Default)]
+pub(crate) struct PermittedNames {
+    /// For names without and with a hash tag, whose keys have different forms.
+    pub(crate) patterns: [Vec<Pattern>; 2],
+    /// How many names have needed a check.
+    pub(crate) checks: u64,
+    /// How often the client has asked for a pattern.
+    pub(crate) queries: u32,
+    pub(crate) is_querying: bool,
 }

@@ -17,24 +17,12 @@ use tokio::time::{sleep, timeout};
 
 use super::discovery::{IdleConnection, Replies, most_useful_fault, query_all_reusing};
 use crate::clock::{Clock, SystemClock};
-use crate::node::redis::config::account::Account;
-use crate::node::redis::config::auth::Login;
+use crate::node::redis::config::address::SentinelPrimary;
 use crate::node::redis::config::endpoint::Endpoint;
-use crate::node::redis::dialect::client::Command;
-use crate::node::redis::wire::Value;
+use crate::node::redis::wire::{Command, Value};
 use crate::node::{NodeFault, Remedy};
 use crate::protocol::words::Message;
 use crate::protocol::{Instant, Quorum};
-
-/// A primary, identified by the name under which its sentinels watch it.
-#[derive(Clone)]
-pub(crate) struct SentinelPrimary {
-    pub(crate) sentinels: Vec<Endpoint>,
-    /// The login to the sentinels. They do not know the servers' users.
-    pub(crate) login: Login,
-    pub(crate) account: Account,
-    pub(crate) primary: String,
-}
 
 /// An address, or `None` from a sentinel that does not know the name.
 type Named = Option<(String, u16)>;

@@ -91,6 +91,15 @@ pub(crate) fn text(reply: Result<Reply, NodeFault>) -> Result<String, NodeFault>
     }
 }
 
+/// Returns the text of a reply. In an array, as for `CONFIG GET`, it is the last element. Empty if
+/// the server refuses.
+pub(crate) fn last_text(reply: Result<Reply, NodeFault>) -> Result<String, NodeFault> {
+    text(reply.map(|reply| match reply {
+        Reply::Array(mut parts) => parts.pop().unwrap_or(Reply::Nil),
+        reply => reply,
+    }))
+}
+
 /// Reads a fence counter. 0 means that there is none; 2⁵³ means that it is exhausted.
 pub(crate) fn parse_fence(counter: i64) -> Option<Fence> {
     Fence::new(u64::try_from(counter).ok()?).ok()

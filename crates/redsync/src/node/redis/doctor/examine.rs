@@ -7,22 +7,25 @@ use std::cmp::Reverse;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use super::failover_time::slow_failover;
 use super::finding::{Finding, Severity};
 use super::markers::marker_notes;
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::config::address::Failover;
 use crate::node::redis::connection::dial::MAX_FAILED_SUBSCRIPTIONS;
 use crate::node::redis::connection::reconnecting::SUBSCRIBED;
-use crate::node::redis::dialect::client::{Command, Reply};
+use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::is_denied;
-use crate::node::redis::dialect::info;
-use crate::node::redis::dialect::keys::{self, Keys};
-use crate::node::redis::dialect::risky_settings::{self, RiskySetting};
-use crate::node::redis::dialect::{faults, replies};
-use crate::node::redis::ops::permissions::Permission;
-use crate::node::redis::route::cluster::Cluster;
-use crate::node::redis::{RedisNode, Server};
-use crate::node::{Claim, ClientId, FaultKind, IfFree, Node, NodeFault, Remedy, Succession};
+use crate::node::redis::dialect::keys::Keys;
+use crate::node::redis::dialect::replies::last_text;
+use crate::node::redis::dialect::risky_settings::RiskySetting;
+use crate::node::redis::dialect::{faults, info, keys, risky_settings};
+use crate::node::redis::ops::acquire::extend_lease;
+use crate::node::redis::ops::permissions::{Permission, connect, missing_permissions};
+use crate::node::redis::ops::release::release_by_script;
+use crate::node::redis::route::{Route, Shard};
+use crate::node::redis::wire::Command;
+use crate::node::{Claim, ClientId, FaultKind, IfFree, NodeFault, Remedy, Succession};
 use crate::protocol::words::{PERHAPS_NEW, clean, in_words};
 use crate::protocol::{
     Drift, DriftFactor, Expiry, LockName, Quarantine, RequestTimeout, TimeoutFactor, Token, Uptime,
@@ -30,7 +33,7 @@ use crate::protocol::{
 };
 
 /// What a server says about itself, and what it means for locks: the result of
-/// [`RedisNode::examine`].
+/// [`RedisNode::examine`](crate::redis::RedisNode::examine).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Examination {
@@ -54,406 +57,383 @@ pub struct Examination {
     pub details: Vec<Finding>,
 }
 
-impl RedisNode {
-    /// Examines whether the server can keep locks with this expiry, and says what to change. It is
-    /// for operators: the command `redsync doctor` prints it.
-    ///
-    /// `max_expiry` is the longest expiry of any client, if it is known; see
-    /// [`Builder::max_expiry`](crate::Builder::max_expiry). `restart_guard` is true if the votes of
-    /// restarted nodes do not count; see [`Mutex::restart_guard`](crate::Mutex::restart_guard).
-    ///
-    /// It checks the user's permissions for commands, but not for the keys of a lock. It uses
-    /// `CONFIG GET` if the user may.
-    ///
-    /// # Errors
-    ///
-    /// If the client cannot connect, or the connection breaks. `Finding::from` turns the fault into
-    /// a finding. There is no deadline: a hung server may never answer.
-    ///
-    /// # Cancel safety
-    ///
-    /// May be dropped at any point. No lock changes on the server.
-    pub async fn examine(
-        &self,
-        expiry: Expiry,
-        max_expiry: Option<Expiry>,
-        restart_guard: bool,
-    ) -> Result<Examination, NodeFault> {
-        let name = LockName::new("redsync-doctor")
-            .map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
-        self.connect(Some(&name)).await?;
+/// Implements [`RedisNode::examine`](crate::redis::RedisNode::examine).
+pub(crate) async fn examine(
+    route: &Route,
+    expiry: Expiry,
+    max_expiry: Option<Expiry>,
+    restart_guard: bool,
+) -> Result<Examination, NodeFault> {
+    let name = LockName::new("redsync-doctor")
+        .map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
+    connect(route, Some(&name)).await?;
 
-        // If the server refuses the marker script, a later check reports why.
-        let uptime = self.uptime(&name).await.ok();
-        let (round_trip, clock_ahead_micros) = self.compare_clocks().await?;
-        let ServerReport {
-            info,
-            is_info_denied,
-            fsync,
-            replicas_needed,
-        } = read_report(|command| self.execute(command)).await?;
+    // If the server refuses the marker script, a later check reports why.
+    let uptime = match route.known_uptime(&name) {
+        None => route.uptime(&name).await.ok(),
+        known => known,
+    };
+    let (round_trip, clock_ahead_micros) = compare_clocks(route).await?;
+    let ServerReport {
+        info,
+        is_info_denied,
+        fsync,
+        replicas_needed,
+    } = read_report(|command| route.execute(command)).await?;
 
-        let mut findings = Vec::new();
-        let mut withheld_for = None;
-        if let Some(wrong) = self.wrong_role(&name, &info).await? {
-            // The operator has to name another server, so other findings do not matter.
-            findings.push(wrong);
-        } else {
-            // First, because a refusal may end the connection, and the server's capabilities are
-            // unknown then.
-            let permit_info =
-                is_info_denied.then(|| format!("ACL SETUSER {} +info", self.account().acl_user()));
-            let proxy_note = match &permit_info {
-                Some(command) => Some(self.info_denied_note().with_fix(command)),
-                None => self.proxy_note(&name, &info),
-            };
-            let obstacle = self.obstacle(&name, &info).await?;
-            findings.extend(obstacle);
-            findings.extend(check_latency(round_trip, expiry));
-            findings.extend(proxy_note);
+    let mut findings = Vec::new();
+    let mut withheld_for = None;
+    if let Some(wrong) = wrong_role(route, &name, &info).await? {
+        // The operator has to name another server, so other findings do not matter.
+        findings.push(wrong);
+    } else {
+        // First, because a refusal may end the connection, and the server's capabilities are
+        // unknown then.
+        let permit_info =
+            is_info_denied.then(|| format!("ACL SETUSER {} +info", route.account().acl_user()));
+        let proxy_note = match &permit_info {
+            Some(command) => Some(info_denied_note(route).with_fix(command)),
+            None => note_on_proxy(route, &name, &info),
+        };
+        let obstacle = find_obstacle(route, &name, &info).await?;
+        findings.extend(obstacle);
+        findings.extend(check_latency(round_trip, expiry));
+        findings.extend(proxy_note);
 
-            if !self.may_fail_over() {
-                findings.extend(unguarded_failover(&info));
+        if !route.may_fail_over() {
+            findings.extend(unguarded_failover(&info));
+        }
+        match route.shards().await? {
+            Some(shards) => findings.extend(primaries(shards).await),
+            None => findings.extend(lock_loss_risks(
+                &info,
+                &replicas_needed,
+                is_under_sentinel(route),
+            )),
+        }
+        findings.extend(unconfirmed(
+            &info,
+            route.address().map_or(0, |it| it.replicas),
+        ));
+
+        if route.may_fail_over() {
+            findings.extend(slow_failover(route, expiry, max_expiry.unwrap_or(expiry)).await);
+        }
+
+        if restart_guard {
+            if let Some(withheld) = withheld(
+                uptime.unwrap_or(Uptime::Unknown),
+                max_expiry.unwrap_or(expiry),
+            ) {
+                withheld_for = withheld.wait;
+                // If the server refuses the marker script, an earlier finding explains the
+                // unknown uptime.
+                let is_explained = findings
+                    .iter()
+                    .any(|finding| finding.severity == Severity::Error);
+                if withheld.wait.is_some() || !is_explained {
+                    findings.push(restarted(withheld, permit_info.as_deref()));
+                }
             }
-            match &self.server {
-                Server::Cluster(cluster) => findings.extend(primaries(cluster).await?),
-                _ => findings.extend(lock_loss_risks(
-                    &info,
-                    &replicas_needed,
-                    self.is_under_sentinel(),
-                )),
-            }
-            if let Server::Single(server) = &self.server {
-                let needed = server
-                    .replicas
-                    .as_ref()
-                    .map_or(0, |replicas| replicas.needed);
-                findings.extend(unconfirmed(&info, needed));
-            }
-
-            if self.may_fail_over() {
-                findings.extend(
-                    self.slow_failover(expiry, max_expiry.unwrap_or(expiry))
-                        .await,
+        } else if let Some(mut risk) = persistence_risk(&info, &fsync) {
+            // Persistence is no cure here, because a replica may never have received the lock.
+            if route.may_fail_over() {
+                risk = risk.with_fix(
+                    "turn the restart guard on; without it, redsync does not wait after a \
+                     failover either",
                 );
             }
-
-            if restart_guard {
-                if let Some(withheld) = withheld(
-                    uptime.unwrap_or(Uptime::Unknown),
-                    max_expiry.unwrap_or(expiry),
-                ) {
-                    withheld_for = withheld.wait;
-                    // If the server refuses the marker script, an earlier finding explains the
-                    // unknown uptime.
-                    let is_explained = findings
-                        .iter()
-                        .any(|finding| finding.severity == Severity::Error);
-                    if withheld.wait.is_some() || !is_explained {
-                        findings.push(restarted(withheld, permit_info.as_deref()));
-                    }
-                }
-            } else if let Some(mut risk) = persistence_risk(&info, &fsync) {
-                // Persistence is no cure here, because a replica may never have received the lock.
-                if self.may_fail_over() {
-                    risk = risk.with_fix(
-                        "turn the restart guard on; without it, redsync does not wait after a \
-                         failover either",
-                    );
-                }
-                findings.push(risk);
-            } else if self.may_fail_over() {
-                let message = "it can fail over, and with the restart guard off, redsync does not \
-                               wait for the locks that a failover loses";
-                let note = Finding::new(Severity::Note, "forgets_locks", message);
-                findings.push(note.with_fix("turn the restart guard on"));
-            }
+            findings.push(risk);
+        } else if route.may_fail_over() {
+            let message = "it can fail over, and with the restart guard off, redsync does not \
+                           wait for the locks that a failover loses";
+            let note = Finding::new(Severity::Note, "forgets_locks", message);
+            findings.push(note.with_fix("turn the restart guard on"));
         }
-        findings.sort_by_key(|finding| Reverse(finding.severity));
-
-        let shown = |name: &str| info::field(&info, name).map(|value| clean(value, info::SHOWN));
-        // Compatible servers also show the version of Redis that they imitate.
-        let server = [
-            "Valkey",
-            "Kvrocks",
-            "Dragonfly",
-            "Garnet",
-            "Upstash",
-            "Redis",
-        ]
-        .into_iter()
-        .find_map(|name| {
-            let version = shown(&format!("{}_version", name.to_lowercase()));
-            let name = if info::is_keydb(&info) { "KeyDB" } else { name };
-            Some(format!("{name} {}", version?))
-        });
-
-        let details = match &self.server {
-            Server::Cluster(cluster) if cluster.may_fail_over() && restart_guard => {
-                marker_notes(cluster, max_expiry.unwrap_or(expiry))
-            }
-            _ => Vec::new(),
-        };
-        Ok(Examination {
-            details,
-            server,
-            run_id: shown("run_id"),
-            uptime: info::parse_uptime(&info),
-            withheld_for,
-            round_trip,
-            clock_ahead_micros,
-            findings,
-        })
     }
+    findings.sort_by_key(|finding| Reverse(finding.severity));
 
-    /// Returns the time of the fastest answer, and how far the server's clock was ahead then.
-    async fn compare_clocks(&self) -> Result<(Duration, Option<i64>), NodeFault> {
-        let mut fastest = (Duration::MAX, None);
-        for _ in 0..3 {
-            let wall = SystemClock.wall_micros();
-            let sent = Instant::now();
-            let time = match self.execute(Command::new("TIME")).await {
-                Ok(reply) => parse_time(&reply),
-                Err(fault) if fault.kind() == FaultKind::Refused => None,
-                Err(fault) => return Err(fault),
-            };
-            let took = sent.elapsed();
+    let shown = |name: &str| info::field(&info, name).map(|value| clean(value, info::SHOWN));
+    // Compatible servers also show the version of Redis that they imitate.
+    let server = [
+        "Valkey",
+        "Kvrocks",
+        "Dragonfly",
+        "Garnet",
+        "Upstash",
+        "Redis",
+    ]
+    .into_iter()
+    .find_map(|name| {
+        let version = shown(&format!("{}_version", name.to_lowercase()));
+        let name = if info::is_keydb(&info) { "KeyDB" } else { name };
+        Some(format!("{name} {}", version?))
+    });
 
-            if took < fastest.0 {
-                let middle = i64::try_from(wall)
-                    .unwrap_or(i64::MAX)
-                    .saturating_add(half_in_micros(took));
-                fastest = (took, time.map(|time| time.saturating_sub(middle)));
-            }
-        }
-        Ok(fastest)
-    }
+    let details = if route.may_fail_over() && restart_guard {
+        marker_notes(route, max_expiry.unwrap_or(expiry))
+    } else {
+        Vec::new()
+    };
+    Ok(Examination {
+        details,
+        server,
+        run_id: shown("run_id"),
+        uptime: info::parse_uptime(&info),
+        withheld_for,
+        round_trip,
+        clock_ahead_micros,
+        findings,
+    })
+}
 
-    /// Finds a replica, or a member of a cluster that shares the locks with others.
-    async fn wrong_role(&self, name: &LockName, info: &str) -> Result<Option<Finding>, NodeFault> {
-        let server = match &self.server {
-            Server::Single(server) => Some(server),
-            _ => None,
-        };
-
-        let is_guard_off =
-            server.is_some_and(|server| server.shared.dialler.address.failover == Failover::Off);
-        if let Some(replica) = risky_settings::replica(info)
-            && (!is_guard_off || info::is_read_only(info))
-        {
-            return Ok(Some(finding(Severity::Error, replica)));
-        }
-
-        let is_cluster = info::field(info, "cluster_enabled") == Some("1")
-            || server.is_some_and(|server| {
-                server.capabilities(|capabilities| capabilities.is_cluster) == Some(true)
-            });
-        if !is_cluster || matches!(self.server, Server::Cluster(_)) {
-            return Ok(None);
-        }
-
-        let cluster = text(self.execute(Command::new("CLUSTER").arg("INFO")).await)?;
-        let has_all_slots = info::field(&cluster, "cluster_size") == Some("1")
-            && info::field(&cluster, "cluster_slots_ok") == Some("16384");
-        // A provider's proxy says that it is a cluster, and serves all slots.
-        let is_silent = info::field(&cluster, "cluster_size").is_none();
-        if has_all_slots || is_silent || self.serves_any_key(name).await {
-            return Ok(None);
-        }
-
-        let message = "it is a member of a cluster, and keeps only some of the locks";
-        let finding = Finding::new(Severity::Error, "cluster_member", message);
-        Ok(Some(
-            finding
-                .with_fix(faults::AS_CLUSTER)
-                .with_remedy(Remedy::Node),
-        ))
-    }
-
-    /// Returns true if keys of many slots can be read here. Envoy forwards them, although it
-    /// answers as one member does.
-    async fn serves_any_key(&self, name: &LockName) -> bool {
-        for key in keys::spread(name, 16) {
-            if self.execute(Command::new("GET").arg(key)).await.is_err() {
-                return false;
-            }
-        }
-        true
-    }
-
-    fn is_under_sentinel(&self) -> bool {
-        self.may_fail_over() && self.sentinel_server().is_some()
-    }
-
-    /// Finds what keeps the server from granting, releasing or handing over locks.
-    async fn obstacle(&self, name: &LockName, info: &str) -> Result<Option<Finding>, NodeFault> {
-        let write = Command::new("SET")
-            .joined(&Keys::new(name).none())
-            .arg("")
-            .arg("XX");
-        match self.execute(write).await {
-            // The user's key patterns cover its real locks, and need not cover the doctor's key.
-            Err(fault) if fault.kind() == FaultKind::Refused && !is_denied(&fault) => {
-                return Ok(Some(fault.into()));
-            }
-            Err(fault) if fault.kind() != FaultKind::Refused => return Err(fault),
-            _ => {}
-        }
-
-        let missing = match self.missing(name).await {
-            Ok(missing) => missing,
-            Err(fault) if fault.kind() == FaultKind::Refused => return Ok(Some(fault.into())),
+/// Returns the time of the fastest answer, and how far the server's clock was ahead then.
+async fn compare_clocks(route: &Route) -> Result<(Duration, Option<i64>), NodeFault> {
+    let mut fastest = (Duration::MAX, None);
+    for _ in 0..3 {
+        let wall = SystemClock.wall_micros();
+        let sent = Instant::now();
+        let time = match route.execute(Command::new("TIME")).await {
+            Ok(reply) => parse_time(&reply),
+            Err(fault) if fault.kind() == FaultKind::Refused => None,
             Err(fault) => return Err(fault),
         };
-        let command_rule = |permission| match permission {
-            Permission::Command(verb) => Some(format!("+{verb}")),
-            Permission::Key(_) => None,
-        };
-        let commands: Vec<String> = missing.into_iter().filter_map(command_rule).collect();
-        if commands.is_empty() {
-            return match self.failing_script(name).await? {
-                None => self.push_problem(name, info).await,
-                failing => Ok(failing),
-            };
-        }
+        let took = sent.elapsed();
 
-        let user = self.account().acl_user();
-        let message = format!("user {user} lacks permissions to take and release locks");
-        let finding =
-            Finding::new(Severity::Error, "permissions", message).with_remedy(Remedy::Access);
-        let fix = format!("ACL SETUSER {user} {}", commands.join(" "));
-        Ok(Some(finding.with_fix(fix)))
-    }
-
-    /// Runs scripts of a lock that change nothing. A server may refuse in a script what it permits
-    /// otherwise.
-    async fn failing_script(&self, name: &LockName) -> Result<Option<Finding>, NodeFault> {
-        let token = Token::from_text("@doctor")
-            .map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
-        let claim = Claim::new(name.clone(), token, Expiry::MAX);
-
-        let released = self
-            .release_lease(name, &claim.token, Succession::HandOver)
-            .await
-            .map(drop);
-        let extended = self.extend_lease(&claim, IfFree::Leave).await;
-
-        match released.and(extended) {
-            // The user's key patterns need not cover the doctor's key.
-            Err(fault) if fault.kind() == FaultKind::Refused => {
-                Ok((!is_denied(&fault)).then(|| fault.into()))
-            }
-            result => result.map(|_| None),
+        if took < fastest.0 {
+            let middle = i64::try_from(wall)
+                .unwrap_or(i64::MAX)
+                .saturating_add(half_in_micros(took));
+            fastest = (took, time.map(|time| time.saturating_sub(middle)));
         }
     }
+    Ok(fastest)
+}
 
-    /// Returns the note for a user who may not run INFO. No server can prove to be genuine then.
-    fn info_denied_note(&self) -> Finding {
-        let message = format!(
-            "user {} lacks a permission to run INFO: locks are slower under load, and redsync \
-             cannot see restarts, replicas or eviction",
-            self.account().acl_user()
-        );
-        Finding::new(Severity::Note, "cautious", message)
+/// Finds a replica, or a member of a cluster that shares the locks with others.
+async fn wrong_role(
+    route: &Route,
+    name: &LockName,
+    info: &str,
+) -> Result<Option<Finding>, NodeFault> {
+    let is_guard_off = route
+        .address()
+        .is_some_and(|it| it.failover == Failover::Off);
+    if let Some(replica) = risky_settings::replica(info)
+        && (!is_guard_off || info::is_read_only(info))
+    {
+        return Ok(Some(finding(Severity::Error, replica)));
     }
 
-    /// Returns a note if the server has not proved to be a genuine Redis or Valkey, which turns the
-    /// fast paths off.
-    fn proxy_note(&self, name: &LockName, info: &str) -> Option<Finding> {
-        let (is_genuine, has_pushes) = self.capabilities(name, |capabilities| {
-            (capabilities.is_genuine, capabilities.has_pushes)
-        });
-        if is_genuine || matches!(self.server, Server::Client { .. }) {
-            return None;
-        }
-
-        let fields = [
-            ("run_id", "a run id"),
-            ("master_replid", "a replication id"),
-        ];
-        let hidden = fields
-            .into_iter()
-            .filter(|(field, _)| info::field(info, field).is_none())
-            .map(|(_, what)| what);
-        let mut lacks: Vec<&str> = match info {
-            "" => vec!["INFO"],
-            _ => hidden
-                .chain(info::parse_uptime(info).is_none().then_some("an uptime"))
-                .collect(),
-        };
-        if !has_pushes {
-            lacks.push("RESP3");
-        }
-        let lacks = if lacks.is_empty() {
-            String::new()
-        } else {
-            format!(" (it lacks {})", lacks.join(", "))
-        };
-
-        // A proxy shows no role. If it shows an uptime, that is one shard's.
-        let unseen =
-            match ["role", "maxmemory_policy"].map(|field| info::field(info, field).is_some()) {
-                [true, _] => "",
-                [false, true] => ", and redsync cannot see restarts or replicas",
-                [false, false] => ", and redsync cannot see restarts, replicas or eviction",
-            };
-        let message = format!(
-            "it may be a proxy or a compatible server{lacks}: locks are slower under load{unseen}"
-        );
-        Some(Finding::new(Severity::Note, "cautious", message))
+    let is_cluster = info::field(info, "cluster_enabled") == Some("1")
+        || route.capabilities(name, |it| it.is_cluster);
+    if !is_cluster || route.shards().await?.is_some() {
+        return Ok(None);
     }
 
-    /// Finds what keeps the server from notifying waiters.
-    async fn push_problem(
-        &self,
-        name: &LockName,
-        info: &str,
-    ) -> Result<Option<Finding>, NodeFault> {
-        // One for the whole process, so that a program that examines its nodes often has only one
-        // subscription.
-        static CLIENT: LazyLock<ClientId> = LazyLock::new(ClientId::random);
+    let cluster = last_text(route.execute(Command::new("CLUSTER").arg("INFO")).await)?;
+    let has_all_slots = info::field(&cluster, "cluster_size") == Some("1")
+        && info::field(&cluster, "cluster_slots_ok") == Some("16384");
+    // A provider's proxy says that it is a cluster, and serves all slots.
+    let is_silent = info::field(&cluster, "cluster_size").is_none();
+    if has_all_slots || is_silent || serves_any_key(route, name).await {
+        return Ok(None);
+    }
 
-        // A proxy may close the connection at SUBSCRIBE. After two such failures, the node stops
-        // subscribing.
-        let mut subscription = self.push_channel(&CLIENT, name).await;
-        for _ in 0..MAX_FAILED_SUBSCRIPTIONS {
-            if subscription.is_err() {
-                subscription = self.push_channel(&CLIENT, name).await;
-            }
+    let message = "it is a member of a cluster, and keeps only some of the locks";
+    let finding = Finding::new(Severity::Error, "cluster_member", message);
+    Ok(Some(
+        finding
+            .with_fix(faults::AS_CLUSTER)
+            .with_remedy(Remedy::Node),
+    ))
+}
+
+/// Returns true if keys of many slots can be read here. Envoy forwards them, although it
+/// answers as one member does.
+async fn serves_any_key(route: &Route, name: &LockName) -> bool {
+    for key in keys::spread(name, 16) {
+        if route.execute(Command::new("GET").arg(key)).await.is_err() {
+            return false;
         }
+    }
+    true
+}
 
-        let subscription = subscription?;
-        let user = self.account().acl_user();
-        let (has_pushes, is_cluster) = self.capabilities(name, |it| (it.has_pushes, it.is_cluster));
-        let with_rules = |finding: Finding, verb| match channel_rules(info, is_cluster, verb) {
-            Some(rules) if has_pushes => finding.with_fix(format!("ACL SETUSER {user} {rules}")),
-            _ => finding,
-        };
+fn is_under_sentinel(route: &Route) -> bool {
+    route.may_fail_over() && route.sentinel_server().is_some()
+}
 
-        let Some((kind, channel)) = subscription.split_at_checked(1) else {
-            let message = "waiters cannot subscribe to its messages, and poll every 50 ms instead";
-            let finding = Finding::new(Severity::Note, "no_subscription", message);
-            return Ok(Some(with_rules(finding, "subscribe")));
-        };
-
-        let publish = if kind == "S" { "SPUBLISH" } else { "PUBLISH" };
-        let message =
-            "it does not notify waiters, so they get a free lock up to a third of its expiry late";
-        let finding = Finding::new(Severity::Warning, "no_notification", message);
-        match self
-            .execute(Command::new(publish).arg(channel).arg(""))
-            .await
-        {
-            Ok(Reply::Int(1..)) => Ok(None),
-            // Waiters poll such a server, too.
-            Ok(_) if !self.capabilities(name, |capabilities| capabilities.is_genuine) => Ok(None),
-            Err(fault) if fault.code() == Some(SUBSCRIBED) => {
-                Box::pin(self.push_problem(name, info)).await
-            }
-            Err(fault) if is_denied(&fault) => Ok(Some(with_rules(finding, "publish"))),
-            Err(fault) if fault.kind() != FaultKind::Refused => Err(fault),
-            _ => Ok(Some(finding)),
+/// Finds what keeps the server from granting, releasing or handing over locks.
+async fn find_obstacle(
+    route: &Route,
+    name: &LockName,
+    info: &str,
+) -> Result<Option<Finding>, NodeFault> {
+    let write = Command::new("SET")
+        .joined(&Keys::new(name).none())
+        .arg("")
+        .arg("XX");
+    match route.execute(write).await {
+        // The user's key patterns cover its real locks, and need not cover the doctor's key.
+        Err(fault) if fault.kind() == FaultKind::Refused && !is_denied(&fault) => {
+            return Ok(Some(fault.into()));
         }
+        Err(fault) if fault.kind() != FaultKind::Refused => return Err(fault),
+        _ => {}
+    }
+
+    let missing = match missing_permissions(route, name).await {
+        Ok(missing) => missing,
+        Err(fault) if fault.kind() == FaultKind::Refused => return Ok(Some(fault.into())),
+        Err(fault) => return Err(fault),
+    };
+    let command_rule = |permission| match permission {
+        Permission::Command(verb) => Some(format!("+{verb}")),
+        Permission::Key(_) => None,
+    };
+    let commands: Vec<String> = missing.into_iter().filter_map(command_rule).collect();
+    if commands.is_empty() {
+        return match failing_script(route, name).await? {
+            None => push_problem(route, name, info).await,
+            failing => Ok(failing),
+        };
+    }
+
+    let user = route.account().acl_user();
+    let message = format!("user {user} lacks permissions to take and release locks");
+    let finding = Finding::new(Severity::Error, "permissions", message).with_remedy(Remedy::Access);
+    let fix = format!("ACL SETUSER {user} {}", commands.join(" "));
+    Ok(Some(finding.with_fix(fix)))
+}
+
+/// Runs scripts of a lock that change nothing. A server may refuse in a script what it permits
+/// otherwise.
+async fn failing_script(route: &Route, name: &LockName) -> Result<Option<Finding>, NodeFault> {
+    let token =
+        Token::from_text("@doctor").map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
+    let claim = Claim::new(name.clone(), token, Expiry::MAX);
+
+    let released = release_by_script(route, name, &claim.token, Succession::HandOver)
+        .await
+        .map(drop);
+    let extended = extend_lease(route, &claim, IfFree::Leave).await;
+
+    match released.and(extended) {
+        // The user's key patterns need not cover the doctor's key.
+        Err(fault) if fault.kind() == FaultKind::Refused => {
+            Ok((!is_denied(&fault)).then(|| fault.into()))
+        }
+        result => result.map(|_| None),
+    }
+}
+
+/// Returns the note for a user who may not run INFO. No server can prove to be genuine then.
+fn info_denied_note(route: &Route) -> Finding {
+    let message = format!(
+        "user {} lacks a permission to run INFO: locks are slower under load, and redsync \
+         cannot see restarts, replicas or eviction",
+        route.account().acl_user()
+    );
+    Finding::new(Severity::Note, "cautious", message)
+}
+
+/// Returns a note if the server has not proved to be a genuine Redis or Valkey, which turns the
+/// fast paths off.
+fn note_on_proxy(route: &Route, name: &LockName, info: &str) -> Option<Finding> {
+    let (is_genuine, has_pushes) = route.capabilities(name, |capabilities| {
+        (capabilities.is_genuine, capabilities.has_pushes)
+    });
+    if is_genuine || !route.knows_capabilities() {
+        return None;
+    }
+
+    let fields = [
+        ("run_id", "a run id"),
+        ("master_replid", "a replication id"),
+    ];
+    let hidden = fields
+        .into_iter()
+        .filter(|(field, _)| info::field(info, field).is_none())
+        .map(|(_, what)| what);
+    let mut lacks: Vec<&str> = match info {
+        "" => vec!["INFO"],
+        _ => hidden
+            .chain(info::parse_uptime(info).is_none().then_some("an uptime"))
+            .collect(),
+    };
+    if !has_pushes {
+        lacks.push("RESP3");
+    }
+    let lacks = if lacks.is_empty() {
+        String::new()
+    } else {
+        format!(" (it lacks {})", lacks.join(", "))
+    };
+
+    // A proxy shows no role. If it shows an uptime, that is one shard's.
+    let unseen = match ["role", "maxmemory_policy"].map(|field| info::field(info, field).is_some())
+    {
+        [true, _] => "",
+        [false, true] => ", and redsync cannot see restarts or replicas",
+        [false, false] => ", and redsync cannot see restarts, replicas or eviction",
+    };
+    let message = format!(
+        "it may be a proxy or a compatible server{lacks}: locks are slower under load{unseen}"
+    );
+    Some(Finding::new(Severity::Note, "cautious", message))
+}
+
+/// Finds what keeps the server from notifying waiters.
+async fn push_problem(
+    route: &Route,
+    name: &LockName,
+    info: &str,
+) -> Result<Option<Finding>, NodeFault> {
+    // One for the whole process, so that a program that examines its nodes often has only one
+    // subscription.
+    static CLIENT: LazyLock<ClientId> = LazyLock::new(ClientId::random);
+
+    // A proxy may close the connection at SUBSCRIBE. After two such failures, the node stops
+    // subscribing.
+    let mut subscription = route.push_channel(&CLIENT, name).await;
+    for _ in 0..MAX_FAILED_SUBSCRIPTIONS {
+        if subscription.is_err() {
+            subscription = route.push_channel(&CLIENT, name).await;
+        }
+    }
+
+    let subscription = subscription?;
+    let user = route.account().acl_user();
+    let (has_pushes, is_cluster) = route.capabilities(name, |it| (it.has_pushes, it.is_cluster));
+    let with_rules = |finding: Finding, verb| match channel_rules(info, is_cluster, verb) {
+        Some(rules) if has_pushes => finding.with_fix(format!("ACL SETUSER {user} {rules}")),
+        _ => finding,
+    };
+
+    let Some((kind, channel)) = subscription.split_at_checked(1) else {
+        let message = "waiters cannot subscribe to its messages, and poll every 50 ms instead";
+        let finding = Finding::new(Severity::Note, "no_subscription", message);
+        return Ok(Some(with_rules(finding, "subscribe")));
+    };
+
+    let publish = if kind == "S" { "SPUBLISH" } else { "PUBLISH" };
+    let message =
+        "it does not notify waiters, so they get a free lock up to a third of its expiry late";
+    let finding = Finding::new(Severity::Warning, "no_notification", message);
+    match route
+        .execute(Command::new(publish).arg(channel).arg(""))
+        .await
+    {
+        Ok(Reply::Int(1..)) => Ok(None),
+        // Waiters poll such a server, too.
+        Ok(_) if !route.capabilities(name, |capabilities| capabilities.is_genuine) => Ok(None),
+        Err(fault) if fault.code() == Some(SUBSCRIBED) => {
+            Box::pin(push_problem(route, name, info)).await
+        }
+        Err(fault) if is_denied(&fault) => Ok(Some(with_rules(finding, "publish"))),
+        Err(fault) if fault.kind() != FaultKind::Refused => Err(fault),
+        _ => Ok(Some(finding)),
     }
 }
 
@@ -498,25 +478,16 @@ async fn read_report<F: Future<Output = Result<Reply, NodeFault>>>(
 
     Ok(ServerReport {
         is_info_denied: info.as_ref().is_err_and(is_denied),
-        info: text(info)?,
-        fsync: text(fsync)?,
-        replicas_needed: text(replicas_needed)?,
+        info: last_text(info)?,
+        fsync: last_text(fsync)?,
+        replicas_needed: last_text(replicas_needed)?,
     })
 }
 
-/// Returns the text of a reply. In an array, as for `CONFIG GET`, it is the last element. Empty if
-/// the server refuses.
-pub(crate) fn text(reply: Result<Reply, NodeFault>) -> Result<String, NodeFault> {
-    replies::text(reply.map(|reply| match reply {
-        Reply::Array(mut parts) => parts.pop().unwrap_or(Reply::Nil),
-        reply => reply,
-    }))
-}
-
 /// Examines each primary of a cluster, because each keeps a part of the locks.
-async fn primaries(cluster: &Cluster) -> Result<Vec<Finding>, NodeFault> {
+async fn primaries(shards: Vec<Shard>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (address, server) in cluster.servers().await? {
+    for (address, server) in shards {
         let found = match read_report(|command| server.execute(command)).await {
             Ok(ServerReport {
                 info,
@@ -534,7 +505,7 @@ async fn primaries(cluster: &Cluster) -> Result<Vec<Finding>, NodeFault> {
             ..finding
         }));
     }
-    Ok(findings)
+    findings
 }
 
 /// Finds what makes a server lose locks while it runs.

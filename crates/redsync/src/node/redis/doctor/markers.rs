@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use super::examine::withheld;
 use super::finding::{Finding, Severity};
 use crate::node::redis::dialect::slots::marker_rank;
-use crate::node::redis::route::cluster::Cluster;
+use crate::node::redis::route::Route;
 use crate::protocol::Expiry;
 use crate::protocol::words::in_words;
 
 /// Returns a note on each primary's marker, and one on the first slot for a new shard.
-pub(super) fn marker_notes(cluster: &Cluster, max_expiry: Expiry) -> Vec<Finding> {
-    let mut slots = cluster.slot_owners();
+pub(super) fn marker_notes(route: &Route, max_expiry: Expiry) -> Vec<Finding> {
+    let mut slots = route.slot_owners();
     slots.sort_by_key(|(slot, _)| marker_rank(*slot));
 
     let mut markers = BTreeMap::new();
@@ -28,8 +28,7 @@ pub(super) fn marker_notes(cluster: &Cluster, max_expiry: Expiry) -> Vec<Finding
 
     let mut notes = Vec::new();
     for ((host, port), slot) in markers {
-        let server = cluster.known_server(Some(slot));
-        let uptime = server.and_then(|(_, server)| server.known_uptime());
+        let uptime = route.known_uptime_of_slot(slot);
         let state = match uptime.map(|uptime| withheld(uptime, max_expiry)) {
             Some(None) => "grants locks".to_owned(),
             Some(Some(withheld)) if withheld.wait.is_some() => {

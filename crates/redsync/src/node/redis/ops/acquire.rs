@@ -6,385 +6,447 @@
 
 use std::sync::atomic::Ordering;
 
+use super::batch::{add_to_batch, is_unsharded};
+use super::eval::{preload, run_on_primary};
+use super::hints::Hints;
+use super::permissions::{
+    can_check_in_grant, check_permissions, needs_permission_check, record_permitted,
+    with_missing_permissions,
+};
 use super::queue::RepeatedCalls;
-use crate::node::redis::RedisNode;
 use crate::node::redis::connection::capabilities::Probe;
 use crate::node::redis::connection::open::Preloaded;
-use crate::node::redis::dialect::client::{Command, Effect, Reply};
+use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::replies::{
     fence_arguments, holder_with_time, millis, parse_fence, unexpected,
 };
-use crate::node::redis::dialect::scripts;
 use crate::node::redis::dialect::scripts::Script;
+use crate::node::redis::dialect::{keys, scripts};
+use crate::node::redis::route::Route;
+use crate::node::redis::wire::{Command, Effect};
 use crate::node::{
     Acquired, Answer, Applied, Claim, Extended, Holder, IfFree, NodeFault, Purpose, Remedy,
     TimeLeft,
 };
 use crate::protocol::Proposal;
 
-impl RedisNode {
-    pub(crate) fn acquire_lease<'a>(&'a self, claim: &'a Claim) -> Answer<'a, Acquired> {
-        if claim.token.is_shared() {
-            return Box::pin(self.acquire_with_all_keys(claim, &scripts::ACQUIRE_SHARED));
-        }
-
-        if let Some(proposal) = claim.fence {
-            return Box::pin(async move {
-                let acquired = self.acquire_fenced(claim, proposal).await;
-                self.record_attempt(&claim.name, matches!(acquired, Ok(Acquired::Granted(_))));
-                acquired
-            });
-        }
-
-        Box::pin(async move {
-            if self.has_large_values.load(Ordering::Relaxed) {
-                return Box::pin(self.acquire_by_script(claim)).await;
-            }
-
-            let found = match self.set(claim).await {
-                Err(fault) if self.may_reach_new_primary(&fault) => Box::pin(self.set(claim)).await,
-                found => found,
-            };
-            self.record_attempt(&claim.name, matches!(found, Ok(SetOutcome::Free)));
-
-            match found {
-                Ok(SetOutcome::Free) => Ok(Acquired::Granted(None)),
-                Ok(SetOutcome::Value(holder)) if holder != claim.token.as_str().as_bytes() => {
-                    Box::pin(self.resolve_holder(claim, &holder)).await
-                }
-                // If the token already holds the lease, `SET NX` did not restart its expiry. The
-                // script does.
-                Ok(SetOutcome::Value(_) | SetOutcome::Unclear) => {
-                    Box::pin(self.acquire_by_script(claim)).await
-                }
-                Err(fault) if fault.remedy().is_some() => {
-                    Err(Box::pin(self.with_missing_permissions(&claim.name, fault)).await)
-                }
-                Err(fault) => {
-                    // Another program keeps a large value under this name, and the reply has cost
-                    // us the connection. Later attempts use the script, which truncates the value.
-                    self.has_large_values
-                        .fetch_or(fault.is_reply_too_large(), Ordering::Relaxed);
-                    Err(fault)
-                }
-            }
-        })
+/// Acquires the lease, after the checks that this user, name and server need.
+pub(crate) fn acquire<'a>(
+    route: &'a Route,
+    hints: &'a Hints,
+    claim: &'a Claim,
+) -> Answer<'a, Acquired> {
+    let needs_permission_check = needs_permission_check(route, &claim.name);
+    let is_split = keys::is_split(&claim.name);
+    if !needs_permission_check && !is_split && !route.needs_replicas() {
+        return acquire_lease(route, hints, claim);
     }
 
-    /// Returns the result of a `SET` that found `value`. `SET` does not report the key's TTL. If
-    /// the value is short or binary, only the TTL shows whether it is data that errors must
-    /// not quote, so the script reads it.
-    async fn resolve_holder(&self, claim: &Claim, value: &[u8]) -> Result<Acquired, NodeFault> {
-        let holder = Holder::from_bytes(value, TimeLeft::Unknown);
-        if holder.needs_time_left() {
-            return self.acquire_by_script(claim).await;
+    Box::pin(async move {
+        let checks_in_grant = needs_permission_check && can_check_in_grant(route);
+        if needs_permission_check && !checks_in_grant {
+            check_permissions(route, &claim.name).await?;
         }
-        Ok(Acquired::Taken(holder))
-    }
-
-    /// Sets the lease if the name is free, and reads the holder in the same round trip.
-    async fn set(&self, claim: &Claim) -> Result<SetOutcome, NodeFault> {
-        match self.capabilities(&claim.name, |capabilities| capabilities.set_get.get()) {
-            Probe::Passed => match self.execute(set_command(claim).arg("GET")).await? {
-                Reply::Nil => Ok(SetOutcome::Free),
-                Reply::Text(holder) => Ok(SetOutcome::Value(holder)),
-                reply => Err(unexpected("SET", &reply)),
-            },
-            probe => Box::pin(self.set_and_read(claim, probe == Probe::Untested)).await,
+        if is_split {
+            route.reject_split_name(&claim.name).await?;
         }
-    }
 
-    /// Does what [`set`](Self::set) does, with two commands. Only the first decides the result. If
-    /// `is_probe` is true, the second tests whether the server supports `SET NX GET`: the key
-    /// exists by then, so it must return a value.
-    async fn set_and_read(&self, claim: &Claim, is_probe: bool) -> Result<SetOutcome, NodeFault> {
-        let read = if is_probe {
-            set_command(claim).arg("GET")
+        let acquired = if checks_in_grant {
+            acquire_checked(route, hints, claim).await?
         } else {
-            Command::new("GET").arg(claim.name.as_str())
+            acquire_lease(route, hints, claim).await?
         };
-        let (set, read) =
-            tokio::join!(biased; self.execute(set_command(claim)), self.execute(read));
-
-        let works = match &read {
-            Ok(Reply::Text(_)) => Some(true),
-            Ok(_) => Some(false),
-            Err(fault) => (fault.code() == Some("ERR")).then_some(false),
-        };
-        if is_probe
-            && set.is_ok()
-            && let Some(works) = works
-        {
-            self.capabilities(&claim.name, |capabilities| {
-                capabilities.set_get.settle(works);
-            });
+        if needs_permission_check && can_check_in_grant(route) {
+            // For the next new name. Sent only now, so that it does not delay this request.
+            preload(route, &claim.name, Preloaded::AcquireChecked);
         }
 
-        match (set, read) {
-            (Ok(Reply::Text(done)), _) if done == b"OK" => Ok(SetOutcome::Free),
-            (Ok(Reply::Nil), Ok(Reply::Text(holder))) => Ok(SetOutcome::Value(holder)),
-            (Ok(Reply::Nil), Err(fault)) if fault.code().is_none() => Err(fault),
-            (Ok(Reply::Nil), _) => Ok(SetOutcome::Unclear),
-            (Ok(reply), _) => Err(unexpected("SET", &reply)),
-            // The second command may have set the lease.
-            (Err(fault), read)
-                if is_probe
-                    && !read
-                        .as_ref()
-                        .is_err_and(|fault| fault.applied() == Applied::No) =>
-            {
-                Err(fault.perhaps_applied())
+        if matches!(acquired, Acquired::Granted(_)) {
+            route.confirm_replicas(&claim.name).await?;
+        }
+        Ok(acquired)
+    })
+}
+
+pub(crate) fn acquire_lease<'a>(
+    route: &'a Route,
+    hints: &'a Hints,
+    claim: &'a Claim,
+) -> Answer<'a, Acquired> {
+    if claim.token.is_shared() {
+        return Box::pin(acquire_with_all_keys(
+            route,
+            claim,
+            &scripts::ACQUIRE_SHARED,
+        ));
+    }
+
+    if let Some(proposal) = claim.fence {
+        return Box::pin(async move {
+            let acquired = acquire_fenced(route, claim, proposal).await;
+            hints.record_attempt(&claim.name, matches!(acquired, Ok(Acquired::Granted(_))));
+            acquired
+        });
+    }
+
+    Box::pin(async move {
+        if hints.has_large_values.load(Ordering::Relaxed) {
+            return Box::pin(acquire_by_script(route, claim)).await;
+        }
+
+        let found = match set_if_free(route, claim).await {
+            Err(fault) if route.may_reach_new_primary(&fault) => {
+                Box::pin(set_if_free(route, claim)).await
             }
-            (Err(fault), _) => Err(fault),
-        }
-    }
+            found => found,
+        };
+        hints.record_attempt(&claim.name, matches!(found, Ok(SetOutcome::Free)));
 
-    async fn acquire_by_script(&self, claim: &Claim) -> Result<Acquired, NodeFault> {
-        let keys = [Keys::new(&claim.name).lease()];
-        let reply = self.run_on_primary(&claim.name, &scripts::ACQUIRE, &keys, |command| {
-            command
-                .arg(claim.token.as_str())
-                .number(claim.expiry.as_millis())
+        match found {
+            Ok(SetOutcome::Free) => Ok(Acquired::Granted(None)),
+            Ok(SetOutcome::Value(holder)) if holder != claim.token.as_str().as_bytes() => {
+                Box::pin(resolve_holder(route, claim, &holder)).await
+            }
+            // If the token already holds the lease, `SET NX` did not restart its expiry. The
+            // script does.
+            Ok(SetOutcome::Value(_) | SetOutcome::Unclear) => {
+                Box::pin(acquire_by_script(route, claim)).await
+            }
+            Err(fault) if fault.remedy().is_some() => {
+                Err(Box::pin(with_missing_permissions(route, &claim.name, fault)).await)
+            }
+            Err(fault) => {
+                // Another program keeps a large value under this name, and the reply has cost
+                // us the connection. Later attempts use the script, which truncates the value.
+                hints
+                    .has_large_values
+                    .fetch_or(fault.is_reply_too_large(), Ordering::Relaxed);
+                Err(fault)
+            }
+        }
+    })
+}
+
+/// Returns the result of a `SET` that found `value`. `SET` does not report the key's TTL. If
+/// the value is short or binary, only the TTL shows whether it is data that errors must
+/// not quote, so the script reads it.
+async fn resolve_holder(route: &Route, claim: &Claim, value: &[u8]) -> Result<Acquired, NodeFault> {
+    let holder = Holder::from_bytes(value, TimeLeft::Unknown);
+    if holder.needs_time_left() {
+        return acquire_by_script(route, claim).await;
+    }
+    Ok(Acquired::Taken(holder))
+}
+
+/// Sets the lease if the name is free, and reads the holder in the same round trip.
+async fn set_if_free(route: &Route, claim: &Claim) -> Result<SetOutcome, NodeFault> {
+    match route.capabilities(&claim.name, |capabilities| capabilities.set_get.get()) {
+        Probe::Passed => match route.execute(set_command(claim).arg("GET")).await? {
+            Reply::Nil => Ok(SetOutcome::Free),
+            Reply::Text(holder) => Ok(SetOutcome::Value(holder)),
+            reply => Err(unexpected("SET", &reply)),
+        },
+        probe => Box::pin(set_and_read(route, claim, probe == Probe::Untested)).await,
+    }
+}
+
+/// Does what [`set_if_free`] does, with two commands. Only the first decides the result. If
+/// `is_probe` is true, the second tests whether the server supports `SET NX GET`: the key
+/// exists by then, so it must return a value.
+async fn set_and_read(
+    route: &Route,
+    claim: &Claim,
+    is_probe: bool,
+) -> Result<SetOutcome, NodeFault> {
+    let read = if is_probe {
+        set_command(claim).arg("GET")
+    } else {
+        Command::new("GET").arg(claim.name.as_str())
+    };
+    let (set, read) = tokio::join!(biased; route.execute(set_command(claim)), route.execute(read));
+
+    let works = match &read {
+        Ok(Reply::Text(_)) => Some(true),
+        Ok(_) => Some(false),
+        Err(fault) => (fault.code() == Some("ERR")).then_some(false),
+    };
+    if is_probe
+        && set.is_ok()
+        && let Some(works) = works
+    {
+        route.capabilities(&claim.name, |capabilities| {
+            capabilities.set_get.settle(works);
         });
-
-        match reply.await? {
-            Reply::Nil => Ok(Acquired::Granted(None)),
-            Reply::Array(holder) => Ok(Acquired::Taken(holder_with_time(&holder)?)),
-            reply => Err(unexpected("the acquire script", &reply)),
-        }
     }
 
-    /// Acquires the lease with a fence in a batch. Returns `None` if the request must be sent
-    /// individually.
-    async fn acquire_in_batch(
-        &self,
-        claim: &Claim,
-        proposal: Proposal,
-    ) -> Result<Option<Acquired>, NodeFault> {
-        if !self.is_unsharded(&claim.name) {
-            return Ok(None);
+    match (set, read) {
+        (Ok(Reply::Text(done)), _) if done == b"OK" => Ok(SetOutcome::Free),
+        (Ok(Reply::Nil), Ok(Reply::Text(holder))) => Ok(SetOutcome::Value(holder)),
+        (Ok(Reply::Nil), Err(fault)) if fault.code().is_none() => Err(fault),
+        (Ok(Reply::Nil), _) => Ok(SetOutcome::Unclear),
+        (Ok(reply), _) => Err(unexpected("SET", &reply)),
+        // The second command may have set the lease.
+        (Err(fault), read)
+            if is_probe
+                && !read
+                    .as_ref()
+                    .is_err_and(|fault| fault.applied() == Applied::No) =>
+        {
+            Err(fault.perhaps_applied())
         }
+        (Err(fault), _) => Err(fault),
+    }
+}
 
-        let batch = self.batch(&claim.name, Effect::Grants, |keys, arguments| {
-            let lock_keys = Keys::new(&claim.name);
-            let arguments = arguments
-                .arg("f")
-                .arg(claim.token.as_str())
-                .number(claim.expiry.as_millis())
-                .number(proposal.fence.as_u64())
-                .number(millis(proposal.retention));
-            let keys = keys.joined(&lock_keys.lease()).joined(&lock_keys.fence());
-            (keys, arguments)
-        });
+async fn acquire_by_script(route: &Route, claim: &Claim) -> Result<Acquired, NodeFault> {
+    let keys = [Keys::new(&claim.name).lease()];
+    let reply = run_on_primary(route, &claim.name, &scripts::ACQUIRE, &keys, |command| {
+        command
+            .arg(claim.token.as_str())
+            .number(claim.expiry.as_millis())
+    });
 
-        let Some(batch) = batch else { return Ok(None) };
-        match batch.await? {
-            Reply::Nil => Ok(None),
-            Reply::Int(counter) => Ok(Some(Acquired::Granted(parse_fence(counter)))),
-            Reply::Array(holder) => Ok(Some(Acquired::Taken(holder_with_time(&holder)?))),
-            reply => Err(unexpected("the batch script", &reply)),
-        }
+    match reply.await? {
+        Reply::Nil => Ok(Acquired::Granted(None)),
+        Reply::Array(holder) => Ok(Acquired::Taken(holder_with_time(&holder)?)),
+        reply => Err(unexpected("the acquire script", &reply)),
+    }
+}
+
+/// Acquires the lease with a fence in a batch. Returns `None` if the request must be sent
+/// individually.
+async fn acquire_in_batch(
+    route: &Route,
+    claim: &Claim,
+    proposal: Proposal,
+) -> Result<Option<Acquired>, NodeFault> {
+    if !is_unsharded(route, &claim.name) {
+        return Ok(None);
     }
 
-    async fn acquire_fenced(
-        &self,
-        claim: &Claim,
-        proposal: Proposal,
-    ) -> Result<Acquired, NodeFault> {
-        if let Some(acquired) = self.acquire_in_batch(claim, proposal).await? {
-            return Ok(acquired);
-        }
+    let batch = add_to_batch(route, &claim.name, Effect::Grants, |keys, arguments| {
+        let lock_keys = Keys::new(&claim.name);
+        let arguments = arguments
+            .arg("f")
+            .arg(claim.token.as_str())
+            .number(claim.expiry.as_millis())
+            .number(proposal.fence.as_u64())
+            .number(millis(proposal.retention));
+        let keys = keys.joined(&lock_keys.lease()).joined(&lock_keys.fence());
+        (keys, arguments)
+    });
 
-        self.preload(&claim.name, Preloaded::AcquireFenced);
-        let keys = Keys::new(&claim.name);
-        let keys = [keys.lease(), keys.fence()];
-        let reply = self.run_on_primary(&claim.name, &scripts::ACQUIRE_FENCED, &keys, |command| {
+    let Some(batch) = batch else { return Ok(None) };
+    match batch.await? {
+        Reply::Nil => Ok(None),
+        Reply::Int(counter) => Ok(Some(Acquired::Granted(parse_fence(counter)))),
+        Reply::Array(holder) => Ok(Some(Acquired::Taken(holder_with_time(&holder)?))),
+        reply => Err(unexpected("the batch script", &reply)),
+    }
+}
+
+async fn acquire_fenced(
+    route: &Route,
+    claim: &Claim,
+    proposal: Proposal,
+) -> Result<Acquired, NodeFault> {
+    if let Some(acquired) = acquire_in_batch(route, claim, proposal).await? {
+        return Ok(acquired);
+    }
+
+    preload(route, &claim.name, Preloaded::AcquireFenced);
+    let keys = Keys::new(&claim.name);
+    let keys = [keys.lease(), keys.fence()];
+    let reply = run_on_primary(
+        route,
+        &claim.name,
+        &scripts::ACQUIRE_FENCED,
+        &keys,
+        |command| {
             command
                 .arg(claim.token.as_str())
                 .number(claim.expiry.as_millis())
                 .number(proposal.fence.as_u64())
                 .number(millis(proposal.retention))
-        });
+        },
+    );
 
-        match reply.await? {
-            Reply::Int(counter) => match parse_fence(counter) {
-                fence @ Some(_) => Ok(Acquired::Granted(fence)),
-                None => Err(unexpected(
-                    "the fenced acquire script",
-                    &Reply::Int(counter),
-                )),
-            },
-            Reply::Array(holder) => Ok(Acquired::Taken(holder_with_time(&holder)?)),
-            reply => Err(unexpected("the fenced acquire script", &reply)),
+    match reply.await? {
+        Reply::Int(counter) => match parse_fence(counter) {
+            fence @ Some(_) => Ok(Acquired::Granted(fence)),
+            None => Err(unexpected(
+                "the fenced acquire script",
+                &Reply::Int(counter),
+            )),
+        },
+        Reply::Array(holder) => Ok(Acquired::Taken(holder_with_time(&holder)?)),
+        reply => Err(unexpected("the fenced acquire script", &reply)),
+    }
+}
+
+/// Acquires the lease by a script that first checks the user's permissions for this lock.
+pub(crate) async fn acquire_checked(
+    route: &Route,
+    hints: &Hints,
+    claim: &Claim,
+) -> Result<Acquired, NodeFault> {
+    preload(route, &claim.name, Preloaded::AcquireChecked);
+    let acquired = acquire_with_all_keys(route, claim, &scripts::ACQUIRE_CHECKED).await?;
+
+    record_permitted(route, &claim.name);
+    if !claim.token.is_shared() {
+        hints.record_attempt(&claim.name, matches!(acquired, Acquired::Granted(_)));
+    }
+    Ok(acquired)
+}
+
+async fn acquire_with_all_keys(
+    route: &Route,
+    claim: &Claim,
+    script: &'static Script,
+) -> Result<Acquired, NodeFault> {
+    let keys = Keys::new(&claim.name).all();
+    let (fence, retention) = fence_arguments(claim.fence);
+    let arguments = |command: Command| {
+        let command = command
+            .arg(claim.token.as_str())
+            .number(claim.expiry.as_millis())
+            .number(fence)
+            .number(retention);
+        if claim.token.is_shared() {
+            command
+        } else {
+            command.arg("exclusive")
         }
+    };
+
+    // The reply 0 means that the script must be called again.
+    let mut repeated_calls = RepeatedCalls::default();
+    let mut reply = run_on_primary(route, &claim.name, script, &keys, arguments).await?;
+    while reply == Reply::Int(0) {
+        repeated_calls.pause().await;
+        reply = run_on_primary(route, &claim.name, script, &keys, arguments).await?;
     }
 
-    /// Acquires the lease by a script that first checks the user's permissions for this lock.
-    pub(crate) async fn acquire_checked(&self, claim: &Claim) -> Result<Acquired, NodeFault> {
-        self.preload(&claim.name, Preloaded::AcquireChecked);
-        let acquired = self
-            .acquire_with_all_keys(claim, &scripts::ACQUIRE_CHECKED)
-            .await?;
+    match reply {
+        Reply::Nil => Ok(Acquired::Granted(None)),
+        Reply::Int(counter) => Ok(Acquired::Granted(parse_fence(counter))),
+        Reply::Array(holder) => Ok(Acquired::Taken(holder_with_time(&holder)?)),
+        reply if claim.token.is_shared() => Err(unexpected("the shared acquire script", &reply)),
+        reply => Err(unexpected("the acquire script", &reply)),
+    }
+}
 
-        self.record_permitted(&claim.name);
-        if !claim.token.is_shared() {
-            self.record_attempt(&claim.name, matches!(acquired, Acquired::Granted(_)));
-        }
-        Ok(acquired)
+pub(crate) async fn extend_lease(
+    route: &Route,
+    claim: &Claim,
+    if_free: IfFree,
+) -> Result<Extended, NodeFault> {
+    if let Some(extended) = extend_in_batch(route, claim, if_free).await? {
+        return Ok(extended);
     }
 
-    async fn acquire_with_all_keys(
-        &self,
-        claim: &Claim,
-        script: &'static Script,
-    ) -> Result<Acquired, NodeFault> {
-        let keys = Keys::new(&claim.name).all();
-        let (fence, retention) = fence_arguments(claim.fence);
-        let arguments = |command: Command| {
-            let command = command
-                .arg(claim.token.as_str())
-                .number(claim.expiry.as_millis())
-                .number(fence)
-                .number(retention);
-            if claim.token.is_shared() {
-                command
-            } else {
-                command.arg("exclusive")
-            }
-        };
-
-        // The reply 0 means that the script must be called again.
-        let mut repeated_calls = RepeatedCalls::default();
-        let mut reply = self
-            .run_on_primary(&claim.name, script, &keys, arguments)
-            .await?;
-        while reply == Reply::Int(0) {
-            repeated_calls.pause().await;
-            reply = self
-                .run_on_primary(&claim.name, script, &keys, arguments)
-                .await?;
+    let (fence, retention) = fence_arguments(claim.fence);
+    let arguments = |command: Command| {
+        let command = command
+            .arg(claim.token.as_str())
+            .number(claim.expiry.as_millis())
+            .number((if_free == IfFree::Retake).into())
+            .number(fence)
+            .number(retention);
+        match claim.purpose {
+            Purpose::HoldRetry => command.arg("at least"),
+            Purpose::Work | Purpose::Hold => command,
         }
+    };
 
-        match reply {
-            Reply::Nil => Ok(Acquired::Granted(None)),
-            Reply::Int(counter) => Ok(Acquired::Granted(parse_fence(counter))),
-            Reply::Array(holder) => Ok(Acquired::Taken(holder_with_time(&holder)?)),
-            reply if claim.token.is_shared() => {
-                Err(unexpected("the shared acquire script", &reply))
-            }
-            reply => Err(unexpected("the acquire script", &reply)),
-        }
-    }
+    let keys = Keys::new(&claim.name);
+    let exclusive = [keys.lease(), keys.fence()];
+    let shared = [keys.lease(), keys.readers(), keys.fence()];
+    // Only the keys in use are declared: while a slot migrates, a cluster refuses a request if
+    // one of its keys does not exist.
+    let (script, keys) = match (claim.token.is_shared(), fence) {
+        (false, 0) => (&scripts::EXTEND, &exclusive[..1]),
+        (false, _) => (&scripts::EXTEND, &exclusive[..]),
+        (true, 0) => (&scripts::EXTEND_SHARED, &shared[..2]),
+        (true, _) => (&scripts::EXTEND_SHARED, &shared[..]),
+    };
 
-    pub(crate) async fn extend_lease(
-        &self,
-        claim: &Claim,
-        if_free: IfFree,
-    ) -> Result<Extended, NodeFault> {
-        if let Some(extended) = self.extend_in_batch(claim, if_free).await? {
-            return Ok(extended);
-        }
-
-        let (fence, retention) = fence_arguments(claim.fence);
-        let arguments = |command: Command| {
-            let command = command
-                .arg(claim.token.as_str())
-                .number(claim.expiry.as_millis())
-                .number((if_free == IfFree::Retake).into())
-                .number(fence)
-                .number(retention);
-            match claim.purpose {
-                Purpose::HoldRetry => command.arg("at least"),
-                Purpose::Work | Purpose::Hold => command,
-            }
-        };
-
-        let keys = Keys::new(&claim.name);
-        let exclusive = [keys.lease(), keys.fence()];
-        let shared = [keys.lease(), keys.readers(), keys.fence()];
-        // Only the keys in use are declared: while a slot migrates, a cluster refuses a request if
-        // one of its keys does not exist.
-        let (script, keys) = match (claim.token.is_shared(), fence) {
-            (false, 0) => (&scripts::EXTEND, &exclusive[..1]),
-            (false, _) => (&scripts::EXTEND, &exclusive[..]),
-            (true, 0) => (&scripts::EXTEND_SHARED, &shared[..2]),
-            (true, _) => (&scripts::EXTEND_SHARED, &shared[..]),
-        };
-
-        let mut reply = None;
-        if claim.purpose == Purpose::Hold {
-            let with_queue = Keys::new(&claim.name).all();
-            let waking = |command| arguments(command).unless_slot_moves();
-            reply = match Box::pin(self.run_on_primary(&claim.name, script, &with_queue, waking))
-                .await
+    let mut reply = None;
+    if claim.purpose == Purpose::Hold {
+        let with_queue = Keys::new(&claim.name).all();
+        let waking = |command| arguments(command).unless_slot_moves();
+        reply = match Box::pin(run_on_primary(
+            route,
+            &claim.name,
+            script,
+            &with_queue,
+            waking,
+        ))
+        .await
+        {
+            // The hold does not depend on the queue's keys, which may be moving, or denied.
+            Err(fault)
+                if fault.code() == Some("TRYAGAIN") || fault.remedy() == Some(Remedy::Access) =>
             {
-                // The hold does not depend on the queue's keys, which may be moving, or denied.
-                Err(fault)
-                    if fault.code() == Some("TRYAGAIN")
-                        || fault.remedy() == Some(Remedy::Access) =>
-                {
-                    None
-                }
-                other => Some(other?),
-            };
-        }
-        let reply = match reply {
-            Some(reply) => reply,
-            None => {
-                self.run_on_primary(&claim.name, script, keys, arguments)
-                    .await?
+                None
             }
+            other => Some(other?),
         };
+    }
+    let reply = match reply {
+        Some(reply) => reply,
+        None => run_on_primary(route, &claim.name, script, keys, arguments).await?,
+    };
 
-        Ok(match reply {
-            Reply::Int(2) => Extended::Retaken,
-            Reply::Int(1) => Extended::Extended(None),
-            Reply::Int(counter @ ..0) if fence > 0 => {
-                Extended::Extended(parse_fence(counter.saturating_neg()))
-            }
-            Reply::Int(0) => Extended::NotHeld,
-            Reply::Array(holder) => Extended::HeldByAnother(holder_with_time(&holder)?),
-            reply => return Err(unexpected("the extend script", &reply)),
-        })
+    Ok(match reply {
+        Reply::Int(2) => Extended::Retaken,
+        Reply::Int(1) => Extended::Extended(None),
+        Reply::Int(counter @ ..0) if fence > 0 => {
+            Extended::Extended(parse_fence(counter.saturating_neg()))
+        }
+        Reply::Int(0) => Extended::NotHeld,
+        Reply::Array(holder) => Extended::HeldByAnother(holder_with_time(&holder)?),
+        reply => return Err(unexpected("the extend script", &reply)),
+    })
+}
+
+/// Extends the lease in a batch. Returns `None` if the request must be sent individually.
+async fn extend_in_batch(
+    route: &Route,
+    claim: &Claim,
+    if_free: IfFree,
+) -> Result<Option<Extended>, NodeFault> {
+    if if_free == IfFree::Retake || claim.token.is_shared() || claim.purpose != Purpose::Work {
+        return Ok(None);
     }
 
-    /// Extends the lease in a batch. Returns `None` if the request must be sent individually.
-    async fn extend_in_batch(
-        &self,
-        claim: &Claim,
-        if_free: IfFree,
-    ) -> Result<Option<Extended>, NodeFault> {
-        if if_free == IfFree::Retake || claim.token.is_shared() || claim.purpose != Purpose::Work {
-            return Ok(None);
+    let (fence, retention) = fence_arguments(claim.fence);
+    let batch = add_to_batch(route, &claim.name, Effect::Grants, |keys, arguments| {
+        let lock_keys = Keys::new(&claim.name);
+        let keys = keys.joined(&lock_keys.lease());
+        let kind = if fence > 0 { "x" } else { "e" };
+        let arguments = arguments
+            .arg(kind)
+            .arg(claim.token.as_str())
+            .number(claim.expiry.as_millis());
+        if fence == 0 {
+            return (keys, arguments);
         }
 
-        let (fence, retention) = fence_arguments(claim.fence);
-        let batch = self.batch(&claim.name, Effect::Grants, |keys, arguments| {
-            let lock_keys = Keys::new(&claim.name);
-            let keys = keys.joined(&lock_keys.lease());
-            let kind = if fence > 0 { "x" } else { "e" };
-            let arguments = arguments
-                .arg(kind)
-                .arg(claim.token.as_str())
-                .number(claim.expiry.as_millis());
-            if fence == 0 {
-                return (keys, arguments);
-            }
+        let keys = keys.joined(&lock_keys.fence());
+        (keys, arguments.number(fence).number(retention))
+    });
 
-            let keys = keys.joined(&lock_keys.fence());
-            (keys, arguments.number(fence).number(retention))
-        });
-
-        let Some(batch) = batch else { return Ok(None) };
-        Ok(match batch.await? {
-            Reply::Int(1) => Some(Extended::Extended(None)),
-            Reply::Int(counter) if fence > 0 => {
-                Some(Extended::Extended(parse_fence(counter.saturating_neg())))
-            }
-            _ => None,
-        })
-    }
+    let Some(batch) = batch else { return Ok(None) };
+    Ok(match batch.await? {
+        Reply::Int(1) => Some(Extended::Extended(None)),
+        Reply::Int(counter) if fence > 0 => {
+            Some(Extended::Extended(parse_fence(counter.saturating_neg())))
+        }
+        _ => None,
+    })
 }
 
 /// What `SET NX` has found under the lock's name.

@@ -15,142 +15,117 @@ use crate::node::fault::passes;
 use crate::node::redis::connection::capabilities::Probe;
 use crate::node::redis::connection::exchange::{Exchange, Executing};
 use crate::node::redis::connection::open::{Connection, Preloaded};
-use crate::node::redis::connection::reconnecting::ReconnectingConnection;
-use crate::node::redis::dialect::client::{Command, Effect};
 use crate::node::redis::dialect::scripts::BATCH;
 use crate::node::redis::dialect::{keys, scripts};
-use crate::node::redis::wire::{FEW_CALLERS, Value};
-use crate::node::redis::{RedisNode, Server};
+use crate::node::redis::route::Route;
+use crate::node::redis::wire::{Command, Effect, FEW_CALLERS, Value};
 use crate::protocol::LockName;
 
-impl RedisNode {
-    /// Adds a request for the lock `name` to a batch, which costs the server less than one script
-    /// per request. `add` appends its keys and arguments in the format of `batch.lua`. If this
-    /// returns `None`, or the reply is nil, the caller must send the request individually.
-    pub(crate) fn batch(
-        &self,
-        name: &LockName,
-        effect: Effect,
-        add: impl FnOnce(Command, Command) -> (Command, Command),
-    ) -> Option<Executing<'_>> {
-        let (server, connection) = self.plain_connection(effect)?;
-        if !connection.has_preloaded(Preloaded::Batch) {
-            if !connection.wire.is_busy() {
-                return None;
-            }
-            connection.preload(Preloaded::Batch);
-        }
-
-        let begin = |is_uncached| BATCH.head(is_uncached || connection.capabilities.needs_sources);
-        let reply = connection.wire.send_in_batch(name.as_str(), begin, add)?;
-
-        Some(Executing::Direct(Exchange::sent(
-            &server.shared,
-            connection,
-            reply,
-        )))
-    }
-
-    /// Returns the open connection, if a request with `effect` may be written to it directly.
-    /// Returns `None` in a cluster or behind a proxy, where each request belongs to a shard, and
-    /// for a grant that needs a check, such as the epoch check.
-    pub(crate) fn plain_connection(
-        &self,
-        effect: Effect,
-    ) -> Option<(&ReconnectingConnection, Arc<Connection>)> {
-        let Server::Single(server) = &self.server else {
+/// Adds a request for the lock `name` to a batch, which costs the server less than one script
+/// per request. `add` appends its keys and arguments in the format of `batch.lua`. If this
+/// returns `None`, or the reply is nil, the caller must send the request individually.
+pub(crate) fn add_to_batch<'a>(
+    route: &'a Route,
+    name: &LockName,
+    effect: Effect,
+    add: impl FnOnce(Command, Command) -> (Command, Command),
+) -> Option<Executing<'a>> {
+    let (server, connection) = route.plain_connection(effect)?;
+    if !connection.has_preloaded(Preloaded::Batch) {
+        if !connection.wire.is_busy() {
             return None;
+        }
+        connection.preload(Preloaded::Batch);
+    }
+
+    let begin = |is_uncached| BATCH.head(is_uncached || connection.capabilities.needs_sources);
+    let reply = connection.wire.send_in_batch(name.as_str(), begin, add)?;
+
+    Some(Executing::Direct(Exchange::sent(
+        &server.shared,
+        connection,
+        reply,
+    )))
+}
+
+/// Returns true if the server has proved that it stores all keys. Starts that proof when the
+/// connection is first busy enough for batches. The first few calls do not count, because the
+/// client's own permission check looks like many callers.
+pub(crate) fn is_unsharded(route: &Route, name: &LockName) -> bool {
+    match route.capabilities(name, |capabilities| capabilities.unsharded.get()) {
+        Probe::Untested => {}
+        probe => return probe == Probe::Passed,
+    }
+
+    if let Some((_, connection)) = route.plain_connection(Effect::Grants)
+        && connection
+            .capabilities
+            .unbatched_grants
+            .fetch_add(1, Relaxed)
+            >= FEW_CALLERS
+        && connection.wire.is_busy()
+    {
+        prove_unsharded(route, &connection, name);
+    }
+
+    false
+}
+
+/// Starts the proof that the server stores all keys, unless it has been started before.
+///
+/// One script sets keys in many slots, and one `DEL` per key deletes them. Behind a sharding
+/// proxy, some of these `DEL`s go to another shard and find nothing.
+pub(crate) fn prove_unsharded(route: &Route, connection: &Arc<Connection>, name: &LockName) {
+    if !connection.capabilities.unsharded.begin() {
+        return;
+    }
+
+    let keys = keys::spread(name, PROOF_KEYS);
+    let delete = |key: &String| Command::new("DEL").arg(key);
+    // Each denied key enters the ACL log, so a named user tries one first.
+    let first = route
+        .account()
+        .names_a_user()
+        .then(|| connection.wire.send(&delete(&keys[0])));
+    let send = move |connection: &Connection| {
+        let parts: Vec<_> = keys.iter().map(|key| [key.as_str(), "", ""]).collect();
+        let written = connection.wire.send(&scripts::SPREAD.by_source(&parts));
+        let deleted = keys.iter().map(|key| connection.wire.send(&delete(key)));
+        (written, deleted.collect::<Vec<_>>())
+    };
+
+    let weak = Arc::downgrade(connection);
+    connection.runtime.spawn(async move {
+        let mut is_undecided = false;
+        let mut read = |reply| {
+            is_undecided |= matches!(&reply, Ok(Value::Error(error)) if passes(error.code()));
+            reply
         };
 
-        let connection = server.current()?;
-        let is_direct = connection.capabilities.has_all_keys()
-            && (effect == Effect::None || !connection.checks_grants());
-        if is_direct {
-            Some((server, connection))
-        } else {
-            None
-        }
-    }
-
-    /// Returns true if the server has proved that it stores all keys. Starts that proof when the
-    /// connection is first busy enough for batches. The first few calls do not count, because the
-    /// client's own permission check looks like many callers.
-    pub(crate) fn is_unsharded(&self, name: &LockName) -> bool {
-        match self.capabilities(name, |capabilities| capabilities.unsharded.get()) {
-            Probe::Untested => {}
-            probe => return probe == Probe::Passed,
-        }
-
-        if let Some((_, connection)) = self.plain_connection(Effect::Grants)
-            && connection
-                .capabilities
-                .unbatched_grants
-                .fetch_add(1, Relaxed)
-                >= FEW_CALLERS
-            && connection.wire.is_busy()
-        {
-            self.prove_unsharded(&connection, name);
-        }
-
-        false
-    }
-
-    /// Starts the proof that the server stores all keys, unless it has been started before.
-    ///
-    /// One script sets keys in many slots, and one `DEL` per key deletes them. Behind a sharding
-    /// proxy, some of these `DEL`s go to another shard and find nothing.
-    pub(crate) fn prove_unsharded(&self, connection: &Arc<Connection>, name: &LockName) {
-        if !connection.capabilities.unsharded.begin() {
-            return;
-        }
-
-        let keys = keys::spread(name, PROOF_KEYS);
-        let delete = |key: &String| Command::new("DEL").arg(key);
-        // Each denied key enters the ACL log, so a named user tries one first.
-        let first = self
-            .account()
-            .names_a_user()
-            .then(|| connection.wire.send(&delete(&keys[0])));
-        let send = move |connection: &Connection| {
-            let parts: Vec<_> = keys.iter().map(|key| [key.as_str(), "", ""]).collect();
-            let written = connection.wire.send(&scripts::SPREAD.by_source(&parts));
-            let deleted = keys.iter().map(|key| connection.wire.send(&delete(key)));
-            (written, deleted.collect::<Vec<_>>())
+        let mut has_all = match first {
+            Some(reply) => matches!(read(reply.await), Ok(Value::Int(_))),
+            None => true,
         };
-
-        let weak = Arc::downgrade(connection);
-        connection.runtime.spawn(async move {
-            let mut is_undecided = false;
-            let mut read = |reply| {
-                is_undecided |= matches!(&reply, Ok(Value::Error(error)) if passes(error.code()));
-                reply
-            };
-
-            let mut has_all = match first {
-                Some(reply) => matches!(read(reply.await), Ok(Value::Int(_))),
-                None => true,
-            };
-            let sent = weak
-                .upgrade()
-                .filter(|_| has_all)
-                .map(|connection| send(&connection));
-            if let Some((written, deleted)) = sent {
-                _ = read(written.await);
-                for reply in deleted {
-                    has_all &= matches!(read(reply.await), Ok(Value::Int(1)));
-                }
+        let sent = weak
+            .upgrade()
+            .filter(|_| has_all)
+            .map(|connection| send(&connection));
+        if let Some((written, deleted)) = sent {
+            _ = read(written.await);
+            for reply in deleted {
+                has_all &= matches!(read(reply.await), Ok(Value::Int(1)));
             }
+        }
 
-            if is_undecided {
-                tokio::time::sleep(PROOF_RETRY_DELAY).await;
-            }
-            match weak.upgrade() {
-                Some(connection) if is_undecided => connection.capabilities.unsharded.reopen(),
-                Some(connection) => connection.capabilities.unsharded.settle(has_all),
-                None => {}
-            }
-        });
-    }
+        if is_undecided {
+            tokio::time::sleep(PROOF_RETRY_DELAY).await;
+        }
+        match weak.upgrade() {
+            Some(connection) if is_undecided => connection.capabilities.unsharded.reopen(),
+            Some(connection) => connection.capabilities.unsharded.settle(has_all),
+            None => {}
+        }
+    });
 }
 
 /// How many keys the proof uses. With two shards, the chance that all are on one is 2⁻³¹.

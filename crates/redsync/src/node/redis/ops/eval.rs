@@ -4,106 +4,101 @@
 //! permissions and key types are followed up, so that the fault names the missing ACL rule or the
 //! wrong key.
 
+use super::permissions::with_missing_permissions;
 use crate::node::redis::connection::open::Preloaded;
-use crate::node::redis::connection::reconnecting::{DEMOTED, LOGGED_OUT, SUBSCRIBED};
-use crate::node::redis::dialect::client::{Command, Reply};
+use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::keys::Key;
 use crate::node::redis::dialect::scripts::Script;
-use crate::node::redis::{RedisNode, Server};
+use crate::node::redis::route::Route;
+use crate::node::redis::wire::Command;
 use crate::node::{Applied, NodeFault};
 use crate::protocol::LockName;
 
-impl RedisNode {
-    /// Runs a script for the lock `name`, as [`run`](Self::run) does. If the server has become a
-    /// replica, runs it once more on the next connection, which may reach the new primary.
-    pub(crate) async fn run_on_primary(
-        &self,
-        name: &LockName,
-        script: &'static Script,
-        keys: &[Key<'_>],
-        with_arguments: impl Fn(Command) -> Command,
-    ) -> Result<Reply, NodeFault> {
-        match self.run(name, script, keys, &with_arguments).await {
-            Err(fault) if self.may_reach_new_primary(&fault) => {
-                Box::pin(self.run(name, script, keys, with_arguments)).await
+/// Runs a script for the lock `name`, as [`run_script`] does. If the server has become a
+/// replica, runs it once more on the next connection, which may reach the new primary.
+pub(crate) async fn run_on_primary(
+    route: &Route,
+    name: &LockName,
+    script: &'static Script,
+    keys: &[Key<'_>],
+    with_arguments: impl Fn(Command) -> Command,
+) -> Result<Reply, NodeFault> {
+    match run_script(route, name, script, keys, &with_arguments).await {
+        Err(fault) if route.may_reach_new_primary(&fault) => {
+            Box::pin(run_script(route, name, script, keys, with_arguments)).await
+        }
+        other => other,
+    }
+}
+
+/// Runs a script for the lock `name`. If the user lacks permissions, the fault names them.
+pub(crate) async fn run_script(
+    route: &Route,
+    name: &LockName,
+    script: &'static Script,
+    keys: &[Key<'_>],
+    with_arguments: impl Fn(Command) -> Command,
+) -> Result<Reply, NodeFault> {
+    let reply = evaluate(route, name, script, keys, with_arguments).await;
+    match (reply, keys) {
+        (Err(fault), [lease, queue, ..]) if fault.code() == Some("WRONGTYPE") => {
+            Err(Box::pin(name_wrong_type(route, fault, *lease, *queue)).await)
+        }
+        (Err(fault), _) if fault.remedy().is_some() => {
+            Err(Box::pin(with_missing_permissions(route, name, fault)).await)
+        }
+        (reply, _) => reply,
+    }
+}
+
+/// Names the key with the wrong type, because the server's error does not. The lease is read
+/// again: if it is a string, the queue is the culprit.
+async fn name_wrong_type(
+    route: &Route,
+    fault: NodeFault,
+    lease: Key<'_>,
+    queue: Key<'_>,
+) -> NodeFault {
+    match route.execute(Command::new("GET").joined(&lease)).await {
+        Ok(Reply::Text(_) | Reply::Nil) => {
+            let message = format!(
+                "the key {:?} holds something other than the queue of this lock",
+                queue.concat()
+            );
+            let queue_fault =
+                NodeFault::refused("WRONGTYPE", message).with_fix("delete it (WRONGTYPE)");
+            if fault.applied() == Applied::Unknown {
+                queue_fault.perhaps_applied()
+            } else {
+                queue_fault
             }
-            other => other,
+        }
+        _ => fault,
+    }
+}
+
+/// Loads `script` ahead of its first call, on the open connection for the lock `name`.
+pub(crate) fn preload(route: &Route, name: &LockName, script: Preloaded) {
+    if let Some(connection) = route.open_connection(name) {
+        connection.preload(script);
+    }
+}
+
+/// Runs a script by EVALSHA. Uses EVAL if the server has not cached the script, or caches none.
+pub(crate) async fn evaluate(
+    route: &Route,
+    name: &LockName,
+    script: &'static Script,
+    keys: &[Key<'_>],
+    with_arguments: impl Fn(Command) -> Command,
+) -> Result<Reply, NodeFault> {
+    if !route.capabilities(name, |capabilities| capabilities.needs_sources) {
+        match route.execute(with_arguments(script.by_hash(keys))).await {
+            // This repeats nothing: a server without the script has not run it.
+            Err(fault) if fault.code() == Some("NOSCRIPT") => {}
+            other => return other,
         }
     }
 
-    /// Runs a script for the lock `name`. If the user lacks permissions, the fault names them.
-    pub(crate) async fn run(
-        &self,
-        name: &LockName,
-        script: &'static Script,
-        keys: &[Key<'_>],
-        with_arguments: impl Fn(Command) -> Command,
-    ) -> Result<Reply, NodeFault> {
-        let reply = self.evaluate(name, script, keys, with_arguments).await;
-        match (reply, keys) {
-            (Err(fault), [lease, queue, ..]) if fault.code() == Some("WRONGTYPE") => {
-                Err(Box::pin(self.name_wrong_type(fault, *lease, *queue)).await)
-            }
-            (Err(fault), _) if fault.remedy().is_some() => {
-                Err(Box::pin(self.with_missing_permissions(name, fault)).await)
-            }
-            (reply, _) => reply,
-        }
-    }
-
-    /// Names the key with the wrong type, because the server's error does not. The lease is read
-    /// again: if it is a string, the queue is the culprit.
-    async fn name_wrong_type(&self, fault: NodeFault, lease: Key<'_>, queue: Key<'_>) -> NodeFault {
-        match self.execute(Command::new("GET").joined(&lease)).await {
-            Ok(Reply::Text(_) | Reply::Nil) => {
-                let message = format!(
-                    "the key {:?} holds something other than the queue of this lock",
-                    queue.concat()
-                );
-                let queue_fault =
-                    NodeFault::refused("WRONGTYPE", message).with_fix("delete it (WRONGTYPE)");
-                if fault.applied() == Applied::Unknown {
-                    queue_fault.perhaps_applied()
-                } else {
-                    queue_fault
-                }
-            }
-            _ => fault,
-        }
-    }
-
-    /// Loads `script` ahead of its first call, on the open connection for the lock `name`.
-    pub(crate) fn preload(&self, name: &LockName, script: Preloaded) {
-        if let Some(connection) = self.open_connection(name) {
-            connection.preload(script);
-        }
-    }
-
-    /// Runs a script by EVALSHA. Uses EVAL if the server has not cached the script, or caches none.
-    pub(crate) async fn evaluate(
-        &self,
-        name: &LockName,
-        script: &'static Script,
-        keys: &[Key<'_>],
-        with_arguments: impl Fn(Command) -> Command,
-    ) -> Result<Reply, NodeFault> {
-        if !self.capabilities(name, |capabilities| capabilities.needs_sources) {
-            match self.execute(with_arguments(script.by_hash(keys))).await {
-                // This repeats nothing: a server without the script has not run it.
-                Err(fault) if fault.code() == Some("NOSCRIPT") => {}
-                other => return other,
-            }
-        }
-
-        self.execute(with_arguments(script.by_source(keys))).await
-    }
-
-    /// Returns true if the caller should repeat the refused request. The server could not write, so
-    /// it applied nothing, and its connection was given up. The next one may reach the new primary.
-    pub(crate) fn may_reach_new_primary(&self, fault: &NodeFault) -> bool {
-        let is_retryable = fault.code().is_some_and(|code| {
-            DEMOTED.contains(&code) || [SUBSCRIBED, LOGGED_OUT].contains(&code)
-        });
-        is_retryable && matches!(&self.server, Server::Single(server) if server.current().is_none())
-    }
+    route.execute(with_arguments(script.by_source(keys))).await
 }

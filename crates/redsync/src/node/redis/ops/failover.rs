@@ -24,34 +24,42 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::acquire;
+use super::acquire::{extend_lease, plain_extension};
+use super::hints::Hints;
+use super::release::release_lease;
+use super::takeovers::Takeovers;
 use crate::clock::{Clock, SystemClock};
-use crate::node::redis::config::address::{Address, Failover, Target};
 use crate::node::redis::connection::epoch::PrimaryEpoch;
 use crate::node::redis::connection::open::Connection;
-use crate::node::redis::connection::predecessor::{Predecessor, Predecessors};
+use crate::node::redis::connection::predecessor::Predecessor;
 use crate::node::redis::connection::reconnecting::ReconnectingConnection;
 use crate::node::redis::connection::sentinel::LEFT_WITHIN;
-use crate::node::redis::dialect::client::Command;
 use crate::node::redis::dialect::info::field;
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::scripts;
-use crate::node::redis::doctor::failover_time::{Detector, query_down_after};
-use crate::node::redis::wire::Value;
-use crate::node::redis::{RedisNode, Server};
+use crate::node::redis::route::Route;
+use crate::node::redis::wire::{Command, Value};
 use crate::node::{Claim, Extended, Holder, IfFree, NodeFault, Released, Succession};
 use crate::protocol::failover::{Epoch, FormerPrimary, ProbedLease, Progress};
 use crate::protocol::words::{PERHAPS_NEW, in_words};
 use crate::protocol::{Instant, LockName, Token};
+use crate::sync::Mutex;
 
-impl RedisNode {
+/// The failover guard of one node.
+#[derive(Clone, Copy)]
+pub(crate) struct FailoverGuard<'a> {
+    pub(crate) route: &'a Route,
+    pub(crate) takeovers: &'a Mutex<Takeovers>,
+}
+
+impl FailoverGuard<'_> {
     /// Extends a lease on a node that may fail over.
     ///
     /// SAFETY RULE (protocol §10): a rival does not know this extension. Once the lease ends there,
     /// it may grant the lock to another client. So the extension fails while there may be a rival,
     /// although the server has applied it.
-    pub(crate) async fn extend_guarded(
-        &self,
+    pub(crate) async fn extend(
+        self,
         claim: &Claim,
         if_free: IfFree,
     ) -> Result<Extended, NodeFault> {
@@ -59,13 +67,13 @@ impl RedisNode {
         let mut is_carried =
             self.takeovers.lock().progress(&claim.name, &claim.token) == Progress::Carried;
         let if_free = if is_carried { IfFree::Retake } else { if_free };
-        let mut extended = self.extend_lease(claim, if_free).await;
+        let mut extended = extend_lease(self.route, claim, if_free).await;
 
         // The lease may be missing only because it was never replicated to the new primary.
         let is_denied = matches!(extended, Ok(Extended::NotHeld | Extended::HeldByAnother(_)));
         if is_denied && claim.trusts_pause && Box::pin(self.was_left_behind(claim, sent)).await {
             is_carried = true;
-            extended = Box::pin(self.extend_lease(claim, IfFree::Retake)).await;
+            extended = Box::pin(extend_lease(self.route, claim, IfFree::Retake)).await;
         }
 
         // A waiter may have reached the new primary before the carried lease did.
@@ -73,7 +81,7 @@ impl RedisNode {
             && is_carried
             && Box::pin(self.displace(claim, other)).await
         {
-            extended = Box::pin(self.extend_lease(claim, IfFree::Retake)).await;
+            extended = Box::pin(extend_lease(self.route, claim, IfFree::Retake)).await;
         }
 
         match extended {
@@ -83,7 +91,7 @@ impl RedisNode {
                     .lock_connection(&claim.name)
                     .await
                     .map_err(NodeFault::perhaps_applied)?;
-                self.confirm_replicas(&claim.name).await?;
+                self.route.confirm_replicas(&claim.name).await?;
 
                 let epoch = connection.epoch.as_ref().map(PrimaryEpoch::present);
                 match epoch.filter(|epoch| epoch.contested().is_some()) {
@@ -110,14 +118,15 @@ impl RedisNode {
 
     /// Releases a lease on a node that may fail over. A carried lease was held, although the server
     /// may lack it.
-    pub(crate) async fn release_guarded(
-        &self,
+    pub(crate) async fn release(
+        self,
+        hints: &Hints,
         name: &LockName,
         token: &Token,
         succession: Succession,
     ) -> Result<Released, NodeFault> {
         let is_carried = self.takeovers.lock().record_end(name, token) == Progress::Carried;
-        match self.release_lease(name, token, succession).await {
+        match release_lease(self.route, hints, name, token, succession).await {
             Ok(Released::NotHeld) if is_carried => Ok(Released::Released),
             // What is left of the lease expires before the pause ends.
             Err(fault) if is_carried && fault.code() == Some(NO_REPLICAS) => Ok(Released::Released),
@@ -159,7 +168,7 @@ impl RedisNode {
         let fault = with_least_expiry(fault, claim, least);
 
         let is_silent = status.is_some_and(|status| status.is_silent);
-        if is_silent && self.sentinel_server().is_some() {
+        if is_silent && self.route.sentinel_server().is_some() {
             fault.with_fix(PERHAPS_PAUSED)
         } else {
             fault
@@ -197,6 +206,7 @@ impl RedisNode {
     /// Other libraries ignore the pause and trust their grants, so their leases stay.
     async fn displace(&self, claim: &Claim, other: &Holder) -> bool {
         let Some(connection) = self
+            .route
             .sentinel_server()
             .and_then(ReconnectingConnection::current)
         else {
@@ -224,7 +234,7 @@ impl RedisNode {
     /// failover.
     async fn annotate_fault(&self, fault: NodeFault, claim: &Claim, sent: Instant) -> NodeFault {
         // With `?replicas=N`, a lease counts only if replicas have it.
-        let is_refusal = fault.code() == Some(NO_REPLICAS) && !self.needs_replicas();
+        let is_refusal = fault.code() == Some(NO_REPLICAS) && !self.route.needs_replicas();
         let rivals = if is_refusal && claim.trusts_pause {
             self.carry(claim, sent).await
         } else {
@@ -234,7 +244,10 @@ impl RedisNode {
         match rivals {
             Some(rivals) => fault.with_rivals_for(rivals),
             None if fault.remedy().is_some() => fault,
-            None => with_least_expiry(fault, claim, self.least_expiry()),
+            None => {
+                let may_query = || self.takeovers.lock().may_query_settings();
+                with_least_expiry(fault, claim, self.route.least_expiry(may_query))
+            }
         }
     }
 
@@ -245,7 +258,7 @@ impl RedisNode {
     /// grants counts for `max_expiry`. The sentinels must name it, because a primary that is cut
     /// off also refuses writes, and its successor's pause may be over.
     async fn carry(&self, claim: &Claim, sent: Instant) -> Option<Duration> {
-        let server = self.sentinel_server()?;
+        let server = self.route.sentinel_server()?;
         let connection = server.connection().await.ok()?;
         let epoch = connection.epoch.as_ref()?;
         let predecessor = epoch.predecessor()?;
@@ -333,7 +346,7 @@ impl RedisNode {
         let mut lease = ProbedLease::Unknown;
         let mut is_silent = false;
         // If it is known to be a replica, it grants nothing, and need not be queried.
-        if let Some(address) = self.predecessor_address(&predecessor)
+        if let Some(address) = self.route.predecessor_address(&predecessor)
             && predecessor.observed().demoted.is_none()
         {
             let server = self.takeovers.lock().server(&predecessor, address);
@@ -370,7 +383,7 @@ impl RedisNode {
 
         let rivals = predecessor
             .observed()
-            .rivals_for(lease, self.sentinel_address().map(|_| LEFT_WITHIN));
+            .rivals_for(lease, self.route.sentinel_server().map(|_| LEFT_WITHIN));
         PredecessorStatus {
             predecessor,
             rivals,
@@ -379,82 +392,12 @@ impl RedisNode {
         }
     }
 
-    /// Returns how to reach a former primary. `None` if its address has moved to its successor.
-    fn predecessor_address(&self, predecessor: &Predecessor) -> Option<Address> {
-        let endpoint = predecessor.endpoint.clone();
-        let address = match &self.server {
-            Server::Cluster(cluster) => cluster.member_address(&endpoint.host_and_port()?),
-            _ => self.sentinel_address()?.clone(),
-        };
-
-        Some(Address {
-            target: Target::Server(endpoint),
-            failover: Failover::Never,
-            replicas: 0,
-            ..address
-        })
-    }
-
-    fn sentinel_address(&self) -> Option<&Address> {
-        Some(&self.sentinel_server()?.shared.dialler.address)
-    }
-
-    pub(crate) fn sentinel_server(&self) -> Option<&ReconnectingConnection> {
-        let Server::Single(server) = &self.server else {
-            return None;
-        };
-        let target = &server.shared.dialler.address.target;
-        matches!(target, Target::SentinelPrimary(_)).then_some(server)
-    }
-
     /// Returns the connection on which the server of the lock `name` has just replied. If that is
     /// gone, a new one is as good: a server that has taken over since has a new epoch.
     async fn lock_connection(&self, name: &LockName) -> Result<Arc<Connection>, NodeFault> {
-        match &self.server {
-            Server::Single(server) => server.connection().await,
-            Server::Cluster(cluster) => cluster.lock_server(name).await?.connection().await,
-            Server::Client { .. } => Err(NodeFault::unreachable(
-                "a Redis client supplied by the program has no failover guard",
-            )),
-        }
-    }
-
-    /// Returns the shortest expiry that outlasts a crash of the primary, if the servers' settings
-    /// are known.
-    fn least_expiry(&self) -> Option<Duration> {
-        let predecessors: &Predecessors = match &self.server {
-            Server::Single(server) => &server.shared.dialler.predecessors,
-            Server::Cluster(cluster) => &cluster.predecessors,
-            Server::Client { .. } => return None,
-        };
-
-        let primary = predecessors.any()?;
-        let target = self.sentinel_address().map(|address| &address.target);
-        let (detector, silence) = match (&self.server, target) {
-            (Server::Cluster(_), _) => (
-                Detector::Cluster,
-                PrimaryEpoch::node_timeout(primary.cut_off),
-            ),
-            (_, Some(Target::SentinelPrimary(watched))) => match primary.silence.get() {
-                Some(silence) => (Detector::Sentinels, *silence),
-                None => {
-                    // This fault must not wait for the sentinels. Their reply is kept for the next
-                    // one.
-                    if self.takeovers.lock().may_query_settings() {
-                        let watched = watched.clone();
-                        tokio::spawn(async move {
-                            if let Some(silence) = query_down_after(&watched).await {
-                                _ = primary.silence.set(silence);
-                            }
-                        });
-                    }
-                    return None;
-                }
-            },
-            _ => (Detector::Provider, primary.observed().unseen),
-        };
-
-        Some(detector.least_expiry(silence, primary.cut_off))
+        let unguarded = "a Redis client supplied by the program has no failover guard";
+        let connection = self.route.connection(name).await?;
+        connection.ok_or_else(|| NodeFault::unreachable(unguarded))
     }
 }
 
@@ -492,7 +435,7 @@ impl LeaseProbe {
     async fn send(connection: &Connection, claim: &Claim) -> Option<Self> {
         let [info, reply] = connection
             .wire
-            .send_all([&Command::new("INFO"), &acquire::plain_extension(claim)]);
+            .send_all([&Command::new("INFO"), &plain_extension(claim)]);
         let info = into_string(info.await.ok()?)?;
 
         let lease = match reply.await.ok()? {

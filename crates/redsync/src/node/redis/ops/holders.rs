@@ -7,82 +7,81 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::eval::evaluate;
 use crate::node::fault::passes;
-use crate::node::redis::RedisNode;
 use crate::node::redis::connection::capabilities::{Capabilities, Probe};
 use crate::node::redis::connection::open::Connection;
-use crate::node::redis::dialect::client::{Command, Reply};
-use crate::node::redis::dialect::keys::{self, Keys};
+use crate::node::redis::dialect::client::Reply;
+use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::replies::unexpected;
-use crate::node::redis::dialect::scripts;
-use crate::node::redis::wire::Value;
+use crate::node::redis::dialect::{keys, scripts};
+use crate::node::redis::route::Route;
+use crate::node::redis::wire::{Command, Value};
 use crate::node::{Answer, Holder, NodeFault, TimeLeft};
 use crate::protocol::{LockName, RequestTimeout};
 use crate::sync::join_all;
 
-impl RedisNode {
-    pub(crate) fn read_holders<'a>(
-        &'a self,
-        names: &'a [LockName],
-    ) -> Option<Answer<'a, Vec<Option<Holder>>>> {
-        let connection = self.open_connection(names.first()?)?;
-        let capabilities = &connection.capabilities;
+pub(crate) fn read_holders<'a>(
+    route: &'a Route,
+    names: &'a [LockName],
+) -> Option<Answer<'a, Vec<Option<Holder>>>> {
+    let connection = route.open_connection(names.first()?)?;
+    let capabilities = &connection.capabilities;
 
-        // The proof begins once reading slots one by one would cost more than it does.
-        let is_proof_due = capabilities.keeps_hash_tags.get() == Probe::Untested
-            && capabilities.slots_read.load(Ordering::Relaxed) + names.len() > PROOF_KEYS;
-        if !reaches_all(capabilities) && !is_proof_due {
-            capabilities
-                .slots_read
-                .fetch_add(names.len(), Ordering::Relaxed);
-            return None;
-        }
-        Some(Box::pin(self.run_holders_script(connection, names)))
+    // The proof begins once reading slots one by one would cost more than it does.
+    let is_proof_due = capabilities.keeps_hash_tags.get() == Probe::Untested
+        && capabilities.slots_read.load(Ordering::Relaxed) + names.len() > PROOF_KEYS;
+    if !reaches_all(capabilities) && !is_proof_due {
+        capabilities
+            .slots_read
+            .fetch_add(names.len(), Ordering::Relaxed);
+        return None;
+    }
+    Some(Box::pin(run_holders_script(route, connection, names)))
+}
+
+/// Returns keys with different hash tags, which expose any sharding. A named user's keys keep the tag
+/// of `slot`, because each denied key would enter the ACL log.
+fn proof_keys(route: &Route, slot: &LockName) -> Vec<String> {
+    if route.account().names_a_user() {
+        return (0..PROOF_KEYS)
+            .map(|number| format!("{slot}{number}"))
+            .collect();
+    }
+    keys::spread(slot, PROOF_KEYS)
+}
+
+/// Fails if the proof is not there in time, and while a cluster's slot moves.
+async fn run_holders_script(
+    route: &Route,
+    connection: Arc<Connection>,
+    names: &[LockName],
+) -> Result<Vec<Option<Holder>>, NodeFault> {
+    if !reaches_all(&connection.capabilities) && connection.capabilities.keeps_hash_tags.begin() {
+        let proof = test_hash_tags(&connection, &proof_keys(route, &names[0]));
+        // The caller's timeout must leave time to read the slots one by one.
+        _ = tokio::time::timeout(RequestTimeout::LEAST, connection.runtime.spawn(proof)).await;
+    }
+    if !reaches_all(&connection.capabilities) {
+        return Err(NodeFault::nonsense("the server may be sharded"));
     }
 
-    /// Returns keys with different hash tags, which expose any sharding. A named user's keys keep the tag
-    /// of `slot`, because each denied key would enter the ACL log.
-    fn proof_keys(&self, slot: &LockName) -> Vec<String> {
-        if self.account().names_a_user() {
-            return (0..PROOF_KEYS)
-                .map(|number| format!("{slot}{number}"))
-                .collect();
-        }
-        keys::spread(slot, PROOF_KEYS)
-    }
-
-    /// Fails if the proof is not there in time, and while a cluster's slot moves.
-    async fn run_holders_script(
-        &self,
-        connection: Arc<Connection>,
-        names: &[LockName],
-    ) -> Result<Vec<Option<Holder>>, NodeFault> {
-        if !reaches_all(&connection.capabilities) && connection.capabilities.keeps_hash_tags.begin()
-        {
-            let proof = test_hash_tags(&connection, &self.proof_keys(&names[0]));
-            // The caller's timeout must leave time to read the slots one by one.
-            _ = tokio::time::timeout(RequestTimeout::LEAST, connection.runtime.spawn(proof)).await;
-        }
-        if !reaches_all(&connection.capabilities) {
-            return Err(NodeFault::nonsense("the server may be sharded"));
-        }
-
-        let keys: Vec<_> = names.iter().map(|name| Keys::new(name).lease()).collect();
-        let holder = |reply| match reply {
-            Reply::Text(token) => Ok(Some(Holder::from_bytes(&token, TimeLeft::Unknown))),
-            Reply::Nil => Ok(None),
-            reply => Err(unexpected("the holders script", &reply)),
-        };
-        let reply = self.evaluate(
-            &names[0],
-            &scripts::HOLDERS,
-            &keys,
-            Command::unless_slot_moves,
-        );
-        match reply.await? {
-            Reply::Array(holders) => holders.into_iter().map(holder).collect(),
-            reply => Err(unexpected("the holders script", &reply)),
-        }
+    let keys: Vec<_> = names.iter().map(|name| Keys::new(name).lease()).collect();
+    let holder = |reply| match reply {
+        Reply::Text(token) => Ok(Some(Holder::from_bytes(&token, TimeLeft::Unknown))),
+        Reply::Nil => Ok(None),
+        reply => Err(unexpected("the holders script", &reply)),
+    };
+    let reply = evaluate(
+        route,
+        &names[0],
+        &scripts::HOLDERS,
+        &keys,
+        Command::unless_slot_moves,
+    );
+    match reply.await? {
+        Reply::Array(holders) => holders.into_iter().map(holder).collect(),
+        reply => Err(unexpected("the holders script", &reply)),
     }
 }
 

@@ -1,112 +1,116 @@
 //! Lists held locks: `SCAN` finds a few keys at a time, and `list.lua` picks the locks among them.
 
+use super::eval::evaluate;
 use crate::node::redis::connection::capabilities::Capabilities;
-use crate::node::redis::dialect::client::{Command, Reply};
+use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::{is_denied, is_lasting_refusal};
 use crate::node::redis::dialect::keys::{Key, Keys};
 use crate::node::redis::dialect::replies::{holder_with_time, parse_fence, unexpected};
 use crate::node::redis::dialect::scripts;
-use crate::node::redis::{RedisNode, Server};
+use crate::node::redis::route::Route;
+use crate::node::redis::wire::Command;
 use crate::node::{Listed, NodeFault, Page, Search};
 use crate::protocol::{LockName, Token};
 use crate::sync::join_all;
 
-impl RedisNode {
-    /// Takes one step of a `SCAN` and reads the keys. No step blocks the server for longer than
-    /// about a millisecond.
-    pub(crate) async fn page(&self, search: &Search, from: &str) -> Result<Page, NodeFault> {
-        let (next, names) = self.scan(search, from).await?;
-        let mut page = Page::new(Vec::new(), next);
+/// Takes one step of a `SCAN` and reads the keys. No step blocks the server for longer than
+/// about a millisecond.
+pub(crate) async fn list_page(
+    route: &Route,
+    search: &Search,
+    from: &str,
+) -> Result<Page, NodeFault> {
+    let (next, names) = scan_step(route, search, from).await?;
+    let mut page = Page::new(Vec::new(), next);
 
-        // A server may return more keys than requested. In a cluster or behind a proxy, a script
-        // reaches only one shard.
-        let has_all_keys = names
-            .first()
-            .is_some_and(|name| self.capabilities(name, Capabilities::has_all_keys));
-        let keys_per_call = if has_all_keys { KEYS_PER_CALL } else { 1 };
+    // A server may return more keys than requested. In a cluster or behind a proxy, a script
+    // reaches only one shard.
+    let has_all_keys = names
+        .first()
+        .is_some_and(|name| route.capabilities(name, Capabilities::has_all_keys));
+    let keys_per_call = if has_all_keys { KEYS_PER_CALL } else { 1 };
 
-        for names in names.chunks(KEYS_IN_FLIGHT) {
-            let calls = names
-                .chunks(keys_per_call)
-                .map(|names| self.read_locks(search, names));
-            for found in join_all(calls).await {
-                page.locks.extend(found?);
-            }
+    for names in names.chunks(KEYS_IN_FLIGHT) {
+        let calls = names
+            .chunks(keys_per_call)
+            .map(|names| read_locks(route, search, names));
+        for found in join_all(calls).await {
+            page.locks.extend(found?);
         }
-
-        Ok(page)
     }
 
-    /// Returns the locks among `names`, by one call of the script.
-    async fn read_locks(
-        &self,
-        search: &Search,
-        names: &[LockName],
-    ) -> Result<Vec<Listed>, NodeFault> {
-        let keys: Vec<Key<'_>> = names
-            .iter()
-            .map(Keys::new)
-            .flat_map(|keys| [keys.lease(), keys.queue(), keys.fence()])
-            .collect();
-        let reply = self.evaluate(&names[0], &scripts::LIST, &keys, |command: Command| {
+    Ok(page)
+}
+
+/// Returns the locks among `names`, by one call of the script.
+async fn read_locks(
+    route: &Route,
+    search: &Search,
+    names: &[LockName],
+) -> Result<Vec<Listed>, NodeFault> {
+    let keys: Vec<Key<'_>> = names
+        .iter()
+        .map(Keys::new)
+        .flat_map(|keys| [keys.lease(), keys.queue(), keys.fence()])
+        .collect();
+    let reply = evaluate(
+        route,
+        &names[0],
+        &scripts::LIST,
+        &keys,
+        |command: Command| {
             command
                 .number(Token::MAX_BYTES as u64)
                 .number(search.others.into())
-        });
+        },
+    );
 
-        let reply = reply.await?;
-        parse_listing(&reply, names).ok_or_else(|| unexpected("the list script", &reply))
-    }
+    let reply = reply.await?;
+    parse_listing(&reply, names).ok_or_else(|| unexpected("the list script", &reply))
+}
 
-    /// Takes one step of a `SCAN`. A cluster's servers are scanned one after the other, so there
-    /// `from` is a server's index, a space and its cursor.
-    async fn scan(
-        &self,
-        search: &Search,
-        from: &str,
-    ) -> Result<(Option<String>, Vec<LockName>), NodeFault> {
-        let (number, cursor) = from.split_once(' ').unwrap_or(("0", from));
-        let cursor = if cursor.is_empty() { BEGINNING } else { cursor };
-        let scan = Command::new("SCAN")
-            .arg(cursor)
-            .arg("MATCH")
-            .arg(search.pattern.as_str());
-        let scan = scan.arg("COUNT").number(COUNT);
+/// Takes one step of a `SCAN`. A cluster's servers are scanned one after the other, so there
+/// `from` is a server's index, a space and its cursor.
+async fn scan_step(
+    route: &Route,
+    search: &Search,
+    from: &str,
+) -> Result<(Option<String>, Vec<LockName>), NodeFault> {
+    let (number, cursor) = from.split_once(' ').unwrap_or(("0", from));
+    let cursor = if cursor.is_empty() { BEGINNING } else { cursor };
+    let scan = Command::new("SCAN")
+        .arg(cursor)
+        .arg("MATCH")
+        .arg(search.pattern.as_str());
+    let scan = scan.arg("COUNT").number(COUNT);
 
-        // Not all compatible servers know TYPE. The script ignores keys of other types anyway.
-        let is_genuine = match &self.server {
-            Server::Single(server) => {
-                server.capabilities(|capabilities| capabilities.is_genuine) == Some(true)
-            }
-            _ => false,
-        };
-        let scan = if is_genuine {
-            scan.arg("TYPE").arg("string")
-        } else {
-            scan
-        };
+    // Not all compatible servers know TYPE. The script ignores keys of other types anyway.
+    let scan = if route.is_one_genuine_server() {
+        scan.arg("TYPE").arg("string")
+    } else {
+        scan
+    };
 
-        let parse_scan = |reply: &Reply| parse_scan(reply).ok_or_else(|| unexpected("SCAN", reply));
-        let Server::Cluster(cluster) = &self.server else {
-            let (next, names) = parse_scan(&self.execute(scan).await.map_err(explain_scan_fault)?)?;
-            return Ok(((next != BEGINNING).then_some(next), names));
-        };
+    let parse_scan = |reply: &Reply| parse_scan(reply).ok_or_else(|| unexpected("SCAN", reply));
+    let Some(servers) = route.shards().await? else {
+        let (next, names) = parse_scan(&route.execute(scan).await.map_err(explain_scan_fault)?)?;
+        return Ok(((next != BEGINNING).then_some(next), names));
+    };
 
-        let number = number.parse::<usize>().unwrap_or_default();
-        let servers = cluster.servers().await?;
-        let Some((_, server)) = servers.get(number) else {
-            return Ok((None, Vec::new()));
-        };
+    let number = number.parse::<usize>().unwrap_or_default();
 
-        let (next, names) = parse_scan(&server.execute(scan).await.map_err(explain_scan_fault)?)?;
-        let next = if next == BEGINNING {
-            // This server is done, so continue with the next one, if any.
-            (number + 1 < servers.len()).then(|| format!("{} {BEGINNING}", number + 1))
-        } else {
-            Some(format!("{number} {next}"))
-        };
-        Ok((next, names))
-    }
+    let Some((_, server)) = servers.get(number) else {
+        return Ok((None, Vec::new()));
+    };
+
+    let (next, names) = parse_scan(&server.execute(scan).await.map_err(explain_scan_fault)?)?;
+    let next = if next == BEGINNING {
+        // This server is done, so continue with the next one, if any.
+        (number + 1 < servers.len()).then(|| format!("{} {BEGINNING}", number + 1))
+    } else {
+        Some(format!("{number} {next}"))
+    };
+    Ok((next, names))
 }
 
 /// Rewords the fault so that it names SCAN, because a proxy's own error may not.

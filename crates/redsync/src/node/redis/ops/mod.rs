@@ -2,7 +2,8 @@
 //!
 //! `acquire` (also extensions), `queue`, `release`, `offer`, `holders` and `list` are the requests.
 //! They run their scripts through `eval`, after the check of `permissions`. `batch` and
-//! `compare_delete` are fast paths. `failover` and `takeovers` keep leases while a new primary takes
+//! `compare_delete` are fast paths, and `hints` chooses between them.
+//! `failover` and `takeovers` keep leases while a new primary takes
 //! over.
 
 pub(crate) mod acquire;
@@ -10,6 +11,7 @@ pub(crate) mod batch;
 pub(crate) mod compare_delete;
 pub(crate) mod eval;
 pub(crate) mod failover;
+pub(crate) mod hints;
 pub(crate) mod holders;
 pub(crate) mod list;
 pub(crate) mod offer;

@@ -9,19 +9,21 @@
 //! 3. If new names keep coming, the client learns which patterns of names the server permits. A name
 //!    that matches one needs no check, and takes the default user's fast paths.
 
-use std::collections::HashSet;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
-use crate::node::redis::config::account::Account;
+use super::batch::prove_unsharded;
 use crate::node::redis::config::acl;
-use crate::node::redis::connection::capabilities::Probe;
+use crate::node::redis::config::lookups::Lookups;
+use crate::node::redis::connection::capabilities::{PermittedNames, Probe};
+use crate::node::redis::connection::dial::CONNECT_TIMEOUT;
 use crate::node::redis::connection::open::Connection;
-use crate::node::redis::dialect::client::{Command, Reply};
+use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::{is_denied, is_denied_command, is_denied_without_reason};
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::scripts;
-use crate::node::redis::wire::Value;
-use crate::node::redis::{RedisNode, Server};
+use crate::node::redis::route::Route;
+use crate::node::redis::route::checked_prefixes::CheckedPrefixes;
+use crate::node::redis::wire::{Command, Value};
 use crate::node::{Applied, NodeFault, Remedy};
 use crate::protocol::{LockName, Pattern};
 use crate::sync::join_all;
@@ -33,322 +35,289 @@ pub(crate) enum Permission {
     Key(String),
 }
 
-/// The patterns of lock names that one server permits, as far as the client has learned them.
-#[derive(Debug, Default)]
-pub(crate) struct PermittedNames {
-    /// For names without and with a hash tag, whose keys have different forms.
-    patterns: [Vec<Pattern>; 2],
-    /// How many names have needed a check.
-    checks: u64,
-    /// How often the client has asked for a pattern.
-    queries: u32,
-    is_querying: bool,
+/// Returns true if the user's permissions for `name` have to be checked before a grant.
+pub(crate) fn needs_permission_check(route: &Route, name: &LockName) -> bool {
+    route.account().names_a_user()
+        && !route.permitted.lock().contains(name)
+        && !matches_permitted_pattern(route, name)
 }
 
-impl RedisNode {
-    /// Returns true if the user's permissions for `name` have to be checked before a grant.
-    pub(crate) fn needs_permission_check(&self, name: &LockName) -> bool {
-        self.account().names_a_user()
-            && !self.permitted.lock().contains(name)
-            && !self.matches_permitted_pattern(name)
+fn matches_permitted_pattern(route: &Route, name: &LockName) -> bool {
+    route.capabilities(name, |capabilities| {
+        let names = capabilities.permitted_names.lock();
+        let patterns = &names.patterns[usize::from(name.has_hash_tag())];
+        patterns
+            .iter()
+            .any(|pattern| pattern.matches(name.as_str()))
+    })
+}
+
+/// Returns true if the granting script can do the check. It covers only the release, so a full
+/// check must have passed. A cluster would refuse its keys while their slot moves.
+pub(crate) fn can_check_in_grant(route: &Route) -> bool {
+    route.is_standalone() && !route.permitted.lock().is_empty()
+}
+
+/// Fails if the user lacks a permission that the lock needs.
+///
+/// Cancel safe: it changes nothing on the server.
+pub(crate) async fn check_permissions(route: &Route, name: &LockName) -> Result<(), NodeFault> {
+    let missing = all_missing(route, name).await?;
+    if !missing.is_empty() {
+        return Err(permission_fault(route, name, &missing));
     }
 
-    fn matches_permitted_pattern(&self, name: &LockName) -> bool {
-        self.capabilities(name, |capabilities| {
-            let names = capabilities.permitted_names.lock();
-            let patterns = &names.patterns[usize::from(name.has_hash_tag())];
-            patterns
-                .iter()
-                .any(|pattern| pattern.matches(name.as_str()))
-        })
+    record_permitted(route, name);
+    Ok(())
+}
+
+/// Records that `name` has passed a check.
+pub(crate) fn record_permitted(route: &Route, name: &LockName) {
+    if let Some(connection) = route.open_connection(name)
+        && !matches_permitted_pattern(route, name)
+    {
+        learn_pattern(route, &connection, name);
     }
 
-    /// Returns true if the granting script can do the check. It covers only the release, so a full
-    /// check must have passed. A cluster would refuse its keys while their slot moves.
-    pub(crate) fn can_check_in_grant(&self) -> bool {
-        let Server::Single(server) = &self.server else {
-            return false;
-        };
-        server.capabilities(|capabilities| capabilities.is_cluster) == Some(false)
-            && !self.permitted.lock().is_empty()
+    route.permitted.lock().insert(name);
+}
+
+/// Asks the server in the background for a pattern that covers `name`, if that is worthwhile.
+fn learn_pattern(route: &Route, connection: &Arc<Connection>, name: &LockName) {
+    let capabilities = &connection.capabilities;
+    let is_tagged = name.has_hash_tag();
+    let enough = if capabilities.is_cluster {
+        CHECKS_IN_CLUSTER
+    } else {
+        CHECKS
+    };
+
+    let mut names = capabilities.permitted_names.lock();
+    names.checks += 1;
+    let is_due = names.checks >= enough && !names.is_querying && names.queries < MAX_QUERIES;
+    if !is_due || !capabilities.is_genuine || name.as_str().len() > MAX_LEARNED_BYTES {
+        return;
     }
 
-    /// Fails if the user lacks a permission that the lock needs.
-    ///
-    /// Cancel safe: it changes nothing on the server.
-    pub(crate) async fn check_permissions(&self, name: &LockName) -> Result<(), NodeFault> {
-        let missing = self.all_missing(name).await?;
-        if !missing.is_empty() {
-            return Err(self.permission_fault(name, &missing));
+    // Behind a proxy, another shard may have other rules.
+    if !capabilities.is_cluster && capabilities.unsharded.get() != Probe::Passed {
+        // The keys of the proof resemble only a name without a tag.
+        if !is_tagged {
+            drop(names);
+            prove_unsharded(route, connection, name);
         }
-
-        self.record_permitted(name);
-        Ok(())
+        return;
     }
+    names.queries += 1;
+    names.is_querying = true;
+    drop(names);
 
-    /// Records that `name` has passed a check.
-    pub(crate) fn record_permitted(&self, name: &LockName) {
-        if let Some(connection) = self.open_connection(name)
-            && !self.matches_permitted_pattern(name)
-        {
-            self.learn_pattern(&connection, name);
-        }
+    let [lease, [opening, _, queue], [.., fence], [.., readers]] = Keys::new(name).all();
+    let query = scripts::PERMITTED_NAMES.by_source(&[lease]);
+    let reply = connection
+        .wire
+        .send(&query.arg(opening).arg(queue).arg(fence).arg(readers));
 
-        self.permitted.lock().insert(name);
-    }
-
-    /// Asks the server in the background for a pattern that covers `name`, if that is worthwhile.
-    fn learn_pattern(&self, connection: &Arc<Connection>, name: &LockName) {
-        let capabilities = &connection.capabilities;
-        let is_tagged = name.has_hash_tag();
-        let enough = if capabilities.is_cluster {
-            CHECKS_IN_CLUSTER
-        } else {
-            CHECKS
-        };
-
-        let mut names = capabilities.permitted_names.lock();
-        names.checks += 1;
-        let is_due = names.checks >= enough && !names.is_querying && names.queries < MAX_QUERIES;
-        if !is_due || !capabilities.is_genuine || name.as_str().len() > MAX_LEARNED_BYTES {
+    let weak = Arc::downgrade(connection);
+    connection.runtime.spawn(async move {
+        let reply = reply.await;
+        let Some(connection) = weak.upgrade() else {
             return;
-        }
-
-        // Behind a proxy, another shard may have other rules.
-        if !capabilities.is_cluster && capabilities.unsharded.get() != Probe::Passed {
-            // The keys of the proof resemble only a name without a tag.
-            if !is_tagged {
-                drop(names);
-                self.prove_unsharded(connection, name);
-            }
-            return;
-        }
-        names.queries += 1;
-        names.is_querying = true;
-        drop(names);
-
-        let [lease, [opening, _, queue], [.., fence], [.., readers]] = Keys::new(name).all();
-        let query = scripts::PERMITTED_NAMES.by_source(&[lease]);
-        let reply = connection
-            .wire
-            .send(&query.arg(opening).arg(queue).arg(fence).arg(readers));
-
-        let weak = Arc::downgrade(connection);
-        connection.runtime.spawn(async move {
-            let reply = reply.await;
-            let Some(connection) = weak.upgrade() else {
-                return;
-            };
-
-            let mut names = connection.capabilities.permitted_names.lock();
-            names.is_querying = false;
-            match reply {
-                Ok(Value::Text(text)) => {
-                    let pattern = String::from_utf8(text)
-                        .ok()
-                        .and_then(|text| Pattern::new(text).ok());
-                    names.patterns[usize::from(is_tagged)].extend(pattern);
-                }
-                Ok(Value::Nil) => names.queries = MAX_QUERIES,
-                _ => {}
-            }
-        });
-    }
-
-    pub(crate) fn open_connection(&self, name: &LockName) -> Option<Arc<Connection>> {
-        match &self.server {
-            Server::Single(server) => server.current(),
-            Server::Cluster(cluster) => cluster.known_lock_server(name)?.current(),
-            Server::Client { .. } => None,
-        }
-    }
-
-    /// Returns `fault`, or if the server denied something, a fault that names the missing
-    /// permissions.
-    pub(crate) async fn with_missing_permissions(
-        &self,
-        name: &LockName,
-        fault: NodeFault,
-    ) -> NodeFault {
-        if !is_denied(&fault) {
-            return fault;
-        }
-
-        *self.permitted.lock() = CheckedPrefixes::default();
-        if self.matches_permitted_pattern(name) {
-            self.capabilities(name, |capabilities| {
-                *capabilities.permitted_names.lock() = PermittedNames::default();
-            });
-        }
-
-        match self.all_missing(name).await {
-            Ok(missing) if !missing.is_empty() => {
-                let denied = self.permission_fault(name, &missing);
-                if fault.applied() == Applied::Unknown {
-                    denied.perhaps_applied()
-                } else {
-                    denied
-                }
-            }
-            _ => fault,
-        }
-    }
-
-    /// Returns the permissions for the lock `name` that the user lacks.
-    async fn all_missing(&self, name: &LockName) -> Result<Vec<Permission>, NodeFault> {
-        // Connects first, or a denied handshake would pass for the reply to each probe.
-        match &self.server {
-            Server::Single(server) => drop(server.connection().await?),
-            Server::Cluster(cluster) => drop(cluster.lock_server(name).await?.connection().await?),
-            Server::Client { .. } => {}
-        }
-
-        let (missing, by_key) = tokio::join!(biased; self.missing(name), self.missing_by_key(name));
-        // The first list is more precise: it tells a missing command from a missing key.
-        let missing = missing?;
-        if missing.is_empty() {
-            by_key
-        } else {
-            Ok(missing)
-        }
-    }
-
-    /// Returns the commands and keys that the user may not combine, because of selectors or
-    /// read-only key patterns.
-    async fn missing_by_key(&self, name: &LockName) -> Result<Vec<Permission>, NodeFault> {
-        let [lease, queue, fence, readers] = Keys::new(name).all();
-        let query = scripts::DENIALS.by_source(&[lease]);
-        let denials = match self
-            .execute(query.joined(&queue).joined(&fence).joined(&readers))
-            .await
-        {
-            Ok(Reply::Array(denials)) => denials,
-            Err(fault) if fault.code().is_none() || fault.may_pass() => return Err(fault),
-            Err(fault) if is_denied(&fault) => {
-                return Ok(vec![
-                    Permission::Command("eval".to_owned()),
-                    Permission::Key(lease.concat()),
-                ]);
-            }
-            _ => Vec::new(),
         };
 
-        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        let pairs = denials.chunks(2).filter_map(|denial| match denial {
-            [Reply::Text(verb), Reply::Text(key)] if verb.iter().all(u8::is_ascii_lowercase) => {
-                Some([Permission::Command(text(verb)), Permission::Key(text(key))])
+        let mut names = connection.capabilities.permitted_names.lock();
+        names.is_querying = false;
+        match reply {
+            Ok(Value::Text(text)) => {
+                let pattern = String::from_utf8(text)
+                    .ok()
+                    .and_then(|text| Pattern::new(text).ok());
+                names.patterns[usize::from(is_tagged)].extend(pattern);
             }
-            _ => None,
-        });
-        Ok(pairs.flatten().collect())
+            Ok(Value::Nil) => names.queries = MAX_QUERIES,
+            _ => {}
+        }
+    });
+}
+
+/// Returns `fault`, or if the server denied something, a fault that names the missing
+/// permissions.
+pub(crate) async fn with_missing_permissions(
+    route: &Route,
+    name: &LockName,
+    fault: NodeFault,
+) -> NodeFault {
+    if !is_denied(&fault) {
+        return fault;
     }
 
-    /// Returns the commands, and the keys of the lock `name`, that the user may not use at all.
-    pub(crate) async fn missing(&self, name: &LockName) -> Result<Vec<Permission>, NodeFault> {
-        let keys = Keys::new(name);
-        let server = match &self.server {
-            Server::Cluster(cluster) => Some(cluster.lock_server(name).await?),
-            _ => None,
+    *route.permitted.lock() = CheckedPrefixes::default();
+    if matches_permitted_pattern(route, name) {
+        route.capabilities(name, |capabilities| {
+            *capabilities.permitted_names.lock() = PermittedNames::default();
+        });
+    }
+
+    match all_missing(route, name).await {
+        Ok(missing) if !missing.is_empty() => {
+            let denied = permission_fault(route, name, &missing);
+            if fault.applied() == Applied::Unknown {
+                denied.perhaps_applied()
+            } else {
+                denied
+            }
+        }
+        _ => fault,
+    }
+}
+
+/// Returns the permissions for the lock `name` that the user lacks.
+async fn all_missing(route: &Route, name: &LockName) -> Result<Vec<Permission>, NodeFault> {
+    // Connects first, or a denied handshake would pass for the reply to each probe.
+    route.connection(name).await?;
+
+    let (missing, by_key) =
+        tokio::join!(biased; missing_permissions(route, name), missing_by_key(route, name));
+    // The first list is more precise: it tells a missing command from a missing key.
+    let missing = missing?;
+    if missing.is_empty() {
+        by_key
+    } else {
+        Ok(missing)
+    }
+}
+
+/// Returns the commands and keys that the user may not combine, because of selectors or
+/// read-only key patterns.
+async fn missing_by_key(route: &Route, name: &LockName) -> Result<Vec<Permission>, NodeFault> {
+    let [lease, queue, fence, readers] = Keys::new(name).all();
+    let query = scripts::DENIALS.by_source(&[lease]);
+    let denials = match route
+        .execute(query.joined(&queue).joined(&fence).joined(&readers))
+        .await
+    {
+        Ok(Reply::Array(denials)) => denials,
+        Err(fault) if fault.code().is_none() || fault.may_pass() => return Err(fault),
+        Err(fault) if is_denied(&fault) => {
+            return Ok(vec![
+                Permission::Command("eval".to_owned()),
+                Permission::Key(lease.concat()),
+            ]);
+        }
+        _ => Vec::new(),
+    };
+
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    let pairs = denials.chunks(2).filter_map(|denial| match denial {
+        [Reply::Text(verb), Reply::Text(key)] if verb.iter().all(u8::is_ascii_lowercase) => {
+            Some([Permission::Command(text(verb)), Permission::Key(text(key))])
+        }
+        _ => None,
+    });
+    Ok(pairs.flatten().collect())
+}
+
+/// Returns the commands, and the keys of the lock `name`, that the user may not use at all.
+pub(crate) async fn missing_permissions(
+    route: &Route,
+    name: &LockName,
+) -> Result<Vec<Permission>, NodeFault> {
+    let keys = Keys::new(name);
+    let server = route.server(name).await?;
+
+    // Each command is tried on a key that does not exist, so it has no effect. Then each of the
+    // lock's keys is accessed without changing it.
+    let none = keys.none();
+    let commands = PROBES.iter().map(|(verb, arguments)| {
+        arguments
+            .iter()
+            .fold(Command::new(verb).joined(&none), Command::arg)
+    });
+    let commands = commands.chain([
+        scripts::PROBE.by_source(&[none]),
+        scripts::PROBE.by_hash(&[none]),
+    ]);
+    let commands = commands.map(|command| (None, command));
+    let reads =
+        [keys.lease(), keys.fence()].map(|key| (Some(key), Command::new("PTTL").joined(&key)));
+    let writes = [keys.queue(), keys.readers()]
+        .map(|key| (Some(key), Command::new("ZREM").joined(&key).arg("")));
+
+    let tried = commands.chain(reads).chain(writes).map(|(key, command)| {
+        let verb =
+            String::from_utf8_lossy(command.parts().next().unwrap_or_default()).to_lowercase();
+        let reply = match &server {
+            Some(server) => server.execute(command),
+            None => route.execute(command),
         };
 
-        // Each command is tried on a key that does not exist, so it has no effect. Then each of the
-        // lock's keys is accessed without changing it.
-        let none = keys.none();
-        let commands = PROBES.iter().map(|(verb, arguments)| {
-            arguments
-                .iter()
-                .fold(Command::new(verb).joined(&none), Command::arg)
-        });
-        let commands = commands.chain([
-            scripts::PROBE.by_source(&[none]),
-            scripts::PROBE.by_hash(&[none]),
-        ]);
-        let commands = commands.map(|command| (None, command));
-        let reads =
-            [keys.lease(), keys.fence()].map(|key| (Some(key), Command::new("PTTL").joined(&key)));
-        let writes = [keys.queue(), keys.readers()]
-            .map(|key| (Some(key), Command::new("ZREM").joined(&key).arg("")));
-
-        let tried = commands.chain(reads).chain(writes).map(|(key, command)| {
-            let verb =
-                String::from_utf8_lossy(command.parts().next().unwrap_or_default()).to_lowercase();
-            let reply = match &server {
-                Some(server) => server.execute(command),
-                None => self.execute(command),
-            };
-
-            async move {
-                let denial = match reply.await {
-                    Err(fault) if is_denied(&fault) => Some(fault),
-                    // The connection or the login failed, which says nothing about permissions.
-                    Err(fault)
-                        if fault.code().is_none() || fault.remedy() == Some(Remedy::Access) =>
-                    {
-                        return Err(fault);
-                    }
-                    _ => None,
-                };
-                Ok(ProbeResult {
-                    verb,
-                    key: key.map(|key| key.concat()),
-                    denial,
-                })
-            }
-        });
-
-        let tried: Vec<_> = tried.collect();
-        let results: Result<Vec<_>, _> = join_all(tried).await.into_iter().collect();
-        Ok(missing_in(&results?))
-    }
-
-    /// Returns the fault that names the ACL rules to add.
-    fn permission_fault(&self, name: &LockName, missing: &[Permission]) -> NodeFault {
-        // One wildcard rule covers all of the lock's keys other than the lease.
-        let queue = Keys::new(name).queue().concat();
-        let shared_prefix = queue.strip_suffix("line").unwrap_or(&queue);
-
-        let mut rules: Vec<String> = Vec::new();
-        for permission in missing {
-            let rule = match permission {
-                Permission::Key(key) if key.starts_with(shared_prefix) => {
-                    format!("~{}*", acl::key_pattern(shared_prefix))
+        async move {
+            let denial = match reply.await {
+                Err(fault) if is_denied(&fault) => Some(fault),
+                // The connection or the login failed, which says nothing about permissions.
+                Err(fault) if fault.code().is_none() || fault.remedy() == Some(Remedy::Access) => {
+                    return Err(fault);
                 }
-                Permission::Key(key) => format!("~{}", acl::key_pattern(key)),
-                Permission::Command(verb) => format!("+{verb}"),
+                _ => None,
             };
-            if !rules.contains(&rule) {
-                rules.push(rule);
+            Ok(ProbeResult {
+                verb,
+                key: key.map(|key| key.concat()),
+                denial,
+            })
+        }
+    });
+
+    let tried: Vec<_> = tried.collect();
+    let results: Result<Vec<_>, _> = join_all(tried).await.into_iter().collect();
+    Ok(missing_in(&results?))
+}
+
+/// Returns the fault that names the ACL rules to add.
+fn permission_fault(route: &Route, name: &LockName, missing: &[Permission]) -> NodeFault {
+    // One wildcard rule covers all of the lock's keys other than the lease.
+    let queue = Keys::new(name).queue().concat();
+    let shared_prefix = queue.strip_suffix("line").unwrap_or(&queue);
+
+    let mut rules: Vec<String> = Vec::new();
+    for permission in missing {
+        let rule = match permission {
+            Permission::Key(key) if key.starts_with(shared_prefix) => {
+                format!("~{}*", acl::key_pattern(shared_prefix))
             }
-        }
-
-        let rules = rules.join(" ");
-        let user = self.account().acl_user();
-        let message =
-            format!("user {user} lacks permissions to take and release this lock (NOPERM)");
-        let fault = NodeFault::refused("NOPERM", message)
-            .with_fix(format!("add: ACL SETUSER {user} {rules}"))
-            .with_remedy(Remedy::Access)
-            .with_acl_command(true);
-
-        // Each member of a cluster has its own rules.
-        match &self.server {
-            Server::Single(server) => server.shared.dialler.name_server(fault),
-            Server::Cluster(cluster) => match cluster.known_lock_server(name) {
-                Some(server) => server.shared.dialler.name_server(fault),
-                None => fault,
-            },
-            Server::Client { .. } => fault,
+            Permission::Key(key) => format!("~{}", acl::key_pattern(key)),
+            Permission::Command(verb) => format!("+{verb}"),
+        };
+        if !rules.contains(&rule) {
+            rules.push(rule);
         }
     }
 
-    pub(crate) fn account(&self) -> &Account {
-        static ANONYMOUS: LazyLock<Account> = LazyLock::new(Account::default);
-        match &self.server {
-            Server::Single(server) => server.account(),
-            Server::Cluster(cluster) => cluster.account(),
-            Server::Client { .. } => &ANONYMOUS,
-        }
+    let rules = rules.join(" ");
+    let user = route.account().acl_user();
+    let message = format!("user {user} lacks permissions to take and release this lock (NOPERM)");
+    let fault = NodeFault::refused("NOPERM", message)
+        .with_fix(format!("add: ACL SETUSER {user} {rules}"))
+        .with_remedy(Remedy::Access)
+        .with_acl_command(true);
+
+    // Each member of a cluster has its own rules.
+    route.name_server(name, fault)
+}
+
+/// Connects to the server that keeps the lock `name`, and checks the user's permissions for it.
+pub(crate) async fn connect(route: &Route, name: Option<&LockName>) -> Result<(), NodeFault> {
+    let lookups = Lookups::default();
+    route.connect(name, &lookups).await?;
+    if let Some(name) = name
+        && needs_permission_check(route, name)
+    {
+        // If this fails, the request checks again and reports it.
+        lookups
+            .timeout(CONNECT_TIMEOUT, check_permissions(route, name))
+            .await;
     }
+    Ok(())
 }
 
 /// The outcome of one command of the check.
@@ -385,34 +354,6 @@ fn missing_in(results: &[ProbeResult]) -> Vec<Permission> {
     missing.collect()
 }
 
-/// The prefixes of lock names that have passed a check. A prefix ends with the name's last colon.
-/// Names without and with a hash tag are kept apart, because their keys have different forms.
-#[derive(Default)]
-pub(crate) struct CheckedPrefixes([HashSet<String>; 2]);
-
-impl CheckedPrefixes {
-    fn contains(&self, name: &LockName) -> bool {
-        self.0[usize::from(name.has_hash_tag())].contains(prefix(name))
-    }
-
-    fn insert(&mut self, name: &LockName) {
-        let prefixes = &mut self.0[usize::from(name.has_hash_tag())];
-        if prefixes.len() >= MAX_PREFIXES {
-            prefixes.clear();
-        }
-        prefixes.insert(prefix(name).to_owned());
-    }
-
-    fn is_empty(&self) -> bool {
-        self.0.iter().all(HashSet::is_empty)
-    }
-}
-
-fn prefix(name: &LockName) -> &str {
-    let name = name.as_str();
-    name.rfind(':').map_or(name, |at| &name[..=at])
-}
-
 /// The commands that scripts use, each with the arguments that follow its key.
 const PROBES: [(&str, &[&str]); 13] = [
     ("GET", &[]),
@@ -430,9 +371,6 @@ const PROBES: [(&str, &[&str]); 13] = [
     ("ZREMRANGEBYRANK", &["0", "0"]),
 ];
 
-/// How many prefixes the node remembers.
-const MAX_PREFIXES: usize = 1_000;
-
 /// After how many checks a connection starts to learn patterns. That costs the server about as much as these
 /// checks did, and a short-lived process never gets there.
 const CHECKS: u64 = 100;
@@ -445,17 +383,3 @@ const MAX_LEARNED_BYTES: usize = 128;
 
 /// How often a connection asks for a pattern. The user's rules may have no wildcards.
 const MAX_QUERIES: u32 = 64;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_with_the_same_prefix_share_their_permissions() {
-        let of = |name: &str| prefix(&LockName::new(name).unwrap()).to_owned();
-        assert_eq!(of("orders:42"), "orders:");
-        assert_eq!(of("shop:orders:42"), "shop:orders:");
-        assert_eq!(of("nightly"), "nightly");
-        assert_eq!(of("{orders:42}"), "{orders:");
-    }
-}

@@ -3,104 +3,107 @@
 //! Two fast paths serve a lock without waiters: the server's own compare-and-delete command, and a
 //! batch. The release script handles every other case.
 
-use super::compare_delete::Remaining;
+use super::batch::add_to_batch;
+use super::compare_delete::{Remaining, compare_delete};
+use super::eval::{run_on_primary, run_script};
+use super::hints::Hints;
 use super::queue::RepeatedCalls;
-use crate::node::redis::RedisNode;
-use crate::node::redis::dialect::client::{Command, Effect, Reply};
+use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::replies::{holder_with_time, unexpected};
 use crate::node::redis::dialect::scripts;
+use crate::node::redis::route::Route;
+use crate::node::redis::wire::{Command, Effect};
 use crate::node::{NodeFault, Released, Succession};
 use crate::protocol::{LockName, Token};
 
-impl RedisNode {
-    pub(crate) async fn release_lease(
-        &self,
-        name: &LockName,
-        token: &Token,
-        succession: Succession,
-    ) -> Result<Released, NodeFault> {
-        // The fast paths refuse a lock with waiters. Trying them would cost a round trip, and let
-        // releases overtake each other.
-        if token.is_shared() || self.recently_queued.contains(name) {
-            return self.release_by_script(name, token, succession).await;
-        }
-
-        // `Remaining` is the work left after the compare-and-delete fast path: nothing, only the
-        // hand-over to the first waiter, or the whole release.
-        match self.compare_delete(name, token).await? {
-            Remaining::Nothing => {}
-            Remaining::HandOver => {
-                // The lease is gone. If this fails, the first waiter finds the lock free at its
-                // next request.
-                _ = self.release_by_script(name, token, succession).await;
-            }
-            Remaining::Everything => {
-                // "r" tells `batch.lua` that this request is a release. The script replies 1 if it
-                // deleted the lease, which it does only if the token matches and nobody is waiting.
-                let add = |keys: Command, arguments: Command| {
-                    (
-                        keys.arg(name.as_str()).joined(&Keys::new(name).queue()),
-                        arguments.arg("r").arg(token.as_str()),
-                    )
-                };
-                let is_done = match self.batch(name, Effect::None, add) {
-                    Some(batch) => batch.await? == Reply::Int(1),
-                    None => false,
-                };
-                if !is_done {
-                    return self.release_by_script(name, token, succession).await;
-                }
-            }
-        }
-
-        Ok(Released::Released)
+pub(crate) async fn release_lease(
+    route: &Route,
+    hints: &Hints,
+    name: &LockName,
+    token: &Token,
+    succession: Succession,
+) -> Result<Released, NodeFault> {
+    // The fast paths refuse a lock with waiters. Trying them would cost a round trip, and let
+    // releases overtake each other.
+    if token.is_shared() || hints.recently_queued.contains(name) {
+        return release_by_script(route, name, token, succession).await;
     }
 
-    async fn release_by_script(
-        &self,
-        name: &LockName,
-        token: &Token,
-        succession: Succession,
-    ) -> Result<Released, NodeFault> {
-        let keys = &Keys::new(name).all();
-        let script = if token.is_shared() {
-            &scripts::RELEASE_SHARED
-        } else {
-            &scripts::RELEASE
-        };
-        let arguments = |command: Command| {
-            let command = command.arg(token.as_str());
-            match succession {
-                Succession::HandOver => command,
-                Succession::Barging => command.arg("barging"),
+    // `Remaining` is the work left after the compare-and-delete fast path: nothing, only the
+    // hand-over to the first waiter, or the whole release.
+    match compare_delete(route, hints, name, token).await? {
+        Remaining::Nothing => {}
+        Remaining::HandOver => {
+            // The lease is gone. If this fails, the first waiter finds the lock free at its
+            // next request.
+            _ = release_by_script(route, name, token, succession).await;
+        }
+        Remaining::Everything => {
+            // "r" tells `batch.lua` that this request is a release. The script replies 1 if it
+            // deleted the lease, which it does only if the token matches and nobody is waiting.
+            let add = |keys: Command, arguments: Command| {
+                (
+                    keys.arg(name.as_str()).joined(&Keys::new(name).queue()),
+                    arguments.arg("r").arg(token.as_str()),
+                )
+            };
+            let is_done = match add_to_batch(route, name, Effect::None, add) {
+                Some(batch) => batch.await? == Reply::Int(1),
+                None => false,
+            };
+            if !is_done {
+                return release_by_script(route, name, token, succession).await;
             }
-        };
-
-        let mut reply = self.run_on_primary(name, script, keys, arguments).await?;
-        // One call removes a limited number of dead waiters. If more are left, the script adds
-        // `UNFINISHED` to its reply and must be called again. Only the first call's reply, minus
-        // `UNFINISHED`, shows whether the token held the lease.
-        let mut first = None;
-        let mut repeated_calls = RepeatedCalls::default();
-        while let Reply::Int(unfinished @ UNFINISHED..) = reply {
-            // Boxed, to keep the future small for the usual release.
-            Box::pin(repeated_calls.pause()).await;
-            first.get_or_insert(Reply::Int(unfinished - UNFINISHED));
-            let further = Box::pin(self.run(name, script, keys, arguments)).await;
-            reply = further.map_err(NodeFault::perhaps_applied)?;
         }
+    }
 
-        let reply = first
-            .filter(|first| *first != Reply::Int(0))
-            .unwrap_or(reply);
-        match reply {
-            Reply::Int(2) => Ok(Released::Left),
-            Reply::Int(1) => Ok(Released::Released),
-            Reply::Int(0) => Ok(Released::NotHeld),
-            Reply::Array(holder) => Ok(Released::HeldByAnother(holder_with_time(&holder)?)),
-            reply => Err(unexpected("the release script", &reply)),
+    Ok(Released::Released)
+}
+
+pub(crate) async fn release_by_script(
+    route: &Route,
+    name: &LockName,
+    token: &Token,
+    succession: Succession,
+) -> Result<Released, NodeFault> {
+    let keys = &Keys::new(name).all();
+    let script = if token.is_shared() {
+        &scripts::RELEASE_SHARED
+    } else {
+        &scripts::RELEASE
+    };
+    let arguments = |command: Command| {
+        let command = command.arg(token.as_str());
+        match succession {
+            Succession::HandOver => command,
+            Succession::Barging => command.arg("barging"),
         }
+    };
+
+    let mut reply = run_on_primary(route, name, script, keys, arguments).await?;
+    // One call removes a limited number of dead waiters. If more are left, the script adds
+    // `UNFINISHED` to its reply and must be called again. Only the first call's reply, minus
+    // `UNFINISHED`, shows whether the token held the lease.
+    let mut first = None;
+    let mut repeated_calls = RepeatedCalls::default();
+    while let Reply::Int(unfinished @ UNFINISHED..) = reply {
+        // Boxed, to keep the future small for the usual release.
+        Box::pin(repeated_calls.pause()).await;
+        first.get_or_insert(Reply::Int(unfinished - UNFINISHED));
+        let further = Box::pin(run_script(route, name, script, keys, arguments)).await;
+        reply = further.map_err(NodeFault::perhaps_applied)?;
+    }
+
+    let reply = first
+        .filter(|first| *first != Reply::Int(0))
+        .unwrap_or(reply);
+    match reply {
+        Reply::Int(2) => Ok(Released::Left),
+        Reply::Int(1) => Ok(Released::Released),
+        Reply::Int(0) => Ok(Released::NotHeld),
+        Reply::Array(holder) => Ok(Released::HeldByAnother(holder_with_time(&holder)?)),
+        reply => Err(unexpected("the release script", &reply)),
     }
 }
 

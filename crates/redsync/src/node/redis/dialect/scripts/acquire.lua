@@ -6,7 +6,7 @@
 -- ARGV[1]  token
 -- ARGV[2]  expiry, milliseconds
 -- Reply    nil: granted; {holder's token, milliseconds left or -1}: taken
--- Called by RedisNode::acquire_by_script.
+-- Called by acquire::acquire_by_script.
 
 local holder = redis.call('GET', KEYS[1])
 if not holder or holder == ARGV[1] then

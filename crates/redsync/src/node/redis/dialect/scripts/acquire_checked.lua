@@ -5,7 +5,7 @@
 -- ARGV[1…4]  as in acquire_shared.lua
 -- ARGV[5]    present if the lease is exclusive
 -- Reply      as in acquire_shared.lua, or the error NOPERM
--- Called by RedisNode::acquire_checked.
+-- Called by acquire::acquire_checked.
 
 --#include lib/permissions.lua: denials
 

@@ -8,7 +8,7 @@
 -- ARGV[3]  the proposed fence
 -- ARGV[4]  retention of the fence counter, milliseconds
 -- Reply    the fence counter: granted; {holder's token, milliseconds left or -1}: taken
--- Called by RedisNode::acquire_fenced.
+-- Called by acquire::acquire_fenced.
 
 --#include lib/clock.lua: now_micros
 --#include lib/fence.lua: is_fence, counter_at, next_fence

@@ -9,7 +9,7 @@
 -- Reply    nil: granted without a fence; the fence counter: granted;
 --          {holder's token, milliseconds left or -1}: taken;
 --          0: more waiters may be dead, and the client calls again
--- Called by RedisNode::acquire_lease.
+-- Called by acquire::acquire_lease.
 
 --#include lib/clock.lua: now_micros
 --#include lib/fence.lua: is_fence, counter_at, next_fence

@@ -10,7 +10,7 @@
 -- Reply  for each request: nil: repeat it individually; {holder's token, milliseconds left or -1}:
 --        another token has the lease; a number: done. For f the number is the fence counter, for x
 --        minus the counter.
--- Called by RedisNode::batch.
+-- Called by batch::add_to_batch.
 --
 -- Each command is a pcall. So the failure of one request does not affect the others.
 

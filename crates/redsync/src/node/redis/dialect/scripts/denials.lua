@@ -3,7 +3,7 @@
 -- KEYS[1]  the lease. A cluster would refuse several keys while their slot moves.
 -- ARGV     the queue, the fence counter and the readers' leases
 -- Reply    {command, key, …}
--- Called by RedisNode::missing_by_key.
+-- Called by permissions::missing_by_key.
 
 --#include lib/permissions.lua: denials
 

@@ -6,7 +6,7 @@
 -- ARGV[1]  the token whose grant does not count
 -- ARGV[2]  for how many microseconds after the epoch's start no grant counts
 -- Reply    1: the lease has ended; 0: nothing has changed
--- Called by RedisNode::displace.
+-- Called by FailoverGuard::displace.
 
 local stamped = tonumber(string.match(redis.call('GET', KEYS[2]) or '', ' (%d+)$') or '0')
 local time = redis.call('TIME')

@@ -12,7 +12,7 @@
 --          it is 0, or with a fence, minus the counter.
 --          1: more waiters may be dead, or may get the lease; the client calls again. Unless
 --          readers have the lease, the name is free meanwhile.
--- Called by RedisNode::enter_queue.
+-- Called by queue::enter_queue.
 
 --#include lib/queue.lua: LEASE, QUEUE, FENCE, leave
 

@@ -12,7 +12,7 @@
 -- Reply    1: extended without a fence; minus the counter: extended with a fence; 2: granted again;
 --          0: the name is free; {holder's token, milliseconds left or -1}: another token has the
 --          lease
--- Called by RedisNode::extend_lease.
+-- Called by acquire::extend_lease.
 
 --#include lib/fence.lua
 --#include lib/raise.lua: raised

@@ -6,7 +6,7 @@
 --          Or the four keys of lib/queue.lua, as in extend.lua.
 -- ARGV     as in extend.lua. For a reader, a name that other readers hold counts as free.
 -- Reply    as in extend.lua
--- Called by RedisNode::extend_lease.
+-- Called by acquire::extend_lease.
 
 --#include lib/clock.lua: now_micros
 --#include lib/fence.lua

@@ -2,7 +2,7 @@
 --
 -- KEYS   the leases
 -- Reply  for each: the holder's token, or nil
--- Called by RedisNode::read_holders.
+-- Called by holders::read_holders.
 
 local call, reply = redis.call, {}
 for i = 1, #KEYS do

@@ -8,7 +8,7 @@
 -- ARGV[2]    a contact as in lib/queue.lua, without the client's id at its end
 -- Reply      {the number of reservations, 1 if the door's holder wants one or else 0};
 --            nil: the epoch differs
--- Called by RedisNode::offer_slots.
+-- Called by offer::offer_slots.
 
 if redis.pcall('GET', KEYS[5]) ~= ARGV[1] then
   return false

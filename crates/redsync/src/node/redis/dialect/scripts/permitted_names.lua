@@ -6,7 +6,7 @@
 -- ARGV[1]    what precedes the name in the lock's other keys
 -- ARGV[2…4]  what follows it in the queue, the fence counter and the readers' leases
 -- Reply      the pattern; 0: there is none; nil: this server cannot tell
--- Called by RedisNode::learn_pattern.
+-- Called by permissions::learn_pattern.
 
 --#include lib/permissions.lua: denials
 

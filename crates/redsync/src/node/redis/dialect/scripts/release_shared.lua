@@ -2,7 +2,7 @@
 -- lease's key.
 --
 -- KEYS, ARGV and reply as in release.lua
--- Called by RedisNode::release_by_script.
+-- Called by release::release_by_script.
 
 local holder = redis.call('GET', KEYS[1])
 

@@ -1,0 +1,179 @@
+//! Knows what replaces a route's primary when it fails, and estimates how long that takes.
+//!
+//! The doctor explains why a lease must last for twice that time; see `doctor::failover_time`.
+
+use std::time::Duration;
+
+use super::{Route, Server};
+use crate::node::redis::config::address::{Address, Failover, SentinelPrimary, Target};
+use crate::node::redis::connection::discovery::query_all;
+use crate::node::redis::connection::epoch::PrimaryEpoch;
+use crate::node::redis::connection::predecessor::{Predecessor, Predecessors};
+use crate::node::redis::connection::reconnecting::ReconnectingConnection;
+use crate::node::redis::dialect::replies::last_text;
+use crate::node::redis::dialect::slots::field_value;
+use crate::node::redis::wire::{Command, Value};
+
+impl Route {
+    pub(crate) fn may_fail_over(&self) -> bool {
+        match &self.server {
+            Server::Single(server) => server.may_fail_over(),
+            Server::Cluster(cluster) => cluster.may_fail_over(),
+            Server::Client { .. } => false,
+        }
+    }
+
+    /// Returns the server, if sentinels name it.
+    pub(crate) fn sentinel_server(&self) -> Option<&ReconnectingConnection> {
+        let is_watched = matches!(self.address()?.target, Target::SentinelPrimary(_));
+        self.single().filter(|_| is_watched)
+    }
+
+    pub(crate) fn sentinel_address(&self) -> Option<&Address> {
+        Some(&self.sentinel_server()?.shared.dialler.address)
+    }
+
+    /// Returns how to reach a former primary. `None` if its address has moved to its successor.
+    pub(crate) fn predecessor_address(&self, predecessor: &Predecessor) -> Option<Address> {
+        let endpoint = predecessor.endpoint.clone();
+        let address = match &self.server {
+            Server::Cluster(cluster) => cluster.member_address(&endpoint.host_and_port()?),
+            _ => self.sentinel_address()?.clone(),
+        };
+
+        Some(Address {
+            target: Target::Server(endpoint),
+            failover: Failover::Never,
+            replicas: 0,
+            ..address
+        })
+    }
+
+    /// Returns the shortest expiry that outlasts a crash of the primary, if the servers' settings
+    /// are known. If not, `may_query` decides whether the sentinels are asked for them.
+    pub(crate) fn least_expiry(&self, may_query: impl FnOnce() -> bool) -> Option<Duration> {
+        let predecessors: &Predecessors = match &self.server {
+            Server::Single(server) => &server.shared.dialler.predecessors,
+            Server::Cluster(cluster) => &cluster.predecessors,
+            Server::Client { .. } => return None,
+        };
+
+        let primary = predecessors.any()?;
+        let target = self.sentinel_address().map(|address| &address.target);
+        let (detector, silence) = match (&self.server, target) {
+            (Server::Cluster(_), _) => (
+                Detector::Cluster,
+                PrimaryEpoch::node_timeout(primary.cut_off),
+            ),
+            (_, Some(Target::SentinelPrimary(watched))) => match primary.silence.get() {
+                Some(silence) => (Detector::Sentinels, *silence),
+                None => {
+                    // This fault must not wait for the sentinels. Their reply is kept for the next
+                    // one.
+                    if may_query() {
+                        let watched = watched.clone();
+                        tokio::spawn(async move {
+                            if let Some(silence) = query_down_after(&watched).await {
+                                _ = primary.silence.set(silence);
+                            }
+                        });
+                    }
+                    return None;
+                }
+            },
+            _ => (Detector::Provider, primary.observed().unseen),
+        };
+
+        Some(detector.least_expiry(silence, primary.cut_off))
+    }
+
+    /// Asks the servers what detects a failed primary, after how long a silence, and for how long a primary
+    /// that is cut off may go on granting.
+    pub(crate) async fn failover_settings(&self) -> Option<(Detector, Duration, Duration)> {
+        let (detector, silence, connection) = match &self.server {
+            Server::Single(server) => match &server.shared.dialler.address.target {
+                Target::SentinelPrimary(watched) => (
+                    Detector::Sentinels,
+                    query_down_after(watched).await?,
+                    server.current()?,
+                ),
+                Target::Server(_) | Target::Member(_) => {
+                    (Detector::Provider, Duration::ZERO, server.current()?)
+                }
+            },
+            Server::Cluster(cluster) => {
+                let command = Command::new("CONFIG")
+                    .arg("GET")
+                    .arg(Detector::Cluster.setting());
+                let shown = self.execute(command).await;
+                let silence = Duration::from_millis(last_text(shown).ok()?.parse().ok()?);
+                let connection = cluster.server(None).await.ok()?.1.current()?;
+                (Detector::Cluster, silence, connection)
+            }
+            Server::Client { .. } => return None,
+        };
+
+        let cut_off = connection.epoch.as_ref()?.present().cut_off;
+        Some((detector, silence, cut_off))
+    }
+}
+
+/// Returns the largest `down-after-milliseconds` of the sentinels.
+pub(crate) async fn query_down_after(watched: &SentinelPrimary) -> Option<Duration> {
+    let command = Command::new("SENTINEL").arg("MASTER").arg(&watched.primary);
+    let answers = query_all(
+        &watched.sentinels,
+        (&watched.login, &watched.account),
+        &command,
+        |_| false,
+    )
+    .await;
+
+    answers
+        .iter()
+        .filter_map(|(_, answer)| parse_down_after(answer.as_ref().ok()?))
+        .max()
+        .map(Duration::from_millis)
+}
+
+/// Reads the answer to `SENTINEL MASTER`.
+fn parse_down_after(answer: &Value) -> Option<u64> {
+    std::str::from_utf8(field_value(answer, Detector::Sentinels.setting())?)
+        .ok()?
+        .parse()
+        .ok()
+}
+
+/// What detects the failure of a primary.
+#[derive(Clone, Copy)]
+pub(crate) enum Detector {
+    Sentinels,
+    Cluster,
+    /// The provider or proxy that moves the address of `?failover=on`. Its settings are unknown.
+    Provider,
+}
+
+impl Detector {
+    pub(crate) const fn setting(self) -> &'static str {
+        match self {
+            Self::Sentinels => "down-after-milliseconds",
+            Self::Cluster => "cluster-node-timeout",
+            Self::Provider => "",
+        }
+    }
+
+    /// Returns the shortest expiry that outlasts a failover, in whole seconds. `silence` is how
+    /// long a primary may be unresponsive before it counts as failed.
+    ///
+    /// Measured with Redis 7.0: a cluster takes over 2.0 to 2.9 s after a primary has frozen with a
+    /// `silence` of 1 s, 3.2 to 4.5 s with 2 s, and 7.7 to 8.8 s with 5 s. Sentinels take 2.7 to
+    /// 3.3 s with 1 s, and 4.3 to 5.0 s with 3 s.
+    pub(crate) fn least_expiry(self, silence: Duration, cut_off: Duration) -> Duration {
+        let takeover = match self {
+            Self::Sentinels => silence + Duration::from_millis(2_500),
+            Self::Cluster => silence * 3 / 2 + Duration::from_millis(1_500),
+            Self::Provider => silence,
+        };
+        Duration::from_secs((2 * (takeover + cut_off)).as_millis().div_ceil(1_000) as u64)
+    }
+}

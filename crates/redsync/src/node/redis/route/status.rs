@@ -1,0 +1,153 @@
+//! Says what is known of the server behind a route: its capabilities, identity, uptime and health.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::cluster::Cluster;
+use super::{Route, Server};
+use crate::node::redis::config::address::Address;
+use crate::node::redis::connection::capabilities::Capabilities;
+use crate::node::redis::connection::reconnecting::ReconnectingConnection;
+use crate::node::redis::dialect::info::ServerInfo;
+use crate::node::redis::dialect::slots::HostAndPort;
+use crate::node::redis::dialect::{info, replies};
+use crate::node::redis::wire::Command;
+use crate::node::{NodeFault, Uptime, identities};
+use crate::protocol::LockName;
+use crate::sync::join_all;
+
+impl Route {
+    /// Calls `read` with the capabilities of the server that stores the lock `name`. If the node
+    /// has no open connection of its own, `read` gets the defaults, which promise nothing.
+    pub(crate) fn capabilities<T>(&self, name: &LockName, read: impl Fn(&Capabilities) -> T) -> T {
+        self.with_known_server(name, |server| server.capabilities(&read))
+            .unwrap_or_else(|| read(&Capabilities::default()))
+    }
+
+    /// Returns false for the program's own client, whose handshake redsync never sees.
+    pub(crate) const fn knows_capabilities(&self) -> bool {
+        !matches!(self.server, Server::Client { .. })
+    }
+
+    /// Returns true if the node is connected to one server, which is not in a cluster.
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.single()
+            .and_then(|it| it.capabilities(|it| it.is_cluster))
+            == Some(false)
+    }
+
+    /// Returns true if the node is connected to one server, which is a genuine Redis or Valkey.
+    pub(crate) fn is_one_genuine_server(&self) -> bool {
+        self.single()
+            .and_then(|it| it.capabilities(|it| it.is_genuine))
+            == Some(true)
+    }
+
+    /// Returns the address, if one server keeps all locks.
+    pub(crate) fn address(&self) -> Option<&Address> {
+        Some(&self.single()?.shared.dialler.address)
+    }
+
+    /// Returns the latest INFO of that server, without a request.
+    pub(crate) fn known_info(&self) -> Option<Arc<ServerInfo>> {
+        self.single()?.known_info()
+    }
+
+    /// Returns the server's INFO. `None` if the server refuses INFO.
+    pub(crate) async fn server_info(&self) -> Result<Option<Arc<ServerInfo>>, NodeFault> {
+        let (client, history) = match &self.server {
+            Server::Single(server) => return server.server_info().await,
+            Server::Cluster(cluster) => return cluster.server(None).await?.1.server_info().await,
+            Server::Client {
+                client, history, ..
+            } => (client, history),
+        };
+
+        let mut answers = [const { String::new() }; 3];
+        let sent = join_all(ServerInfo::commands().map(|command| client.execute(command)));
+        for (answer, reply) in answers.iter_mut().zip(sent.await) {
+            *answer = replies::text(reply)?;
+        }
+        Ok(history.record(ServerInfo::read(&answers, Instant::now())))
+    }
+
+    /// Returns a text that is the same for two routes to one server.
+    pub(crate) async fn identity(&self) -> Result<String, NodeFault> {
+        if let Server::Cluster(cluster) = &self.server {
+            return cluster.identity().await;
+        }
+        if let Server::Single(server) = &self.server {
+            // Connects first, so that a refused login is an error, and is not taken for a
+            // refusal of INFO.
+            let connection = server.connection().await?;
+            if identities::accepts_reading(connection.since)
+                && let Some(known) = server
+                    .known_info()
+                    .filter(|known| !known.run_id().is_empty())
+            {
+                return Ok(format!("redis {}", known.run_id()));
+            }
+        }
+
+        let server = replies::text(self.execute(Command::new("INFO").arg("server")).await)?;
+        let run_id = info::field(&server, "run_id").filter(|id| !id.is_empty());
+        Ok(match run_id {
+            Some(id) => format!("redis {id}"),
+            // Such a server is only noticed as a duplicate under the same address.
+            None => format!("redis at {self}"),
+        })
+    }
+
+    /// Returns the uptime of the server of the lock `name`, if that needs no request.
+    pub(crate) fn known_uptime(&self, name: &LockName) -> Option<Uptime> {
+        self.with_known_server(name, ReconnectingConnection::known_uptime)
+    }
+
+    pub(crate) fn known_uptime_of_slot(&self, slot: u16) -> Option<Uptime> {
+        self.cluster()?.known_server(Some(slot))?.1.known_uptime()
+    }
+
+    /// Returns each hash slot with its primary. Empty unless the node is a cluster.
+    pub(crate) fn slot_owners(&self) -> Vec<(u16, HostAndPort)> {
+        self.cluster().map(Cluster::slot_owners).unwrap_or_default()
+    }
+
+    pub(crate) async fn uptime(&self, name: &LockName) -> Result<Uptime, NodeFault> {
+        match &self.server {
+            Server::Single(server) => server.uptime().await,
+            Server::Cluster(cluster) => cluster.lock_server(name).await?.uptime().await,
+            Server::Client { readings, .. } => {
+                let read = || async {
+                    let known = self.server_info().await?;
+                    Ok(known.map_or(Uptime::Unknown, |known| known.uptime(Instant::now())))
+                };
+                readings.share(read).await
+            }
+        }
+    }
+
+    pub(crate) async fn health_warnings(&self) -> Result<Vec<String>, NodeFault> {
+        let Server::Cluster(cluster) = &self.server else {
+            let known = self.server_info().await?;
+            return Ok(known
+                .map(|server_info| server_info.health_warnings.clone())
+                .unwrap_or_default());
+        };
+
+        let mut warnings = Vec::new();
+        for (address, server) in cluster.servers().await? {
+            // An unreachable primary is a fault of the requests that need it, not a health
+            // warning.
+            if let Ok(Some(server_info)) = server.server_info().await {
+                warnings.extend(
+                    server_info
+                        .health_warnings
+                        .iter()
+                        .map(|warning| format!("{address}: {warning}")),
+                );
+            }
+        }
+
+        Ok(warnings)
+    }
+}
