@@ -22,7 +22,7 @@ impl RestartDetector {
     ///
     /// SAFETY RULE (protocol §10): a reply belongs to the run from before its request. By the time
     /// the caller reads it, another call may have connected to a later run.
-    pub(crate) async fn run_before_request(
+    pub(crate) async fn generation_before_request(
         node: &dyn Node,
         is_needed: bool,
     ) -> Result<u64, NodeFault> {
@@ -37,11 +37,11 @@ impl RestartDetector {
         {
             connecting.await?;
         }
-        Ok(Self::known_run(node))
+        Ok(Self::known_generation(node))
     }
 
     /// Returns the number of the last run that the client has connected to.
-    pub(crate) fn known_run(node: &dyn Node) -> u64 {
+    pub(crate) fn known_generation(node: &dyn Node) -> u64 {
         // The first connection finds run 0.
         node.server_run().map_or(0, |run| run.number)
     }
@@ -61,7 +61,7 @@ impl RestartDetector {
     }
 
     /// Records that `node` had some holder in run `number`, unless the call has seen one already.
-    pub(crate) fn saw_anybody(&self, number: u64, node: &dyn Node) {
+    pub(crate) fn saw_unknown_holder(&self, number: u64, node: &dyn Node) {
         let mut witness = self.shared().lock();
         if let Some(run) = node.server_run().filter(|_| *witness == Witness::default()) {
             witness.saw(Token::READERS, ServerRun { number, ..run });

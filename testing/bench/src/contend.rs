@@ -63,12 +63,12 @@ enum Contestant {
 }
 
 /// The results of one row.
-struct Figures {
+struct Measurements {
     gap: Histogram<u64>,
     wait: Histogram<u64>,
     hold: Histogram<u64>,
     acquisitions: u64,
-    took: Duration,
+    elapsed: Duration,
     jain: f64,
     commands: f64,
     overlaps: u64,
@@ -111,9 +111,9 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
                         hold,
                         contestant,
                     };
-                    let figures = contend(options, &servers, &urls, &row).await?;
-                    overlaps += figures.overlaps;
-                    print(report, nodes, &row, &figures, &floor)?;
+                    let measurements = contend(options, &servers, &urls, &row).await?;
+                    overlaps += measurements.overlaps;
+                    print(report, nodes, &row, &measurements, &floor)?;
                 }
             }
         }
@@ -135,7 +135,7 @@ fn print(
     report: &mut Report,
     nodes: usize,
     row: &Row,
-    figures: &Figures,
+    measurements: &Measurements,
     floor: &Floor,
 ) -> Result<(), Box<dyn Error>> {
     let contestant = match row.contestant {
@@ -147,7 +147,7 @@ fn print(
     let floor_p50 = micros(&floor.times(), 0.5);
     // The wait of the last caller in a perfect queue: each caller holds the lock once, with a gap
     // between two holders.
-    let ideal = row.waiters as f64 * (figures.hold.mean() + figures.gap.mean()) / 1e3;
+    let ideal = row.waiters as f64 * (measurements.hold.mean() + measurements.gap.mean()) / 1e3;
     report.row(&[
         ("delay_ms", json!(row.delay)),
         ("nodes", json!(nodes)),
@@ -155,21 +155,27 @@ fn print(
         ("hold_ms", json!(row.hold.as_millis())),
         ("contestant", json!(contestant)),
         ("floor_p50_us", json!(floor_p50)),
-        ("gap_p50_us", json!(micros(&figures.gap, 0.5))),
-        ("gap_ratio", json!(micros(&figures.gap, 0.5) / floor_p50)),
-        ("gap_p99_us", json!(micros(&figures.gap, 0.99))),
+        ("gap_p50_us", json!(micros(&measurements.gap, 0.5))),
+        (
+            "gap_ratio",
+            json!(micros(&measurements.gap, 0.5) / floor_p50),
+        ),
+        ("gap_p99_us", json!(micros(&measurements.gap, 0.99))),
         (
             "locks_per_second",
-            json!(figures.acquisitions as f64 / figures.took.as_secs_f64()),
+            json!(measurements.acquisitions as f64 / measurements.elapsed.as_secs_f64()),
         ),
-        ("wait_p50_ms", json!(micros(&figures.wait, 0.5) / 1e3)),
-        ("wait_p99_ms", json!(micros(&figures.wait, 0.99) / 1e3)),
-        ("wait_max_ms", json!(micros(&figures.wait, 1.0) / 1e3)),
-        ("jain", json!(figures.jain)),
-        ("commands", json!(figures.commands)),
-        ("p99_to_ideal", json!(micros(&figures.wait, 0.99) / ideal)),
+        ("wait_p50_ms", json!(micros(&measurements.wait, 0.5) / 1e3)),
+        ("wait_p99_ms", json!(micros(&measurements.wait, 0.99) / 1e3)),
+        ("wait_max_ms", json!(micros(&measurements.wait, 1.0) / 1e3)),
+        ("jain", json!(measurements.jain)),
+        ("commands", json!(measurements.commands)),
+        (
+            "p99_to_ideal",
+            json!(micros(&measurements.wait, 0.99) / ideal),
+        ),
         ("floor_to_ideal", json!(floor.evenness(row.waiters))),
-        ("cut_short", json!(figures.is_cut_short)),
+        ("cut_short", json!(measurements.is_cut_short)),
     ])
 }
 
@@ -179,10 +185,10 @@ async fn contend(
     servers: &[RedisServer],
     urls: &[String],
     row: &Row,
-) -> Result<Figures, Box<dyn Error>> {
+) -> Result<Measurements, Box<dyn Error>> {
     let clients = options.clients.min(row.waiters);
     let rounds = options.acquisitions.div_ceil(row.waiters).max(1);
-    let course = Arc::new(SharedRunState::new(
+    let state = Arc::new(SharedState::new(
         row.waiters as u64,
         (rounds * row.waiters) as u64,
     ));
@@ -199,11 +205,11 @@ async fn contend(
         redsyncs.push(redsync);
     }
     let managers: Vec<LockManager> = (0..clients).map(|_| rslock_manager(urls)).collect();
-    let mut counts = Counts::read(servers);
-    let (begun, hold) = (Instant::now(), row.hold);
+    let mut counts = CommandCounts::read(servers);
+    let (started_at, hold) = (Instant::now(), row.hold);
     let tasks: Vec<_> = (0..row.waiters)
         .map(|number| {
-            let course = Arc::clone(&course);
+            let state = Arc::clone(&state);
             let (redsync, manager) = (
                 redsyncs[number % clients].clone(),
                 managers[number % clients].clone(),
@@ -213,8 +219,8 @@ async fn contend(
                 match contestant {
                     Contestant::Queue | Contestant::NoPushes => {
                         let mutex = redsync.mutex("contended");
-                        run(
-                            &course,
+                        run_caller(
+                            &state,
                             hold,
                             async || mutex.lock().await.ok(),
                             async |guard| _ = guard.unlock().await,
@@ -223,8 +229,8 @@ async fn contend(
                     }
                     Contestant::Polling => {
                         let mutex = redsync.mutex("contended").wait(Wait::tries(u32::MAX));
-                        run(
-                            &course,
+                        run_caller(
+                            &state,
                             hold,
                             async || mutex.lock().await.ok(),
                             async |guard| _ = guard.unlock().await,
@@ -238,7 +244,7 @@ async fn contend(
                                 .await
                                 .ok()
                         };
-                        run(&course, hold, acquire, async |lock| {
+                        run_caller(&state, hold, acquire, async |lock| {
                             manager.unlock(&lock).await;
                         })
                         .await;
@@ -247,38 +253,41 @@ async fn contend(
             })
         })
         .collect();
-    let end = begun + Duration::from_secs(options.seconds);
+    let end = started_at + Duration::from_secs(options.seconds);
     let mut counted_from = 0;
     // Counts commands only after as many acquisitions as there are callers, when the load is
     // steady. If each caller has a single turn, counts all commands.
     if rounds > 1
-        && tokio::time::timeout_at(end.into(), course.is_steady.notified())
+        && tokio::time::timeout_at(end.into(), state.warmed_up.notified())
             .await
             .is_ok()
     {
         (counts, counted_from) = (
-            Counts::read(servers),
-            course.acquisitions.load(Ordering::Relaxed),
+            CommandCounts::read(servers),
+            state.acquisitions.load(Ordering::Relaxed),
         );
     }
-    let is_cut_short = tokio::time::timeout_at(end.into(), course.over.notified())
+    let is_cut_short = tokio::time::timeout_at(end.into(), state.goal_reached.notified())
         .await
         .is_err();
-    let (took, commands) = (begun.elapsed(), Counts::read(servers).since(&counts));
-    course.is_over.store(true, Ordering::Relaxed);
-    let acquisitions = course.acquisitions.load(Ordering::Relaxed);
+    let (elapsed, commands) = (
+        started_at.elapsed(),
+        CommandCounts::read(servers).since(&counts),
+    );
+    state.is_over.store(true, Ordering::Relaxed);
+    let acquisitions = state.acquisitions.load(Ordering::Relaxed);
     for task in &tasks {
         task.abort();
     }
     drop(join_all(tasks).await);
-    let mut had: Vec<f64> = course
-        .had
+    let mut acquisitions_by_caller: Vec<f64> = state
+        .acquisitions_by_caller
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .values()
-        .map(|&had| had as f64)
+        .map(|&count| count as f64)
         .collect();
-    had.resize(row.waiters, 0.0);
+    acquisitions_by_caller.resize(row.waiters, 0.0);
     for redsync in &redsyncs {
         redsync.drain(Duration::from_secs(10)).await;
     }
@@ -288,18 +297,18 @@ async fn contend(
             server.command(&["FLUSHALL"]);
         }
     }
-    let times = course.times.lock().unwrap_or_else(PoisonError::into_inner);
-    Ok(Figures {
+    let times = state.times.lock().unwrap_or_else(PoisonError::into_inner);
+    Ok(Measurements {
         gap: times.gap.clone(),
         wait: times.wait.clone(),
         hold: times.hold.clone(),
         acquisitions,
-        took,
-        jain: jain(&had),
+        elapsed,
+        jain: jain(&acquisitions_by_caller),
         commands: commands as f64
             / (acquisitions - counted_from).max(1) as f64
             / servers.len() as f64,
-        overlaps: course.overlaps.load(Ordering::Relaxed),
+        overlaps: state.overlaps.load(Ordering::Relaxed),
         is_cut_short,
     })
 }
@@ -311,15 +320,15 @@ struct Times {
 }
 
 /// The state that all callers of one row share.
-struct SharedRunState {
-    begun: Instant,
+struct SharedState {
+    started_at: Instant,
     waiters: u64,
     goal: u64,
     acquisitions: AtomicU64,
     /// Notified after as many acquisitions as there are callers.
-    is_steady: tokio::sync::Notify,
+    warmed_up: tokio::sync::Notify,
     is_over: AtomicBool,
-    over: tokio::sync::Notify,
+    goal_reached: tokio::sync::Notify,
     is_held: AtomicBool,
     overlaps: AtomicU64,
     /// When the last holder released the lock, in nanoseconds since the start.
@@ -327,20 +336,20 @@ struct SharedRunState {
     /// When the current holder got the lock.
     held_since: AtomicU64,
     times: Mutex<Times>,
-    had: Mutex<std::collections::HashMap<u64, u64>>,
-    callers: AtomicU64,
+    acquisitions_by_caller: Mutex<std::collections::HashMap<u64, u64>>,
+    next_caller_id: AtomicU64,
 }
 
-impl SharedRunState {
+impl SharedState {
     fn new(waiters: u64, goal: u64) -> Self {
         Self {
-            begun: Instant::now(),
+            started_at: Instant::now(),
             waiters,
             goal,
             acquisitions: AtomicU64::new(0),
-            is_steady: tokio::sync::Notify::new(),
+            warmed_up: tokio::sync::Notify::new(),
             is_over: AtomicBool::new(false),
-            over: tokio::sync::Notify::new(),
+            goal_reached: tokio::sync::Notify::new(),
             is_held: AtomicBool::new(false),
             overlaps: AtomicU64::new(0),
             released_at: AtomicU64::new(0),
@@ -350,16 +359,16 @@ impl SharedRunState {
                 wait: histogram(),
                 hold: histogram(),
             }),
-            had: Mutex::default(),
-            callers: AtomicU64::new(0),
+            acquisitions_by_caller: Mutex::default(),
+            next_caller_id: AtomicU64::new(0),
         }
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.begun.elapsed().as_nanos()).unwrap_or(u64::MAX)
+        u64::try_from(self.started_at.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    fn acquired(&self, caller: u64, asked: u64) {
+    fn acquired(&self, caller: u64, requested_at: u64) {
         let now = self.now();
         if self.is_held.swap(true, Ordering::SeqCst) {
             self.overlaps.fetch_add(1, Ordering::Relaxed);
@@ -368,25 +377,27 @@ impl SharedRunState {
         {
             let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
             // Skips the first holder, and holders that did not wait for a hand-over.
-            if released_at > 0 && asked < released_at {
+            if released_at > 0 && requested_at < released_at {
                 times.gap.saturating_record(now.saturating_sub(released_at));
             }
-            times.wait.saturating_record(now.saturating_sub(asked));
+            times
+                .wait
+                .saturating_record(now.saturating_sub(requested_at));
         }
         self.held_since.store(now, Ordering::SeqCst);
         *self
-            .had
+            .acquisitions_by_caller
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .entry(caller)
             .or_default() += 1;
         let acquisitions = self.acquisitions.fetch_add(1, Ordering::Relaxed) + 1;
         if acquisitions == self.waiters {
-            self.is_steady.notify_one();
+            self.warmed_up.notify_one();
         }
         if acquisitions == self.goal {
             self.is_over.store(true, Ordering::Relaxed);
-            self.over.notify_one();
+            self.goal_reached.notify_one();
         }
     }
 
@@ -404,35 +415,35 @@ impl SharedRunState {
 }
 
 /// The loop of one caller.
-async fn run<G, L, F, U, V>(course: &SharedRunState, hold: Duration, lock: L, unlock: U)
+async fn run_caller<G, L, F, U, V>(state: &SharedState, hold: Duration, lock: L, unlock: U)
 where
     L: Fn() -> F,
     F: Future<Output = Option<G>>,
     U: Fn(G) -> V,
     V: Future<Output = ()>,
 {
-    let caller = course.callers.fetch_add(1, Ordering::Relaxed);
-    while !course.is_over.load(Ordering::Relaxed) {
-        let asked = course.now();
+    let caller = state.next_caller_id.fetch_add(1, Ordering::Relaxed);
+    while !state.is_over.load(Ordering::Relaxed) {
+        let requested_at = state.now();
         let Some(guard) = lock().await else { continue };
-        course.acquired(caller, asked);
+        state.acquired(caller, requested_at);
         if !hold.is_zero() {
             tokio::time::sleep(hold).await;
         }
-        course.released();
+        state.released();
         unlock(guard).await;
     }
 }
 
 /// The number of commands that the servers have executed.
-struct Counts {
+struct CommandCounts {
     /// Commands of clients, and leases that scripts set.
     all: u64,
     /// Published messages. A script that hands a lease over sets it and publishes one message.
     published: u64,
 }
 
-impl Counts {
+impl CommandCounts {
     fn read(servers: &[RedisServer]) -> Self {
         servers.iter().fold(
             Self {
@@ -457,12 +468,18 @@ impl Counts {
 }
 
 /// Jain's fairness index: 1 if all callers had the same share, 1/n if one caller had everything.
-fn jain(had: &[f64]) -> f64 {
-    let (sum, squares): (f64, f64) = (had.iter().sum(), had.iter().map(|had| had * had).sum());
+fn jain(acquisitions_by_caller: &[f64]) -> f64 {
+    let (sum, squares): (f64, f64) = (
+        acquisitions_by_caller.iter().sum(),
+        acquisitions_by_caller
+            .iter()
+            .map(|count| count * count)
+            .sum(),
+    );
     if squares == 0.0 {
         0.0
     } else {
-        sum * sum / (had.len() as f64 * squares)
+        sum * sum / (acquisitions_by_caller.len() as f64 * squares)
     }
 }
 

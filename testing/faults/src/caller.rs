@@ -113,7 +113,7 @@ impl Caller {
                 && random.chance(35),
             time: self.world.now()..NEVER,
             outcome: Outcome::Pending,
-            ignored_from: NEVER,
+            unpolled_from: NEVER,
             refused_at: None,
             reported_losses: 0,
             recorded_at: None,
@@ -247,7 +247,7 @@ impl Caller {
             }
             let ignored = expiry * random.choose(&[1, 5, 9, 10, 30]) / 10;
             world.trace(format_args!("call {call} is not polled for {ignored} ms"));
-            world.history().calls[call].ignored_from = world.now();
+            world.history().calls[call].unpolled_from = world.now();
             world.sleep(ignored).await;
         }
 

@@ -43,7 +43,7 @@ pub(crate) struct Call {
     pub(crate) time: Range<Millis>,
     pub(crate) outcome: Outcome,
     /// When the caller stopped polling it for a while, or [`NEVER`].
-    pub(crate) ignored_from: Millis,
+    pub(crate) unpolled_from: Millis,
     /// When a node first refused the call because of another holder.
     pub(crate) refused_at: Option<Millis>,
     /// How often `on_lost` was called.
@@ -152,7 +152,7 @@ impl History {
 
 impl Call {
     pub(crate) const fn was_polled_late(&self) -> bool {
-        self.ignored_from != NEVER
+        self.unpolled_from != NEVER
     }
 }
 

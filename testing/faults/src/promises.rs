@@ -587,7 +587,7 @@ impl History {
             // Without the restart guard, a call distrusts a restart only if it has seen a holder before.
             let has_seen_holder = call.refused_at.is_some_and(|at| {
                 let reply = at..at + scenario.latency + 1;
-                reply.end < loss.during.start.min(call.ignored_from)
+                reply.end < loss.during.start.min(call.unpolled_from)
                     && self.is_calm(call.client, call.time.start..reply.end)
             });
             except::KEYS_DISAPPEAR_UNNOTICED.applies_if(loss.effect == Effect::Flush)

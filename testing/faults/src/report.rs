@@ -20,12 +20,15 @@ pub struct Report {
 impl Report {
     /// Plays `seed`.
     pub fn new(seed: u64) -> Self {
-        Self::of(&play(seed, None))
+        Self::of(&simulate(seed, None))
     }
 
     /// Plays `seed`, and records each call, request and fault.
     pub fn with_trace(seed: u64) -> Self {
-        Self::of(&play(seed, Some(format!("{:?}\n", Scenario::new(seed)))))
+        Self::of(&simulate(
+            seed,
+            Some(format!("{:?}\n", Scenario::new(seed))),
+        ))
     }
 
     pub(crate) fn of(history: &History) -> Self {
@@ -55,7 +58,9 @@ impl fmt::Display for Report {
     }
 }
 
-pub(crate) fn play(seed: u64, trace: Option<String>) -> History {
+pub(crate) fn simulate(seed: u64, trace: Option<String>) -> History {
     let history = History::new(Scenario::new(seed), trace);
-    simulate_with_seed(seed, async |clock| World::new(history, clock).play().await)
+    simulate_with_seed(seed, async |clock| {
+        World::new(history, clock).simulate().await
+    })
 }

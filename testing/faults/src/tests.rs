@@ -3,7 +3,7 @@ use redsync_simulation::rules::Ending;
 
 use crate::history::{History, Outcome, WaitMode};
 use crate::promises::PROMISES;
-use crate::report::play;
+use crate::report::simulate;
 use crate::scenario::{Kind, Scenario};
 use crate::{Report, exceptions};
 
@@ -69,7 +69,7 @@ fn each_promise_notices_when_it_is_broken() {
             && scenario.is_fenced
             && !(has_options || has_faults || scenario.has_limits || scenario.has_far_counters())
     };
-    let history = play(first_seed(is_plain), None);
+    let history = simulate(first_seed(is_plain), None);
     assert!(Report::of(&history).passes());
     assert_eq!(history.calls[0].wait, WaitMode::Forever);
 

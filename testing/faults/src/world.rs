@@ -53,7 +53,7 @@ impl World {
         })
     }
 
-    pub(crate) async fn play(self: Arc<Self>) -> History {
+    pub(crate) async fn simulate(self: Arc<Self>) -> History {
         let mut random = Random(!self.scenario.seed).fork();
         if self.scenario.has_uneven_counters {
             self.set_uneven_counters(&mut random).await;

@@ -6,7 +6,7 @@ use redsync::node::{OwnerLabel, drawn_reader_token, random_token};
 use redsync::{Error, LockOptions, Redsync, Wait};
 use redsync_simulation::Millis;
 
-use crate::cell::{Kind, LockOption, PARTS, Way};
+use crate::case::{Kind, LockOption, PARTS, WaitMode};
 use crate::plan::{Caller, Plan, Role};
 
 /// The name of the lock.
@@ -16,21 +16,23 @@ pub(crate) const NAME: &str = "lock";
 pub(crate) const OWN_TOKEN: &str = "own-";
 
 pub(crate) fn options(plan: &Plan, caller: Caller) -> LockOptions {
-    let (limit, pause) = (plan.limit.unwrap_or(0), millis(plan.pause));
-    let wait = match way(plan, caller) {
-        Way::Forever | Way::Barging | Way::Unless | Way::Try => Wait::forever(),
-        Way::Limit => Wait::up_to(millis(limit)),
-        Way::Tries | Way::OneTry => Wait::tries((limit / plan.pause) as u32 + 1).retry_delay(pause),
-        Way::PollLimit => Wait::up_to(millis(limit)).retry_delay(pause),
-        Way::PollForever => Wait::forever().retry_delay(pause),
+    let (limit, retry_delay) = (plan.limit.unwrap_or(0), millis(plan.retry_delay));
+    let wait = match wait_mode(plan, caller) {
+        WaitMode::Forever | WaitMode::Barging | WaitMode::Unless | WaitMode::Try => Wait::forever(),
+        WaitMode::Limit => Wait::up_to(millis(limit)),
+        WaitMode::Tries | WaitMode::OneTry => {
+            Wait::tries((limit / plan.retry_delay) as u32 + 1).retry_delay(retry_delay)
+        }
+        WaitMode::PollLimit => Wait::up_to(millis(limit)).retry_delay(retry_delay),
+        WaitMode::PollForever => Wait::forever().retry_delay(retry_delay),
     };
     let options = LockOptions::new()
         .expiry(millis(plan.expiry))
         .owner(format!("{:?}", caller.role))
-        .barging(plan.cell.way == Way::Barging)
+        .barging(plan.case.wait_mode == WaitMode::Barging)
         .wait(wait);
 
-    match plan.cell.option {
+    match plan.case.option {
         _ if caller.part.is_some() => options,
         LockOption::Plain | LockOption::LongExpiry | LockOption::Prefix => options,
         LockOption::NoRenew => options.renew(false),
@@ -53,7 +55,7 @@ pub(crate) async fn call(
     options: LockOptions,
     work: impl Future,
 ) -> Result<Option<()>, Error> {
-    let (cell, way) = (plan.cell, way(plan, caller));
+    let (case, wait_mode) = (plan.case, wait_mode(plan, caller));
 
     // The kinds of lock share no trait.
     macro_rules! hold {
@@ -65,7 +67,7 @@ pub(crate) async fn call(
     }
     macro_rules! enter {
         ($lock:expr, $work:expr, $take:ident, $try_take:ident, $release:ident) => {
-            match (caller.uses_run, way == Way::Try) {
+            match (caller.uses_run, wait_mode == WaitMode::Try) {
                 (true, true) => return Ok($lock.try_run($work).await?.map(drop)),
                 (true, false) => _ = $lock.run($work).await?,
                 (false, true) => hold!($lock.$try_take().await?, $release),
@@ -82,21 +84,21 @@ pub(crate) async fn call(
     };
     let mutex = mutex.with(options.clone());
     let semaphore = client
-        .semaphore(NAME, cell.slots().unwrap_or(1))
+        .semaphore(NAME, case.slots().unwrap_or(1))
         .with(options.clone());
     let stop = tokio::time::sleep(millis(plan.limit.unwrap_or(0)));
 
-    match cell.kind {
-        Kind::Fenced if way == Way::Unless => {
+    match case.kind {
+        Kind::Fenced if wait_mode == WaitMode::Unless => {
             hold!(Some(mutex.fenced().lock_unless(stop).await?), unlock);
         }
-        _ if way == Way::Unless => hold!(Some(mutex.lock_unless(stop).await?), unlock),
+        _ if wait_mode == WaitMode::Unless => hold!(Some(mutex.lock_unless(stop).await?), unlock),
         Kind::Mutex | Kind::Reader | Kind::Writer => enter!(mutex, work, lock, try_lock, unlock),
         Kind::Fenced => enter!(mutex.fenced(), |_| work, lock, try_lock, unlock),
         Kind::Reentrant => {
             let mutex = mutex.reentrant();
             let nested = mutex.run(work);
-            if way == Way::Try {
+            if wait_mode == WaitMode::Try {
                 return Ok(mutex.try_run(nested).await?.transpose()?.map(drop));
             }
             mutex.run(nested).await??;
@@ -105,7 +107,7 @@ pub(crate) async fn call(
             let locks = client.lock_all(wanted_names(plan, caller)).with(options);
             enter!(locks, work, lock, try_lock, unlock);
         }
-        Kind::Many if way == Way::Try => {
+        Kind::Many if wait_mode == WaitMode::Try => {
             hold!(semaphore.try_acquire_many(PARTS + 1).await?, release);
         }
         Kind::Many if caller.part.is_none() => {
@@ -157,7 +159,7 @@ fn wanted_names(plan: &Plan, caller: Caller) -> impl Iterator<Item = String> {
     let parts = match (caller.part, caller.role) {
         (Some(part), _) => part..=part,
         (None, Role::Holder) => 1..=PARTS,
-        (None, Role::Second) if plan.cell.has_several_holders() => 1..=PARTS,
+        (None, Role::Second) if plan.case.has_several_holders() => 1..=PARTS,
         (None, _) => 0..=PARTS,
     };
     parts.map(part_name)
@@ -172,16 +174,16 @@ fn own_tokens(plan: &Plan, caller: Caller) -> impl Fn() -> String + use<> {
     }
 }
 
-fn way(plan: &Plan, caller: Caller) -> Way {
+fn wait_mode(plan: &Plan, caller: Caller) -> WaitMode {
     match caller.role {
-        Role::Holder => Way::Forever,
-        Role::First | Role::Second => plan.cell.way,
+        Role::Holder => WaitMode::Forever,
+        Role::First | Role::Second => plan.case.wait_mode,
     }
 }
 
 fn reads(plan: &Plan, caller: Caller) -> bool {
     match caller.role {
-        Role::Holder => plan.cell.kind == Kind::Writer,
-        Role::First | Role::Second => plan.cell.kind == Kind::Reader,
+        Role::Holder => plan.case.kind == Kind::Writer,
+        Role::First | Role::Second => plan.case.kind == Kind::Reader,
     }
 }

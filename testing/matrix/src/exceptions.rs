@@ -1,25 +1,25 @@
 //! The exceptions to the promises. Each quotes the page that states it, and a test finds that quote.
 
-use crate::cell::{Cell, Event, Kind, LockOption, Way};
+use crate::case::{Case, Event, Kind, LockOption, WaitMode};
 
 pub(crate) struct Exception {
     #[cfg(test)]
     pub(crate) source: redsync_simulation::rules::Quote,
-    cells: fn(Cell) -> bool,
+    cases: fn(Case) -> bool,
 }
 
 impl Exception {
-    pub(crate) fn applies_to(&self, cell: Cell) -> bool {
-        (self.cells)(cell)
+    pub(crate) fn applies_to(&self, case: Case) -> bool {
+        (self.cases)(case)
     }
 }
 
 macro_rules! exceptions {
-    ($($name:ident: $page:literal, $quote:literal, $cells:expr;)*) => {
+    ($($name:ident: $page:literal, $quote:literal, $cases:expr;)*) => {
         $(pub(crate) const $name: Exception = Exception {
             #[cfg(test)]
             source: redsync_simulation::rules::Quote { page: $page, words: $quote },
-            cells: $cells,
+            cases: $cases,
         };)*
 
         #[cfg(test)]
@@ -30,71 +30,71 @@ macro_rules! exceptions {
 exceptions! {
     FORCING_ADMITS_A_RIVAL: "crates/redsync/src/admin/force.rs",
         "two clients may work at once",
-        |cell| cell.event == Event::Forced;
+        |case| case.event == Event::Forced;
     FORCING_GOES_UNNOTICED: "crates/redsync/src/admin/force.rs",
         "A holder notices nothing if it does not renew its lock, or if it is so near",
-        |cell| matches!(cell.option, LockOption::NoRenew | LockOption::MaxHold);
+        |case| matches!(case.option, LockOption::NoRenew | LockOption::MaxHold);
     JOBS_HAVE_NO_MINIMUM_HOLD: "crates/redsync/src/primitives/once.rs",
         "does nothing here",
-        |cell| cell.kind == Kind::Once;
+        |case| case.kind == Kind::Once;
     UNLOCK_GIVES_UP_IN_AN_OUTAGE: "crates/redsync/src/lock/guard.rs",
         "The lock ends when they return, or when it expires.",
         |_| true;
     CRASHES_DELAY_OTHERS: "docs/safety.md",
         "A crashed holder or a frozen waiter delays other callers by one",
-        |cell| cell.event == Event::PolledLate || cell.event == Event::WaiterCrash && cell.collects();
+        |case| case.event == Event::PolledLate || case.event == Event::WaiterCrash && case.takes_several_leases();
     IGNORED_CALLS_KEEP_THEIR_LOCKS: "crates/redsync/src/primitives/lock_all.rs",
         "the locks that it has so far lapse within two expiries",
-        |cell| cell.event == Event::PolledLate && cell.collects();
+        |case| case.event == Event::PolledLate && case.takes_several_leases();
     LOCKS_PAUSE_AFTER_A_RESTART: "docs/library.md",
         "A server that has just started may have forgotten a lock, so redsync waits",
-        Cell::loses_all_data;
+        Case::loses_all_data;
     RESTARTS_LEAVE_JOBS_IN_DOUBT: "docs/scheduled-jobs.md",
         "redsync then cannot tell whether the job has run",
-        |cell| cell.kind == Kind::Once && cell.loses_all_data();
+        |case| case.kind == Kind::Once && case.loses_all_data();
     CALLS_WAIT_FOR_ALL_NODES: "crates/redsync/src/options.rs",
         "If off, a call waits for every node, up to its timeout.",
-        |cell| cell.option == LockOption::NoFailFast && cell.event == Event::SlowNode;
+        |case| case.option == LockOption::NoFailFast && case.event == Event::SlowNode;
     SPLIT_VOTES_NEED_THE_SLOW_NODE: "docs/safety.md",
         "may need a slow node's reply",
-        |cell| cell.way == Way::Barging && cell.event == Event::SlowNode;
+        |case| case.wait_mode == WaitMode::Barging && case.event == Event::SlowNode;
     SEMAPHORES_DO_NOT_POLL: "crates/redsync/src/primitives/semaphore.rs",
         "a semaphore does not support polling",
-        |cell| cell.slots().is_some() && cell.polls();
+        |case| case.slots().is_some() && case.polls();
     LEAD_OUTLASTS_AN_OUTAGE: "crates/redsync/src/primitives/election.rs",
         "An outage of the nodes does not end the call",
-        |cell| cell.kind == Kind::Election;
+        |case| case.kind == Kind::Election;
     EACH_NAME_HAS_ITS_TRIES: "crates/redsync/src/wait.rs",
         "each name has this many tries of its own",
-        |cell| cell.kind == Kind::LockAll && cell.way == Way::Tries;
+        |case| case.kind == Kind::LockAll && case.wait_mode == WaitMode::Tries;
     OUTAGES_COUNT_TWICE: "crates/redsync/src/wait.rs",
         "`lock_all` and a semaphore may take two expiries",
-        Cell::collects;
+        Case::takes_several_leases;
     GUARDS_BLOCK_THEIR_TASK: "crates/redsync/src/primitives/lock_all.rs",
         "beside a guard that the task keeps, the call fails at once",
-        |cell| cell.kind == Kind::LockAll && cell.event == Event::Joined;
+        |case| case.kind == Kind::LockAll && case.event == Event::Joined;
     SIBLINGS_BLOCK_FOR_AN_EXPIRY: "crates/redsync/src/primitives/lock_all.rs",
         "if one such holder blocks it for a whole expiry",
-        |cell| cell.kind == Kind::LockAll && cell.event == Event::Joined;
+        |case| case.kind == Kind::LockAll && case.event == Event::Joined;
     IGNORED_CALLS_LOSE_THEIR_TURN: "docs/safety.md",
         "A call that is not polled for over half an expiry may lose its turn.",
-        |cell| cell.event == Event::PolledLate;
+        |case| case.event == Event::PolledLate;
     CLOSE_ARRIVALS_HAVE_NO_ORDER: "docs/safety.md",
         "each needs two round trips to join the queue",
-        |cell| CALLS_WAIT_FOR_ALL_NODES.applies_to(cell);
+        |case| CALLS_WAIT_FOR_ALL_NODES.applies_to(case);
     POLLING_HAS_NO_ORDER: "crates/redsync/src/wait.rs",
         "A polling caller does not enter the queue.",
-        |cell| cell.polls() || cell.only_tries();
+        |case| case.polls() || case.only_tries();
     BARGING_HAS_NO_ORDER: "docs/safety.md",
         "there is no order",
-        |cell| cell.way == Way::Barging;
+        |case| case.wait_mode == WaitMode::Barging;
     FREE_LOCKS_HAVE_NO_ORDER: "docs/safety.md",
         "A new caller can jump the queue if the lock is briefly free.",
-        |cell| cell.event == Event::LongOutage || cell.loses_all_data();
+        |case| case.event == Event::LongOutage || case.loses_all_data();
     OUTAGES_REORDER_COLLECTING_CALLS: "docs/safety.md",
         "callers of a semaphore or of `lock_all` may lose their order",
-        Cell::collects;
+        Case::takes_several_leases;
     DEAD_WAITERS_LINGER: "docs/internals/protocol.md",
         "Their entries stay until a hand-over or the end of the queue's TTL",
-        |cell| cell.way == Way::Barging || matches!(cell.option, LockOption::AtLeast | LockOption::AtLeastLong);
+        |case| case.wait_mode == WaitMode::Barging || matches!(case.option, LockOption::AtLeast | LockOption::AtLeastLong);
 }

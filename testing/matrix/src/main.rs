@@ -1,25 +1,25 @@
-//! Plays the matrix, a part of it, or one cell.
+//! Plays the matrix, a part of it, or one case.
 
 use std::process::ExitCode;
 
 use clap::Parser;
-use redsync_matrix::{Cell, Report};
+use redsync_matrix::{Case, Report};
 
 /// Plays combinations of locks, options and events, and prints each broken promise.
 ///
-/// Exits with 1 if a cell fails.
+/// Exits with 1 if a case fails.
 #[derive(Parser)]
 struct Arguments {
-    /// Selects the cells that have all these words. A whole name, such as
-    /// LockAll/Tries/MaxHold/3/Crash, replays one cell.
+    /// Selects the cases that have all these words. A whole name, such as
+    /// LockAll/Tries/MaxHold/3/Crash, replays one case.
     words: Vec<String>,
     /// Varies the durations, who calls `run`, and the library's random numbers.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Plays only one cell in N.
+    /// Plays only one case in N.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     every: u32,
-    /// Also prints each cell's plan, and what each caller has seen.
+    /// Also prints each case's plan, and what each caller has seen.
     #[arg(long)]
     trace: bool,
 }
@@ -31,22 +31,22 @@ fn main() -> ExitCode {
         every,
         trace,
     } = Arguments::parse();
-    let mut cells = Cell::sample(every, seed);
-    cells.retain(|cell| words.iter().all(|word| cell.has(word)));
-    if cells.is_empty() {
-        eprintln!("redsync-matrix: no cell has the words {words:?}");
+    let mut cases = Case::sample(every, seed);
+    cases.retain(|case| words.iter().all(|word| case.has(word)));
+    if cases.is_empty() {
+        eprintln!("redsync-matrix: no case has the words {words:?}");
         return ExitCode::from(2);
     }
 
     let mut failed = 0;
-    for &cell in &cells {
-        let report = Report::new(cell, seed);
+    for &case in &cases {
+        let report = Report::new(case, seed);
         if trace {
             print!("{}", report.timeline());
         }
         print!("{report}");
         failed += usize::from(!report.passes());
     }
-    println!("{failed} of {} cells fail with seed {seed}", cells.len());
+    println!("{failed} of {} cases fail with seed {seed}", cases.len());
     ExitCode::from(u8::from(failed > 0))
 }

@@ -1,4 +1,4 @@
-//! The promises of the manual. Each is checked for each caller, in the same way for all cells.
+//! The promises of the manual. Each is checked for each caller, in the same way for all cases.
 //!
 //! The second half of the file works out from the plan what a caller has to expect: when others
 //! keep it out, and when it must give up.
@@ -11,10 +11,10 @@ use redsync_simulation::rules::{EARLY, Ending, SOON, Terms};
 use redsync_simulation::{Millis, ensure};
 
 use crate::calls::OWN_TOKEN;
-use crate::cell::{Event, Kind, LockOption, PARTS, Way};
+use crate::case::{Event, Kind, LockOption, PARTS, WaitMode};
 use crate::exceptions::{self as except, Exception};
 use crate::plan::{NEVER, Role};
-use crate::stage::{Play, Trace};
+use crate::runner::{Outcome, Trace};
 
 pub(crate) const PROMISES: [(&str, Check); 9] = [
     ("holders exclude each other", holders_exclude_each_other),
@@ -29,41 +29,42 @@ pub(crate) const PROMISES: [(&str, Check); 9] = [
 ];
 
 /// Fails with what the caller has seen instead.
-type Check = fn(&Play, &Trace) -> Result<(), String>;
+type Check = fn(&Outcome, &Trace) -> Result<(), String>;
 
 /// How much earlier than its work a lease may begin.
 const GRANT_TIME: Millis = 5;
 
-fn holders_exclude_each_other(play: &Play, trace: &Trace) -> Result<(), String> {
+fn holders_exclude_each_other(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
     let began = trace.wait_end();
-    for closed in play.closed_before(trace) {
+    for hold in outcome.earlier_rival_holds(trace) {
         ensure!(
-            began >= closed.work_until,
+            began >= hold.work_until,
             "began at {began}, beside work until {}",
-            closed.work_until
+            hold.work_until
         );
     }
 
-    if play.plan.cell.kind == Kind::Once && trace.is_waiter() && trace.outcome.is_ok() {
-        let has_finished = |other: &Trace| other.worked.as_ref().is_some_and(|it| it.end <= began);
-        let is_done = play
+    if outcome.plan.case.kind == Kind::Once && trace.is_waiter() && trace.result.is_ok() {
+        let has_finished =
+            |other: &Trace| other.work_period.as_ref().is_some_and(|it| it.end <= began);
+        let is_done = outcome
             .rivals(trace)
-            .any(|it| it.is_waiter() && it.outcome.is_ok() && has_finished(it));
+            .any(|it| it.is_waiter() && it.result.is_ok() && has_finished(it));
         ensure!(
-            is_done || trace.worked.is_some(),
+            is_done || trace.work_period.is_some(),
             "skipped a job that was due"
         );
-        ensure!(!is_done || trace.worked.is_none(), "repeated the job");
+        ensure!(!is_done || trace.work_period.is_none(), "repeated the job");
     }
     Ok(())
 }
 
-fn options_take_effect(play: &Play, trace: &Trace) -> Result<(), String> {
-    let began = trace.wait_end() + play.grant_time();
-    for Closed { at_least, .. } in play.closed_before(trace) {
+fn options_take_effect(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
+    let began = trace.wait_end() + outcome.grant_time();
+    for Hold { earliest_end, .. } in outcome.earlier_rival_holds(trace) {
         ensure!(
-            began >= at_least,
-            "began at {began}, but the lock is closed until {at_least}"
+            began >= earliest_end,
+            "began at {began}, but the lock is closed until {earliest_end}"
         );
     }
 
@@ -74,14 +75,14 @@ fn options_take_effect(play: &Play, trace: &Trace) -> Result<(), String> {
     );
 
     if !trace.is_waiter() && trace.caller.part.is_none() {
-        let token = play
+        let token = outcome
             .at_start
             .of_holder()
             .next()
             .map(|(_, holder)| holder.token());
-        let shows_option = match play.plan.cell.option {
+        let shows_option = match outcome.plan.case.option {
             LockOption::TokenFn => token.is_some_and(|token| token.contains(OWN_TOKEN)),
-            LockOption::Prefix => token.is_some() && play.without_prefix.leases.is_empty(),
+            LockOption::Prefix => token.is_some() && outcome.without_prefix.leases.is_empty(),
             _ => true,
         };
         ensure!(shows_option, "does not show its option on the nodes");
@@ -90,21 +91,21 @@ fn options_take_effect(play: &Play, trace: &Trace) -> Result<(), String> {
 }
 
 /// Work keeps its lock unless something ends it, and is then stopped in time.
-fn work_keeps_its_lock(play: &Play, trace: &Trace) -> Result<(), String> {
-    let Some(worked) = &trace.worked else {
+fn work_keeps_its_lock(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
+    let Some(work_period) = &trace.work_period else {
         return Ok(());
     };
-    let (plan, at, expiry) = (&play.plan, play.plan.event_at, play.plan.expiry);
+    let (plan, at, expiry) = (&outcome.plan, outcome.plan.event_at, outcome.plan.expiry);
 
-    let by_cap = play
+    let by_cap = outcome
         .terms(trace)
-        .capped_between(worked.start)
+        .capped_between(work_period.start)
         .unwrap_or(NEVER..NEVER);
-    let loses_lease = plan.cell.event == Event::Forced || plan.cell.loses_all_data();
-    let by_event = match plan.cell.event {
+    let loses_lease = plan.case.event == Event::Forced || plan.case.loses_all_data();
+    let by_event = match plan.case.event {
         _ if trace.is_waiter() => NEVER..NEVER,
         Event::Crash | Event::LongOutage => at + expiry / 2..at + expiry,
-        _ if loses_lease && play.has(&except::FORCING_GOES_UNNOTICED) => at..NEVER,
+        _ if loses_lease && outcome.allows(&except::FORCING_GOES_UNNOTICED) => at..NEVER,
         _ if loses_lease => at..at + expiry / 3 + SOON,
         _ => NEVER..NEVER,
     };
@@ -114,34 +115,34 @@ fn work_keeps_its_lock(play: &Play, trace: &Trace) -> Result<(), String> {
         by_cap.end.min(by_event.end),
     );
     ensure!(
-        !trace.is_lost() || worked.end >= earliest,
+        !trace.is_lost() || work_period.end >= earliest,
         "lost its lock at {}",
-        worked.end
+        work_period.end
     );
     ensure!(
-        worked.end <= latest,
+        work_period.end <= latest,
         "worked until {}, but its lock ends by {latest}",
-        worked.end
+        work_period.end
     );
     Ok(())
 }
 
-fn waiters_start_promptly(play: &Play, trace: &Trace) -> Result<(), String> {
+fn waiters_start_promptly(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
     let end = trace.wait_end();
-    let mut obstacles = play.obstacles(trace);
-    obstacles.retain(|obstacle| obstacle.start <= end);
-    obstacles.push(end..end);
-    obstacles.sort_by_key(|obstacle| obstacle.start);
+    let mut blocked_periods = outcome.blocked_periods(trace);
+    blocked_periods.retain(|period| period.start <= end);
+    blocked_periods.push(end..end);
+    blocked_periods.sort_by_key(|period| period.start);
 
-    let mut slack = play.slack();
-    if play.has(&except::SPLIT_VOTES_NEED_THE_SLOW_NODE) {
-        slack += play.plan.slow_delay * 2;
+    let mut max_start_delay = outcome.max_start_delay();
+    if outcome.allows(&except::SPLIT_VOTES_NEED_THE_SLOW_NODE) {
+        max_start_delay += outcome.plan.slow_delay * 2;
     }
 
     let mut free_since = trace.caller.calls_at;
-    for Range { start, end } in obstacles {
+    for Range { start, end } in blocked_periods {
         ensure!(
-            start <= free_since + slack,
+            start <= free_since + max_start_delay,
             "waited beside a free lock from {free_since} to {start}"
         );
         free_since = free_since.max(end);
@@ -149,30 +150,31 @@ fn waiters_start_promptly(play: &Play, trace: &Trace) -> Result<(), String> {
     Ok(())
 }
 
-fn waiters_keep_their_order(play: &Play, trace: &Trace) -> Result<(), String> {
-    let has_no_order = play.has(&except::POLLING_HAS_NO_ORDER)
-        || play.has(&except::BARGING_HAS_NO_ORDER)
-        || play.has(&except::FREE_LOCKS_HAVE_NO_ORDER)
-        || play.has(&except::CLOSE_ARRIVALS_HAVE_NO_ORDER)
-        || play.has(&except::OUTAGES_REORDER_COLLECTING_CALLS) && play.plan.outage().is_some()
-        || play.has_lapsed(trace);
+fn waiters_keep_their_order(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
+    let has_no_order = outcome.allows(&except::POLLING_HAS_NO_ORDER)
+        || outcome.allows(&except::BARGING_HAS_NO_ORDER)
+        || outcome.allows(&except::FREE_LOCKS_HAVE_NO_ORDER)
+        || outcome.allows(&except::CLOSE_ARRIVALS_HAVE_NO_ORDER)
+        || outcome.allows(&except::OUTAGES_REORDER_COLLECTING_CALLS)
+            && outcome.plan.outage().is_some()
+        || outcome.may_have_lost_turn(trace);
     let overtakes = |other: &Trace| {
         let is_served_first = other
-            .worked
+            .work_period
             .as_ref()
             .is_some_and(|it| it.start < trace.wait_end());
         other.caller.calls_at > trace.caller.calls_at && is_served_first
     };
     ensure!(
-        has_no_order || !play.rivals(trace).any(overtakes),
+        has_no_order || !outcome.rivals(trace).any(overtakes),
         "was overtaken by a later caller"
     );
     Ok(())
 }
 
-fn limits_are_kept(play: &Play, trace: &Trace) -> Result<(), String> {
-    let (end, gives_up) = (trace.wait_end(), play.gives_up(trace));
-    let latest = gives_up.end.max(trace.caller.ignored_until + SOON);
+fn limits_are_kept(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
+    let (end, give_up_window) = (trace.wait_end(), outcome.give_up_window(trace));
+    let latest = give_up_window.end.max(trace.caller.unpolled_until + SOON);
     ensure!(
         end <= latest && end < NEVER,
         "still waited at {end}; it must give up by {latest}"
@@ -180,73 +182,81 @@ fn limits_are_kept(play: &Play, trace: &Trace) -> Result<(), String> {
 
     let gave_up = match trace.failure() {
         Some(ErrorKind::Cancelled) => end < trace.caller.cancelled_at,
-        Some(ErrorKind::NoQuorum) => !play.has(&except::RESTARTS_LEAVE_JOBS_IN_DOUBT),
+        Some(ErrorKind::NoQuorum) => !outcome.allows(&except::RESTARTS_LEAVE_JOBS_IN_DOUBT),
         Some(ErrorKind::Taken | ErrorKind::ValidityExhausted) => true,
         _ => false,
     };
     ensure!(
-        !gave_up || end >= gives_up.start,
+        !gave_up || end >= give_up_window.start,
         "gave up at {end}, before {}",
-        gives_up.start
+        give_up_window.start
     );
     Ok(())
 }
 
-fn a_shutdown_ends_the_wait(play: &Play, trace: &Trace) -> Result<(), String> {
+fn a_shutdown_ends_the_wait(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
     let (end, failure) = (trace.wait_end(), trace.failure());
-    let is_prompt = end <= play.plan.event_at + SOON && failure == Some(ErrorKind::ShutDown);
+    let is_prompt = end <= outcome.plan.event_at + SOON && failure == Some(ErrorKind::ShutDown);
     ensure!(
-        is_prompt || !play.meets_shutdown(trace),
+        is_prompt || !outcome.waits_during_shutdown(trace),
         "ended at {end}, with {failure:?}"
     );
     Ok(())
 }
 
-fn errors_tell_the_truth(play: &Play, trace: &Trace) -> Result<(), String> {
-    let (plan, end, slack) = (&play.plan, trace.wait_end(), play.slack());
-    let is_refused = play.has(&except::SEMAPHORES_DO_NOT_POLL) && trace.is_waiter();
+fn errors_tell_the_truth(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
+    let (plan, end, max_start_delay) = (&outcome.plan, trace.wait_end(), outcome.max_start_delay());
+    let is_refused = outcome.allows(&except::SEMAPHORES_DO_NOT_POLL) && trace.is_waiter();
     let Some(kind) = trace.failure() else {
         ensure!(!is_refused, "was not refused");
         return Ok(());
     };
 
-    let is_near = |time: &Range<Millis>| time.start <= end + slack && end <= time.end + slack;
+    let is_near = |time: &Range<Millis>| {
+        time.start <= end + max_start_delay && end <= time.end + max_start_delay
+    };
     let is_surely_down = plan
         .outage()
-        .is_some_and(|it| it.start + slack < end && end < it.end);
-    let is_true = match kind {
+        .is_some_and(|it| it.start + max_start_delay < end && end < it.end);
+    let is_justified = match kind {
         ErrorKind::Invalid => is_refused,
-        ErrorKind::ShutDown => play.meets_shutdown(trace),
-        ErrorKind::Cancelled => end >= trace.caller.cancelled_at || plan.cell.way == Way::Unless,
+        ErrorKind::ShutDown => outcome.waits_during_shutdown(trace),
+        ErrorKind::Cancelled => {
+            end >= trace.caller.cancelled_at || plan.case.wait_mode == WaitMode::Unless
+        }
         ErrorKind::Taken => {
-            play.obstacles(trace).iter().any(is_near)
+            outcome.blocked_periods(trace).iter().any(is_near)
                 && !is_surely_down
-                && plan.cell.way != Way::Unless
+                && plan.case.wait_mode != WaitMode::Unless
         }
         ErrorKind::NoQuorum => {
-            plan.outage().iter().chain(&play.quarantine()).any(is_near)
-                && !play.campaigns_again(trace)
-                || play.has(&except::RESTARTS_LEAVE_JOBS_IN_DOUBT)
+            plan.outage()
+                .iter()
+                .chain(&outcome.quarantine())
+                .any(is_near)
+                && !outcome.campaigns_again(trace)
+                || outcome.allows(&except::RESTARTS_LEAVE_JOBS_IN_DOUBT)
         }
-        ErrorKind::ValidityExhausted => play.has_lapsed(trace),
+        ErrorKind::ValidityExhausted => outcome.may_have_lost_turn(trace),
         ErrorKind::WouldDeadlock => {
-            let is_beside_guard = play.rivals(trace).any(|other| !other.caller.uses_run);
+            let is_beside_guard = outcome.rivals(trace).any(|other| !other.caller.uses_run);
             let has_waited = end >= trace.caller.calls_at + plan.expiry;
-            let is_blocked = play.has(&except::GUARDS_BLOCK_THEIR_TASK) && is_beside_guard
-                || play.has(&except::SIBLINGS_BLOCK_FOR_AN_EXPIRY) && has_waited;
+            let is_blocked = outcome.allows(&except::GUARDS_BLOCK_THEIR_TASK) && is_beside_guard
+                || outcome.allows(&except::SIBLINGS_BLOCK_FOR_AN_EXPIRY) && has_waited;
             is_blocked && plan.limit.is_none()
         }
         _ => false,
     };
-    ensure!(is_true, "got {kind:?} at {end}");
+    ensure!(is_justified, "got {kind:?} at {end}");
     Ok(())
 }
 
-fn nothing_is_left(play: &Play, trace: &Trace) -> Result<(), String> {
-    // This is about the whole cell, so one caller stands for all.
+fn nothing_is_left(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
+    // This is about the whole case, so one caller stands for all.
     if trace.caller.role == Role::Second {
-        let (leases, waiting) = (play.at_end.leases.len(), play.at_end.waiting);
-        let may_linger = play.has(&except::DEAD_WAITERS_LINGER) || play.plan.down.is_some();
+        let (leases, waiting) = (outcome.at_end.leases.len(), outcome.at_end.waiting);
+        let may_linger =
+            outcome.allows(&except::DEAD_WAITERS_LINGER) || outcome.plan.down.is_some();
         ensure!(leases == 0, "has returned, and {leases} leases are left");
         ensure!(
             waiting == 0 || may_linger,
@@ -257,29 +267,32 @@ fn nothing_is_left(play: &Play, trace: &Trace) -> Result<(), String> {
 }
 
 /// When a caller's work keeps others out.
-struct Closed {
+struct Hold {
     from: Millis,
     work_until: Millis,
     /// The end of its minimum hold or lock delay, if that is later.
-    at_least: Millis,
-    at_most: Millis,
+    earliest_end: Millis,
+    latest_end: Millis,
 }
 
-impl Play {
+impl Outcome {
     /// Returns when no lease may be left, if the last caller has returned at `now`.
     pub(crate) fn all_free_from(&self, now: Millis) -> Millis {
         let plan = &self.plan;
-        let obstacles = self.traces.iter().flat_map(|trace| self.obstacles(trace));
-        let closed = self.traces.iter().filter_map(|trace| self.closed(trace));
+        let blocked_periods = self
+            .traces
+            .iter()
+            .flat_map(|trace| self.blocked_periods(trace));
+        let holds = self.traces.iter().filter_map(|trace| self.hold_of(trace));
         let after_outage = plan
             .down
             .as_ref()
             .map(|down| down.end + plan.expiry + plan.lock_delay);
-        let ends = obstacles
+        let ends = blocked_periods
             .map(|it| it.end)
-            .chain(closed.map(|it| it.at_most))
+            .chain(holds.map(|it| it.latest_end))
             .chain(after_outage);
-        let slow_node = if plan.cell.event == Event::SlowNode {
+        let slow_node = if plan.case.event == Event::SlowNode {
             plan.slow_delay * 6
         } else {
             0
@@ -287,17 +300,17 @@ impl Play {
         ends.fold(now, Millis::max) + SOON + slow_node
     }
 
-    fn has(&self, exception: &Exception) -> bool {
-        exception.applies_to(self.plan.cell)
+    fn allows(&self, exception: &Exception) -> bool {
+        exception.applies_to(self.plan.case)
     }
 
     /// Returns the callers that must not work beside `trace`.
     fn rivals(&self, trace: &Trace) -> impl Iterator<Item = &Trace> {
-        let cell = self.plan.cell;
+        let case = self.plan.case;
         // A semaphore has room once its bystander has lost its slots.
-        let has_room = matches!(cell.kind, Kind::Slots3 | Kind::Slots16)
-            && (cell.event == Event::LongOutage || cell.loses_all_data());
-        let waiters_share = cell.kind == Kind::Reader || has_room;
+        let has_room = matches!(case.kind, Kind::Slots3 | Kind::Slots16)
+            && (case.event == Event::LongOutage || case.loses_all_data());
+        let waiters_share = case.kind == Kind::Reader || has_room;
         self.traces.iter().filter(move |other| {
             other.caller.role != trace.caller.role
                 && !(waiters_share && other.is_waiter() && trace.is_waiter())
@@ -310,30 +323,30 @@ impl Play {
         if trace.caller.part.is_some() {
             (terms.cap, terms.at_least) = (None, 0);
         }
-        if self.has(&except::JOBS_HAVE_NO_MINIMUM_HOLD) {
+        if self.allows(&except::JOBS_HAVE_NO_MINIMUM_HOLD) {
             terms.at_least = 0;
         }
         terms
     }
 
-    fn closed(&self, trace: &Trace) -> Option<Closed> {
-        let (plan, Range { start: from, end }) = (&self.plan, trace.worked.clone()?);
-        if self.has(&except::FORCING_ADMITS_A_RIVAL) && !trace.is_waiter() {
+    fn hold_of(&self, trace: &Trace) -> Option<Hold> {
+        let (plan, Range { start: from, end }) = (&self.plan, trace.work_period.clone()?);
+        if self.allows(&except::FORCING_ADMITS_A_RIVAL) && !trace.is_waiter() {
             let at = plan.event_at;
-            return Some(Closed {
+            return Some(Hold {
                 from,
                 work_until: at,
-                at_least: at,
-                at_most: at,
+                earliest_end: at,
+                latest_end: at,
             });
         }
 
-        let ending = match trace.outcome {
+        let ending = match trace.result {
             Err(ErrorKind::Lost) => Ending::Lost,
             Err(_) => Ending::Cancelled,
             Ok(()) => Ending::Released,
         };
-        let at_least = self.terms(trace).closed_until(&(from..end), ending);
+        let earliest_end = self.terms(trace).closed_until(&(from..end), ending);
         let ends_in_outage = plan
             .outage()
             .is_some_and(|it| (it.start..=it.end).contains(&end));
@@ -341,106 +354,108 @@ impl Play {
             // The drift allowance: the holder stops before its lease ends.
             Ending::Lost => plan.expiry / 100,
             Ending::Cancelled if plan.lock_delay > 0 => 0,
-            _ if ends_in_outage && self.has(&except::UNLOCK_GIVES_UP_IN_AN_OUTAGE) => {
+            _ if ends_in_outage && self.allows(&except::UNLOCK_GIVES_UP_IN_AN_OUTAGE) => {
                 plan.expiry + plan.lock_delay
             }
             _ => 0,
         };
-        Some(Closed {
+        Some(Hold {
             from,
             work_until: end,
-            at_least,
-            at_most: at_least + margin,
+            earliest_end,
+            latest_end: earliest_end + margin,
         })
     }
 
     /// Returns what the rivals have closed before the work of `trace` began, if it has any.
-    fn closed_before(&self, trace: &Trace) -> impl Iterator<Item = Closed> {
-        let closed = self.rivals(trace).filter_map(|other| self.closed(other));
-        closed.filter(|closed| {
+    fn earlier_rival_holds(&self, trace: &Trace) -> impl Iterator<Item = Hold> {
+        let holds = self.rivals(trace).filter_map(|other| self.hold_of(other));
+        holds.filter(|hold| {
             trace
-                .worked
+                .work_period
                 .as_ref()
-                .is_some_and(|it| closed.from <= it.start)
+                .is_some_and(|it| hold.from <= it.start)
         })
     }
 
     /// Returns the times in which `trace` cannot expect to get the lock.
-    fn obstacles(&self, trace: &Trace) -> Vec<Range<Millis>> {
+    fn blocked_periods(&self, trace: &Trace) -> Vec<Range<Millis>> {
         let plan = &self.plan;
-        let closed = self.rivals(trace).filter_map(|other| self.closed(other));
-        let mut obstacles: Vec<_> = closed.map(|it| it.from..it.at_most).collect();
+        let holds = self.rivals(trace).filter_map(|other| self.hold_of(other));
+        let mut blocked_periods: Vec<_> = holds.map(|it| it.from..it.latest_end).collect();
         // After an outage, a client may take a second to try again.
-        obstacles.extend(plan.outage().map(|it| it.start..it.end + 1_000));
-        obstacles.extend(self.quarantine());
-        if let Some(ignored) = Some(plan.ignored(&trace.caller)).filter(|it| !it.is_empty()) {
-            let pause = if self.campaigns_again(trace) {
+        blocked_periods.extend(plan.outage().map(|it| it.start..it.end + 1_000));
+        blocked_periods.extend(self.quarantine());
+        if let Some(unpolled_period) =
+            Some(plan.unpolled_period(&trace.caller)).filter(|it| !it.is_empty())
+        {
+            let retry_delay = if self.campaigns_again(trace) {
                 1_000
             } else {
                 0
             };
-            obstacles.push(ignored.start..ignored.end + pause);
+            blocked_periods.push(unpolled_period.start..unpolled_period.end + retry_delay);
         }
-        if self.has(&except::RESTARTS_LEAVE_JOBS_IN_DOUBT) && trace.failure().is_some() {
-            obstacles.push(plan.event_at..trace.returned);
+        if self.allows(&except::RESTARTS_LEAVE_JOBS_IN_DOUBT) && trace.failure().is_some() {
+            blocked_periods.push(plan.event_at..trace.returned_at);
         }
 
-        if self.has(&except::CRASHES_DELAY_OTHERS) && trace.caller.role == Role::Second {
+        if self.allows(&except::CRASHES_DELAY_OTHERS) && trace.caller.role == Role::Second {
             // The first waiter's turn comes when the holder's lock ends.
-            let turn = self.closed(&self.traces[0]).map_or(0, |it| it.at_most);
-            let expiries = if self.has(&except::IGNORED_CALLS_KEEP_THEIR_LOCKS) {
+            let turn = self.hold_of(&self.traces[0]).map_or(0, |it| it.latest_end);
+            let expiries = if self.allows(&except::IGNORED_CALLS_KEEP_THEIR_LOCKS) {
                 2
             } else {
                 1
             };
             let lapse = turn + plan.expiry * expiries + plan.lock_delay;
-            let returns = match plan.cell.event {
-                Event::PolledLate => self.traces[1].caller.ignored_until,
+            let returns = match plan.case.event {
+                Event::PolledLate => self.traces[1].caller.unpolled_until,
                 _ => NEVER,
             };
-            obstacles.push(plan.event_at..lapse.min(returns));
+            blocked_periods.push(plan.event_at..lapse.min(returns));
         }
-        obstacles
+        blocked_periods
     }
 
     /// Returns when the only node does not vote, because it may have forgotten a lease.
     fn quarantine(&self) -> Option<Range<Millis>> {
         let plan = &self.plan;
         let quarantine = plan.event_at..plan.event_at + plan.terms().quarantine();
-        self.has(&except::LOCKS_PAUSE_AFTER_A_RESTART)
+        self.allows(&except::LOCKS_PAUSE_AFTER_A_RESTART)
             .then_some(quarantine)
     }
 
     /// Returns when `trace` gives up if it does not get the lock.
-    fn gives_up(&self, trace: &Trace) -> Range<Millis> {
+    fn give_up_window(&self, trace: &Trace) -> Range<Millis> {
         let (plan, called) = (&self.plan, trace.caller.calls_at);
         if !trace.is_waiter() {
             return NEVER..NEVER;
         }
 
         let mut by_limit = plan.limit.map_or(NEVER..NEVER, |limit| {
-            (called + limit).saturating_sub(EARLY)..called + limit + self.soon()
+            (called + limit).saturating_sub(EARLY)..called + limit + self.max_response_time()
         });
         if self.campaigns_again(trace) {
             return by_limit.start..NEVER;
         }
-        if self.has(&except::EACH_NAME_HAS_ITS_TRIES) {
+        if self.allows(&except::EACH_NAME_HAS_ITS_TRIES) {
             by_limit.end += plan.limit.unwrap_or(0) * u64::from(PARTS);
         }
-        if plan.cell.way == Way::Tries {
+        if plan.case.wait_mode == WaitMode::Tries {
             // No tries are used up while the node has just restarted, or the call is not polled.
             let breaks = self
                 .quarantine()
                 .into_iter()
-                .chain([plan.ignored(&trace.caller)]);
+                .chain([plan.unpolled_period(&trace.caller)]);
             by_limit.end += breaks
                 .filter(|it| !it.is_empty())
-                .map(|it| it.end - it.start + plan.pause)
+                .map(|it| it.end - it.start + plan.retry_delay)
                 .sum::<Millis>();
         }
 
         // A wait without a limit of its own ends after an outage of one expiry.
-        let has_own_limit = plan.limit.is_some() && plan.cell.way != Way::Unless;
+        let has_own_limit = plan.limit.is_some() && plan.case.wait_mode != WaitMode::Unless;
         let outage = plan
             .outage()
             .filter(|it| !has_own_limit && it.end > it.start + plan.expiry);
@@ -448,8 +463,8 @@ impl Play {
             return by_limit;
         };
         let earliest = outage.start + plan.expiry;
-        let mut latest = earliest + self.slack() + plan.pause;
-        if self.has(&except::OUTAGES_COUNT_TWICE) {
+        let mut latest = earliest + self.max_start_delay() + plan.retry_delay;
+        if self.allows(&except::OUTAGES_COUNT_TWICE) {
             let may_outlast = outage.end < latest + plan.expiry;
             latest = if may_outlast {
                 NEVER
@@ -462,37 +477,38 @@ impl Play {
 
     /// Returns true if `trace` is a call of `lead` that may start over, with a new limit.
     fn campaigns_again(&self, trace: &Trace) -> bool {
-        let is_disturbed =
-            self.plan.outage().is_some() || self.quarantine().is_some() || self.has_lapsed(trace);
-        self.has(&except::LEAD_OUTLASTS_AN_OUTAGE) && trace.caller.uses_run && is_disturbed
+        let is_disturbed = self.plan.outage().is_some()
+            || self.quarantine().is_some()
+            || self.may_have_lost_turn(trace);
+        self.allows(&except::LEAD_OUTLASTS_AN_OUTAGE) && trace.caller.uses_run && is_disturbed
     }
 
-    fn meets_shutdown(&self, trace: &Trace) -> bool {
+    fn waits_during_shutdown(&self, trace: &Trace) -> bool {
         let is_waiting = trace.wait_end() >= self.plan.event_at;
-        self.plan.cell.has_shutdown() && trace.caller.role == Role::First && is_waiting
+        self.plan.case.has_shutdown() && trace.caller.role == Role::First && is_waiting
     }
 
     /// Returns true if the call was ignored for so long that what it had got may have expired. For
     /// a semaphore, that is its place at the front, which lasts 3 s.
-    fn has_lapsed(&self, trace: &Trace) -> bool {
-        let lasts = self.plan.cell.slots().map_or(self.plan.expiry, |_| 3_000);
-        self.has(&except::IGNORED_CALLS_LOSE_THEIR_TURN)
-            && trace.caller.ignored_until > self.plan.event_at + lasts / 2
+    fn may_have_lost_turn(&self, trace: &Trace) -> bool {
+        let lasts = self.plan.case.slots().map_or(self.plan.expiry, |_| 3_000);
+        self.allows(&except::IGNORED_CALLS_LOSE_THEIR_TURN)
+            && trace.caller.unpolled_until > self.plan.event_at + lasts / 2
     }
 
     /// Returns how long a waiter may take to notice a free lock.
-    fn slack(&self) -> Millis {
-        self.soon()
-            + if self.plan.cell.polls() {
-                self.plan.pause
+    fn max_start_delay(&self) -> Millis {
+        self.max_response_time()
+            + if self.plan.case.polls() {
+                self.plan.retry_delay
             } else {
                 0
             }
     }
 
-    fn soon(&self) -> Millis {
+    fn max_response_time(&self) -> Millis {
         // A caller that polls asks for one name after the other.
-        let requests = if self.plan.cell.kind == Kind::LockAll {
+        let requests = if self.plan.case.kind == Kind::LockAll {
             2 * PARTS
         } else {
             6
@@ -505,7 +521,7 @@ impl Play {
     }
 
     fn wait_for_slow_node(&self) -> Millis {
-        match self.has(&except::CALLS_WAIT_FOR_ALL_NODES) {
+        match self.allows(&except::CALLS_WAIT_FOR_ALL_NODES) {
             true => self.plan.slow_delay * 2,
             false => 0,
         }
@@ -518,16 +534,18 @@ impl Trace {
     }
 
     fn is_lost(&self) -> bool {
-        self.outcome == Err(ErrorKind::Lost)
+        self.result == Err(ErrorKind::Lost)
     }
 
     /// Returns when the work began, or else when the call returned.
     fn wait_end(&self) -> Millis {
-        self.worked.as_ref().map_or(self.returned, |it| it.start)
+        self.work_period
+            .as_ref()
+            .map_or(self.returned_at, |it| it.start)
     }
 
     /// Returns why the caller did not get the lock.
     fn failure(&self) -> Option<ErrorKind> {
-        self.outcome.err().filter(|_| self.worked.is_none())
+        self.result.err().filter(|_| self.work_period.is_none())
     }
 }

@@ -3,15 +3,15 @@ use std::sync::atomic::Ordering;
 use redsync::ErrorKind;
 
 use crate::promises::PROMISES;
-use crate::stage::Play;
-use crate::{Cell, Report, exceptions};
+use crate::runner::Outcome;
+use crate::{Case, Report, exceptions};
 
 #[test]
 fn a_sample_of_all_cells_keeps_the_promises() {
-    assert_pass(Cell::sample(75, 1));
+    assert_pass(Case::sample(75, 1));
 }
 
-/// A sample of all cells would miss these, because they need several things at once.
+/// A sample of all cases would miss these, because they need several things at once.
 #[test]
 fn rare_combinations_keep_the_promises() {
     let rare = [
@@ -27,42 +27,48 @@ fn rare_combinations_keep_the_promises() {
         "Election/OneTry/Plain",
         "LockAll/Forever/Plain/1/Joined",
     ];
-    let mut cells = Cell::sample(1, 1);
-    cells.retain(|cell| rare.iter().any(|words| cell.has(words)));
-    assert_pass(cells);
+    let mut cases = Case::sample(1, 1);
+    cases.retain(|case| rare.iter().any(|words| case.has(words)));
+    assert_pass(cases);
 }
 
 #[test]
 fn each_promise_notices_when_it_is_broken() {
-    type Forgery = fn(&mut Play);
+    type Forgery = fn(&mut Outcome);
     // The callers are the holder, the first waiter and the second.
     let forgeries: [(&str, Forgery); 9] = [
-        ("Release", |play| play.traces[1].worked = Some(500..600)),
-        ("Release", |play| {
-            play.traces[1].on_lost_calls.store(1, Ordering::Relaxed);
+        ("Release", |outcome| {
+            outcome.traces[1].work_period = Some(500..600)
         }),
-        ("Release", |play| {
-            play.traces[1].outcome = Err(ErrorKind::Lost);
+        ("Release", |outcome| {
+            outcome.traces[1].on_lost_calls.store(1, Ordering::Relaxed);
         }),
-        ("Release", |play| play.traces[2].worked = Some(9_000..9_100)),
-        ("Release", |play| play.traces[1].worked = Some(9_000..9_100)),
-        ("Release", |play| {
-            play.traces[2].worked = Some(30_000..30_100);
+        ("Release", |outcome| {
+            outcome.traces[1].result = Err(ErrorKind::Lost);
         }),
-        ("Shutdown", |play| play.traces[1].returned += 1_000),
-        ("Shutdown", |play| {
-            play.traces[1].outcome = Err(ErrorKind::NoQuorum);
+        ("Release", |outcome| {
+            outcome.traces[2].work_period = Some(9_000..9_100)
         }),
-        ("Release", |play| play.at_end.waiting = 1),
+        ("Release", |outcome| {
+            outcome.traces[1].work_period = Some(9_000..9_100)
+        }),
+        ("Release", |outcome| {
+            outcome.traces[2].work_period = Some(30_000..30_100);
+        }),
+        ("Shutdown", |outcome| outcome.traces[1].returned_at += 1_000),
+        ("Shutdown", |outcome| {
+            outcome.traces[1].result = Err(ErrorKind::NoQuorum);
+        }),
+        ("Release", |outcome| outcome.at_end.waiting = 1),
     ];
 
     for ((promise, _), (event, forge)) in PROMISES.into_iter().zip(forgeries) {
         let name = format!("Mutex/Limit/Plain/1/{event}");
-        let cell = Cell::sample(1, 1).into_iter().find(|cell| cell.has(&name));
-        let mut play = Report::play(cell.unwrap(), 1);
-        forge(&mut play);
+        let case = Case::sample(1, 1).into_iter().find(|case| case.has(&name));
+        let mut outcome = Report::run(case.unwrap(), 1);
+        forge(&mut outcome);
 
-        let faults = Report::of(play).faults;
+        let faults = Report::of(outcome).faults;
 
         assert!(
             faults.iter().any(|(broken, _)| *broken == promise),
@@ -78,14 +84,14 @@ fn each_exception_is_stated_on_its_page() {
     }
 }
 
-fn assert_pass(cells: Vec<Cell>) {
-    assert!(!cells.is_empty());
-    let faults: String = cells
+fn assert_pass(cases: Vec<Case>) {
+    assert!(!cases.is_empty());
+    let faults: String = cases
         .into_iter()
-        .map(|cell| Report::new(cell, 1).to_string())
+        .map(|case| Report::new(case, 1).to_string())
         .collect();
     assert!(
         faults.is_empty(),
-        "{faults}replay a cell with: cargo run -p redsync-matrix -- CELL --trace"
+        "{faults}replay a case with: cargo run -p redsync-matrix -- CASE --trace"
     );
 }

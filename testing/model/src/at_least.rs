@@ -23,7 +23,7 @@ const EXPIRY: u8 = 2;
 const LONGEST_WORK: u8 = 5;
 
 /// By then, everybody has had a turn.
-const LAST: u8 = CALLERS as u8 * LONGEST_WORK + AT_LEAST;
+const LAST_TICK: u8 = CALLERS as u8 * LONGEST_WORK + AT_LEAST;
 
 /// The world, with one rule broken or none.
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +72,7 @@ impl AtLeast {
         "three callers of a short job; each keeps the lock closed for a while";
 
     /// From when the node grants a lock again that its holder got at `since` and releases `now`.
-    fn reopens(self, since: u8, now: u8) -> u8 {
+    fn next_grant_time(self, since: u8, now: u8) -> u8 {
         match self.broken {
             Some(Rule::QueuesStayClosed) => now,
             Some(Rule::LocksCloseForTheRest) => now + EXPIRY,
@@ -137,7 +137,7 @@ impl Model for AtLeast {
             }
         } else if let Some(next) = state.next() {
             steps.push(Step::Grant(next));
-        } else if state.now < LAST {
+        } else if state.now < LAST_TICK {
             steps.push(Step::Tick);
         }
         if state.worker().is_none() && !state.has_restarted {
@@ -152,7 +152,7 @@ impl Model for AtLeast {
             (Step::Grant(caller), _) => state.callers[caller] = Caller::Works(state.now),
             (Step::Release(caller), Some((_, since))) => {
                 state.callers[caller] = Caller::Done(since);
-                state.free_from = self.reopens(since, state.now);
+                state.free_from = self.next_grant_time(since, state.now);
             }
             (Step::Crash(caller), Some(_)) => {
                 state.callers[caller] = Caller::Crashed;
@@ -179,7 +179,7 @@ impl Model for AtLeast {
                 },
             ),
             Property::always("everybody gets the lock in the end", |_, state: &State| {
-                state.now < LAST || !state.callers.contains(&Caller::Waits)
+                state.now < LAST_TICK || !state.callers.contains(&Caller::Waits)
             }),
             Property::sometimes(
                 "a waiter gets the lock when the hold ends",

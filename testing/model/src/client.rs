@@ -46,7 +46,7 @@ pub(crate) struct Attempt {
     pub(crate) was_lost: bool,
     /// True if a request may have come to a node so late that the client had stopped releasing the
     /// token.
-    pub(crate) is_haunted: bool,
+    pub(crate) may_have_orphaned_lease: bool,
 }
 
 impl Client {

@@ -79,7 +79,7 @@ impl<'a> Driver<'a> {
             count: None,
             fence: None,
             was_lost: false,
-            is_haunted: false,
+            may_have_orphaned_lease: false,
         };
         client.attempts.push(attempt.into());
         if !role.asks_first {

@@ -26,7 +26,7 @@ impl Model for World {
             return;
         }
         // Nodes that have done nothing yet are interchangeable: one of them stands for all.
-        let nodes = || state.nodes().take(usize::from(state.unnamed) + 1);
+        let nodes = || state.nodes().take(usize::from(state.first_unused_node) + 1);
         for client in state.clients() {
             nodes().for_each(|node| self.messages(state, client, node, actions));
             if !state.client(client).is_crashed {
@@ -42,7 +42,9 @@ impl Model for World {
                 actions.push(Action::Restart(node, false));
             }
         }
-        if state.now < self.configuration.ticks && state.unhurried() <= state.faults.delays.into() {
+        if state.now < self.configuration.ticks
+            && state.delays_if_tick_passes() <= state.faults.delays.into()
+        {
             actions.push(Action::Tick);
         }
     }

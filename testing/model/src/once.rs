@@ -133,17 +133,17 @@ enum Client {
     #[default]
     Idle,
     Waits {
-        came: u8,
+        called_at: u8,
     },
     Asks {
-        came: u8,
+        called_at: u8,
         answers: [Option<JobVote>; NODES],
     },
     Works {
         began: u8,
     },
     Marks {
-        came: u8,
+        called_at: u8,
         began: u8,
         written: [bool; NODES],
     },
@@ -177,8 +177,8 @@ impl Once {
         self.broken != Some(rule)
     }
 
-    /// What `node` says to a client that `came` then.
-    fn answer(self, state: &State, node: usize, came: u8) -> JobVote {
+    /// What `node` says to a client that `called_at` then.
+    fn answer(self, state: &State, node: usize, called_at: u8) -> JobVote {
         let ticks = |since: u8| TICK * u32::from(state.tick - since);
         let Node { mark, wiped } = state.nodes[node];
         // (b)
@@ -188,7 +188,7 @@ impl Once {
         };
         // (c)
         let waited = if self.keeps(Rule::JobsAreDueWhenCallersCome) {
-            ticks(came)
+            ticks(called_at)
         } else {
             Duration::ZERO
         };
@@ -272,14 +272,14 @@ impl Once {
         let now = state.tick;
         match step {
             Step::Tick => state.tick += 1,
-            Step::Come(client) => state.clients[client] = Client::Waits { came: now },
+            Step::Come(client) => state.clients[client] = Client::Waits { called_at: now },
             Step::Lock(client) => {
-                let Client::Waits { came } = state.clients[client] else {
+                let Client::Waits { called_at } = state.clients[client] else {
                     return;
                 };
                 state.holder = Some(client);
                 state.clients[client] = Client::Asks {
-                    came,
+                    called_at,
                     answers: [None; NODES],
                 };
             }
@@ -294,32 +294,36 @@ impl Once {
                 state.wipes += 1;
             }
             Step::Ask { client, node } => {
-                let Client::Asks { came, mut answers } = state.clients[client] else {
+                let Client::Asks {
+                    called_at,
+                    mut answers,
+                } = state.clients[client]
+                else {
                     return;
                 };
-                answers[node] = Some(self.answer(state, node, came));
-                state.clients[client] = Client::Asks { came, answers };
+                answers[node] = Some(self.answer(state, node, called_at));
+                state.clients[client] = Client::Asks { called_at, answers };
             }
             Step::Skip(client) => {
-                if let Client::Asks { came, .. } = state.clients[client] {
+                if let Client::Asks { called_at, .. } = state.clients[client] {
                     state.has_skipped = true;
-                    state.has_skipped_wrongly |= came >= state.succeeded + PERIOD;
+                    state.has_skipped_wrongly |= called_at >= state.succeeded + PERIOD;
                 }
                 state.leave(client);
             }
             Step::Start(client) => {
-                let Client::Asks { came, .. } = state.clients[client] else {
+                let Client::Asks { called_at, .. } = state.clients[client] else {
                     return;
                 };
                 match self.marks_first() {
                     true => {
                         state.clients[client] = Client::Marks {
-                            came,
-                            began: came,
+                            called_at,
+                            began: called_at,
                             written: [false; NODES],
                         };
                     }
-                    false => state.start(client, came, came),
+                    false => state.start(client, called_at, called_at),
                 }
             }
             Step::Succeed(client) => {
@@ -336,7 +340,7 @@ impl Once {
                             now
                         };
                         state.clients[client] = Client::Marks {
-                            came: began,
+                            called_at: began,
                             began,
                             written: [false; NODES],
                         };
@@ -354,13 +358,16 @@ impl Once {
                 }
             }
             Step::Finish(client) => {
-                let Client::Marks { came, began, .. } = state.clients[client] else {
+                let Client::Marks {
+                    called_at, began, ..
+                } = state.clients[client]
+                else {
                     return;
                 };
                 // A client that has lost the lock gets an error: another may be at work.
                 let is_recorded = state.holder == Some(client);
                 match self.marks_first() {
-                    true => state.start(client, came, began),
+                    true => state.start(client, called_at, began),
                     false => state.leave(client),
                 }
                 if is_recorded {
@@ -373,10 +380,10 @@ impl Once {
 }
 
 impl State {
-    fn start(&mut self, client: usize, came: u8, began: u8) {
-        self.has_run_again |= came < self.recorded + DUE;
-        self.has_started_twice |= came < self.started + DUE;
-        self.has_run_early |= self.started > 0 && came == self.started + DUE;
+    fn start(&mut self, client: usize, called_at: u8, began: u8) {
+        self.has_run_again |= called_at < self.recorded + DUE;
+        self.has_started_twice |= called_at < self.started + DUE;
+        self.has_run_early |= self.started > 0 && called_at == self.started + DUE;
         self.started = began;
         self.clients[client] = Client::Works { began };
     }

@@ -32,7 +32,7 @@ const ALWAYS: [(&str, Condition); 10] = [
     ),
     ("no dead waiter gets a lease", no_dead_waiter_gets_a_lease),
     ("no reader passes a waiting writer", |_, state| {
-        !state.has_passed
+        !state.reader_overtook_writer
     }),
     (
         "every waiter gets the lock, and nothing is left",
@@ -189,7 +189,7 @@ fn ended_tokens_are_gone(_: &World, state: &State) -> bool {
     let (now, micros) = (state.instant(), state.micros());
     state.attempts().all(|(client, number, attempt)| {
         attempt.course.phase() != Phase::Ended
-            || attempt.is_haunted
+            || attempt.may_have_orphaned_lease
             || attempt.leases.is_worth_releasing(now)
             || state.nodes.iter().all(|node| {
                 node.end_for(micros, attempt.token).is_none()
@@ -227,7 +227,7 @@ fn releases_serve_waiters(world: &World, state: &State) -> bool {
 
 /// SAFETY: a node grants no lease to a waiter whose place has expired, or that receives no pushes.
 fn no_dead_waiter_gets_a_lease(_: &World, state: &State) -> bool {
-    !state.has_granted_the_dead
+    !state.granted_to_dead_waiter
 }
 
 fn some_attempt(state: &State, is_so: impl Fn(&Attempt) -> bool) -> bool {

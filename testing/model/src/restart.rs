@@ -17,7 +17,7 @@ const NAMES: [&str; 3] = ["A", "B", "C"];
 const EXPIRY: u8 = 3;
 
 /// The world ends after this tick.
-const LAST: u8 = 2 * EXPIRY + 1;
+const LAST_TICK: u8 = 2 * EXPIRY + 1;
 
 /// The world, with one rule broken or none.
 #[derive(Clone, Copy, Debug)]
@@ -36,24 +36,24 @@ pub(crate) struct State {
     /// True once a caller that saw a holder before the restart has taken the lock beside another.
     has_witness_overlapped: bool,
     /// True once a caller has ignored a grant although it had seen that the server kept its data.
-    has_doubted_in_vain: bool,
+    ignored_valid_grant: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Caller {
     is_done: bool,
     /// It holds the lock until this tick.
-    trusts_until: Option<u8>,
+    valid_until: Option<u8>,
     witness: Witness,
     /// The holder that it saw last before the restart, and whether it has seen that one since.
-    saw: Option<(usize, bool)>,
+    seen_holder: Option<(usize, bool)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Tick,
     /// A waiter requests the lock, or a holder renews it.
-    Ask(usize),
+    Request(usize),
     /// A holder releases the lock, or a waiter gives up.
     Leave(usize),
     Restart {
@@ -66,18 +66,18 @@ impl Restart {
     pub(crate) const WORDS: &str =
         "one server restarts under a holder and two waiters; no restart guard";
 
-    fn request(self, state: &mut State, number: usize) {
+    fn request(self, state: &mut State, index: usize) {
         let run = ServerRun {
             number: state.restart.is_some().into(),
             uptime: TICK * u32::from(state.now - state.restart.map_or(0, |(at, _)| at)),
         };
-        let (holder, has_rival) = (state.holder(), state.workers() > 0);
-        let caller = &mut state.callers[number];
-        if let Some(holder) = holder.filter(|holder| *holder != number) {
-            caller.saw = match state.restart {
+        let (holder, has_rival) = (state.holder(), state.active_holders() > 0);
+        let caller = &mut state.callers[index];
+        if let Some(holder) = holder.filter(|holder| *holder != index) {
+            caller.seen_holder = match state.restart {
                 None => Some((holder, false)),
                 Some(_) => caller
-                    .saw
+                    .seen_holder
                     .map(|(before, again)| (before, again || before == holder)),
             };
             match self.broken {
@@ -89,16 +89,16 @@ impl Restart {
             return caller.witness.saw(NAMES[holder], run);
         }
         // A caller keeps the key even if it ignores the grant.
-        state.key = Some((number, state.now + EXPIRY));
+        state.key = Some((index, state.now + EXPIRY));
         let uptime = caller.witness.uptime(run);
         if time::quarantine(EXPIRY)
             .vote(uptime, Duration::ZERO)
             .is_ok()
         {
-            caller.trusts_until = Some(state.now + EXPIRY);
-            state.has_witness_overlapped |= has_rival && caller.saw.is_some();
+            caller.valid_until = Some(state.now + EXPIRY);
+            state.has_witness_overlapped |= has_rival && caller.seen_holder.is_some();
         } else {
-            state.has_doubted_in_vain |= caller.saw.is_none_or(|(_, again)| again);
+            state.ignored_valid_grant |= caller.seen_holder.is_none_or(|(_, again)| again);
         }
     }
 }
@@ -110,15 +110,15 @@ impl State {
             .map(|(holder, _)| holder)
     }
 
-    fn works(&self, number: usize) -> bool {
-        self.callers[number]
-            .trusts_until
+    fn believes_it_holds(&self, index: usize) -> bool {
+        self.callers[index]
+            .valid_until
             .is_some_and(|until| self.now < until)
     }
 
-    fn workers(&self) -> usize {
+    fn active_holders(&self) -> usize {
         (0..NAMES.len())
-            .filter(|number| self.works(*number))
+            .filter(|index| self.believes_it_holds(*index))
             .count()
     }
 
@@ -128,12 +128,12 @@ impl State {
         self.restart.is_some()
             && self.callers[1..]
                 .iter()
-                .any(|it| it.saw.is_none() && it.trusts_until.is_some())
+                .any(|it| it.seen_holder.is_none() && it.valid_until.is_some())
     }
 
-    fn leave(&mut self, number: usize) {
-        self.key.take_if(|(holder, _)| *holder == number);
-        self.callers[number] = Caller {
+    fn leave(&mut self, index: usize) {
+        self.key.take_if(|(holder, _)| *holder == index);
+        self.callers[index] = Caller {
             is_done: true,
             ..Caller::default()
         };
@@ -151,9 +151,9 @@ impl Model for Restart {
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        steps.extend((state.now < LAST).then_some(Step::Tick));
-        for number in (0..NAMES.len()).filter(|number| !state.callers[*number].is_done) {
-            steps.extend([Step::Ask(number), Step::Leave(number)]);
+        steps.extend((state.now < LAST_TICK).then_some(Step::Tick));
+        for index in (0..NAMES.len()).filter(|index| !state.callers[*index].is_done) {
+            steps.extend([Step::Request(index), Step::Leave(index)]);
         }
         if state.restart.is_none() {
             steps.extend([true, false].map(|keeps_data| Step::Restart { keeps_data }));
@@ -164,16 +164,17 @@ impl Model for Restart {
         let mut state = before.clone();
         match step {
             Step::Tick => state.now += 1,
-            Step::Ask(number) if state.callers[number].trusts_until.is_none() => {
-                self.request(&mut state, number);
+            Step::Request(index) if state.callers[index].valid_until.is_none() => {
+                self.request(&mut state, index);
             }
-            Step::Ask(number) if state.works(number) && state.holder() == Some(number) => {
+            Step::Request(index)
+                if state.believes_it_holds(index) && state.holder() == Some(index) =>
+            {
                 let until = state.now + EXPIRY;
-                (state.key, state.callers[number].trusts_until) =
-                    (Some((number, until)), Some(until));
+                (state.key, state.callers[index].valid_until) = (Some((index, until)), Some(until));
             }
             // A holder whose renewal fails has lost the lock.
-            Step::Ask(number) | Step::Leave(number) => state.leave(number),
+            Step::Request(index) | Step::Leave(index) => state.leave(index),
             Step::Restart { keeps_data } => {
                 (state.restart, state.key) = (
                     Some((state.now, keeps_data)),
@@ -192,23 +193,23 @@ impl Model for Restart {
             ),
             Property::always(
                 "only a newcomer makes a second holder",
-                |_, state: &State| state.workers() < 2 || state.has_newcomer(),
+                |_, state: &State| state.active_holders() < 2 || state.has_newcomer(),
             ),
             Property::always(
                 "no caller doubts a server without a reason",
-                |_, state: &State| !state.has_doubted_in_vain,
+                |_, state: &State| !state.ignored_valid_grant,
             ),
             Property::sometimes(
                 "a waiter gets the lock after the server lost its data",
                 |_, state: &State| {
                     matches!(state.restart, Some((_, false)))
-                        && state.works(1)
-                        && state.callers[1].saw.is_some()
+                        && state.believes_it_holds(1)
+                        && state.callers[1].seen_holder.is_some()
                 },
             ),
             // The rule's limit.
             Property::sometimes("a newcomer starts beside the holder", |_, state: &State| {
-                state.workers() > 1
+                state.active_holders() > 1
             }),
         ]
     }
@@ -218,8 +219,8 @@ impl Model for Restart {
 pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
     let words = |step: Step| match step {
         Step::Tick => "time passes".to_owned(),
-        Step::Ask(number) => format!("{} requests or renews the lock", NAMES[number]),
-        Step::Leave(number) => format!("{} releases the lock, or gives up", NAMES[number]),
+        Step::Request(index) => format!("{} requests or renews the lock", NAMES[index]),
+        Step::Leave(index) => format!("{} releases the lock, or gives up", NAMES[index]),
         Step::Restart { keeps_data: true } => "the server restarts with its data".to_owned(),
         Step::Restart { keeps_data: false } => "the server restarts without its data".to_owned(),
     };

@@ -101,7 +101,7 @@ pub(crate) struct State {
 struct Lease {
     holder: Option<usize>,
     /// True if the holder has sent its release.
-    is_returned: bool,
+    release_sent: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -119,11 +119,11 @@ enum Stage {
     /// It waits for the door.
     Waits,
     /// It waits for slots.
-    Collects,
+    WaitsForSlots,
     /// It waits for the slot that was reserved for it, without the door.
-    Follows(usize),
+    WaitsForReserved(usize),
     /// A rival has that slot, so it waits for any, without the door.
-    Widens,
+    WaitsForAny,
     Works,
     #[default]
     Done,
@@ -172,7 +172,7 @@ impl Semaphore {
 
     /// Lets a caller work if it has what it needs. It gives back what it does not need, and leaves
     /// the door.
-    fn go_on(self, state: &mut State, caller: usize) {
+    fn start_if_complete(self, state: &mut State, caller: usize) {
         if !self.is_complete(state, caller) {
             return;
         }
@@ -196,19 +196,19 @@ impl Semaphore {
     }
 
     fn collect(self, state: &mut State, caller: usize) {
-        state.callers[caller].stage = Stage::Collects;
+        state.callers[caller].stage = Stage::WaitsForSlots;
         if !self.keeps(Rule::DoorsAreKept) {
             state.leave_door(caller);
         }
-        self.go_on(state, caller);
+        self.start_if_complete(state, caller);
         let it = &mut state.callers[caller];
-        if it.stage == Stage::Collects {
-            it.rounds = (it.rounds + 1).min(MOST_ROUNDS);
+        if it.stage == Stage::WaitsForSlots {
+            it.rounds = (it.rounds + 1).min(MAX_ROUNDS);
         }
     }
 
     /// Handles the last answer to a caller's first requests.
-    fn settle(self, state: &mut State, caller: usize) {
+    fn finish_first_requests(self, state: &mut State, caller: usize) {
         if state.door == Some(caller) || !self.keeps(Rule::CollectorsHaveTheDoor) {
             return self.collect(state, caller);
         }
@@ -220,7 +220,7 @@ impl Semaphore {
         if let Stage::Asks(answered) = &mut state.callers[caller].stage {
             answered[who] = true;
             if answered.iter().all(|it| *it) {
-                self.settle(state, caller);
+                self.finish_first_requests(state, caller);
             }
         }
     }
@@ -228,14 +228,14 @@ impl Semaphore {
 
 impl Lease {
     fn is_of(self, caller: usize) -> bool {
-        self.holder == Some(caller) && !self.is_returned
+        self.holder == Some(caller) && !self.release_sent
     }
 }
 
 impl State {
     fn give_back(&mut self, caller: usize, slot: usize) {
         for node in &mut self.nodes {
-            node[slot].is_returned |= node[slot].is_of(caller);
+            node[slot].release_sent |= node[slot].is_of(caller);
         }
     }
 
@@ -254,7 +254,7 @@ impl State {
         self.nodes
             .iter()
             .flatten()
-            .any(|lease| lease.holder.is_none() || lease.is_returned)
+            .any(|lease| lease.holder.is_none() || lease.release_sent)
     }
 }
 
@@ -293,14 +293,14 @@ impl Model for Semaphore {
         };
         for (number, caller) in state.callers.iter().enumerate() {
             let grant = |(node, slot)| Step::Grant(number, node, slot);
-            if matches!(caller.stage, Stage::Waits | Stage::Collects)
+            if matches!(caller.stage, Stage::Waits | Stage::WaitsForSlots)
                 && state.reservations < self.reservations
                 && (self.first[number].len() == 1 || !self.keeps(Rule::ReservationsAreSingle))
             {
                 steps.extend(free().map(|(node, slot)| Step::Reserve(number, node, slot)));
             }
             match caller.stage {
-                Stage::Follows(reserved) => {
+                Stage::WaitsForReserved(reserved) => {
                     steps.extend(free().filter(|(_, slot)| *slot == reserved).map(grant));
                     let is_held_by = |rival: usize| {
                         let nodes = state
@@ -313,13 +313,13 @@ impl Model for Semaphore {
                         steps.push(Step::Widen(number));
                     }
                 }
-                Stage::Widens => steps.extend(free().map(grant)),
+                Stage::WaitsForAny => steps.extend(free().map(grant)),
                 Stage::Asks(answered) => {
                     let open = (0..NODES).filter(|node| !answered[*node]);
                     steps.extend(open.map(|node| Step::Ask(number, node)));
                     steps.extend((!answered[NODES]).then_some(Step::AskForDoor(number)));
                 }
-                Stage::Collects => {
+                Stage::WaitsForSlots => {
                     steps.extend(free().map(grant));
                     if state.door == Some(number) && state.losses < LOSSES {
                         steps.push(Step::LoseDoor(number));
@@ -339,7 +339,7 @@ impl Model for Semaphore {
             steps.extend((0..SLOTS).filter(is_split).map(Step::Converge));
         }
         for (node, slots) in state.nodes.iter().enumerate() {
-            let returned = (0..SLOTS).filter(|slot| slots[*slot].is_returned);
+            let returned = (0..SLOTS).filter(|slot| slots[*slot].release_sent);
             steps.extend(returned.map(|slot| Step::Release(node, slot)));
         }
     }
@@ -363,7 +363,7 @@ impl Model for Semaphore {
             }
             Step::Grant(caller, node, slot) => {
                 state.take(caller, node, slot);
-                self.go_on(&mut state, caller);
+                self.start_if_complete(&mut state, caller);
             }
             Step::Reserve(caller, node, slot) => {
                 state.reservations += 1;
@@ -373,9 +373,9 @@ impl Model for Semaphore {
                     // It ends at any time, and the caller then competes for the lease.
                     state.nodes[node][slot] = Lease {
                         holder: Some(caller),
-                        is_returned: true,
+                        release_sent: true,
                     };
-                    state.callers[caller].stage = Stage::Follows(slot);
+                    state.callers[caller].stage = Stage::WaitsForReserved(slot);
                 } else {
                     state.take(caller, node, slot);
                     state.callers[caller].stage = Stage::Works;
@@ -385,9 +385,9 @@ impl Model for Semaphore {
                 for node in &mut state.nodes {
                     node[slot].holder = Some(0);
                 }
-                self.go_on(&mut state, 0);
+                self.start_if_complete(&mut state, 0);
             }
-            Step::Widen(caller) => state.callers[caller].stage = Stage::Widens,
+            Step::Widen(caller) => state.callers[caller].stage = Stage::WaitsForAny,
             Step::Release(node, slot) => state.nodes[node][slot] = Lease::default(),
             Step::Yield(caller) => {
                 let count = |slot: &usize| {
@@ -477,7 +477,7 @@ impl Model for Semaphore {
 }
 
 /// More rounds are not told apart, so that the search of a broken world ends.
-const MOST_ROUNDS: u8 = 4;
+const MAX_ROUNDS: u8 = 4;
 
 /// The steps of `path`, in words.
 pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {

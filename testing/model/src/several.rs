@@ -15,7 +15,7 @@ use stateright::{Model, Path, Property};
 use crate::rules::Rule;
 
 /// The names that each caller gives, in its own order.
-const GIVEN: [[usize; 2]; CALLERS] = [[0, 1], [1, 2], [2, 0]];
+const WANTED_NAMES: [[usize; 2]; CALLERS] = [[0, 1], [1, 2], [2, 0]];
 const CALLERS: usize = 3;
 const NAMES: usize = 3;
 
@@ -40,7 +40,7 @@ pub(crate) struct State {
 struct Lock {
     holder: Option<usize>,
     /// True if the holder has sent its release.
-    is_returned: bool,
+    release_sent: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -57,7 +57,7 @@ enum Stage {
     /// It asks for all names. Those with this mark have answered.
     Asks([bool; NAMES]),
     /// It is about to ask for its next name.
-    GoesOn,
+    AboutToRequest,
     /// It waits in the queue for its next name.
     Waits,
     Works,
@@ -89,7 +89,7 @@ impl MultiLockModel {
 
     /// The names of a caller, in the order in which it waits for them.
     fn names(self, caller: usize) -> [usize; 2] {
-        let mut names = GIVEN[caller];
+        let mut names = WANTED_NAMES[caller];
         if self.keeps(Rule::NamesAreSorted) {
             names.sort_unstable();
         }
@@ -110,12 +110,12 @@ impl MultiLockModel {
     }
 
     /// Lets a caller that got an answer work, or go on with its next name.
-    fn go_on(self, state: &mut State, caller: usize) {
+    fn advance(self, state: &mut State, caller: usize) {
         let is_complete = self.next_name(state, caller).is_none();
         state.callers[caller].stage = if is_complete {
             Stage::Works
         } else {
-            Stage::GoesOn
+            Stage::AboutToRequest
         };
     }
 
@@ -128,19 +128,19 @@ impl MultiLockModel {
         let next = (0..CALLERS).find(waits);
         state.locks[name] = Lock {
             holder: next,
-            is_returned: false,
+            release_sent: false,
         };
         if let Some(next) = next {
             state.callers[next].has[name] = true;
-            self.go_on(state, next);
+            self.advance(state, next);
         }
     }
 
     /// Handles the last answer to a caller's first requests.
-    fn settle(self, state: &mut State, caller: usize) {
+    fn finish_first_requests(self, state: &mut State, caller: usize) {
         if self.next_name(state, caller).is_some() {
             if !self.keeps(Rule::ConflictsKeepAPrefix) {
-                GIVEN[caller]
+                WANTED_NAMES[caller]
                     .into_iter()
                     .for_each(|name| state.give_back(caller, name));
                 state.callers[caller].stage = Stage::Asks([false; NAMES]);
@@ -150,7 +150,7 @@ impl MultiLockModel {
                 self.keep_prefix(state, caller);
             }
         }
-        self.go_on(state, caller);
+        self.advance(state, caller);
     }
 }
 
@@ -168,12 +168,12 @@ impl State {
 
     fn give_back(&mut self, caller: usize, name: usize) {
         let lock = &mut self.locks[name];
-        lock.is_returned |=
+        lock.release_sent |=
             std::mem::take(&mut self.callers[caller].has[name]) && lock.holder == Some(caller);
     }
 
     fn works_under(&self, caller: usize, name: usize) -> bool {
-        self.callers[caller].stage == Stage::Works && GIVEN[caller].contains(&name)
+        self.callers[caller].stage == Stage::Works && WANTED_NAMES[caller].contains(&name)
     }
 }
 
@@ -196,14 +196,17 @@ impl Model for MultiLockModel {
         for (number, caller) in state.callers.iter().enumerate() {
             match caller.stage {
                 Stage::Asks(answered) => {
-                    let open = GIVEN[number].into_iter().filter(|name| !answered[*name]);
+                    let open = WANTED_NAMES[number]
+                        .into_iter()
+                        .filter(|name| !answered[*name]);
                     steps.extend(open.map(|name| Step::Ask(number, name)));
                 }
-                Stage::GoesOn => steps.push(Step::Enter(number)),
+                Stage::AboutToRequest => steps.push(Step::Enter(number)),
                 Stage::Works => steps.push(Step::Finish(number)),
                 Stage::Waits | Stage::Done => {}
             }
-            if matches!(caller.stage, Stage::GoesOn | Stage::Waits) && state.losses < LOSSES {
+            if matches!(caller.stage, Stage::AboutToRequest | Stage::Waits) && state.losses < LOSSES
+            {
                 steps.extend(
                     (0..NAMES)
                         .filter(|name| caller.has[*name])
@@ -213,7 +216,7 @@ impl Model for MultiLockModel {
         }
         steps.extend(
             (0..NAMES)
-                .filter(|name| state.locks[*name].is_returned)
+                .filter(|name| state.locks[*name].release_sent)
                 .map(Step::Release),
         );
     }
@@ -225,21 +228,21 @@ impl Model for MultiLockModel {
                 state.acquire(caller, name);
                 if let Stage::Asks(answered) = &mut state.callers[caller].stage {
                     answered[name] = true;
-                    if GIVEN[caller].iter().all(|name| answered[*name]) {
-                        self.settle(&mut state, caller);
+                    if WANTED_NAMES[caller].iter().all(|name| answered[*name]) {
+                        self.finish_first_requests(&mut state, caller);
                     }
                 }
             }
             Step::Enter(caller) => {
                 let name = self.next_name(&state, caller)?;
                 match state.acquire(caller, name) {
-                    true => self.go_on(&mut state, caller),
+                    true => self.advance(&mut state, caller),
                     false => state.callers[caller].stage = Stage::Waits,
                 }
             }
             Step::Release(name) => self.free(&mut state, name),
             Step::Finish(caller) => {
-                GIVEN[caller]
+                WANTED_NAMES[caller]
                     .into_iter()
                     .for_each(|name| state.give_back(caller, name));
                 state.callers[caller].stage = Stage::Done;
@@ -248,7 +251,7 @@ impl Model for MultiLockModel {
                 state.losses += 1;
                 if self.keeps(Rule::LostNamesAreTakenAgain) {
                     state.callers[caller].has[name] = false;
-                    state.callers[caller].stage = Stage::GoesOn;
+                    state.callers[caller].stage = Stage::AboutToRequest;
                     self.keep_prefix(&mut state, caller);
                 }
                 self.free(&mut state, name);

@@ -109,7 +109,7 @@ impl World {
             said,
             ReplyBody::Acquired(Acquired::Granted(_)) | ReplyBody::Placed(Placed::Granted(_))
         );
-        state.has_passed |= passes && is_granted;
+        state.reader_overtook_writer |= passes && is_granted;
         told.into_iter().for_each(|told| state.push(node, told));
         said
     }
@@ -129,7 +129,7 @@ impl Step<'_> {
         | Action::Forge(_, node)
         | Action::Restart(node, _) = action
         {
-            self.state.unnamed = self.state.unnamed.max(node + 1);
+            self.state.first_unused_node = self.state.first_unused_node.max(node + 1);
         }
         match action {
             Action::Tick => self.tick(),
@@ -153,7 +153,7 @@ impl Step<'_> {
                     .remove(stray.into());
                 let now = self.state.instant();
                 let attempt = self.state.attempt_mut(client, request.attempt);
-                attempt.is_haunted |= attempt.leases.horizon() <= now;
+                attempt.may_have_orphaned_lease |= attempt.leases.horizon() <= now;
                 self.world.apply(self.state, client, node, request, false);
             }
             Action::Hear(client, node, answer) => {
@@ -205,7 +205,7 @@ impl Step<'_> {
 
     fn tick(&mut self) {
         let before = self.state.instant();
-        self.state.faults.delays -= self.state.unhurried() as u8;
+        self.state.faults.delays -= self.state.delays_if_tick_passes() as u8;
         self.state.slow_down();
         self.state.now += 1;
         let (now, micros) = (self.state.instant(), self.state.micros());
@@ -235,7 +235,9 @@ impl Step<'_> {
                     // The last time is when the last lease ends. A request that is still on its way
                     // may come later.
                     if horizon <= now && self.state.is_under_way(client, number) {
-                        self.state.attempt_mut(client, number).is_haunted = true;
+                        self.state
+                            .attempt_mut(client, number)
+                            .may_have_orphaned_lease = true;
                     }
                     Driver::at(self.world, self.state, client, number).ask_to_release();
                 }
@@ -288,7 +290,7 @@ impl Step<'_> {
             self.driver(client).lose(node, request);
             // If that was the last release before the last lease ends, the client sends no other.
             let attempt = self.state.attempt_mut(client, request.attempt);
-            attempt.is_haunted |=
+            attempt.may_have_orphaned_lease |=
                 attempt.course.phase() == Phase::Ended && attempt.leases.horizon() <= now;
         }
     }
@@ -375,7 +377,7 @@ impl State {
         else {
             return;
         };
-        self.has_granted_the_dead |= !was_alive;
+        self.granted_to_dead_waiter |= !was_alive;
         if !self.client(client).is_crashed {
             let push = Push {
                 node,

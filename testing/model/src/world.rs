@@ -40,16 +40,16 @@ pub(crate) struct State {
     pub(crate) pushes: Vec<Push>,
     pub(crate) faults: Faults,
     /// The first node that has done nothing yet. Such nodes are interchangeable.
-    pub(crate) unnamed: u8,
+    pub(crate) first_unused_node: u8,
     /// The fences that holders had, oldest first.
     pub(crate) agreed: Vec<AgreedFence>,
     /// Pushed grants that a client did not want, each with the client and the node.
     pub(crate) unwanted: Vec<(u8, u8, Token)>,
     /// True if a node granted a lease to a dead waiter.
-    pub(crate) has_granted_the_dead: bool,
+    pub(crate) granted_to_dead_waiter: bool,
     /// True if a reader got a lease beside others although a client that does not share waited
     /// before it.
-    pub(crate) has_passed: bool,
+    pub(crate) reader_overtook_writer: bool,
 }
 
 /// A holder's fence.
@@ -128,11 +128,11 @@ impl World {
             clients: clients.collect(),
             pushes: Vec::new(),
             faults: *faults,
-            unnamed: 0,
+            first_unused_node: 0,
             agreed: Vec::new(),
             unwanted: Vec::new(),
-            has_granted_the_dead: false,
-            has_passed: false,
+            granted_to_dead_waiter: false,
+            reader_overtook_writer: false,
         }
     }
 }
@@ -212,7 +212,7 @@ impl State {
 
     /// How many messages become slow if a tick passes now, and how many clients do not renew their
     /// places in time.
-    pub(crate) fn unhurried(&self) -> usize {
+    pub(crate) fn delays_if_tick_passes(&self) -> usize {
         let requests = self
             .links()
             .flat_map(|link| &link.requests)

@@ -7,20 +7,21 @@ use redsync::{Redsync, Wait};
 use redsync_simulation::{Connection, Route, Server};
 use tokio::time::timeout;
 
-use crate::play::{Lock, Play};
-use crate::workload::{Call, Disturbance, Patience, Resource};
+use crate::simulation::{Lock, Simulation};
+use crate::workload::{Call, Disturbance, Resource, WaitMode};
 
 pub(crate) struct Clients(Vec<Redsync>);
 
 impl Lock for Clients {
-    fn new(play: &Arc<Play>) -> Self {
-        let servers = Server::start(play.workload.nodes, play.clock);
-        tokio::spawn(cause_outage(Arc::clone(play), servers.clone()));
-        let clients = (0..play.workload.clients).map(|client| {
-            let connect = |(index, server)| Connection::new(server, &route(play, client, index));
+    fn new(simulation: &Arc<Simulation>) -> Self {
+        let servers = Server::start(simulation.workload.nodes, simulation.clock);
+        tokio::spawn(cause_outage(Arc::clone(simulation), servers.clone()));
+        let clients = (0..simulation.workload.clients).map(|client| {
+            let connect =
+                |(index, server)| Connection::new(server, &route(simulation, client, index));
             Redsync::builder()
                 .nodes(servers.iter().enumerate().map(connect).collect::<Vec<_>>())
-                .clock(play.clock)
+                .clock(simulation.clock)
                 .restart_guard(false)
                 .build()
                 .expect("the settings are valid")
@@ -28,19 +29,19 @@ impl Lock for Clients {
         Self(clients.collect())
     }
 
-    async fn call(&self, play: &Arc<Play>, call: &Call) {
+    async fn call(&self, simulation: &Arc<Simulation>, call: &Call) {
         let (client, limit) = (&self.0[call.client], Duration::from_millis(call.limit));
         // The kinds of lock share no trait.
         macro_rules! run {
             ($lock:expr, $take:ident, $free:ident $(, $fence:ident)?) => {{
                 let lock = $lock.wait(Wait::forever());
-                let work = $(|$fence|)? play.work(call, None$(.or(Some($fence)))?);
-                match play.workload.patience {
-                    Patience::Forever => drop(lock.run(work).await),
-                    Patience::Try => drop(lock.try_run(work).await),
-                    Patience::Wait => drop(lock.wait(Wait::up_to(limit)).run(work).await),
-                    Patience::RunTimeout => drop(timeout(limit, lock.run(work)).await),
-                    Patience::LockTimeout => {
+                let work = $(|$fence|)? simulation.work(call, None$(.or(Some($fence)))?);
+                match simulation.workload.wait_mode {
+                    WaitMode::Forever => drop(lock.run(work).await),
+                    WaitMode::Try => drop(lock.try_run(work).await),
+                    WaitMode::Wait => drop(lock.wait(Wait::up_to(limit)).run(work).await),
+                    WaitMode::RunTimeout => drop(timeout(limit, lock.run(work)).await),
+                    WaitMode::LockTimeout => {
                         if let Ok(Ok(guard)) = timeout(limit, lock.$take()).await {
                             let _ = guard.run(work$((guard.$fence()))?).await;
                             let _ = guard.$free().await;
@@ -52,7 +53,7 @@ impl Lock for Clients {
 
         let names: Vec<_> = call.names.iter().map(|it| format!("lock:{it}")).collect();
         let name = names[0].as_str();
-        match play.workload.resource {
+        match simulation.workload.resource {
             Resource::Mutex => run!(client.mutex(name), lock, unlock),
             Resource::Fenced => run!(client.mutex(name).fenced(), lock, unlock, fence),
             Resource::ReadWrite { .. } if call.permits == 1 => {
@@ -66,13 +67,13 @@ impl Lock for Clients {
 }
 
 /// Returns the network between a client and the server `index`.
-fn route(play: &Arc<Play>, client: usize, index: usize) -> Route {
-    let workload = &play.workload;
+fn route(simulation: &Arc<Simulation>, client: usize, index: usize) -> Route {
+    let workload = &simulation.workload;
     // Clients that are near different nodes split their votes.
     let is_near = workload.nodes > 1 && client % workload.nodes == index;
     let latency = workload.latency / if is_near { 2 } else { 1 };
     let slow = workload.slow_node.filter(|slow| slow.index == index);
-    let shared = Arc::clone(play);
+    let shared = Arc::clone(simulation);
     let delay = move |now| {
         let least = slow
             .filter(|slow| now >= slow.from)
@@ -86,15 +87,15 @@ fn route(play: &Arc<Play>, client: usize, index: usize) -> Route {
 }
 
 /// Takes the servers down during the disturbance, if that is an outage.
-async fn cause_outage(play: Arc<Play>, servers: Vec<Server>) {
-    let count = match play.workload.disturbance {
+async fn cause_outage(simulation: Arc<Simulation>, servers: Vec<Server>) {
+    let count = match simulation.workload.disturbance {
         Disturbance::AllNodesDown => servers.len(),
         Disturbance::OneNodeDown => 1,
         _ => return,
     };
-    let outage = &play.workload.disturbed;
+    let outage = &simulation.workload.disturbed;
     for (time, is_down) in [(outage.start, true), (outage.end, false)] {
-        play.clock.until(time).await;
+        simulation.clock.until(time).await;
         for server in &servers[..count] {
             server.set_down(is_down);
         }

@@ -8,12 +8,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep_until, timeout_at};
 
 use crate::Millis;
-use crate::play::{Lock, Play};
-use crate::workload::{Call, Disturbance, MAX_NAMES, Patience, Resource};
+use crate::simulation::{Lock, Simulation};
+use crate::workload::{Call, Disturbance, MAX_NAMES, Resource, WaitMode};
 
 #[derive(Clone)]
 pub(crate) struct Ideal {
-    play: Arc<Play>,
+    simulation: Arc<Simulation>,
     queues: [Arc<Semaphore>; MAX_NAMES],
 }
 
@@ -28,24 +28,28 @@ impl Ideal {
         for name in call.names {
             // The next name may be on another shard, so the client has to ask for it.
             if has_waited {
-                self.play.sleep(delays.poll + 2 * delays.message).await;
+                self.simulation
+                    .sleep(delays.poll + 2 * delays.message)
+                    .await;
             }
-            let (queue, entered) = (Arc::clone(&self.queues[name]), self.play.now());
-            held.push(match self.play.workload.patience {
-                Patience::Try => queue.try_acquire_many_owned(call.permits).ok()?,
+            let (queue, entered) = (Arc::clone(&self.queues[name]), self.simulation.now());
+            held.push(match self.simulation.workload.wait_mode {
+                WaitMode::Try => queue.try_acquire_many_owned(call.permits).ok()?,
                 _ => queue.acquire_many_owned(call.permits).await.ok()?,
             });
-            has_waited = self.play.now() > entered;
+            has_waited = self.simulation.now() > entered;
         }
         Some((held, has_waited))
     }
 
     async fn send_message(&self) {
-        self.play.sleep(self.delays(self.play.now()).message).await;
+        self.simulation
+            .sleep(self.delays(self.simulation.now()).message)
+            .await;
     }
 
     fn delays(&self, time: Millis) -> Delays {
-        let workload = &self.play.workload;
+        let workload = &self.simulation.workload;
         let message = match workload.disturbance {
             Disturbance::AllNodesDown => workload.duration(time, workload.latency, Millis::MAX),
             _ => workload.message_time(time, workload.latency),
@@ -62,35 +66,38 @@ impl Ideal {
 }
 
 impl Lock for Ideal {
-    fn new(play: &Arc<Play>) -> Self {
-        let permits = play.workload.resource.permits() as usize;
+    fn new(simulation: &Arc<Simulation>) -> Self {
+        let permits = simulation.workload.resource.permits() as usize;
         Self {
-            play: Arc::clone(play),
+            simulation: Arc::clone(simulation),
             queues: std::array::from_fn(|_| Arc::new(Semaphore::new(permits))),
         }
     }
 
-    async fn call(&self, play: &Arc<Play>, call: &Call) {
-        let workload = &play.workload;
+    async fn call(&self, simulation: &Arc<Simulation>, call: &Call) {
+        let workload = &simulation.workload;
         let never = 2 * workload.afterwards.end;
-        let deadline = if workload.patience.has_limit() {
-            play.now() + call.limit
+        let deadline = if workload.wait_mode.has_limit() {
+            simulation.now() + call.limit
         } else {
             never
         };
-        let (work, work_deadline) = match workload.patience {
-            Patience::RunTimeout => (workload.work_time(play.now(), workload.mean_work), deadline),
+        let (work, work_deadline) = match workload.wait_mode {
+            WaitMode::RunTimeout => (
+                workload.work_time(simulation.now(), workload.mean_work),
+                deadline,
+            ),
             _ => (0, never),
         };
         let delays = self.delays(deadline);
         let last_grant = deadline.saturating_sub(delays.poll + delays.message + work + 1);
 
         self.send_message().await;
-        if play.now() >= deadline {
+        if simulation.now() >= deadline {
             return;
         }
         let mut waiter = Box::pin(self.clone().acquire(call.clone(), delays));
-        let Ok(grant) = timeout_at(play.clock.instant(last_grant), &mut waiter).await else {
+        let Ok(grant) = timeout_at(simulation.clock.instant(last_grant), &mut waiter).await else {
             // A writer keeps its place until its turn. If it left now, the readers behind it would
             // all get in at their last moment, which a real lock cannot achieve.
             if let Resource::ReadWrite { .. } = workload.resource {
@@ -98,15 +105,19 @@ impl Lock for Ideal {
             } else {
                 drop(waiter);
             }
-            return sleep_until(play.clock.instant(deadline)).await;
+            return sleep_until(simulation.clock.instant(deadline)).await;
         };
 
         if let Some((_, true)) = grant {
-            play.sleep(self.delays(play.now()).poll).await;
+            simulation.sleep(self.delays(simulation.now()).poll).await;
         }
         self.send_message().await;
-        if grant.is_some() && play.now() <= deadline {
-            let _ = timeout_at(play.clock.instant(work_deadline), play.work(call, None)).await;
+        if grant.is_some() && simulation.now() <= deadline {
+            let _ = timeout_at(
+                simulation.clock.instant(work_deadline),
+                simulation.work(call, None),
+            )
+            .await;
             self.send_message().await;
             drop(grant);
             self.send_message().await;

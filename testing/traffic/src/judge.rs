@@ -7,8 +7,8 @@ use std::ops::Range;
 use crate::Millis;
 use crate::clients::Clients;
 use crate::ideal::Ideal;
-use crate::play::{Lock, Play, Record};
-use crate::workload::{Patience, Resource, Workload};
+use crate::simulation::{Lock, Record, Simulation};
+use crate::workload::{Resource, WaitMode, Workload};
 
 /// The result of one workload. It displays as one line.
 pub struct Verdict {
@@ -26,18 +26,18 @@ impl Verdict {
     }
 
     pub(crate) fn of<L: Lock>(workload: &Workload) -> Self {
-        let play = |sample, end| Self {
+        let simulate = |sample, end| Self {
             fault: None,
             workload: workload.clone(),
-            ideal: Play::run::<Ideal>(workload, sample, end),
-            actual: Play::run::<L>(workload, sample, end),
+            ideal: Simulation::run::<Ideal>(workload, sample, end),
+            actual: Simulation::run::<L>(workload, sample, end),
         };
-        let first = play(0, workload.afterwards.end);
+        let first = simulate(0, workload.afterwards.end);
         let mut suspected = Fault::ALL.into_iter().filter(|it| first.shows(*it));
         let fault = suspected.find_map(|fault| match fault {
             Fault::Unsafe => Some(fault),
             _ => (1..=2).find_map(|sample| {
-                let again = play(sample, first.window(fault).end);
+                let again = simulate(sample, first.window(fault).end);
                 [Fault::Unsafe, fault]
                     .into_iter()
                     .find(|it| again.shows(*it))
@@ -76,7 +76,7 @@ impl Verdict {
         let calls = self.ideal.calls(&window);
         let ideal_keeps_up = 10 * calls.abs_diff(ideal) <= calls;
         // A millisecond would then decide whether all calls succeed or none.
-        let work_fills_timeout = workload.patience == Patience::RunTimeout
+        let work_fills_timeout = workload.wait_mode == WaitMode::RunTimeout
             && workload.work_time(workload.disturbed.start, workload.mean_work)
                 > workload.limits[0] * 9 / 10;
 
@@ -87,7 +87,7 @@ impl Verdict {
             Fault::Calm | Fault::Afterwards | Fault::During => is_below(OVERLOAD_PERCENT),
             Fault::Starved => {
                 let starves = |served| 100 * served * workload.clients < CLIENT_PERCENT * ideal;
-                ideal >= MIN_PART * workload.clients
+                ideal >= MIN_CALLS_PER_CLIENT * workload.clients
                     && self.by_client(&window).into_iter().any(starves)
             }
         }
@@ -216,4 +216,4 @@ const SLACK: usize = 2;
 /// What each client must get of an equal part of the ideal's calls.
 const CLIENT_PERCENT: usize = 15;
 /// A part with fewer calls is too small to judge.
-const MIN_PART: usize = 8;
+const MIN_CALLS_PER_CLIENT: usize = 8;

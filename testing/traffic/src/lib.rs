@@ -1,6 +1,6 @@
 //! Searches for traffic under which redsync serves fewer callers than an ideal fair lock.
 //!
-//! A seed gives a [`Workload`]. `play` runs its callers in simulated time, once on the `ideal` lock
+//! A seed gives a [`Workload`]. `simulation` runs its callers in simulated time, once on the `ideal` lock
 //! and once on redsync's `clients`, which reach simulated servers. The `judge`
 //! compares the two plays, and returns a [`Verdict`].
 
@@ -8,7 +8,7 @@ mod clients;
 mod ideal;
 mod judge;
 
-mod play;
+mod simulation;
 
 #[cfg(test)]
 mod tests;

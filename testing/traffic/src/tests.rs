@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use crate::clients::Clients;
 use crate::ideal::Ideal;
-use crate::play::{Lock, Play};
+use crate::simulation::{Lock, Simulation};
 use crate::workload::Call;
 use crate::{Fault, Kind, Summary, Verdict, Workload};
 
@@ -26,7 +26,7 @@ fn locks_keep_up_with_the_ideal_lock() {
 fn a_semaphore_is_safe() {
     for seed in [1, 2] {
         let workload = Workload::new(Kind::Semaphore, seed);
-        let record = Play::run::<Clients>(&workload, 0, workload.afterwards.end);
+        let record = Simulation::run::<Clients>(&workload, 0, workload.afterwards.end);
         assert!(record.served(&workload.calm) > 0, "seed {seed}");
         assert!(!record.is_unsafe, "seed {seed}");
     }
@@ -37,12 +37,12 @@ fn the_judge_catches_overlapping_holders() {
     struct Open;
 
     impl Lock for Open {
-        fn new(_: &Arc<Play>) -> Self {
+        fn new(_: &Arc<Simulation>) -> Self {
             Self
         }
 
-        async fn call(&self, play: &Arc<Play>, call: &Call) {
-            play.work(call, None).await;
+        async fn call(&self, simulation: &Arc<Simulation>, call: &Call) {
+            simulation.work(call, None).await;
         }
     }
 
@@ -58,12 +58,12 @@ fn the_judge_catches_a_slow_lock_in_each_phase() {
     struct Slow<const CASE: usize>(Ideal);
 
     impl<const CASE: usize> Lock for Slow<CASE> {
-        fn new(play: &Arc<Play>) -> Self {
-            Self(Ideal::new(play))
+        fn new(simulation: &Arc<Simulation>) -> Self {
+            Self(Ideal::new(simulation))
         }
 
-        async fn call(&self, play: &Arc<Play>, call: &Call) {
-            let (workload, now) = (&play.workload, play.now());
+        async fn call(&self, simulation: &Arc<Simulation>, call: &Call) {
+            let (workload, now) = (&simulation.workload, simulation.now());
             let is_delayed = [
                 false,
                 workload.calm.contains(&now) && call.work_quantile < 0.2,
@@ -72,9 +72,9 @@ fn the_judge_catches_a_slow_lock_in_each_phase() {
                 workload.disturbed.contains(&now) && call.client == 0,
             ];
             if is_delayed[CASE] {
-                play.sleep(workload.afterwards.end).await;
+                simulation.sleep(workload.afterwards.end).await;
             }
-            self.0.call(play, call).await;
+            self.0.call(simulation, call).await;
         }
     }
 

@@ -38,10 +38,10 @@ pub struct Workload {
     pub(crate) slow_node: Option<SlowNode>,
     pub(crate) arrivals: Arrivals,
     /// The mean time between two calls in a calm phase.
-    pub(crate) spacing: f64,
+    pub(crate) mean_interval: f64,
     pub(crate) work: Work,
     pub(crate) mean_work: f64,
-    pub(crate) patience: Patience,
+    pub(crate) wait_mode: WaitMode,
     /// Each call has one of these limits. They ascend.
     pub(crate) limits: Vec<Millis>,
     pub(crate) disturbance: Disturbance,
@@ -53,7 +53,7 @@ pub struct Workload {
 impl Workload {
     /// Returns the workload of `seed`.
     pub fn new(kind: Kind, seed: u64) -> Self {
-        use Patience::{Forever, LockTimeout, RunTimeout, Try, Wait};
+        use WaitMode::{Forever, LockTimeout, RunTimeout, Try, Wait};
 
         let mut random = Random(seed.wrapping_mul(5).wrapping_add(kind as u64));
         let resource = Resource::draw(kind, &mut random);
@@ -78,7 +78,7 @@ impl Workload {
         let turn = mean_work + handover as f64;
         let utilisations = [0.3, 0.5, 0.6, 0.7, 0.8];
         let utilisation = random.choose(&utilisations[if is_tight { 3 } else { 0 }..]);
-        let spacing = turn / holders / utilisation;
+        let mean_interval = turn / holders / utilisation;
 
         let mut limit = turn * (random.log_uniform(4.0, 20.0) / holders.sqrt()).max(1.5);
         let pattern = random.index(5);
@@ -88,7 +88,7 @@ impl Workload {
             let margin = random.log_uniform(low, high);
             limit = (size / holders).ceil() * turn * margin + 4.0 * latency as f64;
             Arrivals::Bursts {
-                period: (size * spacing) as Millis,
+                period: (size * mean_interval) as Millis,
             }
         } else if pattern == 2 && !is_crowd {
             Arrivals::Workers((holders * random.log_uniform(5.0, 20.0)) as usize)
@@ -106,8 +106,8 @@ impl Workload {
             RunTimeout,
             RunTimeout,
         ];
-        let patience = random.choose(&patiences[if is_tight || is_crowd { 3 } else { 0 }..]);
-        let limits = if random.index(4) == 0 && !is_tight && patience.has_limit() {
+        let wait_mode = random.choose(&patiences[if is_tight || is_crowd { 3 } else { 0 }..]);
+        let limits = if random.index(4) == 0 && !is_tight && wait_mode.has_limit() {
             vec![limit * 2 / 3, limit, limit * 3 / 2]
         } else {
             vec![limit]
@@ -132,14 +132,14 @@ impl Workload {
             _ => Disturbance::AllNodesDown,
         };
         let many = |turn: f64| {
-            let turns = (50.0 * turn / holders).min(250.0 * spacing);
+            let turns = (50.0 * turn / holders).min(250.0 * mean_interval);
             turns.max(4.0 * longest_limit as f64)
         };
         let disturbed_for = match disturbance {
             Disturbance::Peak(_) => many(turn),
             Disturbance::SlowWork(factor) => many(turn * factor),
             Disturbance::Latency(latency) => many(mean_work + 2.0 * latency as f64),
-            Disturbance::OneNodeDown => 60.0 * spacing,
+            Disturbance::OneNodeDown => 60.0 * mean_interval,
             Disturbance::Stall | Disturbance::AllNodesDown => random.log_uniform(300.0, 2000.0),
         };
 
@@ -149,7 +149,7 @@ impl Workload {
         };
         let calm_from = |earliest: Millis| {
             let start = earliest.next_multiple_of(period);
-            let length = (100.0 * spacing).max(2.0 * turn) as Millis;
+            let length = (100.0 * mean_interval).max(2.0 * turn) as Millis;
             start..start + length.next_multiple_of(period)
         };
         let calm = calm_from(2 * turn as Millis);
@@ -188,10 +188,10 @@ impl Workload {
             latency,
             slow_node,
             arrivals,
-            spacing,
+            mean_interval,
             work,
             mean_work,
-            patience,
+            wait_mode,
             limits,
             disturbance,
             calm,
@@ -267,11 +267,11 @@ impl fmt::Display for Workload {
         write!(
             f,
             "{:?}, a call per {:.0} ms; ",
-            self.arrivals, self.spacing
+            self.arrivals, self.mean_interval
         )?;
         write!(f, "{:?} work of {} ms; ", self.work, self.mean_work)?;
-        write!(f, "{:?}", self.patience)?;
-        if self.patience.has_limit() {
+        write!(f, "{:?}", self.wait_mode)?;
+        if self.wait_mode.has_limit() {
             write!(f, " {:?} ms", self.limits)?;
         }
         write!(f, "; {:.1?} at {:?} ms", self.disturbance, self.disturbed)
@@ -362,7 +362,7 @@ impl Work {
 
 /// How a caller gives up.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Patience {
+pub(crate) enum WaitMode {
     Forever,
     Try,
     /// The library knows the limit.
@@ -373,7 +373,7 @@ pub(crate) enum Patience {
     RunTimeout,
 }
 
-impl Patience {
+impl WaitMode {
     pub(crate) fn has_limit(self) -> bool {
         !matches!(self, Self::Forever | Self::Try)
     }

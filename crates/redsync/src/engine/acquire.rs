@@ -42,9 +42,10 @@ impl TokenState {
             async move {
                 let has_detector = state.config.settings.restart_detector.is_some();
                 // A try has no second chance, so it goes on although the connection is late.
-                let run = RestartDetector::run_before_request(&*node, has_detector)
-                    .await
-                    .unwrap_or_else(|_| RestartDetector::known_run(&*node));
+                let server_generation =
+                    RestartDetector::generation_before_request(&*node, has_detector)
+                        .await
+                        .unwrap_or_else(|_| RestartDetector::known_generation(&*node));
                 let acquired = node.acquire(&state.config.claim).await?;
                 let needs_uptime =
                     matches!(acquired, Acquired::Granted(_)) && state.config.settings.restart_guard;
@@ -52,7 +53,7 @@ impl TokenState {
                 Ok(Vote {
                     reply: acquired,
                     uptime,
-                    run,
+                    server_generation,
                 })
             }
         });
@@ -91,17 +92,20 @@ impl TokenState {
         number: RequestNumber,
         result: NodeResult<Vote>,
     ) -> Result<(), NodeError> {
-        let Vote { reply, uptime, run } =
-            result.inspect_err(|error| self.failed(index, number, error))?;
+        let Vote {
+            reply,
+            uptime,
+            server_generation,
+        } = result.inspect_err(|error| self.failed(index, number, error))?;
 
         let now = self.engine.clock.now();
         match reply {
             Acquired::Granted(fence) => {
-                self.observe(index, run, None);
+                self.observe(index, server_generation, None);
                 self.granted(index, number, fence, uptime, now)
             }
             Acquired::Taken(holder) => {
-                self.observe(index, run, Some(&holder));
+                self.observe(index, server_generation, Some(&holder));
                 let must_yield = self.config.settings.role.yields_to(&holder);
                 let mut inner = self.lock();
                 inner.must_yield |= must_yield;
@@ -119,7 +123,7 @@ pub(super) struct Vote<T = Acquired> {
     /// Read only after a grant, and only with the restart guard.
     pub(super) uptime: Uptime,
     /// The number of the server's run before the request.
-    pub(super) run: u64,
+    pub(super) server_generation: u64,
 }
 
 /// Hands the outstanding replies to a background task when it is dropped, so late grants are

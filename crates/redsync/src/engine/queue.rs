@@ -43,16 +43,16 @@ pub(crate) struct Waiter {
     arrived: Instant,
     /// True if the caller got the lock. The queue then remembers the token; see
     /// [`acquired`](Self::acquired).
-    keeps_token: bool,
+    has_acquired: bool,
 }
 
 impl Waiter {
-    /// Joins `queue` with a ticket that the client drew at `drawn`.
+    /// Joins `queue` with a ticket that the client drew at `drawn_at`.
     pub(super) fn join(
         queue: &Arc<Queue>,
         state: &Arc<TokenState>,
         ticket: Ticket,
-        drawn: Instant,
+        drawn_at: Instant,
     ) -> Self {
         let token = &state.config.claim.token;
         let now = state.engine.clock.now();
@@ -64,7 +64,7 @@ impl Waiter {
         let entry = queue.timetable.lock().join(
             handle,
             token,
-            (ticket, drawn),
+            (ticket, drawn_at),
             state.refresh_interval(),
             now,
         );
@@ -73,8 +73,8 @@ impl Waiter {
         Self {
             queue: Arc::clone(queue),
             entry,
-            arrived: drawn,
-            keeps_token: false,
+            arrived: drawn_at,
+            has_acquired: false,
         }
     }
 
@@ -207,7 +207,7 @@ impl Waiter {
     /// SAFETY RULE (protocol §7): the client remembers the token while the guard lives. Otherwise a
     /// delayed push would make it release a held lock.
     pub(crate) fn acquired(mut self) {
-        self.keeps_token = true;
+        self.has_acquired = true;
     }
 
     /// Returns the caller's ticket. It changes if the client finds that its clock is wrong.
@@ -218,13 +218,13 @@ impl Waiter {
     }
 
     /// Returns why a caller that has asked for the lock `since` then does not have it at `now`.
-    pub(crate) fn error(&self, since: Instant, now: Instant) -> Error {
+    pub(crate) fn error(&self, began: Instant, now: Instant) -> Error {
         let state = &self.entry.waiter.state;
         let engine = &state.engine;
         let claim = &state.config.claim;
         let mut count = Count::new(Operation::Lock, engine.quorum);
         let mut nodes = Vec::new();
-        let after = now.saturating_since(since);
+        let waited = now.saturating_since(began);
 
         let views = self.queue.views.lock();
         for (index, view) in views.iter().enumerate() {
@@ -238,7 +238,7 @@ impl Waiter {
                 (Some(error), _) => Err(error.clone()),
                 _ if state.is_granted_on(index) => Ok(()),
                 (None, Some(holder)) => Err(NodeError::taken(node(), holder.clone())),
-                (None, None) => Err(NodeError::timeout(node(), after)),
+                (None, None) => Err(NodeError::timeout(node(), waited)),
             };
             nodes.extend(vote.as_ref().err().cloned());
             count.add(vote);
@@ -255,7 +255,7 @@ impl Drop for Waiter {
     fn drop(&mut self) {
         let state = &self.entry.waiter.state;
         let now = state.engine.clock.now();
-        if self.keeps_token {
+        if self.has_acquired {
             self.queue.timetable.lock().leave(&self.entry.token, now);
         } else {
             self.queue.forget(&self.entry.token, now);
@@ -265,7 +265,7 @@ impl Drop for Waiter {
         let views = &self.queue.views;
         let is_withheld = views.lock().iter().any(|view| view.withheld.is_some());
         if state.config.settings.role.shows_load() && !is_withheld {
-            let outcome = if self.keeps_token {
+            let outcome = if self.has_acquired {
                 Visit::Served
             } else {
                 Visit::GaveUp
@@ -430,10 +430,10 @@ impl Queue {
     }
 
     /// Handles a broken connection to node `index`. The waiters renew their entries at once. They
-    /// propose a fence of at least `later`, because the node may have lost its counter.
-    pub(super) fn interrupted(&self, index: usize, now: Instant, later: Ticket) {
+    /// propose a fence of at least `min_fence`, because the node may have lost its counter.
+    pub(super) fn interrupted(&self, index: usize, now: Instant, min_fence: Ticket) {
         for handle in &self.handles() {
-            handle.state.propose(later);
+            handle.state.propose(min_fence);
         }
 
         self.timetable.lock().interrupted(index, now);
@@ -491,7 +491,7 @@ impl Queue {
         let Vote {
             reply: entered,
             uptime,
-            run,
+            server_generation,
         } = vote;
         let index = request.index;
         let answers = request.parts.iter().zip(&entered.places);
@@ -501,11 +501,11 @@ impl Queue {
             let state = &entry.waiter.state;
             match *placed {
                 Placed::Queued(_) => {
-                    state.observe(index, run, Some(&entered.holder));
+                    state.observe(index, server_generation, Some(&entered.holder));
                     state.lock().leases.queued(index, *number, now);
                 }
                 Placed::Granted(fence) => {
-                    state.observe(index, run, None);
+                    state.observe(index, server_generation, None);
                     if let Err(withheld) = state.granted(index, *number, fence, uptime, now) {
                         withheld_votes.push((entry, withheld));
                     }
@@ -515,8 +515,8 @@ impl Queue {
 
         self.update_timetable(now, |timetable| {
             for ((entry, _), placed) in answers {
-                timetable.correct(&entry.token, now, |ticket, drawn| {
-                    engine.node_clocks.correction(ticket, drawn)
+                timetable.correct(&entry.token, now, |ticket, drawn_at| {
+                    engine.node_clocks.correction(ticket, drawn_at)
                 });
                 timetable.placed(index, entry, *placed, entered.ask_within, now);
                 if request.is_yield() {
@@ -599,10 +599,11 @@ impl Queue {
         let has_minority = !state.lock().leases.minority(now).is_empty();
         let yield_delay = has_minority.then(|| {
             // A waiter cannot hold the lock until its yield is answered, so it is slow to yield to a slow node.
-            let counts = |index: &usize| !engine.is_slow(*index) || state.is_granted_on(*index);
+            let affects_delay =
+                |index: &usize| !engine.is_slow(*index) || state.is_granted_on(*index);
             engine
                 .node_clocks
-                .yield_delay(engine.all_nodes().filter(counts))
+                .yield_delay(engine.all_nodes().filter(affects_delay))
         });
         let yields_at = self
             .timetable
@@ -641,10 +642,10 @@ impl Queue {
     }
 
     pub(super) fn forget(&self, token: &Token, now: Instant) {
-        let gone = self.timetable.lock().forget(token, now);
+        let removed = self.timetable.lock().forget(token, now);
         // Dropped after unlocking the timetable, because this may be the last reference to the
         // token's state.
-        drop(gone);
+        drop(removed);
     }
 
     pub(super) fn wake_all(&self) {
@@ -728,11 +729,11 @@ impl TokenState {
         Place::new(claim, ticket, number.round())
     }
 
-    /// Raises the proposed fence to `later`. The ticket may be too low if a node has lost its
+    /// Raises the proposed fence to `min_fence`. The ticket may be too low if a node has lost its
     /// counter since it was drawn.
-    pub(crate) fn propose(&self, later: Ticket) {
+    pub(crate) fn propose(&self, min_fence: Ticket) {
         let mut inner = self.lock();
-        inner.proposed_fence = inner.proposed_fence.max(later);
+        inner.proposed_fence = inner.proposed_fence.max(min_fence);
     }
 
     /// Records that node `index`, which has been up for `uptime`, pushed a grant.

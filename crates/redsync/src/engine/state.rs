@@ -245,11 +245,11 @@ impl TokenState {
 
     /// Tells the call's restart detector, if there is one, that node `index` answered in the
     /// server's `run`, and which `holder` was in the way.
-    pub(super) fn observe(&self, index: usize, run: u64, holder: Option<&Holder>) {
+    pub(super) fn observe(&self, index: usize, server_generation: u64, holder: Option<&Holder>) {
         if let Some(restart_detector) = &self.config.settings.restart_detector {
-            self.lock().answered_in = run;
+            self.lock().answered_in = server_generation;
             if let Some(holder) = holder {
-                restart_detector.saw(holder, run, &*self.engine.nodes[index]);
+                restart_detector.saw(holder, server_generation, &*self.engine.nodes[index]);
             }
         }
     }
@@ -258,8 +258,8 @@ impl TokenState {
     /// if the call had seen a holder whose name proves nothing.
     pub(crate) fn distrust_restarts(&self) {
         if let Some(restart_detector) = &self.config.settings.restart_detector {
-            let run = self.lock().answered_in;
-            restart_detector.saw_anybody(run, &*self.engine.nodes[0]);
+            let server_generation = self.lock().answered_in;
+            restart_detector.saw_unknown_holder(server_generation, &*self.engine.nodes[0]);
         }
     }
 

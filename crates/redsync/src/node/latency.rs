@@ -20,10 +20,10 @@ pub(crate) struct LatencyEstimate {
     /// While the node connects, the slowest step.
     round_trip: AtomicU64,
     /// In microseconds, and at least 1. Zero before the first reply.
-    last_reply: AtomicU64,
+    last_reply_micros: AtomicU64,
     /// The same for the last few replies, in a ring.
-    recent: [AtomicU64; RECENT_REPLIES],
-    replies: AtomicUsize,
+    recent_reply_micros: [AtomicU64; RECENT_REPLIES],
+    reply_count: AtomicUsize,
     is_slow: AtomicBool,
     last_step: Mutex<Option<Instant>>,
     last_connection: Mutex<Option<Instant>>,
@@ -78,7 +78,7 @@ impl LatencyEstimate {
 
     pub(crate) fn record_reply(&self, took: Duration) {
         let took = (took.as_micros() as u64).max(1);
-        let previous = self.last_reply.swap(took, Relaxed);
+        let previous = self.last_reply_micros.swap(took, Relaxed);
 
         let round_trip = if previous == 0 {
             took
@@ -88,9 +88,9 @@ impl LatencyEstimate {
         self.round_trip.store(round_trip, Relaxed);
 
         // Two threads may use the same place. That only loses a sample.
-        let number = self.replies.load(Relaxed);
-        self.replies.store(number.wrapping_add(1), Relaxed);
-        self.recent[number % RECENT_REPLIES].store(took, Relaxed);
+        let number = self.reply_count.load(Relaxed);
+        self.reply_count.store(number.wrapping_add(1), Relaxed);
+        self.recent_reply_micros[number % RECENT_REPLIES].store(took, Relaxed);
     }
 
     /// Returns true if this node is much slower than a majority of `all` nodes.
@@ -125,7 +125,7 @@ impl LatencyEstimate {
     /// Returns the times of the fastest and the slowest recent reply, if there were enough.
     fn recent_range(&self) -> Option<RangeInclusive<u64>> {
         let times = self
-            .recent
+            .recent_reply_micros
             .iter()
             .map(|took| took.load(Relaxed))
             .filter(|took| *took > 0);
@@ -134,7 +134,7 @@ impl LatencyEstimate {
     }
 
     pub(crate) fn has_replied(&self) -> bool {
-        self.last_reply.load(Relaxed) > 0
+        self.last_reply_micros.load(Relaxed) > 0
     }
 
     /// Returns how long a healthy node may take for its next answer: a few round trips. Zero if it

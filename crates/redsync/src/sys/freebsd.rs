@@ -26,7 +26,7 @@ pub(crate) fn boot() -> Result<super::Boot, crate::node::NodeFault> {
             let id = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
             Ok(super::Boot {
                 id,
-                is_kernels: true,
+                id_is_from_kernel: true,
                 ahead: 0,
             })
         }

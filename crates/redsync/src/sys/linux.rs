@@ -85,7 +85,7 @@ pub(crate) fn boot() -> Result<super::Boot, NodeFault> {
 
     Ok(super::Boot {
         id: id.trim().to_owned(),
-        is_kernels: is_from_procfs(FILE),
+        id_is_from_kernel: is_from_procfs(FILE),
         ahead: boottime_offset(),
     })
 }

@@ -32,7 +32,7 @@ pub(crate) fn boot() -> Result<super::Boot, crate::node::NodeFault> {
         "" => Err(no_boot_id(NAME, ": it is empty")),
         id => Ok(super::Boot {
             id: id.to_owned(),
-            is_kernels: true,
+            id_is_from_kernel: true,
             ahead: 0,
         }),
     }

@@ -111,7 +111,7 @@ pub(crate) struct Boot {
     pub(crate) id: String,
     /// True if the kernel guarantees this id to all its processes. Only then is a different id
     /// enough to prove a reboot.
-    pub(crate) is_kernels: bool,
+    pub(crate) id_is_from_kernel: bool,
     /// How far a time namespace sets this process's clock ahead, in microseconds.
     pub(crate) ahead: i64,
 }

@@ -17,7 +17,7 @@ pub(crate) fn now() -> Instant {
 pub(crate) fn boot() -> Result<super::Boot, crate::node::NodeFault> {
     Ok(super::Boot {
         id: String::new(),
-        is_kernels: false,
+        id_is_from_kernel: false,
         ahead: 0,
     })
 }

@@ -44,7 +44,7 @@ pub(crate) fn now() -> Instant {
 /// that hive in memory at each boot, and all users may read it. The time is stored, so neither
 /// sleep nor setting the clock moves it. `LastBootUpTime` would move with the time of day.
 ///
-/// Windows does not promise that the key is never written again. So `is_kernels` is false, and the
+/// Windows does not promise that the key is never written again. So `id_is_from_kernel` is false, and the
 /// clocks must confirm a reboot.
 #[cfg(feature = "sqlite")]
 pub(crate) fn boot() -> Result<super::Boot, NodeFault> {
@@ -75,7 +75,7 @@ pub(crate) fn boot() -> Result<super::Boot, NodeFault> {
 
     Ok(super::Boot {
         id: format!("{:016x}", u64::from(written)),
-        is_kernels: false,
+        id_is_from_kernel: false,
         ahead: 0,
     })
 }

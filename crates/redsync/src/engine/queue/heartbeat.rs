@@ -202,7 +202,8 @@ impl Request {
         let deadline = engine.clock.now() + timeout;
         let reply = async move {
             let answer = async {
-                let run = RestartDetector::run_before_request(&*node, has_detector).await?;
+                let server_generation =
+                    RestartDetector::generation_before_request(&*node, has_detector).await?;
                 let entered = match kind {
                     RequestKind::Yield => node.yield_lease(&client, &places[0]).await?,
                     _ => node.enter(&client, &places).await?,
@@ -222,7 +223,7 @@ impl Request {
                 Ok(Vote {
                     reply: entered,
                     uptime,
-                    run,
+                    server_generation,
                 })
             };
 

@@ -30,7 +30,7 @@ impl Boot {
 
         let others = connection.query_row(
             "SELECT EXISTS (SELECT 1 FROM redsync_boots WHERE abs(began - ?1) < ?2)",
-            (began(clock).saturating_add(self.ahead), CORRECTION),
+            (boot_time(clock).saturating_add(self.ahead), MIN_CLOCK_STEP),
             |row| row.get(0),
         );
         match others {
@@ -41,10 +41,14 @@ impl Boot {
     }
 
     /// Returns true if the file lists this process's id, and the same start time of the boot.
-    pub(super) fn is_listed(&self, connection: &Connection, began: i64) -> rusqlite::Result<bool> {
+    pub(super) fn is_listed(
+        &self,
+        connection: &Connection,
+        boot_time: i64,
+    ) -> rusqlite::Result<bool> {
         connection.query_row(
             "SELECT EXISTS (SELECT 1 FROM redsync_boots WHERE id = ?1 AND is_kernels = ?2 AND abs(began - ?3) < ?4)",
-            (&self.id, self.is_kernels, began, CORRECTION),
+            (&self.id, self.id_is_from_kernel, boot_time, MIN_CLOCK_STEP),
             |row| row.get(0),
         )
     }
@@ -55,16 +59,16 @@ impl Boot {
         &self,
         transaction: &Connection,
         now: i64,
-        began: i64,
+        boot_time: i64,
     ) -> rusqlite::Result<()> {
-        if self.has_rebooted(transaction, now, began)? {
+        if self.has_rebooted(transaction, now, boot_time)? {
             for table in TABLES {
                 let delete_former =
                     format!("DELETE FROM {table} WHERE boot IN (SELECT id FROM redsync_boots)");
                 transaction.execute(&delete_former, [])?;
             }
             transaction.execute("DELETE FROM redsync_boots", [])?;
-        } else if !self.is_kernels {
+        } else if !self.id_is_from_kernel {
             // If the boot's start time has moved, the cause may be a reboot rather than a clock
             // correction. The listed kernel id is then stale. A process that sees the new kernel id
             // would delete the rows that this container writes with the stale one, so stop using
@@ -72,10 +76,10 @@ impl Boot {
             transaction.execute(
                 "UPDATE redsync_boots SET is_kernels = FALSE
                  WHERE abs(began - ?1) >= ?2 AND ?3 NOT IN (SELECT id FROM redsync_boots)",
-                (began, CORRECTION, &self.id),
+                (boot_time, MIN_CLOCK_STEP, &self.id),
             )?;
         }
-        self.list(transaction, began)?;
+        self.list(transaction, boot_time)?;
 
         // Rows with an unlisted id come from older versions, which do not fill `redsync_boots`. If
         // the kernel's id is listed, these rows are from an earlier boot. Otherwise this container
@@ -86,14 +90,14 @@ impl Boot {
                  WHERE NOT EXISTS (SELECT 1 FROM redsync_boots WHERE is_kernels)
                  GROUP BY boot HAVING max(granted) <= ?2"
             ),
-            (began, now),
+            (boot_time, now),
         )?;
 
         for table in TABLES {
             let delete_unlisted =
                 format!("DELETE FROM {table} WHERE boot NOT IN (SELECT id FROM redsync_boots)");
             transaction.execute(&delete_unlisted, [])?;
-            if self.is_kernels {
+            if self.id_is_from_kernel {
                 // Containers wrote these rows. They get the kernel's id, because older versions
                 // delete rows with any other id.
                 transaction.execute(
@@ -106,12 +110,12 @@ impl Boot {
     }
 
     /// Lists this process's id, and corrects the time of day at which this boot began.
-    pub(super) fn list(&self, connection: &Connection, began: i64) -> rusqlite::Result<()> {
+    pub(super) fn list(&self, connection: &Connection, boot_time: i64) -> rusqlite::Result<()> {
         connection.execute(
             "INSERT INTO redsync_boots VALUES (?1, ?2, ?3) ON CONFLICT (id) DO UPDATE SET is_kernels = excluded.is_kernels",
-            (&self.id, self.is_kernels, began),
+            (&self.id, self.id_is_from_kernel, boot_time),
         )?;
-        connection.execute("UPDATE redsync_boots SET began = ?1", [began])?;
+        connection.execute("UPDATE redsync_boots SET began = ?1", [boot_time])?;
         Ok(())
     }
 
@@ -119,13 +123,15 @@ impl Boot {
     /// listed it. Older versions delete rows with any other id. The kernel's id may be listed while
     /// a container has the file open, so a container queries it in each transaction.
     pub(super) fn id_for_rows(&self, transaction: &Connection) -> rusqlite::Result<String> {
-        if self.is_kernels {
+        if self.id_is_from_kernel {
             return Ok(self.id.clone());
         }
 
-        let mut kernels =
+        let mut select_kernel_id =
             transaction.prepare_cached("SELECT id FROM redsync_boots WHERE is_kernels")?;
-        let known = kernels.query_row([], |row| row.get(0)).optional()?;
+        let known = select_kernel_id
+            .query_row([], |row| row.get(0))
+            .optional()?;
         Ok(known.unwrap_or_else(|| self.id.clone()))
     }
 
@@ -134,15 +140,15 @@ impl Boot {
         &self,
         transaction: &Connection,
         now: i64,
-        began: i64,
+        boot_time: i64,
     ) -> rusqlite::Result<bool> {
-        let (has_ids, has_this, has_kernels, former): (bool, bool, bool, i64) = transaction.query_row(
+        let (has_ids, has_own_id, has_kernel_id, listed_boot_time): (bool, bool, bool, i64) = transaction.query_row(
             "SELECT count(*) > 0, coalesce(max(id = ?1), FALSE), coalesce(max(is_kernels), FALSE), coalesce(max(began), 0)
              FROM redsync_boots",
             [&self.id],
             |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?)),
         )?;
-        if !has_ids || has_this {
+        if !has_ids || has_own_id {
             return Ok(false);
         }
 
@@ -154,18 +160,19 @@ impl Boot {
             |row| row.get(0),
         )?;
 
-        let kernel_has_another_id = has_kernels && self.is_kernels;
+        let kernel_has_another_id = has_kernel_id && self.id_is_from_kernel;
         let clock_went_back = last_grant > now;
         // The former boot lasted at least until its last grant, so this one began later by at least
         // that time. People and NTP rarely correct a clock by so much.
-        let began_later = began.saturating_sub(former) >= last_grant / 1_000 + CORRECTION;
+        let began_later =
+            boot_time.saturating_sub(listed_boot_time) >= last_grant / 1_000 + MIN_CLOCK_STEP;
         Ok(kernel_has_another_id || clock_went_back || began_later)
     }
 }
 
 /// Returns the time of day at which this boot began, in microseconds since 1970. It changes when
 /// the wall clock is set.
-pub(super) fn began(clock: &dyn Clock) -> i64 {
+pub(super) fn boot_time(clock: &dyn Clock) -> i64 {
     // The wall clock is read first. A pause between the two readings then makes the boot look
     // older, which voids no lease.
     let wall = micros(clock.wall_micros());
@@ -181,4 +188,4 @@ const ROWS: &str =
     UNION ALL SELECT boot, deadline - expiry FROM redsync_line";
 
 /// The smallest shift of the wall clock that counts as a correction, in microseconds.
-pub(super) const CORRECTION: i64 = 1_000_000;
+pub(super) const MIN_CLOCK_STEP: i64 = 1_000_000;

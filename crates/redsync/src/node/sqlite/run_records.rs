@@ -18,7 +18,7 @@ pub(super) struct Records {
     rows: Vec<(String, String, i64, i64)>,
     /// The time of day at which that boot began. Versions that do not store this lose their
     /// records.
-    began: Option<i64>,
+    boot_time: Option<i64>,
 }
 
 impl Records {
@@ -37,25 +37,28 @@ impl Records {
 
         Ok(Self {
             rows,
-            began: transaction
-                .query_row("SELECT max(began) FROM redsync_boots", [], |row| row.get(0))?,
+            boot_time: transaction.query_row(
+                "SELECT max(began) FROM redsync_boots",
+                [],
+                |row| row.get(0),
+            )?,
         })
     }
 
-    /// Restores the removed records for the boot `id`, which `began` at that time of day.
+    /// Restores the removed records for the boot `id`, which `boot_time` at that time of day.
     pub(super) fn restore(
         self,
         transaction: &Connection,
         id: &str,
         now: i64,
-        began: i64,
+        boot_time: i64,
     ) -> rusqlite::Result<()> {
-        let Some(former) = self.began else {
+        let Some(former) = self.boot_time else {
             return Ok(());
         };
 
         // Convert each end from the former boot's clock to this boot's.
-        let shift = former.saturating_sub(began).saturating_mul(1_000);
+        let shift = former.saturating_sub(boot_time).saturating_mul(1_000);
         for (name, token, granted, ends) in self.rows {
             // A machine without a battery may start with its clock far behind.
             let ends = ends

@@ -14,7 +14,7 @@
 
 use rusqlite::{Connection, ErrorCode, TransactionBehavior};
 
-use super::boot::began;
+use super::boot::boot_time;
 use super::columns::{micros, now_nanos};
 use super::run_records::Records;
 use crate::clock::Clock;
@@ -55,9 +55,14 @@ pub(super) fn prepare(
         // transaction.
         let now = now_nanos(clock);
         let records = Records::read(&transaction)?;
-        let began = began(clock);
-        boot.register(&transaction, now, began)?;
-        records.restore(&transaction, &boot.id_for_rows(&transaction)?, now, began)?;
+        let boot_time = boot_time(clock);
+        boot.register(&transaction, now, boot_time)?;
+        records.restore(
+            &transaction,
+            &boot.id_for_rows(&transaction)?,
+            now,
+            boot_time,
+        )?;
 
         transaction.execute("DELETE FROM redsync_leases WHERE ends <= ?1", [now])?;
         transaction.execute("DELETE FROM redsync_readers WHERE ends <= ?1", [now])?;
@@ -124,7 +129,7 @@ fn is_up_to_date(
         [],
         |row| row.get(0),
     )?;
-    if !has_additions || !boot.is_listed(connection, began(clock))? {
+    if !has_additions || !boot.is_listed(connection, boot_time(clock))? {
         return Ok(false);
     }
 

@@ -14,11 +14,11 @@ use redsync_simulation::{Connection, Millis, Route, Server, SimulatedClock};
 use tokio::task::JoinSet;
 
 use crate::calls::{self, NAME, millis, part_name};
-use crate::cell::{Event, Kind, LockOption, PARTS};
+use crate::case::{Event, Kind, LockOption, PARTS};
 use crate::plan::{Caller, Plan, Role};
 
-/// What has happened in one cell.
-pub(crate) struct Play {
+/// What has happened in one case.
+pub(crate) struct Outcome {
     pub(crate) plan: Plan,
     /// In the order of the calls.
     pub(crate) traces: Vec<Trace>,
@@ -33,22 +33,22 @@ pub(crate) struct Play {
 /// What one caller has seen.
 pub(crate) struct Trace {
     pub(crate) caller: Caller,
-    pub(crate) worked: Option<Range<Millis>>,
-    pub(crate) returned: Millis,
+    pub(crate) work_period: Option<Range<Millis>>,
+    pub(crate) returned_at: Millis,
     /// A try that finds the lock taken counts as `Taken`, and a dropped call as `Cancelled`.
-    pub(crate) outcome: Result<(), ErrorKind>,
+    pub(crate) result: Result<(), ErrorKind>,
     /// They come from another task, so they may come after the call has returned.
     pub(crate) on_lost_calls: Arc<AtomicU32>,
 }
 
-/// The leases and waiters of all names of a cell.
+/// The leases and waiters of all names of a case.
 #[derive(Default)]
 pub(crate) struct Keys {
     pub(crate) leases: Vec<(String, Holder)>,
     pub(crate) waiting: u64,
 }
 
-pub(crate) struct Stage {
+pub(crate) struct Runner {
     plan: Plan,
     clock: SimulatedClock,
     servers: Vec<Server>,
@@ -63,9 +63,9 @@ struct Client {
 /// When the holder has its lock, and no waiter has called yet.
 const SETTLED: Millis = 90;
 
-impl Stage {
+impl Runner {
     pub(crate) fn new(plan: Plan, clock: SimulatedClock) -> Arc<Self> {
-        let servers = Server::start(plan.cell.nodes, clock);
+        let servers = Server::start(plan.case.nodes, clock);
         Arc::new(Self {
             plan,
             clock,
@@ -73,12 +73,12 @@ impl Stage {
         })
     }
 
-    pub(crate) async fn play(self: Arc<Self>) -> Play {
-        let (plan, cell) = (&self.plan, self.plan.cell);
+    pub(crate) async fn run(self: Arc<Self>) -> Outcome {
+        let (plan, case) = (&self.plan, self.plan.case);
         let (operator, holder) = (self.client().redsync, self.client());
         let bystander = self.take_spare_slots(&operator).await;
 
-        let is_joined = cell.event == Event::Joined;
+        let is_joined = case.event == Event::Joined;
         let first = if is_joined {
             holder.clone()
         } else {
@@ -94,22 +94,22 @@ impl Stage {
         let watching = async {
             self.clock.until(SETTLED).await;
             let (mut at_start, mut without_prefix) = Default::default();
-            if cell.event == Event::Forced
-                || matches!(cell.option, LockOption::TokenFn | LockOption::Prefix)
+            if case.event == Event::Forced
+                || matches!(case.option, LockOption::TokenFn | LockOption::Prefix)
             {
                 at_start = self.keys(&operator).await;
             }
-            if cell.option == LockOption::Prefix {
+            if case.option == LockOption::Prefix {
                 without_prefix = self.keys(&self.client_with_prefix(None).redsync).await;
             }
 
             self.clock.until(plan.event_at).await;
-            match cell.event {
+            match case.event {
                 Event::Crash => holder.connections.iter().for_each(Connection::cut),
                 Event::WaiterCrash => first.connections.iter().for_each(Connection::cut),
-                Event::Restart => self.servers[plan.odd_node].restart(),
+                Event::Restart => self.servers[plan.faulty_node].restart(),
                 Event::Forced => force_holder(&operator, &at_start).await,
-                _ if cell.has_shutdown() => {
+                _ if case.has_shutdown() => {
                     drop(tokio::spawn(async move { first.redsync.shutdown().await }));
                 }
                 _ => {}
@@ -122,7 +122,7 @@ impl Stage {
         traces.sort_by_key(|trace| (trace.caller.calls_at, trace.caller.part));
         drop(bystander);
 
-        let mut play = Play {
+        let mut outcome = Outcome {
             plan: plan.clone(),
             traces,
             at_start,
@@ -130,23 +130,23 @@ impl Stage {
             at_end: Keys::default(),
         };
         self.clock
-            .until(play.all_free_from(self.clock.millis()))
+            .until(outcome.all_free_from(self.clock.millis()))
             .await;
-        play.at_end = self.keys(&operator).await;
+        outcome.at_end = self.keys(&operator).await;
 
         // A release that is still being retried would hold up the end of the runtime, in real time.
         self.clock
             .until(self.clock.millis() + 2 * plan.expiry)
             .await;
-        play
+        outcome
     }
 
     /// Takes all slots of a semaphore but one, so that each kind admits one caller at a time.
     async fn take_spare_slots(&self, client: &Redsync) -> Option<Permit> {
-        let cell = self.plan.cell;
-        let slots = cell
+        let case = self.plan.case;
+        let slots = case
             .slots()
-            .filter(|slots| *slots > 1 && cell.kind != Kind::Many)?;
+            .filter(|slots| *slots > 1 && case.kind != Kind::Many)?;
         let semaphore = client.semaphore(NAME, slots);
         Some(
             semaphore
@@ -157,30 +157,30 @@ impl Stage {
     }
 
     fn start_callers(self: &Arc<Self>, clients: [&Client; 3]) -> JoinSet<Vec<Trace>> {
-        let act = |caller: &Caller| {
+        let run_caller = |caller: &Caller| {
             let client = clients[caller.role as usize].redsync.clone();
-            Arc::clone(self).act(client, *caller)
+            Arc::clone(self).run_caller(client, *caller)
         };
 
         let mut tasks = JoinSet::new();
-        if let (Event::Joined, [a, b, c]) = (self.plan.cell.event, &self.plan.callers[..]) {
-            let (a, b, c) = (act(a), act(b), act(c));
+        if let (Event::Joined, [a, b, c]) = (self.plan.case.event, &self.plan.callers[..]) {
+            let (a, b, c) = (run_caller(a), run_caller(b), run_caller(c));
             tasks.spawn(async { <[Trace; 3]>::from(tokio::join!(a, b, c)).into() });
         } else {
-            for call in self.plan.callers.iter().map(act) {
+            for call in self.plan.callers.iter().map(run_caller) {
                 tasks.spawn(async { vec![call.await] });
             }
         }
         tasks
     }
 
-    async fn act(self: Arc<Self>, client: Redsync, caller: Caller) -> Trace {
+    async fn run_caller(self: Arc<Self>, client: Redsync, caller: Caller) -> Trace {
         let (plan, clock) = (&self.plan, self.clock);
         let (began, ended) = (OnceLock::new(), OnceLock::new());
         let work = async {
             let now = *began.get_or_init(|| clock.millis());
             let _end = RecordOnDrop(clock, &ended);
-            clock.until(now + caller.works).await;
+            clock.until(now + caller.work_time).await;
         };
 
         let on_lost_calls = Arc::new(AtomicU32::new(0));
@@ -190,15 +190,15 @@ impl Stage {
 
         clock.until(caller.calls_at).await;
         let mut call = Box::pin(calls::call(&client, plan, caller, options, work));
-        let mut ignoring = pin!(clock.until(caller.ignored_until));
+        let mut polling_resumes = pin!(clock.until(caller.unpolled_until));
         let called = poll_fn(move |context| {
-            if plan.ignored(&caller).contains(&clock.millis()) {
-                ready!(ignoring.as_mut().poll(context));
+            if plan.unpolled_period(&caller).contains(&clock.millis()) {
+                ready!(polling_resumes.as_mut().poll(context));
             }
             call.as_mut().poll(context)
         });
 
-        let outcome = tokio::select! {
+        let result = tokio::select! {
             biased;
             () = clock.until(caller.cancelled_at) => Err(ErrorKind::Cancelled),
             called = called => match called {
@@ -208,12 +208,12 @@ impl Stage {
         };
         Trace {
             caller,
-            worked: began
+            work_period: began
                 .get()
                 .zip(ended.get())
                 .map(|(began, ended)| *began..*ended),
-            returned: clock.millis(),
-            outcome,
+            returned_at: clock.millis(),
+            result,
             on_lost_calls,
         }
     }
@@ -222,7 +222,7 @@ impl Stage {
         let Some(down) = &self.plan.down else { return };
         let servers = match self.plan.outage() {
             Some(_) => &self.servers[..self.servers.len() / 2 + 1],
-            None => &self.servers[self.plan.odd_node..=self.plan.odd_node],
+            None => &self.servers[self.plan.faulty_node..=self.plan.faulty_node],
         };
         for (time, is_down) in [(down.start, true), (down.end, false)] {
             self.clock.until(time).await;
@@ -233,7 +233,7 @@ impl Stage {
     }
 
     async fn keys(&self, client: &Redsync) -> Keys {
-        let cell = self.plan.cell;
+        let case = self.plan.case;
         let door = LockName::new(NAME).expect("it is a name");
         let slot_name = |slot| {
             door.slot(slot)
@@ -241,9 +241,9 @@ impl Stage {
                 .as_str()
                 .to_owned()
         };
-        let names: Vec<_> = match cell.kind {
+        let names: Vec<_> = match case.kind {
             Kind::LockAll => (0..=PARTS).map(part_name).collect(),
-            _ => (0..cell.slots().unwrap_or(0))
+            _ => (0..case.slots().unwrap_or(0))
                 .map(slot_name)
                 .chain([NAME.to_owned()])
                 .collect(),
@@ -272,13 +272,13 @@ impl Stage {
     }
 
     fn client(&self) -> Client {
-        self.client_with_prefix((self.plan.cell.option == LockOption::Prefix).then_some("app:"))
+        self.client_with_prefix((self.plan.case.option == LockOption::Prefix).then_some("app:"))
     }
 
     fn client_with_prefix(&self, prefix: Option<&str>) -> Client {
         let plan = &self.plan;
         let connect = |(index, server)| {
-            let is_slow = plan.cell.event == Event::SlowNode && index == plan.odd_node;
+            let is_slow = plan.case.event == Event::SlowNode && index == plan.faulty_node;
             let delay = if is_slow { plan.slow_delay } else { 0 };
             Connection::new(
                 server,
@@ -297,7 +297,7 @@ impl Stage {
         if let Some(prefix) = prefix {
             builder = builder.prefix(prefix);
         }
-        if plan.cell.loses_all_data() {
+        if plan.case.loses_all_data() {
             // On a single server, it is off by default.
             builder = builder.restart_guard(true);
         }
@@ -309,7 +309,7 @@ impl Stage {
 }
 
 impl Keys {
-    /// Returns the leases of the cell's holder.
+    /// Returns the leases of the case's holder.
     pub(crate) fn of_holder(&self) -> impl DoubleEndedIterator<Item = &(String, Holder)> {
         let label = format!("{:?}", Role::Holder);
         self.leases

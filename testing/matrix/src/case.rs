@@ -6,9 +6,9 @@ use redsync_simulation::Random;
 
 /// One combination. Its name looks like `LockAll/Tries/MaxHold/3/Crash`.
 #[derive(Clone, Copy, Debug)]
-pub struct Cell {
+pub struct Case {
     pub(crate) kind: Kind,
-    pub(crate) way: Way,
+    pub(crate) wait_mode: WaitMode,
     pub(crate) option: LockOption,
     pub(crate) nodes: usize,
     pub(crate) event: Event,
@@ -52,7 +52,7 @@ dimension! {
 
 dimension! {
     /// How the waiters wait.
-    Way {
+    WaitMode {
         Forever,
         Limit,
         Barging,
@@ -129,44 +129,44 @@ dimension! {
 /// How many locks or permits the kinds `LockAll` and `Many` find taken. One more is free.
 pub(crate) const PARTS: u32 = 7;
 
-impl Cell {
-    /// Returns about one cell in `every`, chosen by `seed`.
+impl Case {
+    /// Returns about one case in `every`, chosen by `seed`.
     pub fn sample(every: u32, seed: u64) -> Vec<Self> {
-        let mut cells = Vec::new();
+        let mut cases = Vec::new();
         for &kind in Kind::ALL {
-            for &way in Way::ALL {
+            for &wait_mode in WaitMode::ALL {
                 for &option in LockOption::ALL {
                     for nodes in [1, 3] {
-                        let cell = |&event| Self {
+                        let case = |&event| Self {
                             kind,
-                            way,
+                            wait_mode,
                             option,
                             nodes,
                             event,
                         };
-                        cells.extend(Event::ALL.iter().map(cell));
+                        cases.extend(Event::ALL.iter().map(case));
                     }
                 }
             }
         }
 
         let mut random = Random(seed);
-        cells.retain(|cell| cell.exists() && random.index(every as usize) == 0);
-        cells
+        cases.retain(|case| case.exists() && random.index(every as usize) == 0);
+        cases
     }
 
-    /// Returns true if `words`, such as `Crash` or `MaxHold/3`, are a part of the cell's name.
+    /// Returns true if `words`, such as `Crash` or `MaxHold/3`, are a part of the case's name.
     pub fn has(self, words: &str) -> bool {
         format!("/{self}/").contains(&format!("/{words}/"))
     }
 
     fn exists(self) -> bool {
-        let has_method = match self.way {
-            Way::Unless => matches!(
+        let has_method = match self.wait_mode {
+            WaitMode::Unless => matches!(
                 self.kind,
                 Kind::Mutex | Kind::Fenced | Kind::Reader | Kind::Writer
             ),
-            Way::Try => !matches!(self.kind, Kind::Election | Kind::Once),
+            WaitMode::Try => !matches!(self.kind, Kind::Election | Kind::Once),
             _ => true,
         };
         let can_happen = match self.event {
@@ -197,16 +197,19 @@ impl Cell {
     }
 
     /// Returns true if a call takes several leases, one after the other.
-    pub(crate) fn collects(self) -> bool {
+    pub(crate) fn takes_several_leases(self) -> bool {
         self.kind == Kind::LockAll || self.slots().is_some()
     }
 
     pub(crate) const fn polls(self) -> bool {
-        matches!(self.way, Way::Tries | Way::PollLimit | Way::PollForever)
+        matches!(
+            self.wait_mode,
+            WaitMode::Tries | WaitMode::PollLimit | WaitMode::PollForever
+        )
     }
 
     pub(crate) const fn only_tries(self) -> bool {
-        matches!(self.way, Way::OneTry | Way::Try)
+        matches!(self.wait_mode, WaitMode::OneTry | WaitMode::Try)
     }
 
     pub(crate) const fn has_several_holders(self) -> bool {
@@ -223,15 +226,15 @@ impl Cell {
     }
 }
 
-impl fmt::Display for Cell {
+impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             kind,
-            way,
+            wait_mode,
             option,
             nodes,
             event,
         } = self;
-        write!(f, "{kind:?}/{way:?}/{option:?}/{nodes}/{event:?}")
+        write!(f, "{kind:?}/{wait_mode:?}/{option:?}/{nodes}/{event:?}")
     }
 }

@@ -13,43 +13,43 @@ use crate::Millis;
 use crate::workload::{Arrivals, Call, Disturbance, MAX_NAMES, Workload};
 
 pub(crate) trait Lock: Send + Sync + 'static {
-    fn new(play: &Arc<Play>) -> Self;
+    fn new(simulation: &Arc<Simulation>) -> Self;
 
-    /// Runs [`Play::work`] under the lock, or gives up.
-    fn call(&self, play: &Arc<Play>, call: &Call) -> impl Future<Output = ()> + Send;
+    /// Runs [`Simulation::work`] under the lock, or gives up.
+    fn call(&self, simulation: &Arc<Simulation>, call: &Call) -> impl Future<Output = ()> + Send;
 }
 
 #[derive(Debug)]
-pub(crate) struct Play {
+pub(crate) struct Simulation {
     pub(crate) workload: Workload,
     pub(crate) clock: SimulatedClock,
     record: Mutex<Record>,
 }
 
-impl Play {
+impl Simulation {
     /// Plays `workload` up to the time `end`. Each `sample` has other random callers.
     pub(crate) fn run<L: Lock>(workload: &Workload, sample: u64, end: Millis) -> Record {
         simulate_with_seed(workload.seed ^ sample << 32, async |clock| {
-            let play = Arc::new(Self {
+            let simulation = Arc::new(Self {
                 workload: workload.clone(),
                 clock,
                 record: Mutex::default(),
             });
-            let lock = Arc::new(L::new(&play));
+            let lock = Arc::new(L::new(&simulation));
             let mut tasks: JoinSet<()> = Caller::all(workload, sample)
                 .into_iter()
-                .map(|caller| caller.run(Arc::clone(&play), Arc::clone(&lock)))
+                .map(|caller| caller.run(Arc::clone(&simulation), Arc::clone(&lock)))
                 .collect();
 
-            play.sleep(end).await;
-            let record = play.record().clone();
+            simulation.sleep(end).await;
+            let record = simulation.record().clone();
             tasks.abort_all();
             while let Some(result) = tasks.join_next().await {
                 let has_panicked = result.is_err_and(|error| error.is_panic());
                 assert!(!has_panicked, "a caller of seed {} panicked", workload.seed);
             }
             // The cancelled calls need this runtime to release their leases.
-            play.sleep(20_000).await;
+            simulation.sleep(20_000).await;
             record
         })
     }
@@ -112,27 +112,27 @@ impl Record {
 }
 
 /// Counts a call's permits until its work ends or is cancelled.
-struct Holding<'a>(&'a Play, &'a Call);
+struct Holding<'a>(&'a Simulation, &'a Call);
 
 impl<'a> Holding<'a> {
-    fn new(play: &'a Play, call: &'a Call, fence: Option<Fence>) -> Self {
-        let mut record = play.record();
+    fn new(simulation: &'a Simulation, call: &'a Call, fence: Option<Fence>) -> Self {
+        let mut record = simulation.record();
         for &name in &call.names {
             record.permits_held[name] += call.permits;
-            record.is_unsafe |= record.permits_held[name] > play.workload.resource.permits();
+            record.is_unsafe |= record.permits_held[name] > simulation.workload.resource.permits();
         }
         if let Some(fence) = fence {
             record.is_unsafe |= record.fence.replace(fence) >= Some(fence);
         }
-        Self(play, call)
+        Self(simulation, call)
     }
 }
 
 impl Drop for Holding<'_> {
     fn drop(&mut self) {
-        let Self(play, call) = self;
+        let Self(simulation, call) = self;
         for &name in &call.names {
-            play.record().permits_held[name] -= call.permits;
+            simulation.record().permits_held[name] -= call.permits;
         }
     }
 }
@@ -148,13 +148,13 @@ impl Caller {
         let mut callers = Vec::new();
         let mut add = |stream: u64, Range { start, end }: Range<Millis>, rate: f64| {
             let mut random = Random(workload.seed ^ (sample << 48) ^ (stream << 56));
-            let spacing = workload.spacing / rate;
+            let mean_interval = workload.mean_interval / rate;
             let mut offset = 0.0;
             for number in (0_u32..).map(f64::from) {
                 match workload.arrivals {
-                    Arrivals::Poisson => offset += random.exponential(spacing),
+                    Arrivals::Poisson => offset += random.exponential(mean_interval),
                     Arrivals::Bursts { period } => {
-                        let burst = (number / (period as f64 / spacing).round()).floor();
+                        let burst = (number / (period as f64 / mean_interval).round()).floor();
                         offset = burst * period as f64 + random.index(5) as f64;
                     }
                     Arrivals::Workers(count) if number < count as f64 * rate => {}
@@ -178,24 +178,26 @@ impl Caller {
         callers
     }
 
-    async fn run(mut self, play: Arc<Play>, lock: Arc<impl Lock>) {
-        play.sleep(self.window.start).await;
-        let Arrivals::Workers(count) = play.workload.arrivals else {
-            return self.call(&play, &*lock).await;
+    async fn run(mut self, simulation: Arc<Simulation>, lock: Arc<impl Lock>) {
+        simulation.sleep(self.window.start).await;
+        let Arrivals::Workers(count) = simulation.workload.arrivals else {
+            return self.call(&simulation, &*lock).await;
         };
-        let pause = play.workload.spacing * count as f64;
+        let pause = simulation.workload.mean_interval * count as f64;
         loop {
-            play.sleep(self.random.exponential(pause) as Millis).await;
-            if play.now() >= self.window.end {
+            simulation
+                .sleep(self.random.exponential(pause) as Millis)
+                .await;
+            if simulation.now() >= self.window.end {
                 break;
             }
-            self.call(&play, &*lock).await;
+            self.call(&simulation, &*lock).await;
         }
     }
 
-    async fn call(&mut self, play: &Arc<Play>, lock: &impl Lock) {
-        play.record().calls.push(play.now());
-        let call = play.workload.draw_call(&mut self.random);
-        Box::pin(lock.call(play, &call)).await;
+    async fn call(&mut self, simulation: &Arc<Simulation>, lock: &impl Lock) {
+        simulation.record().calls.push(simulation.now());
+        let call = simulation.workload.draw_call(&mut self.random);
+        Box::pin(lock.call(simulation, &call)).await;
     }
 }
