@@ -275,7 +275,7 @@ impl Error {
         Self::Runtime { reason }
     }
 
-    /// Records whether the caller `is_shared`, that is, a reader.
+    /// Records whether the caller is a reader.
     pub(crate) const fn for_reader(mut self, is_shared: bool) -> Self {
         if let Self::Taken { is_reader, .. } = &mut self {
             *is_reader = is_shared;

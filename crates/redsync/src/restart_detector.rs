@@ -1,7 +1,8 @@
 //! Detects that a single server restarted while a call was waiting behind a holder.
 //!
 //! The call records the holder that it has seen. If the server then restarts, the call does not
-//! trust it for one expiry. The protocol's [`Witness`] implements the rule (protocol §10).
+//! trust it for one expiry. The protocol's [`Witness`] implements the rule (protocol §10). A
+//! server's generation is a number that changes with each restart.
 
 use std::sync::{Arc, OnceLock};
 
@@ -17,11 +18,11 @@ use crate::sync::Mutex;
 pub(crate) struct RestartDetector(OnceLock<Arc<Mutex<Witness>>>);
 
 impl RestartDetector {
-    /// Returns the number of the server's run that gets the next request to `node`. Call it right
-    /// before sending. The number means nothing unless `is_needed`. Fails if no connection opens.
+    /// Returns the server generation that gets the next request to `node`. Call it right before
+    /// sending. Returns 0 if `is_needed` is false. Fails if no connection opens.
     ///
-    /// SAFETY RULE (protocol §10): a reply belongs to the run from before its request. By the time
-    /// the caller reads it, another call may have connected to a later run.
+    /// SAFETY RULE (protocol §10): a reply belongs to the generation from before its request. By
+    /// the time the caller reads it, another call may have connected to a later one.
     pub(crate) async fn generation_before_request(
         node: &dyn Node,
         is_needed: bool,
@@ -30,7 +31,7 @@ impl RestartDetector {
             return Ok(0);
         }
 
-        // Without a connection, the known run may have ended long ago.
+        // Without a connection, the known generation may have ended long ago.
         if let Some(connecting) = node
             .connecting(None)
             .filter(|_| node.server_run().is_some())
@@ -40,13 +41,14 @@ impl RestartDetector {
         Ok(Self::known_generation(node))
     }
 
-    /// Returns the number of the last run that the client has connected to.
+    /// Returns the last server generation that the client has connected to.
     pub(crate) fn known_generation(node: &dyn Node) -> u64 {
-        // The first connection finds run 0.
+        // The first connection finds generation 0.
         node.server_run().map_or(0, |run| run.number)
     }
 
-    /// Records that `node` has reported `holder`, to a request that was sent in run `number`.
+    /// Records that `node` has reported `holder`, to a request that was sent in generation
+    /// `number`.
     pub(crate) fn saw(&self, holder: &Holder, number: u64, node: &dyn Node) {
         let Some(run) = node.server_run() else { return };
         let mut witness = self.shared().lock();
@@ -54,13 +56,14 @@ impl RestartDetector {
         let run = ServerRun { number, ..run };
         witness.saw(holder.token(), run);
 
-        // If either run may have answered, a new holder's name proves nothing.
+        // If either generation may have answered, a new holder's name proves nothing.
         if before.is_some_and(|before| before != *witness) {
             witness.saw(Token::READERS, run);
         }
     }
 
-    /// Records that `node` had some holder in run `number`, unless the call has seen one already.
+    /// Records that `node` had some holder in generation `number`, unless the call has seen one
+    /// already.
     pub(crate) fn saw_unknown_holder(&self, number: u64, node: &dyn Node) {
         let mut witness = self.shared().lock();
         if let Some(run) = node.server_run().filter(|_| *witness == Witness::default()) {

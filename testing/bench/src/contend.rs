@@ -1,5 +1,9 @@
 //! Many callers that want one lock: the gap between two holders, the time that callers wait, and
 //! how evenly they share the lock.
+//!
+//! Each combination of options is one row of the report. In it, each caller is a task that locks,
+//! holds and unlocks in a loop. The gap is compared with the "floor", the fastest possible hand-over:
+//! the time from a `PUBLISH` on every node until a majority has delivered the message.
 
 use std::error::Error;
 use std::future::Future;
@@ -64,14 +68,19 @@ enum Contestant {
 
 /// The results of one row.
 struct Measurements {
+    /// Nanoseconds from one holder's release to the next holder's acquisition.
     gap: Histogram<u64>,
     wait: Histogram<u64>,
     hold: Histogram<u64>,
     acquisitions: u64,
     elapsed: Duration,
+    /// Jain's fairness index of the callers' acquisitions.
     jain: f64,
+    /// Commands per acquisition and server.
     commands: f64,
+    /// How often two callers held the lock at once.
     overlaps: u64,
+    /// True if the time limit ended the measurement.
     is_cut_short: bool,
 }
 
@@ -124,6 +133,7 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
     }
 }
 
+/// The parameters of one measurement.
 struct Row {
     delay: u64,
     waiters: usize,
@@ -314,6 +324,7 @@ async fn contend(
 }
 
 struct Times {
+    /// Nanoseconds from one holder's release to the next holder's acquisition.
     gap: Histogram<u64>,
     wait: Histogram<u64>,
     hold: Histogram<u64>,
@@ -323,6 +334,7 @@ struct Times {
 struct SharedState {
     started_at: Instant,
     waiters: u64,
+    /// The number of acquisitions that ends the measurement.
     goal: u64,
     acquisitions: AtomicU64,
     /// Notified after as many acquisitions as there are callers.

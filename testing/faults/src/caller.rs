@@ -379,7 +379,7 @@ impl Held {
         }
     }
 
-    /// Returns until when the guard at this `place` among the leases is valid, or was.
+    /// Returns when one guard's validity ends or ended. `place` is its index among the leases.
     pub(crate) fn valid_until(&self, place: usize, now: Millis) -> Millis {
         fn valid_until<F>(guard: &Guard<F>, now: Millis) -> Millis {
             match guard.remaining().as_nanos().div_ceil(1_000_000) as Millis {

@@ -1,4 +1,4 @@
-//! What has happened in one play: the calls, the guards, and the leases that the nodes had.
+//! What has happened in one simulation: the calls, the guards, and the leases that the nodes had.
 
 use std::ops::Range;
 
@@ -8,7 +8,7 @@ use redsync_simulation::rules::Ending;
 
 use crate::scenario::Scenario;
 
-/// Later than anything in a play.
+/// Later than anything in a simulation.
 pub(crate) const NEVER: Millis = Millis::MAX / 2;
 
 #[derive(Clone)]
@@ -82,13 +82,13 @@ pub(crate) struct Hold {
     pub(crate) name: LockName,
     pub(crate) token: Token,
     pub(crate) fence: Option<Fence>,
-    /// Until the caller gave the guard up, or found it lost.
+    /// From the acquisition until the caller gave the guard up, or found it lost.
     pub(crate) time: Range<Millis>,
     /// `None` if its process died.
     pub(crate) ending: Option<Ending>,
     pub(crate) unlocked: Option<Result<(), ErrorKind>>,
     pub(crate) extensions: Vec<Extension>,
-    /// One for each change. The first is from the start of `time`.
+    /// The state at the start of the hold, and after each change.
     pub(crate) samples: Vec<Sample>,
 }
 
@@ -105,9 +105,9 @@ pub(crate) struct Extension {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sample {
     pub(crate) at: Millis,
-    /// Not later than `at`, if the guard is lost.
+    /// The end of the guard's validity. For a lost guard, it is no later than the sample.
     pub(crate) valid_until: Millis,
-    /// For each node; zero if it has no lease.
+    /// When the lease ends on each node; zero if it has no lease.
     pub(crate) lease_ends: Vec<Millis>,
     /// How many extensions the caller has begun.
     pub(crate) extensions: usize,

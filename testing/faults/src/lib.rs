@@ -1,4 +1,4 @@
-//! Holds each kind of lock to the promises of the manual, under random faults that overlap.
+//! Checks each kind of lock against the promises of the manual, under random faults that overlap.
 //!
 //! A seed gives a `scenario`: nodes, clients, a kind of lock, options and faults. In the `world`,
 //! each `caller` locks, works and releases in a loop, in simulated time. The `history` records its

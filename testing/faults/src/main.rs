@@ -1,18 +1,18 @@
-//! Plays a range of seeds, or replays one.
+//! Runs a range of seeds, or replays one.
 
 use std::process::ExitCode;
 
 use clap::Parser;
 use redsync_faults::Report;
 
-/// Plays locks under random faults, and prints each broken promise.
+/// Runs locks under random faults, and prints each broken promise.
 ///
 /// Exits with 1 if a seed fails.
 #[derive(Parser)]
 struct Arguments {
     /// The first seed.
     first: u64,
-    /// How many seeds to play.
+    /// How many seeds to run.
     #[arg(default_value_t = 1)]
     count: u64,
     /// Also prints the scenario, and each call, request and fault.

@@ -1,4 +1,4 @@
-//! The promises of the manual, checked on the history of one play.
+//! The promises of the manual, checked on the history of one simulation.
 //!
 //! Safety holds under any faults, except as the manual says. The promises about progress apply
 //! where no fault could get in the way.
@@ -30,7 +30,7 @@ pub(crate) const PROMISES: [(&str, Check); 14] = [
     ("nothing is left", nothing_is_left),
 ];
 
-/// Fails with the first example.
+/// Checks one promise. The error describes the first violation.
 type Check = fn(&History) -> Result<(), String>;
 
 fn holders_exclude_each_other(history: &History) -> Result<(), String> {
@@ -111,7 +111,7 @@ fn promised_time_stays(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Without a fault of a majority, only a cap ends a guard. A loss is reported once.
+/// Without a fault of a majority, only its maximum hold time ends a guard. A loss is reported once.
 fn work_keeps_its_lock(history: &History) -> Result<(), String> {
     let scenario = &history.scenario;
     for hold in history.holds.iter().filter(|hold| hold.is_lost()) {

@@ -1,4 +1,4 @@
-//! Plays and judges one seed, and shows the result.
+//! Runs and judges one seed, and shows the result.
 
 use std::fmt;
 
@@ -18,12 +18,12 @@ pub struct Report {
 }
 
 impl Report {
-    /// Plays `seed`.
+    /// Runs `seed`.
     pub fn new(seed: u64) -> Self {
         Self::of(&simulate(seed, None))
     }
 
-    /// Plays `seed`, and records each call, request and fault.
+    /// Runs `seed`, and records each call, request and fault.
     pub fn with_trace(seed: u64) -> Self {
         Self::of(&simulate(
             seed,

@@ -1,4 +1,4 @@
-//! Draws what one seed plays: the deployment, the kind of lock, its options and the faults.
+//! Draws the scenario of one seed: the deployment, the kind of lock, its options and the faults.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -12,7 +12,7 @@ pub(crate) struct Scenario {
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
     pub(crate) clients: usize,
-    /// They are spread evenly over the clients.
+    /// The number of callers, which are spread evenly over the clients.
     pub(crate) callers: usize,
     /// The longest delay of a message without a fault.
     pub(crate) latency: Millis,
@@ -233,9 +233,9 @@ impl Scenario {
         (0..count).map(fault).collect()
     }
 
-    /// Returns for how long calls and faults begin.
+    /// Returns the length of the period in which new calls and faults start.
     pub(crate) const fn duration(&self) -> Millis {
-        // A crowd takes more processor time.
+        // Many callers take more processor time.
         self.terms.expiry * if self.callers > 8 { 2 } else { 5 }
     }
 

@@ -1,4 +1,4 @@
-//! Plays one scenario: it starts the servers and the callers, causes the faults, and records what the
+//! Runs one scenario: it starts the servers and the callers, causes the faults, and records what the
 //! guards say and what the nodes have. It judges nothing.
 
 use std::fmt::{self, Write};
@@ -313,7 +313,7 @@ impl World {
         );
     }
 
-    /// Records that `node` has applied a request from the time `sent`.
+    /// Records that `node` has applied a request. `sent` is when the client sent it.
     pub(crate) fn record_request(&self, node: usize, request: &Request, sent: Millis) {
         let Some(name) = request.name() else { return };
         self.sample(name);

@@ -1,4 +1,4 @@
-//! Says how a program uses each kind of lock, way of waiting and option.
+//! Says how a program uses each kind of lock, wait mode and option.
 
 use std::time::Duration;
 
@@ -153,8 +153,8 @@ pub(crate) const fn millis(time: Millis) -> Duration {
     Duration::from_millis(time)
 }
 
-/// Only waiters want lock 0. Among several holders the second does without it, so that it gets
-/// whatever the first lets slip.
+/// Returns the names that a caller passes to `lock_all`. Only waiters request lock 0. With several
+/// holders, the second waiter omits it, so that it can take any lock that the first fails to keep.
 fn wanted_names(plan: &Plan, caller: Caller) -> impl Iterator<Item = String> {
     let parts = match (caller.part, caller.role) {
         (Some(part), _) => part..=part,

@@ -28,7 +28,7 @@ macro_rules! dimension {
 }
 
 dimension! {
-    /// What the waiters want.
+    /// The kind of lock that the waiters request.
     Kind {
         Mutex,
         Fenced,
@@ -37,7 +37,7 @@ dimension! {
         /// Writers behind a reader.
         Writer,
         LockAll,
-        /// A semaphore. A bystander keeps all of its slots but one.
+        /// A semaphore. An extra client holds all of its slots but one.
         Slots1,
         Slots3,
         Slots16,

@@ -1,11 +1,11 @@
-//! Plays the matrix, a part of it, or one case.
+//! Runs the matrix, a part of it, or one case.
 
 use std::process::ExitCode;
 
 use clap::Parser;
 use redsync_matrix::{Case, Report};
 
-/// Plays combinations of locks, options and events, and prints each broken promise.
+/// Runs combinations of locks, options and events, and prints each broken promise.
 ///
 /// Exits with 1 if a case fails.
 #[derive(Parser)]
@@ -16,7 +16,7 @@ struct Arguments {
     /// Varies the durations, who calls `run`, and the library's random numbers.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Plays only one case in N.
+    /// Runs only one case in N.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     every: u32,
     /// Also prints each case's plan, and what each caller has seen.

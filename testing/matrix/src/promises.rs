@@ -1,7 +1,15 @@
-//! The promises of the manual. Each is checked for each caller, in the same way for all cases.
+//! Checks the outcome of one test case against the guarantees ("promises") of the manual.
 //!
-//! The second half of the file works out from the plan what a caller has to expect: when others
-//! keep it out, and when it must give up.
+//! In each case a holder has the lock, two waiters arrive (`Role::First` and `Role::Second`), and
+//! then an event happens, such as a crash. The [`Outcome`] contains the `plan`, which is the case
+//! with its durations, and a [`Trace`] for each caller: when it worked under the lock, and what its
+//! call returned. Each check runs once for each trace. Where the manual states an exception to a
+//! promise, the check asks [`Outcome::allows`] whether it applies to this case.
+//!
+//! Times are simulated milliseconds since the start. [`SOON`] and [`EARLY`] are the tolerances for
+//! being late and early, and `NEVER..NEVER` is the window of something that must not happen.
+//!
+//! The checks come first. The methods below them compute the expected times.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -28,12 +36,13 @@ pub(crate) const PROMISES: [(&str, Check); 9] = [
     ("nothing is left", nothing_is_left),
 ];
 
-/// Fails with what the caller has seen instead.
+/// Checks one promise for one caller. The error describes the violation.
 type Check = fn(&Outcome, &Trace) -> Result<(), String>;
 
 /// How much earlier than its work a lease may begin.
 const GRANT_TIME: Millis = 5;
 
+/// Work never overlaps a rival's work. A `once` job runs unless another waiter has completed it.
 fn holders_exclude_each_other(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
     let began = trace.wait_end();
     for hold in outcome.earlier_rival_holds(trace) {
@@ -59,6 +68,8 @@ fn holders_exclude_each_other(outcome: &Outcome, trace: &Trace) -> Result<(), St
     Ok(())
 }
 
+/// Minimum holds and lock delays keep the next caller out, `on_lost` is called once for a loss, and
+/// a custom token or prefix appears on the nodes.
 fn options_take_effect(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
     let began = trace.wait_end() + outcome.grant_time();
     for Hold { earliest_end, .. } in outcome.earlier_rival_holds(trace) {
@@ -90,7 +101,7 @@ fn options_take_effect(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
     Ok(())
 }
 
-/// Work keeps its lock unless something ends it, and is then stopped in time.
+/// A lock is lost only through its maximum hold time or the event, and the work then stops in time.
 fn work_keeps_its_lock(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
     let Some(work_period) = &trace.work_period else {
         return Ok(());
@@ -127,6 +138,7 @@ fn work_keeps_its_lock(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
     Ok(())
 }
 
+/// A caller waits only briefly while nothing blocks it.
 fn waiters_start_promptly(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
     let end = trace.wait_end();
     let mut blocked_periods = outcome.blocked_periods(trace);
@@ -150,6 +162,7 @@ fn waiters_start_promptly(outcome: &Outcome, trace: &Trace) -> Result<(), String
     Ok(())
 }
 
+/// No rival that called later gets the lock while this caller still waits.
 fn waiters_keep_their_order(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
     let has_no_order = outcome.allows(&except::POLLING_HAS_NO_ORDER)
         || outcome.allows(&except::BARGING_HAS_NO_ORDER)
@@ -172,6 +185,7 @@ fn waiters_keep_their_order(outcome: &Outcome, trace: &Trace) -> Result<(), Stri
     Ok(())
 }
 
+/// A caller gives up neither before nor after its wait limit.
 fn limits_are_kept(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
     let (end, give_up_window) = (trace.wait_end(), outcome.give_up_window(trace));
     let latest = give_up_window.end.max(trace.caller.unpolled_until + SOON);
@@ -204,6 +218,7 @@ fn a_shutdown_ends_the_wait(outcome: &Outcome, trace: &Trace) -> Result<(), Stri
     Ok(())
 }
 
+/// The kind of error matches what was happening when the call failed.
 fn errors_tell_the_truth(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
     let (plan, end, max_start_delay) = (&outcome.plan, trace.wait_end(), outcome.max_start_delay());
     let is_refused = outcome.allows(&except::SEMAPHORES_DO_NOT_POLL) && trace.is_waiter();
@@ -251,8 +266,9 @@ fn errors_tell_the_truth(outcome: &Outcome, trace: &Trace) -> Result<(), String>
     Ok(())
 }
 
+/// No lease or queue entry remains on the nodes at the end.
 fn nothing_is_left(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
-    // This is about the whole case, so one caller stands for all.
+    // This is about the whole case, so it is checked for only one caller.
     if trace.caller.role == Role::Second {
         let (leases, waiting) = (outcome.at_end.leases.len(), outcome.at_end.waiting);
         let may_linger =
@@ -266,17 +282,19 @@ fn nothing_is_left(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
     Ok(())
 }
 
-/// When a caller's work keeps others out.
+/// The period in which one caller keeps its rivals out.
 struct Hold {
     from: Millis,
     work_until: Millis,
-    /// The end of its minimum hold or lock delay, if that is later.
+    /// The earliest time at which the lock may be free, given the minimum hold and the lock delay.
     earliest_end: Millis,
+    /// The time by which the lock must be free.
     latest_end: Millis,
 }
 
 impl Outcome {
-    /// Returns when no lease may be left, if the last caller has returned at `now`.
+    /// Returns the time by which all leases must have ended. Call it once all callers have
+    /// returned.
     pub(crate) fn all_free_from(&self, now: Millis) -> Millis {
         let plan = &self.plan;
         let blocked_periods = self
@@ -300,14 +318,15 @@ impl Outcome {
         ends.fold(now, Millis::max) + SOON + slow_node
     }
 
+    /// Returns true if this documented exception applies to the case.
     fn allows(&self, exception: &Exception) -> bool {
         exception.applies_to(self.plan.case)
     }
 
-    /// Returns the callers that must not work beside `trace`.
+    /// Returns the callers that must not hold the lock at the same time as this one.
     fn rivals(&self, trace: &Trace) -> impl Iterator<Item = &Trace> {
         let case = self.plan.case;
-        // A semaphore has room once its bystander has lost its slots.
+        // An extra client holds all slots but one. If it loses them, both waiters fit.
         let has_room = matches!(case.kind, Kind::Slots3 | Kind::Slots16)
             && (case.event == Event::LongOutage || case.loses_all_data());
         let waiters_share = case.kind == Kind::Reader || has_room;
@@ -329,6 +348,7 @@ impl Outcome {
         terms
     }
 
+    /// Returns this caller's hold, or `None` if it never began to work.
     fn hold_of(&self, trace: &Trace) -> Option<Hold> {
         let (plan, Range { start: from, end }) = (&self.plan, trace.work_period.clone()?);
         if self.allows(&except::FORCING_ADMITS_A_RIVAL) && !trace.is_waiter() {
@@ -367,7 +387,8 @@ impl Outcome {
         })
     }
 
-    /// Returns what the rivals have closed before the work of `trace` began, if it has any.
+    /// Returns the rivals' holds that began no later than this caller's work. Empty if it never
+    /// worked.
     fn earlier_rival_holds(&self, trace: &Trace) -> impl Iterator<Item = Hold> {
         let holds = self.rivals(trace).filter_map(|other| self.hold_of(other));
         holds.filter(|hold| {
@@ -378,7 +399,7 @@ impl Outcome {
         })
     }
 
-    /// Returns the times in which `trace` cannot expect to get the lock.
+    /// Returns the periods in which this caller cannot expect to get the lock.
     fn blocked_periods(&self, trace: &Trace) -> Vec<Range<Millis>> {
         let plan = &self.plan;
         let holds = self.rivals(trace).filter_map(|other| self.hold_of(other));
@@ -418,7 +439,8 @@ impl Outcome {
         blocked_periods
     }
 
-    /// Returns when the only node does not vote, because it may have forgotten a lease.
+    /// Returns the period after a restart in which the only node does not vote, because it may have
+    /// forgotten a lease.
     fn quarantine(&self) -> Option<Range<Millis>> {
         let plan = &self.plan;
         let quarantine = plan.event_at..plan.event_at + plan.terms().quarantine();
@@ -426,7 +448,7 @@ impl Outcome {
             .then_some(quarantine)
     }
 
-    /// Returns when `trace` gives up if it does not get the lock.
+    /// Returns the window in which this caller must give up if it does not get the lock.
     fn give_up_window(&self, trace: &Trace) -> Range<Millis> {
         let (plan, called) = (&self.plan, trace.caller.calls_at);
         if !trace.is_waiter() {
@@ -488,8 +510,8 @@ impl Outcome {
         self.plan.case.has_shutdown() && trace.caller.role == Role::First && is_waiting
     }
 
-    /// Returns true if the call was ignored for so long that what it had got may have expired. For
-    /// a semaphore, that is its place at the front, which lasts 3 s.
+    /// Returns true if the call was not polled for so long that its grant may have expired. For a
+    /// semaphore, what expires is its place at the front of the queue, after 3 s.
     fn may_have_lost_turn(&self, trace: &Trace) -> bool {
         let lasts = self.plan.case.slots().map_or(self.plan.expiry, |_| 3_000);
         self.allows(&except::IGNORED_CALLS_LOSE_THEIR_TURN)
@@ -506,6 +528,7 @@ impl Outcome {
             }
     }
 
+    /// Returns how long the requests of one attempt may take.
     fn max_response_time(&self) -> Millis {
         // A caller that polls asks for one name after the other.
         let requests = if self.plan.case.kind == Kind::LockAll {

@@ -1,4 +1,4 @@
-//! Plays and judges one case, and shows the result.
+//! Runs and judges one case, and shows the result.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Plays `case` with the durations of `seed`.
+    /// Runs `case` with the durations of `seed`.
     pub fn new(case: Case, seed: u64) -> Self {
         Self::of(Self::run(case, seed))
     }

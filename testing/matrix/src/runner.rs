@@ -1,4 +1,4 @@
-//! Plays one plan: it starts the servers and the callers, makes the event happen, and records what
+//! Runs one plan: it starts the servers and the callers, makes the event happen, and records what
 //! each caller sees. It judges nothing.
 
 use std::future::poll_fn;
@@ -26,7 +26,7 @@ pub(crate) struct Outcome {
     pub(crate) at_start: Keys,
     /// What a client without the prefix saw then.
     pub(crate) without_prefix: Keys,
-    /// What they showed when all locks had to be free again.
+    /// What the nodes showed when all locks had to be free again.
     pub(crate) at_end: Keys,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Trace {
     pub(crate) returned_at: Millis,
     /// A try that finds the lock taken counts as `Taken`, and a dropped call as `Cancelled`.
     pub(crate) result: Result<(), ErrorKind>,
-    /// They come from another task, so they may come after the call has returned.
+    /// How often `on_lost` was called. Another task calls it, possibly after the call has returned.
     pub(crate) on_lost_calls: Arc<AtomicU32>,
 }
 

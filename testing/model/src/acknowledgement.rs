@@ -11,7 +11,7 @@ use stateright::{Model, Path, Property};
 
 use crate::rules::Rule;
 
-/// The world, with one rule broken or none.
+/// The model. It can break one protocol rule on purpose, to show that the checker notices.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Acknowledgement {
     pub(crate) broken: Option<Rule>,
@@ -186,7 +186,7 @@ impl Model for Acknowledgement {
     }
 }
 
-/// The steps of `path`, in words.
+/// Describes each step of `path` for the report.
 pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
     let name = |client: usize| ["A", "B"][client];
     let words = |step: Step| match step {

@@ -22,10 +22,10 @@ const EXPIRY: u8 = 2;
 /// The longest time that the work takes.
 const LONGEST_WORK: u8 = 5;
 
-/// By then, everybody has had a turn.
+/// The end of the search, late enough for each caller to get the lock.
 const LAST_TICK: u8 = CALLERS as u8 * LONGEST_WORK + AT_LEAST;
 
-/// The world, with one rule broken or none.
+/// The model. It can break one protocol rule on purpose, to show that the checker notices.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AtLeast {
     pub(crate) broken: Option<Rule>,
@@ -34,7 +34,7 @@ pub(crate) struct AtLeast {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct State {
     now: u8,
-    /// From when the node grants the lock again, unless a caller works.
+    /// The first tick at which the node can grant the lock again, unless a caller still holds it.
     free_from: u8,
     has_restarted: bool,
     /// The caller with the lower number is first in the queue.
@@ -71,7 +71,8 @@ impl AtLeast {
     pub(crate) const WORDS: &str =
         "three callers of a short job; each keeps the lock closed for a while";
 
-    /// From when the node grants a lock again that its holder got at `since` and releases `now`.
+    /// Returns the first tick at which a lock that is released now can be granted again. `since` is
+    /// when its holder acquired it.
     fn next_grant_time(self, since: u8, now: u8) -> u8 {
         match self.broken {
             Some(Rule::QueuesStayClosed) => now,
@@ -102,7 +103,7 @@ impl State {
         self.callers.iter().enumerate().find_map(works)
     }
 
-    /// When those callers got the lock that have not crashed.
+    /// Returns the acquisition times of the callers that have not crashed.
     fn starts(&self) -> Vec<u8> {
         let started = |caller: &Caller| match caller {
             Caller::Works(since) | Caller::Done(since) => Some(*since),
@@ -194,7 +195,7 @@ impl Model for AtLeast {
     }
 }
 
-/// The steps of `path`, in words.
+/// Describes each step of `path` for the report.
 pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
     let caller = |number: usize| ["A", "B", "C"][number];
     let words = |step: Step| match step {

@@ -131,7 +131,7 @@ trait Searched:
         Search::Exhaustive
     }
 
-    /// The steps of `path`, in words.
+    /// Describes each step of `path` for the report.
     fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String>;
 }
 

@@ -14,7 +14,7 @@ use redsync_proto::course::Phase;
 /// A client that has not got the lock after so many expiries never gets it.
 const EXPIRIES: u8 = 3;
 
-/// More steps than this within one tick have no end.
+/// More steps than this within one tick count as an endless loop.
 const STEPS: usize = 500;
 
 pub(crate) fn all_ends_well(world: &World, state: &State) -> bool {
@@ -36,8 +36,8 @@ fn ends_well(world: &World, mut state: State) -> bool {
     let mut waiting: Vec<u8> = state.clients().filter(is_waiting).collect();
     let expiries = EXPIRIES * world.configuration.clients.len() as u8;
     for _ in 0..expiries * world.configuration.expiry {
-        // Claim windows double, so that a client yields only a few times in an expiry what it is
-        // granted again at once.
+        // Claim windows double. So a client that gets a yielded lease straight back yields only a
+        // few times per expiry.
         state
             .clients
             .iter_mut()

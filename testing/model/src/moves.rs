@@ -82,7 +82,7 @@ impl World {
         }
     }
 
-    /// What `number` can do by itself.
+    /// Adds the actions that a client can take without receiving a message.
     fn moves(&self, state: &State, number: u8, actions: &mut Vec<Action>) {
         let (client, roles) = (state.client(number), &self.configuration.clients);
         let role = roles[usize::from(number)];

@@ -23,7 +23,7 @@ use stateright::{Model, Path, Property};
 
 use crate::rules::Rule;
 
-/// The world, with one rule broken or none.
+/// The model. It can break one protocol rule on purpose, to show that the checker notices.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Once {
     pub(crate) name: &'static str,
@@ -40,7 +40,7 @@ pub(crate) struct Once {
     broken: Option<Rule>,
 }
 
-/// All worlds of this kind.
+/// All configurations of this model.
 pub(crate) const ALL: [Once; 4] = [
     Once {
         name: "once",
@@ -84,7 +84,7 @@ const JOB: Once = Once {
     broken: None,
 };
 
-/// The world of this name, with one rule broken or none.
+/// Returns the configuration with this name, optionally with one rule broken.
 pub(crate) fn named(name: &str, broken: Option<Rule>) -> Option<Once> {
     ALL.into_iter()
         .find(|once| once.name == name)
@@ -108,8 +108,7 @@ pub(crate) struct State {
     clients: [Client; 2],
     losses: u8,
     wipes: u8,
-    /// The last run that was recorded, the last that succeeded and the last that started: when it
-    /// began.
+    /// The start times of the last recorded run, the last successful run and the last started run.
     recorded: u8,
     succeeded: u8,
     started: u8,
@@ -122,7 +121,7 @@ pub(crate) struct State {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Node {
-    /// When the run began that the node has a mark of.
+    /// The start time of the run that this node has recorded.
     mark: Option<u8>,
     /// When it lost its data, if it did.
     wiped: Option<u8>,
@@ -177,7 +176,7 @@ impl Once {
         self.broken != Some(rule)
     }
 
-    /// What `node` says to a client that `called_at` then.
+    /// What `node` answers about the job. `called_at` is when the client's call began.
     fn answer(self, state: &State, node: usize, called_at: u8) -> JobVote {
         let ticks = |since: u8| TICK * u32::from(state.tick - since);
         let Node { mark, wiped } = state.nodes[node];
@@ -463,7 +462,7 @@ impl Model for Once {
     }
 }
 
-/// The steps of `path`, in words.
+/// Describes each step of `path` for the report.
 pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
     let name = |client: usize| ["A", "B"][client];
     let words = |step: Step| match step {

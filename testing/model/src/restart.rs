@@ -1,8 +1,10 @@
 //! A single server that restarts while callers wait, without the restart guard.
 //!
 //! A holds the lock, and B and C ask for it again and again. The server restarts once, with all its
-//! data or with none. The callers judge its grants by the library's [`Witness`] and `Quarantine`.
-//! Requests take no time: the main model checks their delays.
+//! data or with none. Each caller's [`Witness`] remembers the holder that it saw. After the
+//! restart, such a caller ignores grants until that holder's lease must have expired, unless it
+//! sees the same holder again. A "newcomer" saw no holder before the restart, so it trusts any
+//! grant. Requests take no time: the main model checks their delays.
 
 use std::time::Duration;
 
@@ -16,10 +18,10 @@ const NAMES: [&str; 3] = ["A", "B", "C"];
 
 const EXPIRY: u8 = 3;
 
-/// The world ends after this tick.
+/// The search ends after this tick.
 const LAST_TICK: u8 = 2 * EXPIRY + 1;
 
-/// The world, with one rule broken or none.
+/// The model. It can break one protocol rule on purpose, to show that the checker notices.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Restart {
     pub(crate) broken: Option<Rule>,
@@ -28,25 +30,34 @@ pub(crate) struct Restart {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct State {
     now: u8,
-    /// The caller that has the key, and until when.
+    /// The lock's key on the server: the index of its owner, and the tick at which it expires.
     key: Option<(usize, u8)>,
     /// When the server restarted, and whether it kept its data.
     restart: Option<(u8, bool)>,
     callers: [Caller; 3],
-    /// True once a caller that saw a holder before the restart has taken the lock beside another.
+    /// True once a caller that saw a holder before the restart has taken the lock while another
+    /// still held it.
     has_witness_overlapped: bool,
-    /// True once a caller has ignored a grant although it had seen that the server kept its data.
+    /// True once a caller has ignored a grant without a reason: it saw no holder before the
+    /// restart, or saw the same one afterwards.
     ignored_valid_grant: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Caller {
     is_done: bool,
-    /// It holds the lock until this tick.
+    /// The caller believes that it holds the lock until this tick.
     valid_until: Option<u8>,
     witness: Witness,
-    /// The holder that it saw last before the restart, and whether it has seen that one since.
-    seen_holder: Option<(usize, bool)>,
+    /// The last holder that the caller saw before the restart.
+    seen_holder: Option<SeenHolder>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct SeenHolder {
+    index: usize,
+    /// True if the caller saw it again after the restart, which shows that the data survived.
+    seen_after_restart: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +77,7 @@ impl Restart {
     pub(crate) const WORDS: &str =
         "one server restarts under a holder and two waiters; no restart guard";
 
+    /// Sends one caller's request for the lock, and applies the reply.
     fn request(self, state: &mut State, index: usize) {
         let run = ServerRun {
             number: state.restart.is_some().into(),
@@ -75,10 +87,14 @@ impl Restart {
         let caller = &mut state.callers[index];
         if let Some(holder) = holder.filter(|holder| *holder != index) {
             caller.seen_holder = match state.restart {
-                None => Some((holder, false)),
-                Some(_) => caller
-                    .seen_holder
-                    .map(|(before, again)| (before, again || before == holder)),
+                None => Some(SeenHolder {
+                    index: holder,
+                    seen_after_restart: false,
+                }),
+                Some(_) => caller.seen_holder.map(|seen| SeenHolder {
+                    seen_after_restart: seen.seen_after_restart || seen.index == holder,
+                    ..seen
+                }),
             };
             match self.broken {
                 Some(Rule::WitnessesDoubtRestarts) => return,
@@ -98,7 +114,9 @@ impl Restart {
             caller.valid_until = Some(state.now + EXPIRY);
             state.has_witness_overlapped |= has_rival && caller.seen_holder.is_some();
         } else {
-            state.ignored_valid_grant |= caller.seen_holder.is_none_or(|(_, again)| again);
+            state.ignored_valid_grant |= caller
+                .seen_holder
+                .is_none_or(|seen| seen.seen_after_restart);
         }
     }
 }
@@ -207,7 +225,7 @@ impl Model for Restart {
                         && state.callers[1].seen_holder.is_some()
                 },
             ),
-            // The rule's limit.
+            // The known limitation: without the restart guard, two holders remain possible.
             Property::sometimes("a newcomer starts beside the holder", |_, state: &State| {
                 state.active_holders() > 1
             }),
@@ -215,7 +233,7 @@ impl Model for Restart {
     }
 }
 
-/// The steps of `path`, in words.
+/// Describes each step of `path` for the report.
 pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
     let words = |step: Step| match step {
         Step::Tick => "time passes".to_owned(),

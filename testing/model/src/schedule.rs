@@ -12,7 +12,7 @@ use stateright::{Model, Path, Property};
 
 use crate::rules::Rule;
 
-/// The world, with one rule broken or none.
+/// The model. It can break one protocol rule on purpose, to show that the checker notices.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Schedule {
     pub(crate) name: &'static str,
@@ -45,7 +45,7 @@ const TWICE: Schedule = Schedule {
     broken: None,
 };
 
-/// All worlds of this kind.
+/// All configurations of this model.
 pub(crate) const ALL: [Schedule; 5] = [
     Schedule {
         name: "schedule",
@@ -526,7 +526,7 @@ impl Model for Schedule {
     }
 }
 
-/// The steps of `path`, in words.
+/// Describes each step of `path` for the report.
 pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
     let name = |caller: usize| ["A", "B", "C", "D"][caller];
     let words = |step: Step| match step {

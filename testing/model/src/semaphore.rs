@@ -24,10 +24,10 @@ const MAJORITY: usize = Quorum::majority_of(NODES);
 const SLOTS: usize = 2;
 const CALLERS: usize = 3;
 
-/// How often the door is lost in all.
+/// How often the door, the lock at which a semaphore's callers queue, may be lost in one execution.
 const LOSSES: u8 = 1;
 
-/// The world, with one rule broken or none.
+/// The model. It can break one protocol rule on purpose, to show that the checker notices.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Semaphore {
     pub(crate) name: &'static str,
@@ -41,7 +41,7 @@ pub(crate) struct Semaphore {
     broken: Option<Rule>,
 }
 
-/// All worlds of this kind.
+/// All configurations of this model.
 pub(crate) const ALL: [Semaphore; 4] = [
     Semaphore {
         name: "semaphore",
@@ -77,7 +77,7 @@ pub(crate) const ALL: [Semaphore; 4] = [
     },
 ];
 
-/// The world of this name, with one rule broken or none.
+/// Returns the configuration with this name, optionally with one rule broken.
 pub(crate) fn named(name: &str, broken: Option<Rule>) -> Option<Semaphore> {
     ALL.into_iter()
         .find(|semaphore| semaphore.name == name)
@@ -113,8 +113,8 @@ struct Caller {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Stage {
-    /// It asks for the door and for its first slots. The nodes with this mark have answered, and so
-    /// has the door's queue if the last mark is there.
+    /// It asks for the door and for its first slots. Each flag is true once that node has answered.
+    /// The last flag is for the door's queue.
     Asks([bool; NODES + 1]),
     /// It waits for the door.
     Waits,
@@ -476,10 +476,10 @@ impl Model for Semaphore {
     }
 }
 
-/// More rounds are not told apart, so that the search of a broken world ends.
+/// The round counter stops here, so that the state space stays finite when a rule is broken.
 const MAX_ROUNDS: u8 = 4;
 
-/// The steps of `path`, in words.
+/// Describes each step of `path` for the report.
 pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
     let caller = |number: usize| ["A", "B", "C"][number];
     let states = path.clone().into_states();

@@ -14,15 +14,15 @@ use stateright::{Model, Path, Property};
 
 use crate::rules::Rule;
 
-/// The names that each caller gives, in its own order.
+/// The lock names that each caller requests, in its own order.
 const WANTED_NAMES: [[usize; 2]; CALLERS] = [[0, 1], [1, 2], [2, 0]];
 const CALLERS: usize = 3;
 const NAMES: usize = 3;
 
-/// How many names are lost in all.
+/// The maximum number of locks that are lost in one execution.
 const LOSSES: u8 = 1;
 
-/// The world, with one rule broken or none.
+/// The model. It can break one protocol rule on purpose, to show that the checker notices.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MultiLockModel {
     pub(crate) broken: Option<Rule>,
@@ -46,7 +46,7 @@ struct Lock {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Caller {
     stage: Stage,
-    /// The names that it believes to have.
+    /// The locks that the caller believes it holds.
     has: [bool; NAMES],
     /// How often it has asked for each name.
     requests: [u8; NAMES],
@@ -54,7 +54,7 @@ struct Caller {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Stage {
-    /// It asks for all names. Those with this mark have answered.
+    /// It asks for all names. Each flag is true once that name's node has answered.
     Asks([bool; NAMES]),
     /// It is about to ask for its next name.
     AboutToRequest,
@@ -323,7 +323,7 @@ impl Model for MultiLockModel {
     }
 }
 
-/// The steps of `path`, in words.
+/// Describes each step of `path` for the report.
 pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
     let caller = |number: usize| ["A", "B", "C"][number];
     let states = path.clone().into_states();

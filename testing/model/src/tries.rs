@@ -15,7 +15,7 @@ use crate::rules::Rule;
 const CALLERS: usize = 3;
 const NODES: usize = 3;
 
-/// The world, with one rule broken or none.
+/// The model. It can break one protocol rule on purpose, to show that the checker notices.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tries {
     pub(crate) broken: Option<Rule>,
@@ -70,7 +70,7 @@ impl Tries {
     pub(crate) const WORDS: &str =
         "three callers try a free lock on three nodes, of which one may be down";
 
-    /// What the caller `number` does when all nodes have answered.
+    /// Returns a caller's next stage once all nodes have answered.
     fn judge(self, state: &State, number: usize) -> Option<Stage> {
         let (caller, quorum) = (state.callers[number], Quorum::of(NODES).ok()?);
         let named = caller
@@ -201,7 +201,7 @@ impl Model for Tries {
     }
 }
 
-/// The steps of `path`, in words.
+/// Describes each step of `path` for the report.
 pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
     let words = |(state, step): (State, Option<Step>)| {
         let Step(number) = step?;

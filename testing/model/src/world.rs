@@ -34,7 +34,7 @@ pub(crate) struct State {
     /// The nodes that lost their data, one bit for each.
     pub(crate) wiped: u8,
     pub(crate) clients: Vec<Arc<Client>>,
-    /// Those of the first client come first.
+    /// The links between clients and nodes, ordered by client.
     links: Vec<Arc<Link>>,
     /// Sorted, because their order means nothing.
     pub(crate) pushes: Vec<Push>,
@@ -47,8 +47,8 @@ pub(crate) struct State {
     pub(crate) unwanted: Vec<(u8, u8, Token)>,
     /// True if a node granted a lease to a dead waiter.
     pub(crate) granted_to_dead_waiter: bool,
-    /// True if a reader got a lease beside others although a client that does not share waited
-    /// before it.
+    /// True if a reader got a lease alongside other readers although a writer was ahead of it in
+    /// the queue.
     pub(crate) reader_overtook_writer: bool,
 }
 

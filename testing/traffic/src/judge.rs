@@ -12,7 +12,7 @@ use crate::workload::{Resource, WaitMode, Workload};
 
 /// The result of one workload. It displays as one line.
 pub struct Verdict {
-    /// The gravest fault that the workload shows.
+    /// The most severe fault that the workload shows.
     pub fault: Option<Fault>,
     workload: Workload,
     ideal: Record,
@@ -20,7 +20,7 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Plays `workload` on redsync and on the ideal lock.
+    /// Runs `workload` on redsync and on the ideal lock.
     pub fn new(workload: &Workload) -> Self {
         Self::of::<Clients>(workload)
     }
@@ -131,7 +131,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// A way in which a lock fails, the gravest first.
+/// A way in which a lock fails, the most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// Holders that exclude each other overlap, or a fence does not rise.
@@ -167,7 +167,8 @@ impl fmt::Display for Fault {
 pub struct Summary {
     seeds: usize,
     faults: Vec<Fault>,
-    /// The calls that redsync and the ideal served in calm, for small and for large semaphores.
+    /// The calls that redsync and the ideal served before the disturbance, for small and for large
+    /// semaphores.
     semaphores: [Vec<(usize, usize)>; 2],
 }
 
@@ -207,13 +208,15 @@ impl fmt::Display for Summary {
     }
 }
 
-/// What a lock must serve of the ideal's calls in a calm phase, if the ideal keeps up.
+/// The share of the ideal lock's calls that a lock must serve outside the disturbance, if the ideal
+/// lock keeps up with the load.
 const CALM_PERCENT: usize = 95;
-/// What it must serve otherwise.
+/// The required share during the disturbance, or if the ideal lock is overloaded too.
 const OVERLOAD_PERCENT: usize = 60;
 /// The calls that may be missing beyond that.
 const SLACK: usize = 2;
-/// What each client must get of an equal part of the ideal's calls.
+/// A client starves if it gets less than this percentage of its fair share of the ideal lock's
+/// calls.
 const CLIENT_PERCENT: usize = 15;
-/// A part with fewer calls is too small to judge.
+/// Starvation is checked only if a client's fair share is at least this many calls.
 const MIN_CALLS_PER_CLIENT: usize = 8;

@@ -8,7 +8,7 @@ use redsync_traffic::{Kind, Summary, Verdict, Workload};
 /// Compares redsync with an ideal fair lock, on seeded workloads in simulated time.
 #[derive(Parser)]
 enum Command {
-    /// Plays COUNT seeds from FIRST, and prints those that fail, with served/ideal for each phase.
+    /// Runs COUNT seeds from FIRST, and prints those that fail, with served/ideal for each phase.
     ///
     /// Exits with 1 if a seed is unsafe or fails in a calm phase, or if over 2 % fail otherwise.
     Search {
@@ -18,7 +18,7 @@ enum Command {
         /// Also prints the seeds that pass.
         #[arg(long)]
         all: bool,
-        /// Plays only the seeds that have a slow node.
+        /// Runs only the seeds that have a slow node.
         #[arg(long)]
         slow_node: bool,
     },

@@ -27,7 +27,7 @@ pub(crate) struct Simulation {
 }
 
 impl Simulation {
-    /// Plays `workload` up to the time `end`. Each `sample` has other random callers.
+    /// Runs `workload` up to the time `end`. Each `sample` has other random callers.
     pub(crate) fn run<L: Lock>(workload: &Workload, sample: u64, end: Millis) -> Record {
         simulate_with_seed(workload.seed ^ sample << 32, async |clock| {
             let simulation = Arc::new(Self {
@@ -84,7 +84,7 @@ impl Simulation {
     }
 }
 
-/// What has happened in a play.
+/// What has happened in a simulation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Record {
     pub(crate) is_unsafe: bool,

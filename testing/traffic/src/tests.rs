@@ -6,7 +6,8 @@ use crate::simulation::{Lock, Simulation};
 use crate::workload::Call;
 use crate::{Fault, Kind, Summary, Verdict, Workload};
 
-// Any change of the library's timing changes each play, so these seeds must be far from each threshold.
+// Any change of the library's timing changes each simulation, so these seeds must be far from each
+// threshold.
 #[test]
 fn locks_keep_up_with_the_ideal_lock() {
     for (kind, seeds) in [
@@ -54,7 +55,7 @@ fn the_judge_catches_overlapping_holders() {
 
 #[test]
 fn the_judge_catches_a_slow_lock_in_each_phase() {
-    /// Delays the calls of one phase, or those of one client, beyond the end of the play.
+    /// Delays the calls of one phase, or those of one client, beyond the end of the simulation.
     struct Slow<const CASE: usize>(Ideal);
 
     impl<const CASE: usize> Lock for Slow<CASE> {

@@ -69,8 +69,8 @@ pub enum Setback {
 }
 
 impl Course {
-    /// Starts an attempt with a new token. If the lock is taken, a client that `waits` enters the
-    /// queue.
+    /// Starts an attempt with a new token. If the lock is taken and `waits` is true, the client
+    /// enters the queue.
     pub const fn new(quorum: Quorum, waits: bool, is_fenced: bool) -> Self {
         Self {
             phase: Phase::Asking,

@@ -119,7 +119,7 @@ impl Starvation {
 }
 
 impl LoadMonitor {
-    /// Records that a caller has reached its deadline after it had `waited`.
+    /// Records that a caller has reached its deadline, and how long it had waited.
     pub fn record_timeout(&mut self, waited: Duration, now: Instant) {
         self.record(GiveUp {
             at: now,
@@ -128,7 +128,7 @@ impl LoadMonitor {
         });
     }
 
-    /// Records that a caller was cancelled after it had `waited`.
+    /// Records that a caller was cancelled, and how long it had waited.
     pub fn record_cancellation(&mut self, waited: Duration, now: Instant) {
         self.record(GiveUp {
             at: now,
@@ -154,9 +154,9 @@ impl LoadMonitor {
         }
     }
 
-    /// Records that a caller was cancelled after it had `waited` for the lock and `worked` under
-    /// it. Returns true if that counts as a missed hand-over, because the wait took most of the
-    /// caller's time. Work of a second or more never counts.
+    /// Records that a caller was cancelled while it worked under the lock. Returns true if that
+    /// counts as a missed hand-over, because the wait took most of the caller's time. Work of a
+    /// second or more never counts.
     pub fn record_cancelled_work(
         &mut self,
         waited: Duration,
@@ -179,7 +179,7 @@ impl LoadMonitor {
         true
     }
 
-    /// Records that a caller got the lock after it had `waited`.
+    /// Records that a caller got the lock, and how long it had waited.
     ///
     /// Waiters that leave early give up, so they alone could keep an overload going. A wait that
     /// is much shorter than theirs shows that the queue has emptied, and that they left in vain.

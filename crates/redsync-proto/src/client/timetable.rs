@@ -472,8 +472,8 @@ impl<W: Clone> Timetable<W> {
         self.schedule_yield(token, window, now)
     }
 
-    /// Records the outcome of a yield. If it was `in_vain`, because the node failed or granted the
-    /// lease again, the next window doubles.
+    /// Records the outcome of a yield. `in_vain` is true if the node failed or granted the lease
+    /// again. The next window then doubles.
     pub fn yielded(&mut self, token: &Token, in_vain: bool) {
         if let Some(entry) = self.entries.get_mut(token) {
             entry.futile_yields = if in_vain {

@@ -122,7 +122,7 @@ pub(super) struct Vote<T = Acquired> {
     pub(super) reply: T,
     /// Read only after a grant, and only with the restart guard.
     pub(super) uptime: Uptime,
-    /// The number of the server's run before the request.
+    /// The server's generation before the request. It changes with each restart.
     pub(super) server_generation: u64,
 }
 

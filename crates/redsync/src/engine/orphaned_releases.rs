@@ -182,7 +182,7 @@ impl OrphanedReleases {
         self.is_given_up.store(true, Ordering::Relaxed);
     }
 
-    /// Runs `release` in the fallback runtime, because the runtime `ended` has dropped it.
+    /// Runs `release` in the fallback runtime, because its own runtime has ended and dropped it.
     pub(super) fn start(
         self: Arc<Self>,
         ended: Option<runtime::Id>,

@@ -1,9 +1,10 @@
 //! Waits in the nodes' queues (protocol §7).
 //!
 //! Each waiting caller has a [`Waiter`], and the waiters of this process for one lock share a
-//! [`Queue`]. Its [`Heartbeat`] task renews their queue entries and sends their yields when the
-//! protocol's [`Timetable`] says so. Replies and pushed grants are recorded in each waiter's
-//! [`TokenState`], and the caller is woken once it has a majority or must start over.
+//! [`Queue`]. Its [`Heartbeat`] task renews their queue entries when the protocol's [`Timetable`]
+//! says so. It also sends yields: a waiter that has leases on only a minority of the nodes gives
+//! them back, so that a split vote cannot block everyone. Replies and pushed grants are recorded in
+//! each waiter's [`TokenState`], and the caller is woken once it has a majority or must start over.
 
 mod heartbeat;
 
@@ -47,7 +48,7 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    /// Joins `queue` with a ticket that the client drew at `drawn_at`.
+    /// Adds a caller to `queue`. The ticket is a timestamp that determines its position.
     pub(super) fn join(
         queue: &Arc<Queue>,
         state: &Arc<TokenState>,
@@ -78,8 +79,8 @@ impl Waiter {
         }
     }
 
-    /// Records why nodes refused the attempt that the caller began at `began`, before it joined the
-    /// queue.
+    /// Records why nodes refused the caller's attempt before it joined the queue. `began` is the
+    /// start of that attempt.
     pub(crate) fn record_refusal(&self, error: &Error, began: Instant) {
         let engine = &self.entry.waiter.state.engine;
         for error in error.nodes() {
@@ -143,9 +144,8 @@ impl Waiter {
         self.entry.waiter.changed.notified().await;
     }
 
-    /// Returns when a caller that has waited since `began` must check its state again. Fails if too
-    /// many nodes have faults that waiting cannot fix, or if a wait without a limit has had no
-    /// quorum for too long.
+    /// Returns when the caller must check its state again. Fails if too many nodes have faults that
+    /// waiting cannot fix, or if a wait without a limit has had no quorum for too long.
     pub(crate) fn next_check(&self, began: Instant, now: Instant) -> Result<Instant, Error> {
         let state = &self.entry.waiter.state;
         if state.is_valid() {
@@ -180,8 +180,8 @@ impl Waiter {
         }
     }
 
-    /// Returns when the caller leaves the queue, if the lock is overloaded. Its wait ends at
-    /// `deadline`.
+    /// Returns when the caller should leave the queue early, if the lock is overloaded.
+    /// `has_returned` is true if it has already left and rejoined once.
     pub(crate) fn departure(
         &self,
         deadline: Option<Instant>,
@@ -217,7 +217,7 @@ impl Waiter {
         entry.map_or(self.entry.ticket, |(_, ticket)| ticket)
     }
 
-    /// Returns why a caller that has asked for the lock `since` then does not have it at `now`.
+    /// Builds the error for a wait that has failed, from each node's last known state.
     pub(crate) fn error(&self, began: Instant, now: Instant) -> Error {
         let state = &self.entry.waiter.state;
         let engine = &state.engine;
@@ -261,7 +261,8 @@ impl Drop for Waiter {
             self.queue.forget(&self.entry.token, now);
         }
 
-        // Unused grants are no sign of load if they come from a restarted node.
+        // Report this wait to the overload detector, unless a node's grants were ignored, as after
+        // a restart. Such a wait says nothing about load.
         let views = &self.queue.views;
         let is_withheld = views.lock().iter().any(|view| view.withheld.is_some());
         if state.config.settings.role.shows_load() && !is_withheld {
@@ -348,7 +349,7 @@ type PendingReply = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// The callers of this process that wait for one lock.
 pub(super) struct Queue {
     timetable: Ordered<Timetable<Arc<WaiterHandle>>, MANY_TOKENS>,
-    /// One for each node.
+    /// The last known state of each node.
     views: Ordered<Box<[NodeView]>, MANY_TOKENS>,
     pub(super) load: Load,
     scheduler: Scheduler,
@@ -379,8 +380,8 @@ impl Queue {
             .map(|(handle, _)| Arc::clone(handle));
         let Some(handle) = handle else { return false };
 
-        // A listener cannot wait. If the uptime is not known at once, the grant stays unconfirmed
-        // until the heartbeat task has asked the node.
+        // This runs in a synchronous callback, so it polls only once. If the uptime is not known at
+        // once, the grant stays unconfirmed until the heartbeat task has asked the node.
         let uptime = if handle.state.config.settings.restart_guard {
             let mut context = Context::from_waker(Waker::noop());
             let mut uptime = engine.nodes[index].uptime(&grant.name);
@@ -406,8 +407,8 @@ impl Queue {
         true
     }
 
-    /// Records a sign of load. If waiters must now leave early, wakes them to decide when, and the
-    /// heartbeat task to schedule the report of the overload's end.
+    /// Updates the overload detector. If waiters must now leave early, wakes them to decide when,
+    /// and the heartbeat task to schedule the report of the overload's end.
     pub(super) fn record_load(&self, now: Instant, record: impl FnOnce(&mut LoadMonitor)) {
         if self.load.update(now, record) {
             self.wake_all();
@@ -481,6 +482,8 @@ impl Queue {
         }
     }
 
+    /// Records a successful reply, which says for each waiter whether it is queued or has the
+    /// lease.
     fn handle_entered(
         &self,
         engine: &Engine,
@@ -547,7 +550,8 @@ impl Queue {
 
         for (entry, withheld) in withheld_votes {
             if withheld.remedy().is_some() {
-                // The other nodes may be too few for a majority.
+                // This fault is permanent, so the caller must check that a quorum is still
+                // possible.
                 entry.waiter.changed.notify_one();
             }
             view.record_failure(withheld, entry.sent);
@@ -575,7 +579,7 @@ impl Queue {
         });
 
         if needs_remedy {
-            // The other nodes may be too few for a majority.
+            // This fault is permanent, so the caller must check that a quorum is still possible.
             for (entry, _) in parts {
                 entry.waiter.changed.notify_one();
             }
@@ -598,7 +602,8 @@ impl Queue {
 
         let has_minority = !state.lock().leases.minority(now).is_empty();
         let yield_delay = has_minority.then(|| {
-            // A waiter cannot hold the lock until its yield is answered, so it is slow to yield to a slow node.
+            // A waiter cannot hold the lock until its yield is answered, so a slow node lengthens
+            // the delay, but only if the yield would go to that node.
             let affects_delay =
                 |index: &usize| !engine.is_slow(*index) || state.is_granted_on(*index);
             engine
@@ -700,8 +705,7 @@ struct NodeView {
 }
 
 impl NodeView {
-    /// Records why the node gave no vote to a request sent at `sent`. A node whose uptime is never
-    /// known counts as failing.
+    /// Records why the node did not vote. A node whose uptime is never known counts as failing.
     fn record_failure(&mut self, error: NodeError, sent: Instant) {
         match error {
             NodeError::Withheld { wait: Some(_), .. } => self.withheld = Some(error),
@@ -736,7 +740,7 @@ impl TokenState {
         inner.proposed_fence = inner.proposed_fence.max(min_fence);
     }
 
-    /// Records that node `index`, which has been up for `uptime`, pushed a grant.
+    /// Records a grant that node `index` pushed, and returns whether it counts.
     pub(super) fn pushed(&self, index: usize, grant: &Grant, uptime: Uptime) -> Push {
         if let Some(run) = self.engine.nodes[index].server_run() {
             self.observe(index, run.number, None);
@@ -773,8 +777,8 @@ impl TokenState {
         self.config.settings.confirm_grants || self.engine.nodes[index].may_fail_over()
     }
 
-    /// Registers a yield of the leases of a minority, if there is one. Returns the nodes that the
-    /// client must send it to.
+    /// Registers a yield if the token has leases on only a minority of the nodes. Returns the nodes
+    /// that the client must send it to.
     pub(super) fn yield_minority(&self) -> Option<(RequestNumber, Vec<usize>)> {
         let now = self.engine.clock.now();
         self.lock().leases.yield_minority(self.config.term(), now)

@@ -234,7 +234,7 @@ impl TokenState {
         }
     }
 
-    /// Records that the caller has asked at `sent` to extend the guard to `expiry`.
+    /// Records that the caller has asked to extend the guard to `expiry`.
     pub(super) fn begin_extension(
         self: &Arc<Self>,
         expiry: Expiry,

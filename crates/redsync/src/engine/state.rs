@@ -65,7 +65,7 @@ pub(super) struct Inner {
     pub(super) queue_visit: Option<Box<QueueVisit>>,
     /// See [`must_yield`](TokenState::must_yield).
     pub(super) must_yield: bool,
-    /// The server's run in which the token got its last reply or push.
+    /// The server generation in which the token got its last reply or push.
     answered_in: u64,
     /// A successful extension clears it.
     pub(super) outage: Option<Outage>,
@@ -243,8 +243,8 @@ impl TokenState {
         self.lock().must_yield
     }
 
-    /// Tells the call's restart detector, if there is one, that node `index` answered in the
-    /// server's `run`, and which `holder` was in the way.
+    /// Tells the call's restart detector, if there is one, that node `index` answered in the given
+    /// server generation, and which `holder` was in the way.
     pub(super) fn observe(&self, index: usize, server_generation: u64, holder: Option<&Holder>) {
         if let Some(restart_detector) = &self.config.settings.restart_detector {
             self.lock().answered_in = server_generation;
@@ -254,8 +254,8 @@ impl TokenState {
         }
     }
 
-    /// Makes the call's restart detector distrust any run after the one that granted this token, as
-    /// if the call had seen a holder whose name proves nothing.
+    /// Makes the call's restart detector distrust any server generation after the one that granted
+    /// this token, as if the call had seen a holder whose name proves nothing.
     pub(crate) fn distrust_restarts(&self) {
         if let Some(restart_detector) = &self.config.settings.restart_detector {
             let server_generation = self.lock().answered_in;

@@ -268,12 +268,12 @@ impl NodeFault {
         self.refusal
     }
 
-    /// Adds what to do.
+    /// Adds advice on how to fix the fault to its message.
     pub(crate) fn with_fix(self, fix: impl AsRef<str>) -> Self {
         self.reworded(|message| message.with_fix(fix))
     }
 
-    /// Returns the fault with the message that `reword` makes of its present one.
+    /// Returns the fault with `reword` applied to its message.
     pub(crate) fn reworded(self, reword: impl FnOnce(Message) -> Message) -> Self {
         Self {
             message: Box::new(reword(*self.message).cleaned(Self::MESSAGE_CHARS)),
@@ -327,14 +327,14 @@ impl NodeFault {
         self.code.as_deref()
     }
 
-    /// Returns true if the node has refused for a reason that passes; see [`passes`].
+    /// Returns true if the node has refused for a transient reason; see [`passes`].
     pub(crate) fn may_pass(&self) -> bool {
         self.code().is_some_and(passes)
     }
 }
 
-/// Returns true if a refusal with `code` shows the server's present state. It says nothing about
-/// the server's features or the user's permissions, so it must never be remembered.
+/// Returns true if a refusal with `code` is transient. Such a refusal says nothing about the
+/// server's features or the user's permissions, so it must never be remembered.
 pub(crate) fn passes(code: &str) -> bool {
     matches!(
         code,

@@ -22,8 +22,9 @@ tokio::task_local! {
 static READ_SINCE: Option<Instant>;
 }
 
-/// Requests the identity of `node`. With `since`, the node may answer from what it has read after
-/// that instant, such as in a handshake. A task-local carries this through every wrapper of a node.
+/// Requests the identity of `node`. If `since` is set, the node may return an identity that it has
+/// cached after that instant, such as in a handshake. A task-local carries this through every
+/// wrapper of a node.
 pub(crate) async fn identity(
     node: Arc<dyn Node>,
     since: Option<Instant>,
@@ -33,7 +34,8 @@ pub(crate) async fn identity(
         .await
 }
 
-/// Returns true if the present call of [`identity`] accepts what the node has read `at` this instant.
+/// Returns true if the present call of [`identity`] accepts a cached identity that was read at the
+/// given instant.
 #[cfg(feature = "redis")]
 pub(crate) fn accepts_reading(at: Instant) -> bool {
     READ_SINCE.try_with(|since| since.is_some_and(|since| since <= at)) == Ok(true)

@@ -19,9 +19,9 @@ pub(crate) struct LatencyEstimate {
     /// In microseconds: the faster of the last two replies, so that one slow reply changes nothing.
     /// While the node connects, the slowest step.
     round_trip: AtomicU64,
-    /// In microseconds, and at least 1. Zero before the first reply.
+    /// How long the last reply took, at least 1. Zero before the first reply.
     last_reply_micros: AtomicU64,
-    /// The same for the last few replies, in a ring.
+    /// A ring buffer of the last few reply times. Unused entries are zero.
     recent_reply_micros: [AtomicU64; RECENT_REPLIES],
     reply_count: AtomicUsize,
     is_slow: AtomicBool,
@@ -34,7 +34,7 @@ tokio::task_local! {
 }
 
 impl LatencyEstimate {
-    /// Runs `connecting`, and records its steps in `latency`.
+    /// Runs a future that connects, and records its steps in `latency`.
     pub(crate) fn scope<F: Future>(
         latency: Option<Arc<Self>>,
         connecting: F,
@@ -87,13 +87,13 @@ impl LatencyEstimate {
         };
         self.round_trip.store(round_trip, Relaxed);
 
-        // Two threads may use the same place. That only loses a sample.
+        // Two threads may write the same entry. That only loses a sample.
         let number = self.reply_count.load(Relaxed);
         self.reply_count.store(number.wrapping_add(1), Relaxed);
         self.recent_reply_micros[number % RECENT_REPLIES].store(took, Relaxed);
     }
 
-    /// Returns true if this node is much slower than a majority of `all` nodes.
+    /// Returns true if this node is much slower than a majority of the nodes.
     ///
     /// It becomes slow if even its fastest recent reply takes twice as long as theirs. It recovers only
     /// if even its slowest is near theirs. So the answer does not flip, neither after one late reply nor

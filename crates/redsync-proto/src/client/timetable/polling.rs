@@ -25,7 +25,7 @@ pub(super) struct QuickPolls {
 #[derive(Debug)]
 pub(super) struct Progress {
     pub(super) ticket: Ticket,
-    /// When it drew the ticket. It may have waited for other locks before it `joined` this queue.
+    /// When it drew the ticket. It may have waited for other locks before it joined this queue.
     pub(super) arrived: Instant,
     pub(super) joined: Instant,
     pub(super) position: u64,

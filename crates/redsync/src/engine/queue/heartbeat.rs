@@ -273,5 +273,5 @@ impl Drop for Request {
 /// One waiter's entry in a request, and the number under which its token registered the request.
 type Part = (Asked<Arc<WaiterHandle>>, RequestNumber);
 
-/// A node's reply, with its uptime and the server's run before the request.
+/// A node's reply, with its uptime and the server's generation before the request.
 pub(super) type Reply = Result<Vote<Entered>, NodeError>;

@@ -84,8 +84,9 @@ impl Offers {
         self.candidate_added.notify_waiters();
     }
 
-    /// Records that node `index` has failed a request from `sent`. If it has answered another one
-    /// since, it is merely slow. Two dispatchers would reserve one slot for two callers.
+    /// Records that node `index` has failed a request. `sent` is when it was sent. If it has
+    /// answered another one since, it is merely slow. Two dispatchers would reserve one slot for
+    /// two callers.
     pub(crate) fn record_failure(&self, index: usize, sent: Instant) {
         let mut all = self.candidates.lock();
         let candidate = all[index].get_or_insert(Candidate {
@@ -98,7 +99,7 @@ impl Offers {
         self.candidate_added.notify_waiters();
     }
 
-    /// Records that a majority has renewed the capacity lease at a request from `sent`.
+    /// Records that a majority has renewed the capacity lease. `sent` is when the request was sent.
     pub(crate) fn record_renewal(&self, sent: Instant, expiry: Expiry) {
         *self.last_renewal.lock() = Some((sent, expiry));
     }

@@ -124,7 +124,7 @@ impl Reservation {
         waiters.engine.tasks.run(release);
     }
 
-    /// Records that the caller, which had `arrived` then, holds a permit under `state`.
+    /// Records that the caller holds a permit. `arrived` is when its call began.
     pub(crate) fn record_permit(mut self, state: &TokenState, arrived: Instant) {
         self.is_wasted = false;
         let Offers { waiters, door, .. } = &*self.offers;

@@ -8,7 +8,7 @@
 //! lists the ids that processes have read in this boot, and the time of day at which it began. A
 //! process that finds its own id there knows that the machine has not restarted since.
 //!
-//! In doubt, a lease stays valid until it expires.
+//! If a reboot cannot be proved, a lease stays valid until it expires.
 
 use rusqlite::{Connection, ErrorCode, OptionalExtension};
 
@@ -53,8 +53,8 @@ impl Boot {
         )
     }
 
-    /// Lists this boot, and removes the leases and queue entries of earlier boots. Call it in a
-    /// transaction, with times that were read inside it.
+    /// Records this boot in `redsync_boots`, and removes the leases and queue entries of earlier
+    /// boots. Call it in a transaction, with times that were read inside it.
     pub(super) fn register(
         &self,
         transaction: &Connection,
@@ -109,7 +109,8 @@ impl Boot {
         Ok(())
     }
 
-    /// Lists this process's id, and corrects the time of day at which this boot began.
+    /// Adds the boot id that this process sees to `redsync_boots`, and updates the time of day at
+    /// which this boot began.
     pub(super) fn list(&self, connection: &Connection, boot_time: i64) -> rusqlite::Result<()> {
         connection.execute(
             "INSERT INTO redsync_boots VALUES (?1, ?2, ?3) ON CONFLICT (id) DO UPDATE SET is_kernels = excluded.is_kernels",
@@ -179,7 +180,7 @@ pub(super) fn boot_time(clock: &dyn Clock) -> i64 {
     wall.saturating_sub(now_nanos(clock) / 1_000)
 }
 
-/// The tables whose rows end with the boot.
+/// The tables whose rows a reboot invalidates.
 const TABLES: [&str; 3] = ["redsync_leases", "redsync_readers", "redsync_line"];
 
 /// Selects the boot id and the creation time of each row in these tables.

@@ -137,7 +137,7 @@ fn create(path: &Path, access: Access) -> Result<(), NodeFault> {
         Access::Shared(mode) => mode,
     };
     match sys::create_file(path, mode) {
-        // Another process was faster.
+        // Another process got there first.
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
         other => other.map_err(|error| cannot_create(path, error)),
     }

@@ -18,7 +18,7 @@ use crate::protocol::{Fence, Instant, LockName, Token};
 pub(super) type FileStep<'a, 'q> = Step<'a, TokenText, FileQueue<'q>>;
 
 impl Change<'_> {
-    /// Runs one request on one name. If the request is `about` one token, only the readers that it
+    /// Runs one request on one name. If `about` names a token, only the readers that the request
     /// can affect are loaded.
     pub(super) fn step<T>(
         &self,

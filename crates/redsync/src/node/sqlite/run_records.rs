@@ -45,7 +45,8 @@ impl Records {
         })
     }
 
-    /// Restores the removed records for the boot `id`, which `boot_time` at that time of day.
+    /// Restores the removed records under the current boot's id, and converts their end times to
+    /// its clock.
     pub(super) fn restore(
         self,
         transaction: &Connection,

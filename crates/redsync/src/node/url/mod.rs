@@ -86,7 +86,8 @@ impl fmt::Debug for InvalidUrl {
 
 impl std::error::Error for InvalidUrl {}
 
-/// True if one of the `parameters` of an invalid URL has a variable where no free text belongs.
+/// True if one of the `parameters` of an invalid URL has a variable in a value that cannot be
+/// arbitrary text.
 fn is_misplaced_variable(parameters: &str) -> bool {
     parameters.split('&').any(|parameter| {
         let (name, value) = parameter.split_once('=').unwrap_or(("", parameter));
