@@ -83,7 +83,7 @@ impl<'a> Driver<'a> {
         };
         client.attempts.push(attempt.into());
         if !role.asks_first {
-            return self.go_on();
+            return self.take_next_step();
         }
         let number = self.leases().acquire(world.term, now);
         self.this().count = Some((number, Tally::new(world.quorum)));
@@ -100,7 +100,7 @@ impl<'a> Driver<'a> {
         self.this().count = None;
         let nodes = self.leases().missing();
         self.enter(&nodes);
-        self.go_on();
+        self.take_next_step();
     }
 
     /// Renews the places that are due.
@@ -164,7 +164,7 @@ impl<'a> Driver<'a> {
             self.this().count = Some((number, tally));
         }
         self.send(nodes, number, what, fence);
-        self.go_on();
+        self.take_next_step();
     }
 
     /// Releases the token, wherever it may be.
@@ -184,7 +184,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Receives an answer.
-    pub(crate) fn hear(&mut self, node: u8, Answer { request, said }: Answer) {
+    pub(crate) fn receive_answer(&mut self, node: u8, Answer { request, said }: Answer) {
         self.attempt = request.attempt;
         let (now, index, uptime) = (self.now(), usize::from(node), self.uptime(node));
         let is_grant = matches!(
@@ -239,7 +239,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Receives a push: `node` granted `token` the lease, by the place that request `number` set.
-    pub(crate) fn hear_push(
+    pub(crate) fn receive_push(
         &mut self,
         node: u8,
         token: Token,
@@ -277,7 +277,7 @@ impl<'a> Driver<'a> {
                 }
             }
         }
-        self.go_on();
+        self.take_next_step();
     }
 
     /// Does what follows from an answer, or from its loss.
@@ -293,7 +293,7 @@ impl<'a> Driver<'a> {
                 false => tally.decline(),
             }
         }
-        self.go_on();
+        self.take_next_step();
         let leases = self.leases();
         if leases.is_released() && leases.is_granted_on(node.into()) {
             self.ask_to_release();
@@ -301,7 +301,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Takes the next step of the library's own [`Course`].
-    fn go_on(&mut self) {
+    fn take_next_step(&mut self) {
         let (now, phase) = (self.now(), self.this().course.phase());
         let verdict = self
             .this()

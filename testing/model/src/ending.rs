@@ -21,9 +21,10 @@ pub(crate) fn all_ends_well(world: &World, state: &State) -> bool {
     if state.now < world.configuration.ticks || !state.links().all(|link| link.is_quiet()) {
         return true;
     }
-    let mut unheard = state.clone();
-    unheard.pushes.clear();
-    ends_well(world, unheard) && (state.pushes.is_empty() || ends_well(world, state.clone()))
+    let mut unanswered_requests = state.clone();
+    unanswered_requests.pushes.clear();
+    ends_well(world, unanswered_requests)
+        && (state.pushes.is_empty() || ends_well(world, state.clone()))
 }
 
 fn ends_well(world: &World, mut state: State) -> bool {

@@ -247,7 +247,7 @@ impl ModelNode {
     }
 
     /// True if others read, `token` does not, and a live writer waits with a lower ticket.
-    pub(crate) fn is_awaited(&self, now: u64, token: Token, ticket: u64) -> bool {
+    pub(crate) fn has_writer_ahead(&self, now: u64, token: Token, ticket: u64) -> bool {
         let listening = self
             .queue
             .iter()
@@ -271,7 +271,7 @@ impl ModelNode {
     }
 
     /// Drops what has expired, so that the checker sees equal states as equal.
-    pub(crate) fn forget_what_is_over(&mut self, now: u64) {
+    pub(crate) fn drop_expired(&mut self, now: u64) {
         self.lock.expire(instant(now));
     }
 

@@ -55,7 +55,7 @@ impl World {
             round: request.number.round(),
         };
         let passes = request.token.is_shared()
-            && state.nodes[usize::from(node)].is_awaited(now, request.token, ticket);
+            && state.nodes[usize::from(node)].has_writer_ahead(now, request.token, ticket);
         let target = state.node_mut(node);
         if is_heard && matches!(request.what, RequestBody::Enter | RequestBody::Yield) {
             // A client listens on a connection before it asks for its first place there.
@@ -136,7 +136,7 @@ impl Step<'_> {
             Action::Begin(client) => self.driver(client).begin(),
             Action::Apply(client, node) => {
                 if let Some(answer) = self.apply_next(client, node) {
-                    self.driver(client).hear(node, answer);
+                    self.driver(client).receive_answer(node, answer);
                 }
             }
             Action::ApplyUnheard(client, node) => {
@@ -162,7 +162,7 @@ impl Step<'_> {
                     .link_mut(client, node)
                     .answers
                     .remove(answer.into());
-                self.driver(client).hear(node, answer);
+                self.driver(client).receive_answer(node, answer);
             }
             Action::HearPush(push) => {
                 let Push { node, told, .. } = self.state.pushes.remove(push.into());
@@ -175,7 +175,7 @@ impl Step<'_> {
                 } = told
                 {
                     let number = RequestNumber::from(Round::new(round));
-                    self.driver(client).hear_push(node, token, number, fence);
+                    self.driver(client).receive_push(node, token, number, fence);
                 }
             }
             Action::Renew(client) => self.driver(client).renew(),
@@ -187,7 +187,7 @@ impl Step<'_> {
             Action::Crash(client) => self.crash(client),
             Action::Restart(node, keeps_data) => self.restart(node, keeps_data),
         }
-        self.tidy();
+        self.normalize();
     }
 
     fn driver(&mut self, client: u8) -> Driver<'_> {
@@ -198,9 +198,9 @@ impl Step<'_> {
     fn apply_next(&mut self, client: u8, node: u8) -> Option<Answer> {
         let request = self.state.link_mut(client, node).requests.remove(0);
         let said = self.world.apply(self.state, client, node, request, true);
-        let is_awaited =
+        let has_writer_ahead =
             request.what != RequestBody::PassOn && !self.state.client(client).is_crashed;
-        is_awaited.then_some(Answer { request, said })
+        has_writer_ahead.then_some(Answer { request, said })
     }
 
     fn tick(&mut self) {
@@ -211,7 +211,7 @@ impl Step<'_> {
         let (now, micros) = (self.state.instant(), self.state.micros());
         self.state
             .nodes()
-            .for_each(|node| self.state.node_mut(node).forget_what_is_over(micros));
+            .for_each(|node| self.state.node_mut(node).drop_expired(micros));
         for client in self.state.clients() {
             if self.state.client(client).is_crashed {
                 continue;
@@ -271,7 +271,7 @@ impl Step<'_> {
         self.state.faults.breaks -= 1;
         self.state.node_mut(node).stop_listening(ClientId(client));
         let link = self.state.link_mut(client, node);
-        let unheard: Vec<Request> = link.unheard().copied().collect();
+        let unanswered_requests: Vec<Request> = link.unanswered_requests().copied().collect();
         link.answers.clear();
         let requests = take(&mut link.requests);
         link.strays.extend(requests);
@@ -279,7 +279,7 @@ impl Step<'_> {
         self.state
             .unwanted
             .retain(|(pushed, at, _)| (*pushed, *at) != (client, node));
-        self.lose(client, node, unheard);
+        self.lose(client, node, unanswered_requests);
     }
 
     /// `client` receives no answers to `requests`, and renews its place.
@@ -328,15 +328,15 @@ impl Step<'_> {
             // The node never applies what it had not applied. Answers may have been sent before.
             let link = self.state.link_mut(client, node);
             link.strays.clear();
-            let unheard = take(&mut link.requests);
+            let unanswered_requests = take(&mut link.requests);
             if !self.state.client(client).is_crashed {
-                self.lose(client, node, unheard);
+                self.lose(client, node, unanswered_requests);
             }
         }
     }
 
     /// Forgets what makes no difference any more, so that the checker sees equal states as equal.
-    fn tidy(&mut self) {
+    fn normalize(&mut self) {
         let micros = self.state.micros();
         let State {
             unwanted, nodes, ..

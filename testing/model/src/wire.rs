@@ -78,7 +78,7 @@ impl Link {
     }
 
     /// The requests whose answers the client has not received.
-    pub(crate) fn unheard(&self) -> impl Iterator<Item = &Request> {
+    pub(crate) fn unanswered_requests(&self) -> impl Iterator<Item = &Request> {
         self.requests
             .iter()
             .chain(self.answers.iter().map(|answer| &answer.request))

@@ -226,7 +226,7 @@ impl State {
     pub(crate) fn renewable(&self, client: u8) -> u8 {
         let is_asked = |node: u8| {
             self.link(client, node)
-                .unheard()
+                .unanswered_requests()
                 .any(|request| request.what == RequestBody::Enter)
         };
         let due = self.client(client).due;
@@ -248,7 +248,7 @@ impl State {
         let is_its = |request: &Request| request.attempt == attempt;
         self.nodes().any(|node| {
             let link = self.link(client, node);
-            link.unheard().chain(&link.strays).any(is_its)
+            link.unanswered_requests().chain(&link.strays).any(is_its)
         })
     }
 

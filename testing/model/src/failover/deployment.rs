@@ -15,7 +15,7 @@ pub(crate) struct Deployment {
     pub(super) cut_off: u8,
     pub(super) faults: Faults,
     /// For how many ticks the sentinels' word is recent, if there are sentinels.
-    pub(super) word: Option<u8>,
+    pub(super) sentinel_reply_ttl: Option<u8>,
     /// True if a replaced primary goes on granting leases until it becomes a replica, however long
     /// that takes. All clients reach the sentinels then. Otherwise the sentinels may be silent.
     pub(super) is_planned: bool,
@@ -24,7 +24,7 @@ pub(crate) struct Deployment {
     /// True if the first client remembers the primary that it leaves. These states are many, so the
     /// search begins while this client holds the lock, and ends when it has lost it. The second
     /// client then asks in one step, because only its grant matters.
-    pub(super) remembers: bool,
+    pub(super) remembers_former_primary: bool,
     /// True if a connection stays open when its server becomes a replica.
     pub(super) connections_survive: bool,
     /// True if a cut-off primary may be elected again before it has become a replica.
@@ -57,10 +57,10 @@ impl Deployment {
 
     /// The clients treat all markers alike that are at least so old: this is the longest
     /// quarantine, plus the time for which the oldest request for a grant was on its way.
-    pub(super) fn oldest(&self) -> u8 {
+    pub(super) fn max_marker_age(&self) -> u8 {
         self.ceiling()
             + self.cut_off
-            + if self.remembers {
+            + if self.remembers_former_primary {
                 0
             } else {
                 self.ceiling() - 1
@@ -68,7 +68,7 @@ impl Deployment {
     }
 
     /// True if `client` is of the present version. All others are released ones.
-    pub(super) const fn is_present(&self, client: usize) -> bool {
+    pub(super) const fn is_current_version(&self, client: usize) -> bool {
         client == 0
     }
 
@@ -105,10 +105,10 @@ fn base(name: &'static str, words: &'static str) -> Deployment {
         expiries: vec![1, 2],
         cut_off: 1,
         faults: ONE_FAILOVER,
-        word: None,
+        sentinel_reply_ttl: None,
         is_planned: false,
         needs_replicas: false,
-        remembers: false,
+        remembers_former_primary: false,
         connections_survive: false,
         elects_again: false,
         pauses: false,
@@ -125,7 +125,7 @@ fn remembering(name: &'static str, words: &'static str) -> Deployment {
     Deployment {
         expiries: vec![2, 1],
         cut_off: 2,
-        remembers: true,
+        remembers_former_primary: true,
         sights: &["holds", "outlasts a takeover"],
         ..base(name, words)
     }
@@ -233,7 +233,7 @@ pub(crate) fn all() -> Vec<Deployment> {
         },
         Deployment {
             expiries: vec![2, 3],
-            word: Some(1),
+            sentinel_reply_ttl: Some(1),
             is_planned: true,
             ..base(
                 "failover-planned",
@@ -266,7 +266,7 @@ pub(crate) fn all() -> Vec<Deployment> {
         Deployment {
             servers: 3,
             cut_off: 1,
-            word: Some(1),
+            sentinel_reply_ttl: Some(1),
             is_planned: true,
             faults: Faults {
                 failovers: 2,
@@ -279,7 +279,7 @@ pub(crate) fn all() -> Vec<Deployment> {
             )
         },
         Deployment {
-            word: Some(1),
+            sentinel_reply_ttl: Some(1),
             is_planned: true,
             needs_replicas: true,
             sights: &["holds", "outlasts a takeover", "holds without a lease"],
@@ -289,7 +289,7 @@ pub(crate) fn all() -> Vec<Deployment> {
             )
         },
         Deployment {
-            word: Some(1),
+            sentinel_reply_ttl: Some(1),
             needs_replicas: true,
             faults: Faults {
                 failovers: 2,
@@ -302,7 +302,7 @@ pub(crate) fn all() -> Vec<Deployment> {
             )
         },
         Deployment {
-            word: Some(1),
+            sentinel_reply_ttl: Some(1),
             pauses: true,
             ..remembering(
                 "takeover-paused",
@@ -310,7 +310,7 @@ pub(crate) fn all() -> Vec<Deployment> {
             )
         },
         Deployment {
-            word: Some(1),
+            sentinel_reply_ttl: Some(1),
             is_planned: true,
             needs_replicas: true,
             forces: true,

@@ -42,7 +42,8 @@ impl Deployment {
                     && (former.identity.run, former.identity.history)
                         == (it.identity.run, it.identity.history)
             };
-            state.is_stamped_in_vain |= written.is_none() && it.keys.marker.is_some_and(is_reset);
+            state.marker_replaced_needlessly |=
+                written.is_none() && it.keys.marker.is_some_and(is_reset);
             state.servers[server].keys.marker = Some(marker);
         }
         Some(marker)
@@ -72,7 +73,12 @@ impl Deployment {
 
     /// The client receives the answer to its request. It believes that it holds the lock, or does
     /// not count the answer.
-    pub(super) fn hear(&self, state: &mut State, client: usize, are_sentinels_silent: bool) {
+    pub(super) fn receive_answer(
+        &self,
+        state: &mut State,
+        client: usize,
+        are_sentinels_silent: bool,
+    ) {
         let me = state.clients[client];
         let (Some(connection), Some(request)) = (me.connection, me.request) else {
             return;
@@ -96,7 +102,7 @@ impl Deployment {
         };
         state.clients[client].connection = Some(connection);
         let counts = if request.extends {
-            connection.is_stamped && self.extension_counts(marker, me.holds)
+            connection.has_own_marker && self.extension_counts(marker, me.holds)
                 || self.is_covered(state, client, connection, request)
         } else {
             self.grant_counts(marker, request)
@@ -118,7 +124,9 @@ impl Deployment {
         } else {
             named.saturating_sub(request.ago)
         };
-        if self.word.is_none_or(|word| considered <= word)
+        if self
+            .sentinel_reply_ttl
+            .is_none_or(|sentinel_reply_ttl| considered <= sentinel_reply_ttl)
             || !self.keeps(Rule::SentinelsAreAskedAgain)
         {
             return Some(named);
@@ -192,7 +200,7 @@ impl Deployment {
 
     /// (e) What a client believes when it receives the push for a grant: nothing. It asks for the
     /// lease.
-    pub(super) fn hear_push(&self, state: &mut State, client: usize) {
+    pub(super) fn receive_push(&self, state: &mut State, client: usize) {
         if !self.keeps(Rule::PushesAreNotBelieved) {
             state.clients[client].holds = self.expiries[client];
         }

@@ -20,13 +20,15 @@ impl Deployment {
             server,
             marker,
             named,
-            is_stamped: true,
+            has_own_marker: true,
         }) = me.connection
         else {
             return;
         };
         let is_too_early = has_answered && !self.keeps(Rule::PredecessorsWereUncontested);
-        if !self.remembers || self.epoch(marker).contested().is_some() && !is_too_early {
+        if !self.remembers_former_primary
+            || self.epoch(marker).contested().is_some() && !is_too_early
+        {
             return;
         }
         match &mut me.predecessor {
@@ -97,18 +99,22 @@ impl Deployment {
         request: Request,
     ) -> bool {
         let holds = state.clients[client].holds;
-        if !self.is_present(client) || holds == 0 {
+        if !self.is_current_version(client) || holds == 0 {
             return false;
         }
         if !self.keeps(Rule::PausesNeedTheSentinels) {
             connection.named = 0;
         }
         // (j) A server that is cut off itself refuses writes for ever.
-        if !connection.is_stamped && self.word.is_none_or(|word| connection.named > word) {
+        if !connection.has_own_marker
+            && self
+                .sentinel_reply_ttl
+                .is_none_or(|sentinel_reply_ttl| connection.named > sentinel_reply_ttl)
+        {
             return false;
         }
         let by_predecessor = self.rivals_by_predecessor(state, client, connection, request);
-        let rivals = match connection.is_stamped {
+        let rivals = match connection.has_own_marker {
             true => Some(self.epoch(connection.marker).rivals_for(by_predecessor)),
             false => by_predecessor.filter(|_| self.carry(&mut state.clients[client], request)),
         };
@@ -130,7 +136,7 @@ impl Deployment {
             server,
             marker,
             named,
-            is_stamped,
+            has_own_marker,
         }: Connection,
         request: Request,
     ) -> Option<Duration> {
@@ -146,10 +152,10 @@ impl Deployment {
         if !identity.is_succeeded_by(&it.identity.run, &parent) {
             return None;
         }
-        if !is_stamped {
+        if !has_own_marker {
             observed.record_pause(ticks(named));
         }
-        let age = ticks(if is_stamped { marker.age } else { 0 });
+        let age = ticks(if has_own_marker { marker.age } else { 0 });
         let expiry = if self.keeps(Rule::NoPrimaryGoesUnseen) {
             self.expiries[client]
         } else {
@@ -159,9 +165,9 @@ impl Deployment {
             return None;
         }
         observed.record_successor();
-        let left_within = self.word.map(|word| {
+        let left_within = self.sentinel_reply_ttl.map(|sentinel_reply_ttl| {
             if self.keeps(Rule::DesertionsMayEnd) {
-                word
+                sentinel_reply_ttl
             } else {
                 0
             }
@@ -199,7 +205,7 @@ impl Deployment {
             .is_some_and(|it| it.server != connection.server);
         if self.forces
             && is_successor
-            && connection.is_stamped
+            && connection.has_own_marker
             && self.keeps(Rule::ArrivalsAreRecorded)
         {
             me.progress = me.progress.then(Progress::Arrived);

@@ -16,7 +16,7 @@ pub(crate) struct State {
     /// The newest ids.
     pub(super) newest: Identity,
     /// True if a marker was replaced although its server has remembered every lease since.
-    pub(super) is_stamped_in_vain: bool,
+    pub(super) marker_replaced_needlessly: bool,
     /// True if an operator has deleted the first client's lease.
     pub(super) is_forced: bool,
     /// True if that client has believed an extension since.
@@ -102,7 +102,7 @@ pub(super) struct Connection {
     /// How many ticks ago the sentinels named this server, if there are sentinels.
     pub(super) named: u8,
     /// False if the server refused the script, and shows the marker of another one.
-    pub(super) is_stamped: bool,
+    pub(super) has_own_marker: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -147,15 +147,15 @@ impl State {
                 elections: 0,
                 resets: 0,
             },
-            is_stamped_in_vain: false,
+            marker_replaced_needlessly: false,
             is_forced: false,
             is_revived: false,
         };
-        if deployment.remembers {
+        if deployment.remembers_former_primary {
             let (primary, holds) = (&mut state.servers[0], deployment.expiries[0]);
             let marker = Marker {
                 identity: primary.identity,
-                age: deployment.oldest(),
+                age: deployment.max_marker_age(),
                 longest: 0,
             };
             primary.keys = Keys {
@@ -169,7 +169,7 @@ impl State {
                 server: 0,
                 marker,
                 named: 0,
-                is_stamped: true,
+                has_own_marker: true,
             });
             state.clients[0] = Client {
                 connection,
@@ -194,7 +194,7 @@ impl State {
     }
 
     /// Ends all connections to `server`, and the requests on them.
-    pub(super) fn hang_up(&mut self, server: usize) {
+    pub(super) fn close_connections(&mut self, server: usize) {
         for client in self
             .clients
             .iter_mut()
@@ -205,7 +205,7 @@ impl State {
     }
 
     pub(super) fn tick(&mut self, deployment: &Deployment) {
-        let oldest = deployment.oldest();
+        let max_marker_age = deployment.max_marker_age();
         for server in &mut self.servers {
             if let Role::CutOff(left) = &mut server.role
                 && !deployment.is_planned
@@ -219,15 +219,16 @@ impl State {
                 ..lease
             });
             if let Some(marker) = &mut server.keys.marker {
-                marker.tick(oldest);
+                marker.tick(max_marker_age);
             }
         }
         for (client, expiry) in self.clients.iter_mut().zip(&deployment.expiries) {
             client.holds = client.holds.saturating_sub(1);
             if let Some(connection) = &mut client.connection {
-                connection.marker.tick(oldest);
-                if let Some(word) = deployment.word {
-                    connection.named = (connection.named + 1).min(word + deployment.ceiling());
+                connection.marker.tick(max_marker_age);
+                if let Some(sentinel_reply_ttl) = deployment.sentinel_reply_ttl {
+                    connection.named =
+                        (connection.named + 1).min(sentinel_reply_ttl + deployment.ceiling());
                 }
             }
             if let Some(predecessor) = &mut client.predecessor {
@@ -264,9 +265,13 @@ impl Predecessor {
         let observed = &mut self.observed;
         observed.grow_older(TICK);
         observed.unseen = observed.unseen.min(ticks(expiry + deployment.cut_off - 1));
-        let oldest = ticks(deployment.word.map_or(0, |word| word + 1));
+        let max_marker_age = ticks(
+            deployment
+                .sentinel_reply_ttl
+                .map_or(0, |sentinel_reply_ttl| sentinel_reply_ttl + 1),
+        );
         for age in observed.demoted.iter_mut().chain(&mut observed.replaced) {
-            *age = oldest.min(*age);
+            *age = max_marker_age.min(*age);
         }
         observed.longest_gap = if observed.longest_gap < ticks(expiry) {
             Duration::ZERO
@@ -288,8 +293,8 @@ impl Request {
 }
 
 impl Marker {
-    fn tick(&mut self, oldest: u8) {
-        self.age = (self.age + 1).min(oldest);
+    fn tick(&mut self, max_marker_age: u8) {
+        self.age = (self.age + 1).min(max_marker_age);
     }
 }
 

@@ -113,8 +113,9 @@ const SOMETIMES: [(&str, Condition); 6] = [
             predecessor,
             ..
         } = state.clients[0];
-        let is_young =
-            |at: Connection| at.is_stamped && at.marker.age == 0 && at.server == state.primary();
+        let is_young = |at: Connection| {
+            at.has_own_marker && at.marker.age == 0 && at.server == state.primary()
+        };
         let has_successor =
             predecessor.is_some_and(|predecessor| predecessor.observed.replaced.is_some());
         let lasts_longer = state.servers.iter().all(|server| {
@@ -152,11 +153,11 @@ impl Model for Deployment {
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        if self.remembers && state.clients[0].holds == 0 {
+        if self.remembers_former_primary && state.clients[0].holds == 0 {
             return;
         }
         steps.push(Step::Tick);
-        if self.remembers {
+        if self.remembers_former_primary {
             self.client_steps(state, 0, steps);
             if !state.is_forced {
                 steps.extend((0..state.servers.len()).map(|server| Step::Try { server }));
@@ -184,7 +185,7 @@ impl Model for Deployment {
         let sometimes = seen.map(|(name, condition)| Property::sometimes(name, *condition));
         let in_vain = Property::always(
             "a server that remembers every lease keeps its marker",
-            |_, state: &State| !state.is_stamped_in_vain,
+            |_, state: &State| !state.marker_replaced_needlessly,
         );
         let forced = Property::always("a forced release stays", |_, state: &State| {
             !state.is_revived
@@ -214,7 +215,7 @@ impl Deployment {
                 client,
                 are_sentinels_silent: false,
             });
-            if self.word.is_some() && !self.is_planned {
+            if self.sentinel_reply_ttl.is_some() && !self.is_planned {
                 steps.push(Step::Hear {
                     client,
                     are_sentinels_silent: true,
@@ -224,7 +225,7 @@ impl Deployment {
         }
         let is_new = |server: &usize| {
             me.connection
-                .is_none_or(|at| at.server != *server || !at.is_stamped)
+                .is_none_or(|at| at.server != *server || !at.has_own_marker)
         };
         let others = (0..state.servers.len()).filter(is_new);
         steps.extend(others.map(|server| Step::Connect { client, server }));
@@ -237,7 +238,7 @@ impl Deployment {
         if me.holds == 0 {
             steps.push(Step::Ask { client });
         }
-        if self.remembers {
+        if self.remembers_former_primary {
             return;
         }
         let has_lease = state.servers[server].is_leased_to(client);
@@ -286,7 +287,11 @@ impl Deployment {
                 }));
                 let follows =
                     it.identity.history == state.servers[state.primary()].identity.history;
-                if faults.failovers > 0 && (follows || self.word.is_some() || !self.remembers) {
+                if faults.failovers > 0
+                    && (follows
+                        || self.sentinel_reply_ttl.is_some()
+                        || !self.remembers_former_primary)
+                {
                     steps.push(Step::Promote { replica: server });
                 }
             }
@@ -327,7 +332,7 @@ impl Deployment {
             Step::Hear {
                 client,
                 are_sentinels_silent,
-            } => self.hear(state, client, are_sentinels_silent),
+            } => self.receive_answer(state, client, are_sentinels_silent),
             Step::AskPredecessor { client } => self.ask_predecessor(state, client),
             Step::Try { server } => self.try_once(state, server),
             Step::ChangeReplicas { server } => state.servers[server].is_deserted ^= true,
@@ -343,7 +348,7 @@ impl Deployment {
                 // A holder takes its lease again, so a replica without it is the worst case. That
                 // saves many states.
                 let keys = Keys {
-                    lease: keys.lease.filter(|_| !self.remembers),
+                    lease: keys.lease.filter(|_| !self.remembers_former_primary),
                     ..keys
                 };
                 (replica.identity.history, replica.keys) = (identity.history, keys);
@@ -352,7 +357,7 @@ impl Deployment {
                 state.newest.history += 1;
                 let it = &mut state.servers[replica];
                 (it.parent, it.is_deserted) = (
-                    self.remembers.then_some(it.identity.history),
+                    self.remembers_former_primary.then_some(it.identity.history),
                     self.needs_replicas,
                 );
                 state.servers[replica].identity.history = state.newest.history;
@@ -362,7 +367,7 @@ impl Deployment {
                 if self.keeps(Rule::MarkersNameTheElection) {
                     state.servers[server].identity.elections += 1;
                 }
-                state.hang_up(server);
+                state.close_connections(server);
                 self.elect(state, server);
             }
             Step::Demote { server } => {
@@ -370,7 +375,7 @@ impl Deployment {
                 (it.role, it.parent, it.is_deserted, it.is_paused) =
                     (Role::Replica, None, false, false);
                 if !self.connections_survive {
-                    state.hang_up(server);
+                    state.close_connections(server);
                 }
             }
             Step::Restart { keeps_keys } => restart(state, keeps_keys),
@@ -388,7 +393,7 @@ impl Deployment {
     }
 
     fn connect(&self, state: &mut State, client: usize, server: usize) {
-        if self.word.is_some() && server != state.primary() {
+        if self.sentinel_reply_ttl.is_some() && server != state.primary() {
             return;
         }
         let (it, predecessor) = (state.servers[server], state.clients[client].predecessor);
@@ -409,12 +414,12 @@ impl Deployment {
             .filter(is_inherited)
             .filter(|_| it.is_deserted))
         {
-            let is_stamped = stamped.is_some();
+            let has_own_marker = stamped.is_some();
             state.clients[client].connection = Some(Connection {
                 server,
                 marker,
                 named: 0,
-                is_stamped,
+                has_own_marker,
             });
             self.remember(state, client, false);
         }
@@ -462,7 +467,7 @@ impl Deployment {
             return;
         };
         let server = &mut state.servers[connection.server];
-        if !connection.is_stamped {
+        if !connection.has_own_marker {
             // (j) The client only reads the marker.
             let is_same = server
                 .keys
@@ -481,7 +486,7 @@ impl Deployment {
             .marker
             .is_some_and(|marker| self.epoch(marker).contested().is_some());
         let displaces = request.extends
-            && self.is_present(client)
+            && self.is_current_version(client)
             && (is_paused || !self.keeps(Rule::DisplacingEndsWithThePause));
         let is_free = (server.keys.lease.is_none() || displaces) && self.may_put_back(me, request);
         if !server.accepts_writes() || !is_free && !server.is_leased_to(client) {
@@ -510,7 +515,7 @@ impl Deployment {
                 left: self.expiries[next],
             });
             if let Some(next) = next {
-                self.hear_push(state, next);
+                self.receive_push(state, next);
             }
         }
     }
@@ -521,8 +526,10 @@ impl Deployment {
         state.faults.failovers -= 1;
         state.servers[former].role = Role::CutOff(self.cut_off + 1);
         state.servers[server].role = Role::Primary;
-        if self.remembers && self.is_planned {
-            state.servers[former].named = self.word.map_or(0, |word| word + 1);
+        if self.remembers_former_primary && self.is_planned {
+            state.servers[former].named = self
+                .sentinel_reply_ttl
+                .map_or(0, |sentinel_reply_ttl| sentinel_reply_ttl + 1);
         }
     }
 
@@ -558,5 +565,5 @@ fn restart(state: &mut State, keeps_keys: bool) {
     if !keeps_keys {
         server.keys = Keys::default();
     }
-    state.hang_up(primary);
+    state.close_connections(primary);
 }

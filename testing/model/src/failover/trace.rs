@@ -48,11 +48,11 @@ fn happened(before: &State, step: Step, after: &State) -> String {
             )
         }
         Step::Apply { client } => {
-            let is_stamped = before.clients[client]
+            let has_own_marker = before.clients[client]
                 .connection
-                .is_some_and(|at| at.is_stamped);
+                .is_some_and(|at| at.has_own_marker);
             let answer = match request(client) {
-                Some(_) if !is_stamped => "shows the same marker to",
+                Some(_) if !has_own_marker => "shows the same marker to",
                 Some(request) if request.extends => "extends the lease of",
                 Some(_) => "grants the lease to",
                 None => "refuses",
