@@ -17,7 +17,7 @@ pub(crate) struct Client {
     pub(crate) is_crashed: bool,
     /// The call of `lock` that is under way. It goes on when the client draws a new token.
     pub(crate) call: Option<Call>,
-    /// The nodes on which the client is to renew its place, one bit for each.
+    /// The nodes on which the client is to renew its queue entry, one bit for each.
     pub(crate) due: u8,
     /// How many more times it may extend and yield.
     pub(crate) extensions: u8,

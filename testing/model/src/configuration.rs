@@ -23,7 +23,7 @@ pub(crate) struct Configuration {
     pub(crate) search: Search,
     /// True if the search takes some seconds at most.
     pub(crate) is_quick: bool,
-    /// Which of the properties that must hold sometimes do so here.
+    /// The names of the reachability properties that this deployment must satisfy.
     pub(crate) sights: &'static [&'static str],
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Role {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Faults {
     /// How many requests, answers and pushes may be slow: out of order, or on their way for longer
-    /// than a tick. Also how often a client may be too slow to renew its places.
+    /// than a tick. Also how often a client may be too slow to renew its queue entrys.
     pub(crate) delays: u8,
     pub(crate) breaks: u8,
     pub(crate) crashes: u8,
@@ -93,7 +93,7 @@ pub(crate) enum Action {
     Hear(u8, u8, u8),
     /// A client receives a push.
     HearPush(u8),
-    /// A client renews its places.
+    /// A client renews its queue entrys.
     Renew(u8),
     /// A client yields the leases of a minority.
     Yield(u8),

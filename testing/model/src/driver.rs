@@ -48,7 +48,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Begins a call, or goes on with it by a new token.
+    /// Begins a call, or continues it with a new token.
     pub(crate) fn begin(&mut self) {
         let (world, role, now) = (self.world, self.role(), self.now());
         let agreed = self
@@ -103,7 +103,7 @@ impl<'a> Driver<'a> {
         self.take_next_step();
     }
 
-    /// Renews the places that are due.
+    /// Renews the queue entries that are due.
     pub(crate) fn renew(&mut self) {
         let due = self.state.renewable(self.client);
         self.state.client_mut(self.client).due &= !due;
@@ -238,7 +238,8 @@ impl<'a> Driver<'a> {
         self.after(node, request, false);
     }
 
-    /// Receives a push: `node` granted `token` the lease, by the place that request `number` set.
+    /// Receives a push: `node` granted `token` the lease, for the queue entry that request `number`
+    /// set.
     pub(crate) fn receive_push(
         &mut self,
         node: u8,

@@ -87,7 +87,7 @@ pub enum Told {
         /// True if the place was still valid. Real nodes do not say this: the checker needs it.
         was_alive: bool,
     },
-    /// The waiter is to ask again: the name is free, or readers have it for less long than before.
+    /// The waiter is to ask again: the name is free, or the readers' lease has become shorter.
     Freed {
         /// The client that receives the push.
         client: ClientId,
@@ -317,7 +317,7 @@ impl ModelNode {
                 step.lock.counter = former_counter;
                 fence = fence.and(step.lock.fence());
             }
-            // Not by `is_alive_at`, because this checks the node that decides by it.
+            // Avoids `is_alive_at`: the node under test uses it, so this check must be independent.
             let was_alive = step.now < waiter.deadline && is_listening(&client);
             Told::Granted {
                 client,

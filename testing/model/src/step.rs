@@ -16,7 +16,7 @@ use crate::world::{State, World};
 use redsync_proto::course::Phase;
 
 impl World {
-    /// Returns what `action` makes of `state`.
+    /// Returns the state after `action`.
     pub(crate) fn after(&self, state: &State, action: Action) -> State {
         let mut state = state.clone();
         self.act(&mut state, action);
@@ -27,8 +27,8 @@ impl World {
         Step { world: self, state }.act(action);
     }
 
-    /// Has `node` apply `request`, and returns the answer. `is_heard` if the client's connection is
-    /// the one that it listens on.
+    /// Has `node` apply `request`, and returns the answer. `is_heard` is true if the request came
+    /// on the connection on which the client receives pushes.
     pub(crate) fn apply(
         &self,
         state: &mut State,
@@ -282,7 +282,7 @@ impl Step<'_> {
         self.lose(client, node, unanswered_requests);
     }
 
-    /// `client` receives no answers to `requests`, and renews its place.
+    /// `client` receives no answers to `requests`, and renews its queue entry.
     fn lose(&mut self, client: u8, node: u8, requests: Vec<Request>) {
         self.state.client_mut(client).due |= 1 << node;
         let now = self.state.instant();

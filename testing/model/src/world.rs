@@ -221,8 +221,8 @@ impl State {
         requests.count() + late.count() + self.pushes.iter().filter(|push| !push.is_slow).count()
     }
 
-    /// The nodes on which `client` may renew its place: that is due, and no such request is in
-    /// flight.
+    /// The nodes on which `client` may renew its queue entry: that is due, and no such request is
+    /// in flight.
     pub(crate) fn renewable(&self, client: u8) -> u8 {
         let is_asked = |node: u8| {
             self.link(client, node)

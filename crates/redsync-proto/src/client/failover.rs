@@ -86,7 +86,8 @@ impl Epoch {
     }
 }
 
-/// Returns true if an extension counts although there are rivals for another `rivals_for`.
+/// Returns true if an extension counts although other servers may still grant the lock.
+/// `rivals_for` is how much longer they may.
 ///
 /// SAFETY RULE: no server grants the lock while the holder's present lease lasts, which is for
 /// `lease_left`. If that outlasts all rivals, only the new primary is left afterwards.
@@ -97,9 +98,9 @@ pub fn outlasts_rivals(lease_left: Duration, rivals_for: Duration) -> bool {
 /// What a client has observed of its last uncontested primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct FormerPrimary {
-    /// The time since its last *sight*: a moment at which it was certainly not replaced yet.
+    /// The time since its last confirmation: a moment at which it was certainly not replaced yet.
     pub unseen: Duration,
-    /// The longest time without a sight that [`record_pause`](Self::record_pause) has ended.
+    /// The longest time without a confirmation that [`record_pause`](Self::record_pause) has ended.
     pub longest_gap: Duration,
     /// The time since the client learnt that it is a replica.
     pub demoted: Option<Duration>,
@@ -110,7 +111,7 @@ pub struct FormerPrimary {
 }
 
 impl FormerPrimary {
-    /// Creates the record of a primary whose last sight was `ago`.
+    /// Creates the record of a primary that was last known to be the primary some time `ago`.
     pub fn seen(ago: Duration) -> Self {
         Self {
             unseen: ago,
@@ -129,8 +130,9 @@ impl FormerPrimary {
         }
     }
 
-    /// Records another sight, `ago`. It cancels what the client has observed before it: an address
-    /// may lead to a replica for a moment, and a failover may be undone.
+    /// Records another confirmation that it was the primary. `ago` is the age of that confirmation.
+    /// It cancels what the client has observed before it: an address may lead to a replica for a
+    /// moment, and a failover may be undone.
     pub fn record_sight(&mut self, ago: Duration) {
         self.unseen = self.unseen.min(ago);
         self.demoted = self.demoted.filter(|demoted| *demoted < ago);
@@ -142,8 +144,8 @@ impl FormerPrimary {
         }
     }
 
-    /// Records that the primary `ago` was a successor which had never taken a write. No grant of
-    /// any primary counted then, so the time without a sight starts anew.
+    /// Records that, some time `ago`, the primary was a successor which had never taken a write. No
+    /// grant of any primary counted then, so the time without a confirmation starts anew.
     pub fn record_pause(&mut self, ago: Duration) {
         self.longest_gap = self.longest_gap.max(self.unseen);
         self.unseen = self.unseen.min(ago);
@@ -170,9 +172,9 @@ impl FormerPrimary {
     /// Returns true if it is the only possible rival of its direct successor, whose epoch has the
     /// age `successor_age`.
     ///
-    /// SAFETY RULE: any primary between the two began after a sight, and ended before the next one
-    /// or before that epoch. If each such gap is shorter than an expiry, none of its grants has
-    /// ever counted.
+    /// SAFETY RULE: any primary between the two began after a confirmation, and ended before the
+    /// next one or before that epoch. If each such gap is shorter than an expiry, none of its
+    /// grants has ever counted.
     pub fn is_only_rival(&self, successor_age: Duration, expiry: Duration) -> bool {
         let last_gap = self.unseen.saturating_sub(successor_age);
         last_gap.max(self.longest_gap) < expiry

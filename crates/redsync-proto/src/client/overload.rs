@@ -142,7 +142,7 @@ impl LoadMonitor {
         self.expire(now);
 
         if self.overloaded_since.is_none() && now >= self.last_miss + self.quiet_period() {
-            // Misses that are far apart are chance.
+            // Missed hand-overs that are far apart do not indicate overload.
             self.missed_hand_overs = 0;
         }
         self.missed_hand_overs += 1;

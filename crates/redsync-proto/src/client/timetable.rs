@@ -68,7 +68,7 @@ impl<W: Clone> Timetable<W> {
         }
     }
 
-    /// Adds a waiter, with its `ticket` and the instant at which that was `drawn`. The waiter
+    /// Adds a waiter, with its ticket and the instant at which the ticket was drawn. The waiter
     /// renews its queue entries every `refresh`. Returns its first request, which the caller sends
     /// itself.
     pub fn join(

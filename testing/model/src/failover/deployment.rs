@@ -7,14 +7,15 @@ use crate::rules::Rule;
 pub(crate) struct Deployment {
     pub(crate) name: &'static str,
     pub(crate) words: &'static str,
-    /// The first server is the primary.
+    /// The number of servers. The first starts as the primary.
     pub(super) servers: usize,
     /// Each client's expiry, in ticks. The longest is the ceiling.
     pub(super) expiries: Vec<u8>,
     /// For how many ticks a cut-off primary grants leases.
     pub(super) cut_off: u8,
     pub(super) faults: Faults,
-    /// For how many ticks the sentinels' word is recent, if there are sentinels.
+    /// For how many ticks a client trusts the sentinels' reply about who is primary, if there are
+    /// sentinels.
     pub(super) sentinel_reply_ttl: Option<u8>,
     /// True if a replaced primary goes on granting leases until it becomes a replica, however long
     /// that takes. All clients reach the sentinels then. Otherwise the sentinels may be silent.
@@ -33,7 +34,7 @@ pub(crate) struct Deployment {
     pub(super) pauses: bool,
     /// True if an operator may delete the holder's lease.
     pub(super) forces: bool,
-    /// Which of the properties that must hold sometimes do so here.
+    /// The names of the reachability properties that this deployment must satisfy.
     pub(super) sights: &'static [&'static str],
     /// True if the search takes some seconds at most.
     pub(crate) is_quick: bool,
@@ -67,7 +68,7 @@ impl Deployment {
             }
     }
 
-    /// True if `client` is of the present version. All others are released ones.
+    /// True if `client` runs the current version of redsync. The others run an earlier release.
     pub(super) const fn is_current_version(&self, client: usize) -> bool {
         client == 0
     }

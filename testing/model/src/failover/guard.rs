@@ -115,8 +115,8 @@ impl Deployment {
         self.remember(state, client, true);
     }
 
-    /// (f) Asks the sentinels again if their last word is older than a cut-off primary may grant
-    /// leases. Returns the age of their word, or nothing if they name another server.
+    /// (f) Asks the sentinels again if their last reply is older than a cut-off primary may grant
+    /// leases. Returns the age of their reply, or nothing if they name another server.
     fn ask_sentinels(&self, state: &State, connection: Connection, request: Request) -> Option<u8> {
         let Connection { server, named, .. } = connection;
         let considered = if self.keeps(Rule::SentinelsCountByTheAnswer) {

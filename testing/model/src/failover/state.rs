@@ -34,8 +34,8 @@ pub(super) struct Server {
     pub(super) is_deserted: bool,
     /// True while `CLIENT PAUSE` delays its writes.
     pub(super) is_paused: bool,
-    /// For how many ticks, this one included, the sentinels' last word for it is recent although it
-    /// was replaced.
+    /// For how many ticks, this one included, clients may still trust a sentinel reply that names
+    /// this server, although it was replaced.
     pub(super) named: u8,
 }
 

@@ -38,7 +38,8 @@ pub(crate) enum Step {
     AskPredecessor {
         client: usize,
     },
-    /// A released client connects, asks for the lease and receives the answer, all at once.
+    /// A client of an earlier release connects, asks for the lease and receives the answer, all at
+    /// once.
     Try {
         server: usize,
     },
@@ -425,7 +426,7 @@ impl Deployment {
         }
     }
 
-    /// A grant that does not count is released at once. So it leaves only the stamp.
+    /// A grant that does not count is released at once. So it leaves only the marker.
     fn try_once(&self, state: &mut State, server: usize) {
         let it = state.servers[server];
         let is_heeded = !self.is_planned || it.role == Role::Primary || it.named > 0;
