@@ -21,10 +21,9 @@ pub(crate) fn all_ends_well(world: &World, state: &State) -> bool {
     if state.now < world.configuration.ticks || !state.links().all(|link| link.is_quiet()) {
         return true;
     }
-    let mut unanswered_requests = state.clone();
-    unanswered_requests.pushes.clear();
-    ends_well(world, unanswered_requests)
-        && (state.pushes.is_empty() || ends_well(world, state.clone()))
+    let mut without_pushes = state.clone();
+    without_pushes.pushes.clear();
+    ends_well(world, without_pushes) && (state.pushes.is_empty() || ends_well(world, state.clone()))
 }
 
 fn ends_well(world: &World, mut state: State) -> bool {

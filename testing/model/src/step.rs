@@ -198,9 +198,9 @@ impl Step<'_> {
     fn apply_next(&mut self, client: u8, node: u8) -> Option<Answer> {
         let request = self.state.link_mut(client, node).requests.remove(0);
         let said = self.world.apply(self.state, client, node, request, true);
-        let has_writer_ahead =
+        let is_awaited =
             request.what != RequestBody::PassOn && !self.state.client(client).is_crashed;
-        has_writer_ahead.then_some(Answer { request, said })
+        is_awaited.then_some(Answer { request, said })
     }
 
     fn tick(&mut self) {

@@ -124,9 +124,7 @@ impl Deployment {
         } else {
             named.saturating_sub(request.ago)
         };
-        if self
-            .sentinel_reply_ttl
-            .is_none_or(|sentinel_reply_ttl| considered <= sentinel_reply_ttl)
+        if self.sentinel_reply_ttl.is_none_or(|ttl| considered <= ttl)
             || !self.keeps(Rule::SentinelsAreAskedAgain)
         {
             return Some(named);

@@ -109,7 +109,7 @@ impl Deployment {
         if !connection.has_own_marker
             && self
                 .sentinel_reply_ttl
-                .is_none_or(|sentinel_reply_ttl| connection.named > sentinel_reply_ttl)
+                .is_none_or(|ttl| connection.named > ttl)
         {
             return false;
         }
@@ -165,9 +165,9 @@ impl Deployment {
             return None;
         }
         observed.record_successor();
-        let left_within = self.sentinel_reply_ttl.map(|sentinel_reply_ttl| {
+        let left_within = self.sentinel_reply_ttl.map(|ttl| {
             if self.keeps(Rule::DesertionsMayEnd) {
-                sentinel_reply_ttl
+                ttl
             } else {
                 0
             }

@@ -226,9 +226,8 @@ impl State {
             client.holds = client.holds.saturating_sub(1);
             if let Some(connection) = &mut client.connection {
                 connection.marker.tick(max_marker_age);
-                if let Some(sentinel_reply_ttl) = deployment.sentinel_reply_ttl {
-                    connection.named =
-                        (connection.named + 1).min(sentinel_reply_ttl + deployment.ceiling());
+                if let Some(ttl) = deployment.sentinel_reply_ttl {
+                    connection.named = (connection.named + 1).min(ttl + deployment.ceiling());
                 }
             }
             if let Some(predecessor) = &mut client.predecessor {
@@ -265,13 +264,9 @@ impl Predecessor {
         let observed = &mut self.observed;
         observed.grow_older(TICK);
         observed.unseen = observed.unseen.min(ticks(expiry + deployment.cut_off - 1));
-        let max_marker_age = ticks(
-            deployment
-                .sentinel_reply_ttl
-                .map_or(0, |sentinel_reply_ttl| sentinel_reply_ttl + 1),
-        );
+        let max_age = ticks(deployment.sentinel_reply_ttl.map_or(0, |ttl| ttl + 1));
         for age in observed.demoted.iter_mut().chain(&mut observed.replaced) {
-            *age = max_marker_age.min(*age);
+            *age = max_age.min(*age);
         }
         observed.longest_gap = if observed.longest_gap < ticks(expiry) {
             Duration::ZERO
