@@ -128,7 +128,7 @@ pub(crate) async fn acquire_slots(
     let permits = run.permits.unwrap_or(1);
 
     // A wait with a limit cannot deadlock.
-    if args.wait.is_none() && !args.gives_up_at_once() {
+    if args.wait().is_none() && !args.gives_up_at_once() {
         signals
             .or_signal(nesting::refuse_full(client, name, (slots, permits)))
             .await?;
@@ -307,7 +307,7 @@ impl<'a> Waiting<'a> {
         names.dedup();
 
         // A wait with a limit cannot deadlock.
-        if args.wait.is_none() && !args.gives_up_at_once() {
+        if args.wait().is_none() && !args.gives_up_at_once() {
             for name in &names {
                 signals
                     .or_signal(nesting::refuse_deadlock(client, name))
@@ -419,7 +419,7 @@ impl<'a> Waiting<'a> {
         }
 
         // Uses `lock` for `--try` too, because `try_lock` does not return the holder.
-        Ok(match args.wait {
+        Ok(match args.wait() {
             _ if args.gives_up_at_once() => options.wait(Wait::tries(1)),
             Some(wait) => options.wait(Wait::up_to(wait).with_whole_first_try()),
             None => options,

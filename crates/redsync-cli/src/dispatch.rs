@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
 
 use crate::cli::{self, Cli, Command};
 use crate::commands::{
@@ -32,8 +33,8 @@ pub(crate) fn main() -> ExitCode {
         return process.run().into();
     }
 
-    let mut cli = cli::parse(nodes::for_command);
-    let exit = match &mut cli {
+    let cli = cli::parse(nodes::for_command);
+    let exit = match &cli {
         Ok(cli) => {
             let report = cli.global.report();
             execute(cli, &report).unwrap_or_else(|failure| explain(&failure, &cli.command, &report))
@@ -104,26 +105,122 @@ fn explain(failure: &Failure, command: &Command, report: &Report) -> Exit {
     }
 }
 
-fn execute(cli: &mut Cli, report: &Report) -> Result<Exit, Failure> {
-    match &cli.command {
+fn execute(cli: &Cli, report: &Report) -> Result<Exit, Failure> {
+    let Cli { command, global } = cli;
+    match command {
         Command::Completions { shell } => completions::completions(*shell),
         Command::Man => man::man(),
         Command::Schedule(args) => schedule::schedule(args, report),
-        command => {
-            cli::limits::check(command)?;
-            check_file_limit()?;
+        Command::Doctor => with_runtime(command, doctor::doctor(global, report).boxed_local()),
 
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build();
-            let runtime = runtime.map_err(|error| Failure::system("cannot start", &error))?;
+        Command::Leader(args) => with_client(cli, report, async |client| {
+            leader::leader(client, args, report).await
+        }),
+        Command::Extend(args) => with_client(cli, report, async |client| {
+            lease::extend(client, global, args, report).await
+        }),
+        Command::Unlock(args) if args.force => with_client(cli, report, async |client| {
+            force_unlock::unlock(client, args, report).await
+        }),
+        Command::Unlock(args) => with_client(cli, report, async |client| {
+            lease::unlock(client, global, args, report).await
+        }),
+        Command::Ask(args) => with_client(cli, report, async |client| {
+            ask::ask(client, args, report).await
+        }),
+        Command::Jobs(args) => with_client(cli, report, async |client| {
+            jobs::jobs(client, args, report).await
+        }),
+        Command::Status(args) => with_client(cli, report, async |client| {
+            with_health_warnings(status::status(client, args, report), client, report).await
+        }),
+        Command::Ls(args) => with_client(cli, report, async |client| {
+            with_health_warnings(ls::ls(client, args, report), client, report).await
+        }),
 
-            let outcome = runtime.block_on(execute_with_nodes(cli, report));
-            // Does not wait for the replies of a hung node.
-            runtime.shutdown_background();
-            outcome
-        }
+        Command::Run(args) => with_signals(cli, report, async |client, reaper, signals| {
+            run::run(client, args, reaper, signals, report).await
+        }),
+        Command::Lead(args) => with_signals(cli, report, async |client, reaper, signals| {
+            lead::lead(client, args, reaper, signals, report).await
+        }),
+        Command::Once(args) => with_signals(cli, report, async |client, reaper, signals| {
+            once::once(client, args, reaper, signals, report).await
+        }),
+        Command::Lock(args) => with_signals(cli, report, async |client, _, signals| {
+            lease::lock(client, args, signals, report).await
+        }),
+        Command::Hold(args) => with_signals(cli, report, async |client, _, signals| {
+            hold::hold(client, args, signals, report).await
+        }),
     }
+}
+
+/// Runs a subcommand that inspects locks, or changes one that it has not taken.
+fn with_client(
+    cli: &Cli,
+    report: &Report,
+    subcommand: impl AsyncFnOnce(&Client) -> Result<Exit, Failure>,
+) -> Result<Exit, Failure> {
+    let work = async move {
+        let client = open(cli, report).await?;
+        let outcome = subcommand(&client).await;
+        finish(&client, &cli.command, outcome).await
+    };
+    with_runtime(&cli.command, work.boxed_local())
+}
+
+/// Runs a subcommand that takes a lock, and therefore has to handle signals.
+fn with_signals(
+    cli: &Cli,
+    report: &Report,
+    subcommand: impl AsyncFnOnce(&Client, &Reaper, &mut Signals) -> Result<Exit, Failure>,
+) -> Result<Exit, Failure> {
+    let command = &cli.command;
+    let work = async move {
+        // Before the first request to a node: from here on, no signal ends this process while it
+        // holds a lock.
+        let mut signals = Signals::listen(on_reload(command))?;
+
+        let outcome = async {
+            let client = signals.or_signal(open_interruptibly(cli, report)).await?;
+            let reaper = Reaper::new();
+            let working = subcommand(&client, &reaper, &mut signals).boxed_local();
+            let outcome = with_reaper(working, &reaper, &client, report).await;
+            if outcome.is_ok() {
+                wait_for_run_record(&client, command, &mut signals).await;
+            }
+            finish(&client, command, outcome).await
+        };
+
+        match outcome.await {
+            Ok(exit) => Ok(signals.blame_ctrl_c(exit)),
+            Err(mut failure) => {
+                failure.exit = signals.blame_ctrl_c(failure.exit);
+                Err(failure)
+            }
+        }
+    };
+    with_runtime(command, work.boxed_local())
+}
+
+/// A subcommand's future. It is boxed so that the code that drives it is compiled only once.
+type Work<'a> = LocalBoxFuture<'a, Result<Exit, Failure>>;
+
+/// Checks the limits, and then runs `work` on a new runtime.
+fn with_runtime(command: &Command, work: Work<'_>) -> Result<Exit, Failure> {
+    cli::limits::check(command)?;
+    check_file_limit()?;
+
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime = runtime.map_err(|error| Failure::system("cannot start", &error))?;
+
+    let outcome = runtime.block_on(work);
+    // Does not wait for the replies of a hung node.
+    runtime.shutdown_background();
+    outcome
 }
 
 /// Checks that this process can open enough files, because tokio panics if it cannot open those it
@@ -146,50 +243,25 @@ fn check_file_limit() -> Result<(), Failure> {
     Ok(())
 }
 
-async fn execute_with_nodes(cli: &mut Cli, report: &Report) -> Result<Exit, Failure> {
-    if matches!(cli.command, Command::Doctor) {
-        return doctor::doctor(&cli.global, report).await;
-    }
-
-    if cli.command.acquire().is_none() {
-        let client = open(cli, report).await?;
-        let outcome = manage(&client, cli, report).await;
-        return finish(&client, &cli.command, outcome).await;
-    }
-
-    // Before the first request to a node: from here on, no signal ends this process while it holds
-    // a lock.
-    let on_reload = match &cli.command {
-        command if command.run().is_some_and(|run| run.signal_command_only) => OnReload::Ignore,
-        Command::Lead(_) => OnReload::EndAndReport,
-        _ => OnReload::End,
-    };
-    let mut signals = Signals::listen(on_reload)?;
-
-    let outcome = async {
-        let client = signals.or_signal(open_interruptibly(cli, report)).await?;
-        let outcome = take_lock(&client, &cli.command, &mut signals, report).await;
-        finish(&client, &cli.command, outcome).await
-    };
-
-    match outcome.await {
-        Ok(exit) => Ok(signals.blame_ctrl_c(exit)),
-        Err(mut failure) => {
-            failure.exit = signals.blame_ctrl_c(failure.exit);
-            Err(failure)
-        }
+fn on_reload(command: &Command) -> OnReload {
+    if command.run().is_some_and(|run| run.signal_command_only) {
+        OnReload::Ignore
+    } else if matches!(command, Command::Lead(_)) {
+        OnReload::EndAndReport
+    } else {
+        OnReload::End
     }
 }
 
 /// Like [`open`], but a signal also ends a blocking read, as when a nodes file or a certificate is
 /// a pipe.
-async fn open_interruptibly(cli: &mut Cli, report: &Report) -> Result<Client, Failure> {
+async fn open_interruptibly(cli: &Cli, report: &Report) -> Result<Client, Failure> {
     let mut opening = pin!(open(cli, report));
     poll_fn(|context| signals::interruptible(|| opening.as_mut().poll(context))).await
 }
 
 /// Opens the nodes. The time spent waiting for password files counts against `--wait`.
-async fn open(Cli { command, global }: &mut Cli, report: &Report) -> Result<Client, Failure> {
+async fn open(Cli { command, global }: &Cli, report: &Report) -> Result<Client, Failure> {
     names::warn_of_unusual(&command.names(), report);
 
     let nodes = nodes::nodes(global)?;
@@ -201,11 +273,11 @@ async fn open(Cli { command, global }: &mut Cli, report: &Report) -> Result<Clie
 
     let is_lead = matches!(command, Command::Lead(_));
     if let (Nodes::Urls(urls, _), Some(args)) = (&nodes, command.acquire())
-        && (is_lead || args.wait.is_some())
+        && (is_lead || args.wait().is_some())
         && !args.gives_up_at_once()
     {
-        let waited = password_files::wait(urls, args.wait, report).await;
-        args.wait = args.wait.map(|wait| wait.saturating_sub(waited));
+        let waited = password_files::wait(urls, args.wait(), report).await;
+        args.shorten_wait(waited);
     }
 
     let owner = command.acquire().and_then(|args| args.owner.clone());
@@ -227,63 +299,28 @@ async fn open(Cli { command, global }: &mut Cli, report: &Report) -> Result<Clie
     Ok(client)
 }
 
-/// Runs a subcommand that takes a lock.
-async fn take_lock(
+/// Reaps child processes, and warns about unhealthy nodes, while `work` runs.
+async fn with_reaper(
+    work: Work<'_>,
+    reaper: &Reaper,
     client: &Client,
-    command: &Command,
-    signals: &mut Signals,
     report: &Report,
 ) -> Result<Exit, Failure> {
-    let reaper = Reaper::new();
-    let working = async {
-        match command {
-            Command::Run(args) => run::run(client, args, &reaper, signals, report).await,
-            Command::Lead(args) => lead::lead(client, args, &reaper, signals, report).await,
-            Command::Once(args) => once::once(client, args, &reaper, signals, report).await,
-            Command::Lock(args) => lease::lock(client, args, signals, report).await,
-            Command::Hold(args) => hold::hold(client, args, signals, report).await,
-            _ => Ok(Exit::Success),
-        }
-    };
-
-    let exit = tokio::select! {
+    tokio::select! {
         biased;
-        outcome = with_health_warnings(working, client, report) => outcome?,
-        // After `working`, which reaps the command itself.
+        outcome = with_health_warnings(work, client, report) => outcome,
+        // After `work`, which reaps the command itself.
         never = reaper.reap() => match never {},
-    };
+    }
+}
 
+/// After `once`, waits until the record of the run is on all nodes. On a bare majority, the loss of
+/// one node would let the job run again.
+async fn wait_for_run_record(client: &Client, command: &Command, signals: &mut Signals) {
     if let Command::Once(once) = command {
-        // Waits until the record of the run is on all nodes. On a bare majority, the loss of one
-        // node would let the job run again.
         let period = once.every.unwrap_or(Duration::MAX);
         let waiting = client.wait_for_slow_nodes(&once.run.name, period).map(Ok);
         let _ = signals.or_signal(waiting).await;
-    }
-
-    Ok(exit)
-}
-
-/// Runs a subcommand that inspects locks, or changes one that it has not taken.
-async fn manage(
-    client: &Client,
-    Cli { command, global }: &Cli,
-    report: &Report,
-) -> Result<Exit, Failure> {
-    match command {
-        Command::Leader(args) => leader::leader(client, args, report).await,
-        Command::Extend(args) => lease::extend(client, global, args, report).await,
-        Command::Unlock(args) if args.force => force_unlock::unlock(client, args, report).await,
-        Command::Unlock(args) => lease::unlock(client, global, args, report).await,
-        Command::Ask(args) => ask::ask(client, args, report).await,
-        Command::Jobs(args) => jobs::jobs(client, args, report).await,
-        Command::Status(args) => {
-            with_health_warnings(status::status(client, args, report), client, report).await
-        }
-        Command::Ls(args) => {
-            with_health_warnings(ls::ls(client, args, report), client, report).await
-        }
-        _ => Ok(Exit::Success),
     }
 }
 

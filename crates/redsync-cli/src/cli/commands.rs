@@ -246,12 +246,12 @@ impl Command {
     }
 
     /// Returns the arguments of a subcommand that takes a lock.
-    pub(crate) const fn acquire(&mut self) -> Option<&mut AcquireArgs> {
+    pub(crate) const fn acquire(&self) -> Option<&AcquireArgs> {
         match self {
             Self::Run(run)
             | Self::Lead(LeadArgs { run, .. })
-            | Self::Once(OnceArgs { run, .. }) => Some(&mut run.acquire),
-            Self::Hold(HoldArgs { lock, .. }) | Self::Lock(lock) => Some(&mut lock.acquire),
+            | Self::Once(OnceArgs { run, .. }) => Some(&run.acquire),
+            Self::Hold(HoldArgs { lock, .. }) | Self::Lock(lock) => Some(&lock.acquire),
             _ => None,
         }
     }

@@ -2,6 +2,7 @@
 //! The end of the file has the value parsers, and the checks that clap cannot express.
 
 use std::ffi::OsString;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -336,7 +337,11 @@ pub(crate) struct AcquireArgs {
     #[arg(short, long, alias = "timeout", conflicts_with = "no_wait")]
     #[arg(value_name = "DUR", value_parser = duration::parse_wait)]
     #[arg(help_heading = WAITING)]
-    pub(crate) wait: Option<Duration>,
+    wait: Option<Duration>,
+
+    /// The part of `--wait` that was spent before the nodes were opened.
+    #[arg(skip)]
+    waited: OnceLock<Duration>,
     /// Exit with N (0 to 255) if the lock is still held when the wait ends [default: 75]
     #[arg(short = 'E', long, value_name = "N")]
     #[arg(help_heading = WAITING, hide_short_help = true)]
@@ -407,9 +412,20 @@ pub(crate) struct AcquireArgs {
 }
 
 impl AcquireArgs {
+    /// Returns the part of `--wait` that is left for acquiring the lock.
+    pub(crate) fn wait(&self) -> Option<Duration> {
+        let waited = self.waited.get().copied().unwrap_or_default();
+        self.wait.map(|wait| wait.saturating_sub(waited))
+    }
+
+    /// Subtracts `waited` from `--wait`. Only the first call has an effect.
+    pub(crate) fn shorten_wait(&self, waited: Duration) {
+        let _ = self.waited.set(waited);
+    }
+
     /// Returns true if the client makes a single attempt.
     pub(crate) fn gives_up_at_once(&self) -> bool {
-        self.no_wait || self.wait.is_some_and(|wait| wait.is_zero())
+        self.no_wait || self.wait().is_some_and(|wait| wait.is_zero())
     }
 }
 

@@ -198,7 +198,7 @@ fn failure_details(ended: &Result<Ended, Failure>) -> Option<(Option<i32>, Strin
 
 /// Tells a scheduled call that gave up during an outage how it could outlast the next one.
 fn with_advice_to_wait(failure: Failure, client: &Client, args: &OnceArgs) -> Failure {
-    let has_limit = args.run.acquire.wait.is_some() || args.run.acquire.gives_up_at_once();
+    let has_limit = args.run.acquire.wait().is_some() || args.run.acquire.gives_up_at_once();
     if has_limit
         || args.schedule.is_none()
         || failure.exit != Exit::NoQuorum
@@ -225,7 +225,7 @@ fn job(client: &Client, args: &OnceArgs) -> Once {
     let limit = if args.run.acquire.gives_up_at_once() {
         Some(Duration::from_millis(1))
     } else {
-        args.run.acquire.wait
+        args.run.acquire.wait()
     };
     if let Some(limit) = limit {
         options = options.wait(Wait::up_to(limit).with_whole_first_try());
@@ -250,7 +250,7 @@ fn job(client: &Client, args: &OnceArgs) -> Once {
 /// Completes when this call has waited behind others for `limit`. The next callers then take over,
 /// so that processes do not pile up while a job fails or hangs. `--wait` replaces this limit.
 async fn wait_limit_reached(client: &Client, args: &OnceArgs, limit: Duration) {
-    if args.run.acquire.wait.is_some() || args.run.acquire.gives_up_at_once() {
+    if args.run.acquire.wait().is_some() || args.run.acquire.gives_up_at_once() {
         return pending().await;
     }
     sleep(limit).await;
