@@ -3,7 +3,8 @@
 //! [`Redsync::health_warnings`](crate::Redsync::health_warnings).
 //!
 //! ```
-//! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use redsync::Redsync;
 //! use redsync::inspect::LockState;
 //!
@@ -16,9 +17,8 @@
 //!     _ => println!("not clear"),
 //! }
 //! # guard.unlock().await?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! # })?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! # Ok(())
+//! # }
 //! ```
 //!
 //! Each result is a snapshot: a lock may change hands a moment later. To decide whether work may be

@@ -23,7 +23,8 @@ use crate::wait::Wait;
 /// first used. Go's redsync: `Option`, `OptionFunc`.
 ///
 /// ```
-/// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), redsync::Error> {
 /// use std::time::Duration;
 /// use redsync::{LockOptions, Redsync};
 ///
@@ -32,9 +33,8 @@ use crate::wait::Wait;
 /// let redsync = Redsync::connect(["memory:"]).await?;
 /// let guard = redsync.mutex("backup").with(nightly.clone()).lock().await?;
 /// # guard.unlock().await?;
-/// # Ok::<(), redsync::Error>(())
-/// # })?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # Ok(())
+/// # }
 /// ```
 #[derive(Clone, Debug)]
 pub struct LockOptions {

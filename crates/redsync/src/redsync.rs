@@ -247,13 +247,13 @@ impl fmt::Debug for Redsync {
 /// [`Redsync::builder`].
 ///
 /// ```
-/// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), redsync::Error> {
 /// use redsync::Redsync;
 ///
 /// let redsync = Redsync::builder().urls(["memory:"]).owner("billing").connect().await?;
-/// # Ok::<(), redsync::Error>(())
-/// # })?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # Ok(())
+/// # }
 /// ```
 #[derive(Debug)]
 #[must_use = "a builder does nothing until it is built"]
@@ -465,15 +465,15 @@ impl Builder {
     /// prefix to adopt a lease. [`Redsync::list`] shows only the locks with the prefix.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), redsync::Error> {
     /// use redsync::Redsync;
     ///
     /// let redsync = Redsync::builder().urls(["memory:"]).prefix("lock:").connect().await?;
     /// let guard = redsync.mutex("orders:42").lock().await?; // the key is lock:orders:42
     /// assert_eq!(guard.name().as_str(), "orders:42");
     /// # guard.unlock().await
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # }
     /// ```
     pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
         self.prefix = prefix.into();
@@ -484,15 +484,15 @@ impl Builder {
     /// [`with`](crate::Mutex::with) replaces them all.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), redsync::Error> {
     /// use std::time::Duration;
     /// use redsync::{LockOptions, Redsync};
     ///
     /// let options = LockOptions::new().wait(Duration::from_secs(2)).max_hold(Duration::from_secs(60));
     /// let redsync = Redsync::builder().urls("memory:").lock_options(options).connect().await?;
-    /// # Ok::<(), redsync::Error>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// Elections, jobs and semaphores start with them too. So a default `wait` or `max_hold` also

@@ -11,7 +11,8 @@ use crate::protocol::{Instant, InvalidOption, RequestTimeout, RetryDelay};
 /// queues or polls. Default: [`Wait::forever`].
 ///
 /// ```
-/// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), redsync::Error> {
 /// use std::time::Duration;
 /// use redsync::{Redsync, Wait};
 ///
@@ -21,9 +22,8 @@ use crate::protocol::{Instant, InvalidOption, RequestTimeout, RetryDelay};
 /// # in_queue.unlock().await?;
 /// let like_go = mutex.wait(Wait::tries(32)).lock().await?;
 /// # like_go.unlock().await?;
-/// # Ok::<(), redsync::Error>(())
-/// # })?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # Ok(())
+/// # }
 /// ```
 ///
 /// **In the queue.** By default a caller waits in the queue that the nodes keep. They serve callers

@@ -77,7 +77,8 @@ impl Redsync {
     /// [`Search::and_others`].
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// use redsync::Redsync;
     /// use redsync::inspect::Search;
     ///
@@ -89,9 +90,8 @@ impl Redsync {
     /// }
     /// # assert_eq!(listing.held().count(), 1);
     /// # guard.unlock().await?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// # Errors

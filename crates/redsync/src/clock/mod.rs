@@ -2,7 +2,8 @@
 //! advances by hand, and one that follows tokio's.
 //!
 //! ```
-//! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), redsync::Error> {
 //! use std::time::Duration;
 //! use redsync::Redsync;
 //! use redsync::clock::DrivenClock;
@@ -12,9 +13,8 @@
 //! let guard = redsync.mutex("report").renew(false).lock().await?;
 //! clock.advance(Duration::from_secs(8));
 //! assert!(!guard.is_valid());
-//! # Ok::<(), redsync::Error>(())
-//! # })?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! # Ok(())
+//! # }
 //! ```
 
 mod driven;

@@ -26,7 +26,8 @@ use crate::protocol::Instant;
 /// the time that the machine is suspended. Its sleeps need a runtime with timers.
 ///
 /// ```
-/// # tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build()?.block_on(async {
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), redsync::Error> {
 /// use std::time::Duration;
 /// use redsync::Redsync;
 /// use redsync::clock::TokioClock;
@@ -35,9 +36,8 @@ use crate::protocol::Instant;
 /// let guard = redsync.mutex("lock:report").lock().await?;
 /// tokio::time::sleep(Duration::from_secs(3600)).await;
 /// assert!(guard.is_valid());
-/// # Ok::<(), redsync::Error>(())
-/// # })?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # Ok(())
+/// # }
 /// ```
 #[derive(Clone, Debug)]
 pub struct TokioClock {

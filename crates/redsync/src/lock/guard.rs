@@ -143,14 +143,14 @@ impl<F> Guard<F> {
     /// between two of its own await points.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let guard = redsync.mutex("lock:report").lock().await?;
     /// let report = guard.run(async { "report" }).await?;
     /// # assert_eq!(report, "report");
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// # Errors
@@ -310,16 +310,16 @@ impl<F> Guard<F> {
     /// cloned and awaited in any task.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), redsync::Error> {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let guard = redsync.mutex("lock:report").lock().await?;
     /// tokio::select! {
     ///     lost = guard.lost() => eprintln!("stopping: {lost}"),
     ///     () = async { /* … work … */ } => guard.unlock().await?,
     /// }
-    /// # Ok::<(), redsync::Error>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     pub fn lost(&self) -> LostSignal {
         LostSignal::new(Arc::clone(&self.state))
@@ -338,7 +338,8 @@ impl<F> Guard<F> {
     /// majority of nodes refuses its renewal, or if the machine was suspended.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # use redsync::Lost;
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let guard = redsync.mutex("lock:report").lock().await?;
@@ -354,9 +355,8 @@ impl<F> Guard<F> {
     ///     }
     /// }).await?;
     /// guard.unlock().await?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// # Cancel safety
@@ -473,7 +473,8 @@ impl<F> Guard<F> {
     /// ended, so await [`lost`](Guard::lost) as well.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let guard = redsync.mutex("lock:index").lock().await?;
     ///
@@ -483,9 +484,8 @@ impl<F> Guard<F> {
     ///
     /// assert_eq!(guard.release_requested().await.to_string(), "ops-1 asks to release the lock: deploy");
     /// guard.unlock().await?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     pub fn release_requested(&self) -> impl Future<Output = ReleaseRequest> + Send + use<F> {
         release_requested(self.state())

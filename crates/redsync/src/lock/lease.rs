@@ -17,7 +17,8 @@ use crate::protocol::{Expiry, Fence, InvalidOption, LockName, Token};
 /// can [adopt](crate::Mutex::adopt), extend and release the lock, on any machine.
 ///
 /// ```
-/// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use redsync::{Lease, Redsync};
 ///
 /// let redsync = Redsync::connect(["memory:"]).await?;
@@ -26,9 +27,8 @@ use crate::protocol::{Expiry, Fence, InvalidOption, LockName, Token};
 /// let lease: Lease = line.parse()?; // in another process
 /// let guard = redsync.adopt(&lease).await?;
 /// # guard.unlock().await?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// # })?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # Ok(())
+/// # }
 /// ```
 ///
 /// A lease has no end time, because clocks of different machines cannot be compared. Adopting asks

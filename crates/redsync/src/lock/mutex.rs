@@ -94,13 +94,13 @@ impl Mutex {
     /// `lock lost` reports it. To act on that, use [`lock`](Mutex::lock) and [`Guard::unlock`].
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), redsync::Error> {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let receipt = redsync.mutex("lock:orders:42").run(async { "charged" }).await?;
     /// # assert_eq!(receipt, "charged");
-    /// # Ok::<(), redsync::Error>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// # Errors
@@ -158,7 +158,8 @@ impl Mutex {
     /// once, without starting `work`.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let clean_up = async { Ok::<_, std::io::Error>(17) };
     /// match redsync.mutex("lock:cleanup").try_run(clean_up).await? {
@@ -166,9 +167,8 @@ impl Mutex {
     ///     Some(rows) => println!("removed {} rows", rows?),
     ///     None => println!("another process cleans up"),
     /// }
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// # Errors
@@ -200,7 +200,8 @@ impl Mutex {
     /// [`check`](LostSignal::check) before each critical step.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let compress = |_file: &str| ();
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// redsync.mutex("lock:archive").run_blocking(move |lost| {
@@ -210,9 +211,8 @@ impl Mutex {
     ///     }
     ///     Ok::<_, redsync::Lost>(())
     /// }).await??;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
@@ -259,14 +259,14 @@ impl<F: MaybeFence> Mutex<F> {
     /// request. [`Guard::remaining`] shows how much, and the first renewal restores the full expiry.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let guard = redsync.mutex("lock:orders:42").lock().await?;
     /// // … the critical section …
     /// guard.unlock().await?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// # Errors
@@ -318,15 +318,15 @@ impl<F: MaybeFence> Mutex<F> {
     /// [`wait`](Mutex::wait) option.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let mutex = redsync.mutex("lock:orders:42");
     /// let guard = mutex.lock_now().await?;
     /// assert_eq!(mutex.lock_now().await.unwrap_err().kind(), redsync::ErrorKind::Taken);
     /// guard.unlock().await?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// # Errors
@@ -344,7 +344,8 @@ impl<F: MaybeFence> Mutex<F> {
     /// does not stop the caller.**
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// # let mutex = redsync.mutex("lock:orders:42");
     /// // Right: the work runs only with the lock.
@@ -355,9 +356,8 @@ impl<F: MaybeFence> Mutex<F> {
     ///
     /// // WRONG: if the lock is taken, `_guard` is `None`, and the next line runs without the lock.
     /// let _guard = mutex.try_lock().await?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// Prefer [`try_run`](Mutex::try_run), which skips the work if the lock is taken, or
@@ -394,7 +394,8 @@ impl<F: MaybeFence> Mutex<F> {
     /// redsync: `Mutex.LockContext`.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// use redsync::{ErrorKind, Redsync};
     ///
     /// let redsync = Redsync::connect(["memory:"]).await?;
@@ -403,9 +404,8 @@ impl<F: MaybeFence> Mutex<F> {
     /// let error = redsync.mutex("lock:report").lock_unless(cancel).await.unwrap_err();
     /// assert_eq!(error.kind(), ErrorKind::Cancelled);
     /// # held.unlock().await?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
@@ -445,7 +445,8 @@ impl Mutex {
     /// each order, set [`fence_retention`](Mutex::fence_retention).
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), redsync::Error> {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let first = redsync.mutex("lock:orders:42").fenced().lock().await?;
     /// let fence = first.fence();
@@ -453,9 +454,8 @@ impl Mutex {
     /// let second = redsync.mutex("lock:orders:42").fenced().lock().await?;
     /// assert!(fence < second.fence());
     /// # second.unlock().await?;
-    /// # Ok::<(), redsync::Error>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     pub fn fenced(self) -> Mutex<Fence> {
         Mutex {

@@ -10,16 +10,16 @@ use crate::redsync::Redsync;
 /// [`Redsync::rw_mutex`].
 ///
 /// ```
-/// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
 /// let prices = redsync.rw_mutex("lock:prices");
 /// let (one, other) = (prices.read().lock().await?, prices.read().lock().await?);
 /// assert!(prices.write().try_run(async { /* … does not run … */ }).await?.is_none());
 /// # one.unlock().await?;
 /// # other.unlock().await?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// # })?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # Ok(())
+/// # }
 /// ```
 ///
 /// **Order.** Readers and writers wait in one queue. A release admits the next writer, or all

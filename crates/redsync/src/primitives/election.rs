@@ -27,7 +27,8 @@ use crate::redsync::Redsync;
 /// [`observe`](Election::observe), any process can learn who leads, without taking part.
 ///
 /// ```
-/// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
 /// let election = redsync.election("lock:scheduler").owner("10.0.0.7:8080");
 /// let planned = election.lead(|leadership| async move {
@@ -35,9 +36,8 @@ use crate::redsync::Redsync;
 ///     "planned" // … work, usually for ever …
 /// });
 /// assert_eq!(planned.await?, "planned");
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// # })?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # Ok(())
+/// # }
 /// ```
 ///
 /// **The leader's address.** [`owner`](Election::owner) sets the label that others see: up to 128
@@ -142,7 +142,8 @@ impl Election {
     /// work was done.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # use std::time::Duration;
     /// # let sigterm = tokio::time::sleep(Duration::from_millis(20));
     /// # let plan = || async {};
@@ -157,9 +158,8 @@ impl Election {
     ///         }
     ///     }
     /// }).await?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:

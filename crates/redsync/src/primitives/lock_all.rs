@@ -56,12 +56,12 @@ impl Redsync {
     /// forever. Every caller that needs several of these locks must use `lock_all`.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// redsync.lock_all(["lock:account:7", "lock:account:3"]).run(async { /* … the transfer … */ }).await?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// This sends no request. An empty list or an invalid name is an error when the locks are first
@@ -168,7 +168,8 @@ impl LockAll {
     /// cannot be compared.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), redsync::Error> {
     /// # let update = |_account: &str, _fence: redsync::Fence| ();
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let guards = redsync.lock_all(["lock:account:7", "lock:account:3"]).fenced().lock().await?;
@@ -176,9 +177,8 @@ impl LockAll {
     ///     update(guard.name().as_str(), guard.fence());
     /// }
     /// guards.unlock().await?;
-    /// # Ok::<(), redsync::Error>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     pub fn fenced(self) -> LockAll<Fence> {
         LockAll {

@@ -53,15 +53,17 @@ use crate::wait::{TryLimit, Wait};
 ///
 /// ```
 /// # #[cfg(feature = "schedule")]
-/// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # async fn send_report() -> std::io::Result<()> { Ok(()) }
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
 /// let report = redsync.once_at("lock:report", "30 2 * * *");
 /// // The first `?` is for the lock, the second for the work.
 /// report.run(send_report()).await?.transpose()?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// # })?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # Ok(())
+/// # }
+/// # #[cfg(not(feature = "schedule"))]
+/// # fn main() {}
 /// ```
 ///
 /// **How long the others wait.** With a schedule, until its next time. With a period, for as long
@@ -133,15 +135,15 @@ impl Once {
     /// event `job failed` then reports it. To keep the error:
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # async fn send_report() -> std::io::Result<()> { Ok(()) }
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let report = redsync.once("lock:report", std::time::Duration::from_secs(15 * 60));
     /// // The first `?` is for the lock, the second for the work.
     /// report.run(send_report()).await?.transpose()?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// The lock is released after failed work, too, so the next caller gets the turn at once.
@@ -210,7 +212,8 @@ impl Once {
     /// Each reading takes several requests, and may last for five request timeouts.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let report = redsync.once("lock:report", std::time::Duration::from_secs(15 * 60));
     /// if let Some(turn) = report.begin().await? {
@@ -218,9 +221,8 @@ impl Once {
     ///     turn.finish().await?; // from here on, the job is done in this period
     /// }
     /// assert!(report.is_done().await?);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// # Errors

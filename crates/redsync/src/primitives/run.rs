@@ -20,12 +20,12 @@ impl LockAll {
     /// [`Mutex::run`](crate::Mutex::run) does.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), redsync::Error> {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// redsync.lock_all(["lock:account:7", "lock:account:3"]).run(async { /* … the transfer … */ }).await?;
-    /// # Ok::<(), redsync::Error>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// # Errors
@@ -98,7 +98,8 @@ impl LockAll<Fence> {
     /// name.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), redsync::Error> {
     /// # let update = |_account: u32, _fence: redsync::Fence| ();
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let accounts = redsync.lock_all(["lock:account:7", "lock:account:3"]).fenced();
@@ -106,9 +107,8 @@ impl LockAll<Fence> {
     ///     update(7, fences["lock:account:7"]);
     ///     update(3, fences["lock:account:3"]);
     /// }).await?;
-    /// # Ok::<(), redsync::Error>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
@@ -193,12 +193,12 @@ impl Semaphore {
     /// result even if the release fails, as [`Mutex::run`](crate::Mutex::run) does.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), redsync::Error> {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// redsync.semaphore("lock:render", 3).run(async { /* … beside two others at most … */ }).await?;
-    /// # Ok::<(), redsync::Error>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// # Errors

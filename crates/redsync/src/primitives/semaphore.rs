@@ -25,12 +25,12 @@ use crate::redsync::Redsync;
 /// slots lets one caller work.
 ///
 /// ```
-/// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
 /// redsync.semaphore("lock:render", 3).run(async { /* … */ }).await?; // waits while three others work
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// # })?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # Ok(())
+/// # }
 /// ```
 ///
 /// **A semaphore does not serialise anything.** It limits the load on something that several
@@ -191,14 +191,14 @@ impl<F: MaybeFence> Semaphore<F> {
     /// Returns how many permits are taken, by all clients together. It does not take one itself.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let semaphore = redsync.semaphore("lock:render", 3);
     /// let _permit = semaphore.acquire_many(2).await?;
     /// assert_eq!(semaphore.taken_permits().await?, 2);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// The count is a snapshot, for dashboards and logs. To decide whether work may start, call

@@ -13,7 +13,8 @@ use crate::redsync::Redsync;
 /// Reports who leads. [`Election::observe`](crate::Election::observe) returns it.
 ///
 /// ```
-/// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use redsync::inspect::LeaderState;
 ///
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
@@ -26,9 +27,8 @@ use crate::redsync::Redsync;
 ///     state => println!("{state:?}"),
 /// }
 /// # leadership.resign().await?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// # })?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # Ok(())
+/// # }
 /// ```
 ///
 /// It polls all nodes every second while a caller waits in [`next`](Observer::next);

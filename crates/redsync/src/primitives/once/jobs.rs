@@ -25,7 +25,8 @@ impl Redsync {
     /// monitor must treat `None` as trouble.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), redsync::Error> {
     /// use std::time::Duration;
     /// use redsync::inspect::JobState;
     ///
@@ -34,9 +35,8 @@ impl Redsync {
     /// if !matches!(state, Some(JobState::Ok | JobState::Running)) {
     ///     println!("the report needs attention");
     /// }
-    /// # Ok::<(), redsync::Error>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// If the last attempt seems to have crashed, the call checks again after a second, because the

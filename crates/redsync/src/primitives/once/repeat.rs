@@ -95,7 +95,8 @@ impl Once {
     /// duration since 1970.
     ///
     /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build()?.block_on(async {
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # async fn send_report(_: String, _: std::time::Duration) -> std::io::Result<()> { Ok(()) }
     /// # let stop = tokio::time::sleep(std::time::Duration::from_secs(3 * 86_400));
     /// # let database = String::new();
@@ -106,9 +107,8 @@ impl Once {
     ///     let database = database.clone();
     ///     async move { send_report(database, scheduled).await }
     /// }).await?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// # })?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # Ok(())
+    /// # }
     /// ```
     ///
     /// * If the work fails or panics, the loop logs that and goes on, and each other machine tries
