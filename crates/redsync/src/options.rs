@@ -137,9 +137,9 @@ impl Default for LockOptions {
     }
 }
 
-/// Generates the setters for `$target`. `$options` is the path of fields that leads to its
+/// Generates the common setters for `$target`. `$options` is the path of fields that leads to its
 /// [`LockOptions`].
-macro_rules! option_methods {
+macro_rules! common_option_methods {
     ([$($parameter:ident)?] $target:ty, $($options:ident).*) => {
         /// # Lock options
         #[allow(clippy::double_must_use, reason = "only some of the types are `must_use` themselves")]
@@ -252,174 +252,272 @@ macro_rules! option_methods {
                 self
             }
         }
+    };
+}
+
+common_option_methods!([] LockOptions,);
+
+/// # Rare lock options
+impl LockOptions {
+    /// Sets an extra delay before anyone can acquire a lock that its holder has **lost**,
+    /// whether through a crash, a suspended machine or a broken network. The delay starts
+    /// when the expiry ends. Default: 0.
+    ///
+    /// The delay also applies after a `run` whose future was dropped. After any other
+    /// release, the next client gets the lock at once.
+    ///
+    /// Use it if the lock protects something that cannot compare [fences](crate::Fence),
+    /// such as email, a printer or a third-party API. It gives the requests that a lost
+    /// holder has already sent time to arrive, or to time out. Choose a delay longer than
+    /// the longest timeout of such a request. **Do not** use it instead of fences where the
+    /// resource can compare them: a process may be paused for longer than any delay.
+    ///
+    /// The nodes keep each lease for the expiry plus the delay, but the client trusts it
+    /// only for the expiry. So after each crash, waiters also wait for the delay.
+    /// [`max_expiry`](crate::Builder::max_expiry) must be at least the sum of the two.
+    #[must_use]
+    pub fn lock_delay(mut self, delay: Duration) -> Self {
+        self.lock_delay = Some(delay);
+        self
+    }
+
+    /// Sets whether a release frees the lock instead of handing it to the next waiter in
+    /// the queue. Default: off.
+    ///
+    /// With hand-over, a busy lock is never free. Programs that poll for it, as other
+    /// libraries do, may then never get it. Set this in all redsync clients of a lock that
+    /// such programs share. A release then only notifies the next waiter, and the lock goes
+    /// to the client whose request arrives first.
+    #[must_use]
+    pub fn barging(mut self, barging: bool) -> Self {
+        self.succession = if barging {
+            Succession::Barging
+        } else {
+            Succession::HandOver
+        };
+        self
+    }
+
+    /// Sets whether a restarted node must wait before it votes, because it may have
+    /// forgotten another holder. It waits for as long as such a lock could last, plus the
+    /// drift allowance. A lock can last for the expiry plus the
+    /// [`lock_delay`](Self::lock_delay), or for [`hold_at_least`](Self::hold_at_least) if
+    /// that is longer.
+    ///
+    /// Default: on with several nodes, and if a node can fail over, as with Sentinel. With
+    /// one independent server, a restart delays only the callers that were already waiting
+    /// behind a holder; `false` turns that off too.
+    ///
+    /// The time depends on this client's options, unless
+    /// [`Builder::max_expiry`](crate::Builder::max_expiry) is longer. So all clients of a
+    /// lock should use the same ones.
+    ///
+    /// Turn this off only if the servers keep every write through a restart
+    /// (`appendfsync always`) and cannot fail over. Turning it off also removes the pause
+    /// after a failover, so this client may acquire a lock that another one still holds.
+    #[must_use]
+    pub fn restart_guard(mut self, guard: bool) -> Self {
+        self.restart_guard = Some(guard);
+        self
+    }
+
+    /// Sets whether a waiter confirms a hand-over with the node before it treats the lock
+    /// as acquired. Default: off. It costs one round trip for each hand-over.
+    ///
+    /// A node announces a hand-over by publishing a message. Other users of a Redis server
+    /// may have permission to publish such messages, so turn this on if you do not trust
+    /// them. Messages with a fence more than a second ahead of the clock are always
+    /// confirmed.
+    #[must_use]
+    pub fn confirm_grants(mut self, confirm: bool) -> Self {
+        self.confirm_grants = Some(confirm);
+        self
+    }
+
+    /// Sets how long nodes keep a lock's [fence](crate::Fence) counter after its last use:
+    /// at least 10 s, and at least the expiry. Default: 30 days. Locks without fences have
+    /// no counter.
+    ///
+    /// An expired counter restarts at the current time in microseconds. Fences then still
+    /// grow, as long as the clocks are accurate to a second. A counter is one small key on
+    /// each node.
+    #[must_use]
+    pub fn fence_retention(mut self, duration: Duration) -> Self {
+        self.fence_retention = Some(duration);
+        self
+    }
+
+    /// Sets whether a valid guard restores its lease on nodes that lost it or were
+    /// unreachable. Default: on, so that locks survive a rolling restart of the servers.
+    ///
+    /// It does so only after a majority of nodes has confirmed its leases. So it never
+    /// revives a lock that is lost.
+    ///
+    /// Go's redsync: `WithSetNXOnExtend`.
+    #[must_use]
+    pub fn repair_on_extend(mut self, repair: bool) -> Self {
+        self.repair_on_extend = repair;
+        self
+    }
+
+    /// Sets the fraction of the expiry that is reserved for clock drift: at least 0, and
+    /// less than 1. Default: 0.01. Another 2 ms are always added.
+    ///
+    /// Go's redsync: `WithDriftFactor`, `SetDriftFactor`. Source: Redlock, "Safety
+    /// arguments".
+    #[must_use]
+    pub fn drift_factor(mut self, factor: f64) -> Self {
+        self.drift_factor = Some(factor);
+        self
+    }
+
+    /// Sets the timeout of a request to a connected node, as a fraction of the expiry: more
+    /// than 0, and less than 1. Default: 0.05. The timeout is clamped to between 50 ms and
+    /// 2 s, and is never longer than the expiry.
+    ///
+    /// On a busy machine, a lock with an expiry of a second or less may need a larger
+    /// fraction.
+    ///
+    /// Go's redsync: `WithTimeoutFactor`.
+    #[must_use]
+    pub fn timeout_factor(mut self, factor: f64) -> Self {
+        self.timeout_factor = Some(factor);
+        self
+    }
+
+    /// Sets whether a call returns as soon as the result is certain, while slow nodes
+    /// finish in the background. Default: on. If off, a call waits for every node, up to
+    /// its timeout. An error then says what each node answered.
+    ///
+    /// Go's redsync: `WithFailFast`.
+    #[must_use]
+    pub fn fail_fast(mut self, fail_fast: bool) -> Self {
+        self.fail_fast = fail_fast;
+        self
+    }
+
+    /// Does nothing, because the client asks all nodes at once. Go's redsync:
+    /// `WithShufflePools`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shuffle_nodes(self, _shuffle: bool) -> Self {
+        self
+    }
+
+    /// Sets a function that generates the tokens, instead of [random
+    /// ones](crate::Token::drawn). It is called once for each attempt, and must return 1 to
+    /// 512 bytes.
+    ///
+    /// **It must never return the same text twice.** Nodes cannot distinguish two clients
+    /// with the same token, and grant the lock to both. To show who holds a lock, set
+    /// [`owner`](Self::owner) instead.
+    ///
+    /// Go's redsync: `WithGenValueFunc`. For its `WithValue`, see
+    /// [`Mutex::adopt`](crate::Mutex::adopt).
+    #[must_use]
+    pub fn token_fn(mut self, function: impl Fn() -> String + Send + Sync + 'static) -> Self {
+        self.token_fn = Some(TokenFn(Arc::new(function)));
+        self
+    }
+}
+
+/// Generates all setters for a type that contains [`LockOptions`]. The rare ones forward to it, so
+/// that they are documented once.
+macro_rules! option_methods {
+    ([$($parameter:ident)?] $target:ty, $($options:ident).*) => {
+        $crate::options::common_option_methods!([$($parameter)?] $target, $($options).*);
 
         /// # Rare lock options
         #[allow(clippy::double_must_use, reason = "only some of the types are `must_use` themselves")]
         impl $(<$parameter>)? $target {
-            /// Sets an extra delay before anyone can acquire a lock that its holder has **lost**,
-            /// whether through a crash, a suspended machine or a broken network. The delay starts
-            /// when the expiry ends. Default: 0.
-            ///
-            /// The delay also applies after a `run` whose future was dropped. After any other
-            /// release, the next client gets the lock at once.
-            ///
-            /// Use it if the lock protects something that cannot compare [fences](crate::Fence),
-            /// such as email, a printer or a third-party API. It gives the requests that a lost
-            /// holder has already sent time to arrive, or to time out. Choose a delay longer than
-            /// the longest timeout of such a request. **Do not** use it instead of fences where the
-            /// resource can compare them: a process may be paused for longer than any delay.
-            ///
-            /// The nodes keep each lease for the expiry plus the delay, but the client trusts it
-            /// only for the expiry. So after each crash, waiters also wait for the delay.
-            /// [`max_expiry`](crate::Builder::max_expiry) must be at least the sum of the two.
+            /// Sets an extra delay after a holder loses the lock; see
+            /// [`LockOptions::lock_delay`](crate::LockOptions::lock_delay).
             #[must_use]
             pub fn lock_delay(mut self, delay: std::time::Duration) -> Self {
-                self $(.$options)* .lock_delay = Some(delay);
+                self $(.$options)* = std::mem::take(&mut self $(.$options)*).lock_delay(delay);
                 self
             }
 
-            /// Sets whether a release frees the lock instead of handing it to the next waiter in
-            /// the queue. Default: off.
-            ///
-            /// With hand-over, a busy lock is never free. Programs that poll for it, as other
-            /// libraries do, may then never get it. Set this in all redsync clients of a lock that
-            /// such programs share. A release then only notifies the next waiter, and the lock goes
-            /// to the client whose request arrives first.
+            /// Sets whether a release frees the lock instead of handing it over; see
+            /// [`LockOptions::barging`](crate::LockOptions::barging).
             #[must_use]
             pub fn barging(mut self, barging: bool) -> Self {
-                self $(.$options)* .succession = if barging {
-                    $crate::node::Succession::Barging
-                } else {
-                    $crate::node::Succession::HandOver
-                };
+                self $(.$options)* = std::mem::take(&mut self $(.$options)*).barging(barging);
                 self
             }
 
-            /// Sets whether a restarted node must wait before it votes, because it may have
-            /// forgotten another holder. It waits for as long as such a lock could last, plus the
-            /// drift allowance. A lock can last for the expiry plus the
-            /// [`lock_delay`](Self::lock_delay), or for [`hold_at_least`](Self::hold_at_least) if
-            /// that is longer.
-            ///
-            /// Default: on with several nodes, and if a node can fail over, as with Sentinel. With
-            /// one independent server, a restart delays only the callers that were already waiting
-            /// behind a holder; `false` turns that off too.
-            ///
-            /// The time depends on this client's options, unless
-            /// [`Builder::max_expiry`](crate::Builder::max_expiry) is longer. So all clients of a
-            /// lock should use the same ones.
-            ///
-            /// Turn this off only if the servers keep every write through a restart
-            /// (`appendfsync always`) and cannot fail over. Turning it off also removes the pause
-            /// after a failover, so this client may acquire a lock that another one still holds.
+            /// Sets whether a restarted node must wait before it votes; see
+            /// [`LockOptions::restart_guard`](crate::LockOptions::restart_guard).
             #[must_use]
             pub fn restart_guard(mut self, guard: bool) -> Self {
-                self $(.$options)* .restart_guard = Some(guard);
+                self $(.$options)* = std::mem::take(&mut self $(.$options)*).restart_guard(guard);
                 self
             }
 
-            /// Sets whether a waiter confirms a hand-over with the node before it treats the lock
-            /// as acquired. Default: off. It costs one round trip for each hand-over.
-            ///
-            /// A node announces a hand-over by publishing a message. Other users of a Redis server
-            /// may have permission to publish such messages, so turn this on if you do not trust
-            /// them. Messages with a fence more than a second ahead of the clock are always
-            /// confirmed.
+            /// Sets whether a waiter confirms a hand-over with the node; see
+            /// [`LockOptions::confirm_grants`](crate::LockOptions::confirm_grants).
             #[must_use]
             pub fn confirm_grants(mut self, confirm: bool) -> Self {
-                self $(.$options)* .confirm_grants = Some(confirm);
+                self $(.$options)* = std::mem::take(&mut self $(.$options)*).confirm_grants(confirm);
                 self
             }
 
-            /// Sets how long nodes keep a lock's [fence](crate::Fence) counter after its last use:
-            /// at least 10 s, and at least the expiry. Default: 30 days. Locks without fences have
-            /// no counter.
-            ///
-            /// An expired counter restarts at the current time in microseconds. Fences then still
-            /// grow, as long as the clocks are accurate to a second. A counter is one small key on
-            /// each node.
+            /// Sets how long nodes keep an unused fence counter; see
+            /// [`LockOptions::fence_retention`](crate::LockOptions::fence_retention).
             #[must_use]
             pub fn fence_retention(mut self, duration: std::time::Duration) -> Self {
-                self $(.$options)* .fence_retention = Some(duration);
+                self $(.$options)* = std::mem::take(&mut self $(.$options)*).fence_retention(duration);
                 self
             }
 
-            /// Sets whether a valid guard restores its lease on nodes that lost it or were
-            /// unreachable. Default: on, so that locks survive a rolling restart of the servers.
-            ///
-            /// It does so only after a majority of nodes has confirmed its leases. So it never
-            /// revives a lock that is lost.
-            ///
-            /// Go's redsync: `WithSetNXOnExtend`.
+            /// Sets whether a guard restores its lease on nodes that lost it; see
+            /// [`LockOptions::repair_on_extend`](crate::LockOptions::repair_on_extend).
             #[must_use]
             pub fn repair_on_extend(mut self, repair: bool) -> Self {
-                self $(.$options)* .repair_on_extend = repair;
+                self $(.$options)* = std::mem::take(&mut self $(.$options)*).repair_on_extend(repair);
                 self
             }
 
-            /// Sets the fraction of the expiry that is reserved for clock drift: at least 0, and
-            /// less than 1. Default: 0.01. Another 2 ms are always added.
-            ///
-            /// Go's redsync: `WithDriftFactor`, `SetDriftFactor`. Source: Redlock, "Safety
-            /// arguments".
+            /// Sets the fraction of the expiry that is reserved for clock drift; see
+            /// [`LockOptions::drift_factor`](crate::LockOptions::drift_factor).
             #[must_use]
             pub fn drift_factor(mut self, factor: f64) -> Self {
-                self $(.$options)* .drift_factor = Some(factor);
+                self $(.$options)* = std::mem::take(&mut self $(.$options)*).drift_factor(factor);
                 self
             }
 
-            /// Sets the timeout of a request to a connected node, as a fraction of the expiry: more
-            /// than 0, and less than 1. Default: 0.05. The timeout is clamped to between 50 ms and
-            /// 2 s, and is never longer than the expiry.
-            ///
-            /// On a busy machine, a lock with an expiry of a second or less may need a larger
-            /// fraction.
-            ///
-            /// Go's redsync: `WithTimeoutFactor`.
+            /// Sets the timeout of a request, as a fraction of the expiry; see
+            /// [`LockOptions::timeout_factor`](crate::LockOptions::timeout_factor).
             #[must_use]
             pub fn timeout_factor(mut self, factor: f64) -> Self {
-                self $(.$options)* .timeout_factor = Some(factor);
+                self $(.$options)* = std::mem::take(&mut self $(.$options)*).timeout_factor(factor);
                 self
             }
 
-            /// Sets whether a call returns as soon as the result is certain, while slow nodes
-            /// finish in the background. Default: on. If off, a call waits for every node, up to
-            /// its timeout. An error then says what each node answered.
-            ///
-            /// Go's redsync: `WithFailFast`.
+            /// Sets whether a call returns as soon as the result is certain; see
+            /// [`LockOptions::fail_fast`](crate::LockOptions::fail_fast).
             #[must_use]
             pub fn fail_fast(mut self, fail_fast: bool) -> Self {
-                self $(.$options)* .fail_fast = fail_fast;
+                self $(.$options)* = std::mem::take(&mut self $(.$options)*).fail_fast(fail_fast);
                 self
             }
 
-            /// Does nothing, because the client asks all nodes at once. Go's redsync:
-            /// `WithShufflePools`.
+            /// Does nothing, as on `LockOptions`.
             #[doc(hidden)]
             #[must_use]
             pub fn shuffle_nodes(self, _shuffle: bool) -> Self {
                 self
             }
 
-            /// Sets a function that generates the tokens, instead of [random
-            /// ones](crate::Token::drawn). It is called once for each attempt, and must return 1 to
-            /// 512 bytes.
-            ///
-            /// **It must never return the same text twice.** Nodes cannot distinguish two clients
-            /// with the same token, and grant the lock to both. To show who holds a lock, set
-            /// [`owner`](Self::owner) instead.
-            ///
-            /// Go's redsync: `WithGenValueFunc`. For its `WithValue`, see
-            /// [`Mutex::adopt`](crate::Mutex::adopt).
+            /// Sets a function that generates the tokens, which must never repeat; see
+            /// [`LockOptions::token_fn`](crate::LockOptions::token_fn).
             #[must_use]
             pub fn token_fn(mut self, function: impl Fn() -> String + Send + Sync + 'static) -> Self {
-                self $(.$options)* .token_fn = Some($crate::options::TokenFn(std::sync::Arc::new(function)));
+                self $(.$options)* = std::mem::take(&mut self $(.$options)*).token_fn(function);
                 self
             }
         }
     };
 }
 
-pub(crate) use option_methods;
-
-option_methods!([] LockOptions,);
+pub(crate) use {common_option_methods, option_methods};
