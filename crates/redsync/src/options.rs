@@ -164,6 +164,7 @@ macro_rules! common_option_methods {
             ///
             /// Go's redsync: `WithExpiry`, `SetExpiry`.
             #[must_use]
+            #[doc(alias = "ttl")]
             pub fn expiry(mut self, expiry: std::time::Duration) -> Self {
                 self $(.$options)* .expiry = expiry;
                 self

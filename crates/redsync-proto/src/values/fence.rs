@@ -22,6 +22,7 @@ use crate::{InvalidOption, Quorum, Ticket};
 /// as a time. It is from 1 to 2⁵³ − 1, so that a double can hold it. [Kleppmann, "How to do
 /// distributed locking", 2016; Lamport's clocks, 1978.]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(alias = "fencing_token")]
 pub struct Fence(u64);
 
 /// # Converting to and from numbers

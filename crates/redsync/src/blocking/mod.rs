@@ -192,6 +192,7 @@ impl<F: MaybeFence> Mutex<F> {
 
     /// Acquires the lock if it is free, and fails if it is taken; see
     /// [`redsync::Mutex::lock_now`](crate::Mutex::lock_now).
+    #[doc(alias = "TryLock")]
     pub fn lock_now(&self) -> Result<Guard<F>, Error> {
         self.guard(self.mutex.lock_now())
     }
@@ -199,6 +200,7 @@ impl<F: MaybeFence> Mutex<F> {
     /// Acquires the lock if it is free. **A taken lock is `Ok(None)`, so `?` alone does not stop
     /// the caller**; see [`redsync::Mutex::try_lock`](crate::Mutex::try_lock). Prefer
     /// [`try_run`](Mutex::try_run) or [`lock_now`](Mutex::lock_now).
+    #[doc(alias = "TryLock")]
     pub fn try_lock(&self) -> Result<Option<Guard<F>>, Error> {
         let guard = self.thread.wait_for(self.mutex.try_lock())?;
         Ok(guard.map(|guard| Guard::new(guard, &self.thread)))
@@ -222,6 +224,7 @@ impl<F: MaybeFence> Mutex<F> {
 impl Mutex {
     /// Gives each holder of this lock a [`Fence`]; see
     /// [`redsync::Mutex::fenced`](crate::Mutex::fenced).
+    #[doc(alias = "fencing_token")]
     pub fn fenced(self) -> Mutex<Fence> {
         Mutex {
             mutex: self.mutex.fenced(),

@@ -42,6 +42,7 @@ impl Redsync {
     /// Returns the job called `name`, which runs once at each time of `schedule`; see
     /// [`redsync::Redsync::once_at`](crate::Redsync::once_at).
     #[cfg(feature = "schedule")]
+    #[doc(alias = "cron")]
     pub fn once_at(&self, name: impl AsRef<str>, schedule: impl AsRef<str>) -> Once {
         Once {
             once: self.redsync.once_at(name, schedule),
@@ -230,7 +231,12 @@ impl Once {
             thread: Arc::clone(&self.thread),
         }))
     }
+}
 
+/// # Superseded
+///
+/// These methods still work. In new code, use [`Once::call`] and [`JobCall::begin_under`].
+impl Once {
     /// Returns the time that the job is due for, or `None` if it has run; see
     /// [`redsync::Once::scheduled`](crate::Once::scheduled).
     pub fn scheduled(&self) -> Result<Option<Duration>, Error> {

@@ -6,6 +6,7 @@ use super::{Mutex, Redsync};
 /// A lock that can be held by many readers at once, or by one writer. The blocking form of
 /// [`redsync::RwMutex`](crate::RwMutex).
 #[derive(Clone, Debug)]
+#[doc(alias = "RwLock")]
 pub struct RwMutex {
     mutex: Mutex,
 }

@@ -336,6 +336,7 @@ impl<F: MaybeFence> Mutex<F> {
     /// # Cancel safety
     ///
     /// The same as for [`try_lock`](Mutex::try_lock).
+    #[doc(alias = "TryLock")]
     pub fn lock_now(&self) -> impl Future<Output = Result<Guard<F>, Error>> + use<F> {
         self.clone().wait(Wait::tries(1)).lock()
     }
@@ -371,6 +372,7 @@ impl<F: MaybeFence> Mutex<F> {
     /// # Cancel safety
     ///
     /// May be dropped at any point. A background task releases what the nodes have granted.
+    #[doc(alias = "TryLock")]
     pub fn try_lock(&self) -> impl Future<Output = Result<Option<Guard<F>>, Error>> + use<F> {
         let (engine, settings) = (Arc::clone(&self.redsync.engine), self.settings());
         async move {
@@ -457,6 +459,7 @@ impl Mutex {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias = "fencing_token")]
     pub fn fenced(self) -> Mutex<Fence> {
         Mutex {
             redsync: self.redsync,

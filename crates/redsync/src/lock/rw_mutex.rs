@@ -46,6 +46,7 @@ use crate::redsync::Redsync;
 /// second. [`FenceCheck::admit_reader`](crate::FenceCheck::admit_reader) does so inside one
 /// process.
 #[derive(Clone, Debug)]
+#[doc(alias = "RwLock")]
 pub struct RwMutex {
     mutex: Mutex,
 }

@@ -107,6 +107,7 @@ impl Claim {
 /// A request for an entry in a lock's queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "QueueRequest")]
 pub struct Place {
     /// What the waiter asks for. The later grant lasts for the claim's expiry.
     pub claim: Claim,
@@ -340,6 +341,7 @@ impl fmt::Display for ClientId {
 /// What a node knows about a lock: the answer to [`Node::inspect`](super::Node::inspect).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "InspectReply")]
 pub struct Look {
     /// The holder, if the lock is held. Its time left is never
     /// [`Unknown`](super::TimeLeft::Unknown).

@@ -1,17 +1,36 @@
 //! Defines the contract for stores that grant leases, and the stores that need no server.
 //!
 //! A lock needs one node, or a majority of several. [`Redsync::connect`](crate::Redsync::connect)
-//! opens nodes by URL, so most programs never use this module. It provides:
-//!
-//! * [`MemoryNode`] for one process, and `SqliteNode` (feature `sqlite`) for one machine.
-//!   `RedisNode` is in `redsync::redis`.
-//! * [`Node`], to bring a store of your own, with its requests, answers and [faults](NodeFault).
-//!   The crate `redsync-conformance` in the repository tests a node against this contract.
-//! * [`random_token`], [`this_process`] and others, for programs that send requests to a node
-//!   directly.
+//! opens nodes by URL, so most programs never use this module.
 //!
 //! A node only grants and ends leases, and keeps a queue and a fence counter for each lock. The
 //! client is responsible for the quorum, validity, renewal and cleanup.
+//!
+//! # Stores
+//!
+//! * [`MemoryNode`] serves one process, and `SqliteNode` (feature `sqlite`) one machine.
+//!   `RedisNode` is in `redsync::redis`.
+//! * Implement [`Node`] to bring a store of your own. The crate `redsync-conformance` in the
+//!   repository tests a node against this contract.
+//! * [`IntoNodes`] and [`IntoUrls`] pass stores to a client. [`redacted`] hides a URL's password.
+//!
+//! # Requests
+//!
+//! * For a lease: [`Claim`], [`Expiry`], [`Proposal`], [`IfFree`] and [`Succession`].
+//! * For the queue: [`Place`], [`Ticket`], [`Round`] and [`ClientId`].
+//! * For a semaphore's slots: [`Offer`].
+//! * To make a token: [`random_token`], [`drawn_token`] and [`drawn_reader_token`], with
+//!   [`OwnerLabel`], [`this_process`] and [`Payload`].
+//!
+//! # Replies
+//!
+//! Each request returns an [`Answer`], which is a future of a reply or a fault.
+//!
+//! * For a lease: [`Acquired`], [`Extended`] and [`Released`].
+//! * For the queue: [`Entered`] and [`Placed`]. The node later pushes a [`Grant`] to a [`Listener`].
+//! * For a semaphore's slots: [`Offered`].
+//! * For inspection: [`Look`], [`Page`], [`Listed`] and [`Uptime`].
+//! * After a failure: [`NodeFault`], with [`FaultKind`] and [`Applied`].
 
 pub(crate) mod fault;
 pub(crate) mod identities;

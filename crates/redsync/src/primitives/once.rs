@@ -450,7 +450,12 @@ impl Once {
         let inspection = self.mutex.redsync.inspect(&records.job).await;
         inspection.is_ok_and(|inspection| matches!(inspection.state(), LockState::Free))
     }
+}
 
+/// # Superseded
+///
+/// These methods still work. In new code, use [`Once::call`] and [`JobCall::begin_under`].
+impl Once {
     /// Returns the time that the job is due for, as [`Turn::scheduled`] does; or `None` if it has
     /// run. It takes no lock.
     ///

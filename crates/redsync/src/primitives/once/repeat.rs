@@ -45,6 +45,7 @@ impl Redsync {
     /// The job runs under the lock `name`. An invalid name or schedule is an error when the job
     /// first begins. Each attempt leaves its outcome on the nodes, where [`job`](Redsync::job)
     /// reads it.
+    #[doc(alias = "cron")]
     pub fn once_at(&self, name: impl AsRef<str>, schedule: impl AsRef<str>) -> Once {
         let mut mutex = self.mutex(name);
         mutex.options.wait.is_client_default = true;

@@ -18,6 +18,7 @@ use crate::protocol::Instant;
 #[derive(Debug)]
 #[must_use = "a turn that is dropped leaves the job to the next caller; bind it with `let _turn =`, \
               because `let _ =` drops it at once"]
+#[doc(alias = "JobGuard")]
 pub struct Turn {
     pub(super) guard: Guard,
     pub(super) record: PendingRecord,
