@@ -179,6 +179,7 @@ impl Voter {
 
 const SAME_SERVER: &str = "it is the same server as another node, and must not vote twice";
 
+#[deny(clippy::missing_trait_methods)]
 impl Node for Voter {
     fn identity(&self) -> Answer<'_, String> {
         self.node.identity()
@@ -260,6 +261,17 @@ impl Node for Voter {
 
     fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
         self.node.listen(client, listener);
+    }
+
+    // Only a client with a single node detects restarts in this way. A voter is one of several
+    // nodes, whose restarts the restart guard covers.
+    fn server_run(&self) -> Option<crate::protocol::ServerRun> {
+        None
+    }
+
+    // The builder reads this cell before it wraps the nodes.
+    fn paused_clock(&self) -> Option<&std::sync::OnceLock<Option<crate::clock::TokioClock>>> {
+        None
     }
 }
 

@@ -136,6 +136,10 @@ pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, NodeFault>> + Sen
 /// | `server_run`, which is hidden: `self.inner.server_run()` | **On a single server, a waiter does not notice a restart,** and may get a lock that is held. |
 /// | [`connecting`](Node::connecting) | Connecting counts against the timeout of a request. |
 /// | [`offer`](Node::offer), [`holders`](Node::holders) | Semaphores are slower. |
+///
+/// Put `#[deny(clippy::missing_trait_methods)]` on the wrapper's `impl Node`, so that Clippy reports
+/// a forgotten method, including one that a later release adds. It also asks for the hidden
+/// `paused_clock`, which a wrapper can forward in the same way.
 pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// Returns a text that two nodes share if, and only if, they are the same store. A server that
     /// is listed twice would vote twice. Redis: the server's run id, or without one its address.

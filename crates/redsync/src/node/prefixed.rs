@@ -150,6 +150,7 @@ impl Prefixed {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Node for Prefixed {
     fn identity(&self) -> Answer<'_, String> {
         self.node.identity()
@@ -262,6 +263,11 @@ impl Node for Prefixed {
         });
         self.node.listen(client, Arc::downgrade(&listener));
         self.listeners.lock().push(listener);
+    }
+
+    // The builder reads this cell before it wraps the nodes.
+    fn paused_clock(&self) -> Option<&std::sync::OnceLock<Option<crate::clock::TokioClock>>> {
+        None
     }
 }
 
