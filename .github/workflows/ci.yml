@@ -1,4 +1,5 @@
-# Runs .ci/run, as contributors do, and what needs another system or toolchain.
+# Runs the steps of .ci/run in groups, and what needs another system or toolchain. As root, a step installs what it lacks.
+# The jobs `soak`, `msrv` and `package` replace the steps of those names with more thorough checks.
 # Images and Rust are pinned: a new Rust brings new lints, and the setuid tests need a /tmp without `nosuid`.
 name: ci
 
@@ -15,22 +16,68 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  all:
-    name: tests, lints, docs, model, mixed fleets
+  lints:
+    name: formatting, lints, docs and the oldest dependencies
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@1.95.0
         with:
           components: rustfmt, clippy
       - uses: Swatinem/rust-cache@v2
-      # For Kvrocks, Valkey, and the toolchain of scripts/platforms.
+      - run: bash .ci/run format lints docs oldest-dependencies
+
+  tests:
+    name: both test suites
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: Swatinem/rust-cache@v2
+      # Some tests need root: they use a second user, PID namespaces and small file systems.
+      - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run tests extended
+
+  interop:
+    name: the manual's code, mixed fleets and other servers
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: Swatinem/rust-cache@v2
+      # For Kvrocks and Valkey.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      # Some tests need root: they use a second user, PID namespaces and small file systems.
-      - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run
+      - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run manual interop servers
+
+  cost:
+    name: the cost of a lock and its release
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: Swatinem/rust-cache@v2
+      - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run cost
+
+  platforms:
+    name: lints for macOS and Windows
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+      - uses: dtolnay/rust-toolchain@1.95.0
+        with:
+          components: rustfmt, clippy
+      - uses: Swatinem/rust-cache@v2
+      # For the toolchain of scripts/platforms.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run platforms
 
   soak:
     name: the long runs, with all seeds
