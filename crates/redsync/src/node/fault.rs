@@ -327,15 +327,15 @@ impl NodeFault {
         self.code.as_deref()
     }
 
-    /// Returns true if the node has refused for a transient reason; see [`passes`].
-    pub(crate) fn may_pass(&self) -> bool {
+    /// Returns true if the node has refused for a transient reason; see [`is_transient`].
+    pub(crate) fn is_transient(&self) -> bool {
         self.code().is_some_and(passes)
     }
 }
 
 /// Returns true if a refusal with `code` is transient. Such a refusal says nothing about the
 /// server's features or the user's permissions, so it must never be remembered.
-pub(crate) fn passes(code: &str) -> bool {
+pub(crate) fn is_transient(code: &str) -> bool {
     matches!(
         code,
         "BUSY" | "OOM" | "LOADING" | "MASTERDOWN" | "CLUSTERDOWN" | "TRYAGAIN"

@@ -164,7 +164,7 @@ impl Voter {
             },
             // A node that permanently refuses to return its identity may vote. After a temporary
             // refusal, the next request tries again.
-            Err(fault) if fault.kind() == FaultKind::Refused && !fault.may_pass() => {
+            Err(fault) if fault.kind() == FaultKind::Refused && !fault.is_transient() => {
                 self.identities.states[self.index].store(VOTES, Ordering::Relaxed);
                 Ok(())
             }

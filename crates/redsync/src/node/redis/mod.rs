@@ -223,7 +223,7 @@ impl Node for RedisNode {
     }
 
     fn server_run(&self) -> Option<ServerRun> {
-        self.route.known_info()?.run(Instant::now())
+        self.route.known_info()?.generation(Instant::now())
     }
 
     fn health_warnings(&self) -> Answer<'_, Vec<String>> {

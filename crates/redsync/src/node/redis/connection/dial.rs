@@ -20,7 +20,7 @@ use super::open::{Connection, ConnectionDriver};
 use super::predecessor::Predecessors;
 use crate::events;
 use crate::node::NodeFault;
-use crate::node::fault::passes;
+use crate::node::fault::is_transient;
 use crate::node::latency::LatencyEstimate;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::{Address, Failover, Target};
@@ -390,7 +390,7 @@ async fn check_scripts(
             let reply = open.request(&scripts::PROBE.by_source(&[PROBE_KEY])).await;
             (
                 no_scripts(&reply.map_err(broken)?, account),
-                !passes(error.code()),
+                !is_transient(error.code()),
             )
         }
         // The permissions of a named user are checked before its first grant.

@@ -19,7 +19,7 @@ use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::dialect::client::{Command, Reply};
 use crate::node::redis::dialect::faults::{
     disconnect_before_use, is_denial, is_denied, is_denied_command, is_denied_without_reason,
-    refused, unless_passing,
+    refused, unless_transient,
 };
 use crate::node::redis::dialect::info::earliest;
 use crate::node::redis::dialect::keys::{MARKER, marker_in_slot};
@@ -487,7 +487,7 @@ fn configured_cut_off<F: Future<Output = Result<Value, NodeFault>>>(
 
     let shown = send(Command::new("CONFIG").arg("GET").arg(setting));
     async move {
-        let shown = unless_passing(shown.await?, account)?;
+        let shown = unless_transient(shown.await?, account)?;
         Ok(unit * parse_setting(&shown).unwrap_or(default) + margin)
     }
 }

@@ -16,7 +16,7 @@ use crate::node::redis::config::auth::Login;
 use crate::node::redis::config::credentials::Credentials;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::dialect::faults::{
-    connect_fault, is_closed, is_login_refused, is_transient, refused, socket_fault,
+    connect_fault, is_closed, is_login_refused, is_unavailable, refused, socket_fault,
     speaks_tls_fault,
 };
 use crate::node::redis::wire::{
@@ -257,7 +257,7 @@ impl Handshake<'_> {
 fn is_final(error: &ErrorReply) -> bool {
     error.code() == "DENIED"
         || is_login_refused(error) && error.code() != "NOAUTH"
-        || is_transient(error.code(), error.details())
+        || is_unavailable(error.code(), error.details())
 }
 
 /// A connection without a background task. Its owner polls the driver while it waits for a reply.

@@ -11,7 +11,7 @@ use tokio::task::AbortHandle;
 use super::capabilities::Capabilities;
 use super::epoch::PrimaryEpoch;
 use crate::clock;
-use crate::node::fault::passes;
+use crate::node::fault::is_transient;
 use crate::node::redis::dialect::pushes::Channels;
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::wire::{Multiplexer, Value};
@@ -86,7 +86,7 @@ impl Connection {
 
         let weak = Arc::downgrade(self);
         self.runtime.spawn(async move {
-            if matches!(reply.await, Ok(Value::Error(error)) if passes(error.code()))
+            if matches!(reply.await, Ok(Value::Error(error)) if is_transient(error.code()))
                 && let Some(connection) = weak.upgrade()
             {
                 connection.preloaded[script as usize].store(false, Ordering::Release);

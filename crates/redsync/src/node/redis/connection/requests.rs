@@ -15,7 +15,7 @@ use super::open::Connection;
 use super::sentinel::Sentinels;
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::dialect::client::{Command, Effect};
-use crate::node::redis::dialect::faults::unless_passing;
+use crate::node::redis::dialect::faults::unless_transient;
 use crate::node::redis::dialect::pushes::echo_command;
 use crate::node::redis::dialect::slots::has_moved;
 use crate::node::redis::wire::Value;
@@ -229,7 +229,7 @@ impl ReconnectingConnection {
                 }
 
                 let echo =
-                    unless_passing(begin(echo_command(name, channel)).await?, self.account())?;
+                    unless_transient(begin(echo_command(name, channel)).await?, self.account())?;
                 if let Value::Error(error) = &echo
                     && error.code() == "NOPERM"
                     && error.details().contains("key")
@@ -252,7 +252,7 @@ impl ReconnectingConnection {
                     failed.fetch_add(may_be_cause.into(), Ordering::Relaxed);
                 }
             }
-            match unless_passing(reply?, self.account())? {
+            match unless_transient(reply?, self.account())? {
                 // The slot may come back to this server.
                 reply if connection.capabilities.is_cluster && has_moved(&reply) => Err(
                     NodeFault::refused("TRYAGAIN", "the channel's slot has moved"),

@@ -5,7 +5,7 @@
 use std::io;
 
 use crate::node::fault::Refusal;
-use crate::node::fault::passes;
+use crate::node::fault::is_transient;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::wire::{ErrorReply, KEYLESS, RequestError, Value};
 use crate::node::{NodeFault, Remedy};
@@ -210,14 +210,14 @@ pub(crate) fn is_login_refused(error: &ErrorReply) -> bool {
 }
 
 /// Returns true if the server refuses all commands for a while.
-pub(crate) fn is_transient(code: &str, detail: &str) -> bool {
+pub(crate) fn is_unavailable(code: &str, detail: &str) -> bool {
     ["BUSY", "LOADING", "MASTERDOWN"].contains(&code) || detail.contains("max number of clients")
 }
 
-/// Fails if `reply` is a refusal that passes, so that its caller learns nothing false from it.
-pub(crate) fn unless_passing(reply: Value, account: &Account) -> Result<Value, NodeFault> {
+/// Fails if `reply` is a transient refusal, so that its caller learns nothing false from it.
+pub(crate) fn unless_transient(reply: Value, account: &Account) -> Result<Value, NodeFault> {
     match reply {
-        Value::Error(error) if passes(error.code()) => {
+        Value::Error(error) if is_transient(error.code()) => {
             Err(refused(error.code(), error.details(), account))
         }
         reply => Ok(reply),
@@ -528,7 +528,7 @@ fn classify(code: &str, detail: &str) -> Refusal {
         } else {
             Refusal::Denied
         }
-    } else if is_transient(code, detail) {
+    } else if is_unavailable(code, detail) {
         Refusal::Transient
     } else if code == KEYLESS || says_unsupported(&format!("{code} {detail}")) {
         Refusal::Unsupported

@@ -179,7 +179,7 @@ impl ServerInfo {
     }
 
     /// Returns the server's present run, or `None` if it does not report its uptime.
-    pub(crate) fn run(&self, now: Instant) -> Option<ServerRun> {
+    pub(crate) fn generation(&self, now: Instant) -> Option<ServerRun> {
         let Uptime::AtLeast(uptime) = self.uptime(now) else {
             return None;
         };

@@ -97,7 +97,7 @@ impl Channels {
     }
 
     /// Subscribes once. Returns false if the server or the client refuses subscriptions. After a
-    /// refusal that passes, the next call tries again.
+    /// transient refusal, the next call tries again.
     pub(crate) async fn subscribe<F: Future<Output = Result<bool, NodeFault>>>(
         &self,
         channel: &str,
@@ -112,7 +112,7 @@ impl Channels {
         };
 
         match subscribed.get_or_try_init(subscribing).await {
-            Err(fault) if fault.may_pass() => Ok(false),
+            Err(fault) if fault.is_transient() => Ok(false),
             result => result.copied(),
         }
     }

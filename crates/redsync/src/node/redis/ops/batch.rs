@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::node::fault::passes;
+use crate::node::fault::is_transient;
 use crate::node::redis::connection::capabilities::Probe;
 use crate::node::redis::connection::exchange::{Exchange, Executing};
 use crate::node::redis::connection::open::{Connection, Preloaded};
@@ -98,7 +98,7 @@ pub(crate) fn prove_unsharded(route: &Route, connection: &Arc<Connection>, name:
     connection.runtime.spawn(async move {
         let mut is_undecided = false;
         let mut read = |reply| {
-            is_undecided |= matches!(&reply, Ok(Value::Error(error)) if passes(error.code()));
+            is_undecided |= matches!(&reply, Ok(Value::Error(error)) if is_transient(error.code()));
             reply
         };
 
@@ -131,5 +131,5 @@ pub(crate) fn prove_unsharded(route: &Route, connection: &Arc<Connection>, name:
 /// How many keys the proof uses. With two shards, the chance that all are on one is 2⁻³¹.
 const PROOF_KEYS: usize = 32;
 
-/// After a refusal that passes, the proof is not repeated for this long.
+/// After a transient refusal, the proof is not repeated for this long.
 const PROOF_RETRY_DELAY: Duration = Duration::from_secs(1);

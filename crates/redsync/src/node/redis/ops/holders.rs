@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::eval::evaluate;
-use crate::node::fault::passes;
+use crate::node::fault::is_transient;
 use crate::node::redis::connection::capabilities::{Capabilities, Probe};
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::dialect::client::Reply;
@@ -111,7 +111,7 @@ fn test_hash_tags(
         } = &connection.capabilities;
         if run_ids
             .iter()
-            .any(|reply| matches!(reply, Ok(Value::Error(error)) if passes(error.code())))
+            .any(|reply| matches!(reply, Ok(Value::Error(error)) if is_transient(error.code())))
         {
             slots_read.store(0, Ordering::Relaxed);
             return keeps_hash_tags.reopen();

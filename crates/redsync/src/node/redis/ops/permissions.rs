@@ -197,7 +197,7 @@ async fn missing_by_key(route: &Route, name: &LockName) -> Result<Vec<Permission
         .await
     {
         Ok(Reply::Array(denials)) => denials,
-        Err(fault) if fault.code().is_none() || fault.may_pass() => return Err(fault),
+        Err(fault) if fault.code().is_none() || fault.is_transient() => return Err(fault),
         Err(fault) if is_denied(&fault) => {
             return Ok(vec![
                 Permission::Command("eval".to_owned()),

@@ -236,7 +236,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
 
 /// Returns true if the server has refused, and would refuse again.
 fn is_lasting(fault: &NodeFault) -> bool {
-    fault.code().is_some() && !fault.may_pass()
+    fault.code().is_some() && !fault.is_transient()
 }
 
 fn to_fault(error: &RedisError) -> NodeFault {

@@ -82,7 +82,7 @@ impl Route {
             && counts_receivers.get() == Probe::Untested
         {
             match self.execute(echo_command(name, channel)).await {
-                Err(fault) if fault.code().is_none() || fault.may_pass() => {}
+                Err(fault) if fault.code().is_none() || fault.is_transient() => {}
                 echo => counts_receivers.settle(matches!(echo, Ok(Reply::Int(1..)))),
             }
         }
