@@ -85,8 +85,7 @@ impl Command {
     #[must_use]
     #[inline]
     pub fn number(self, number: u64) -> Self {
-        let mut digits = [0; 20];
-        self.arg(decimal(number, &mut digits))
+        self.arg(itoa::Buffer::new().format(number))
     }
 
     /// Adds one argument that consists of these parts.
@@ -207,21 +206,8 @@ fn write_header(kind: u8, number: usize, bytes: &mut Vec<u8>) {
 #[cold]
 fn write_long_header(kind: u8, number: usize, bytes: &mut Vec<u8>) {
     bytes.push(kind);
-    bytes.extend_from_slice(decimal(number as u64, &mut [0; 20]));
+    bytes.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
     bytes.extend_from_slice(b"\r\n");
-}
-
-/// Writes `number` at the end of `digits`.
-fn decimal(mut number: u64, digits: &mut [u8; 20]) -> &[u8] {
-    let mut at = digits.len();
-    loop {
-        at -= 1;
-        digits[at] = b'0' + (number % 10) as u8;
-        number /= 10;
-        if number == 0 {
-            return &digits[at..];
-        }
-    }
 }
 
 /// Shows only the command's name, because arguments may be secret.

@@ -267,7 +267,7 @@ impl Multiplexer {
 pub(crate) struct Pending(PendingState);
 
 enum PendingState {
-    Slot(Arc<Multiplexer>, u32),
+    Slot(Arc<Multiplexer>, usize),
     Failed(RequestError),
     Refused,
     Taken,

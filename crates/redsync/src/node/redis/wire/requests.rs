@@ -9,6 +9,8 @@ use std::collections::VecDeque;
 use std::mem::{replace, take};
 use std::task::{Poll, Waker};
 
+use slab::Slab;
+
 use super::RequestError;
 use super::command::Command;
 use super::value::Value;
@@ -30,8 +32,7 @@ pub(super) struct Requests {
     has_lost_script: bool,
     /// The recipients of the next replies, in order.
     expected: VecDeque<Expected>,
-    slots: Vec<Slot>,
-    free: Vec<u32>,
+    slots: Slab<Slot>,
     /// How many requests have no reply yet.
     waiting: usize,
 }
@@ -42,7 +43,7 @@ struct Batch {
     head: Command,
     /// The [`digest`] of each lock's name.
     names: Vec<u64>,
-    slots: Vec<u32>,
+    slots: Vec<usize>,
 }
 
 struct Expected {
@@ -52,15 +53,14 @@ struct Expected {
 }
 
 enum Recipient {
-    One(u32),
+    One(usize),
     /// A subscription, which is confirmed by a push.
-    Subscriber(u32),
-    Batch(Vec<u32>),
+    Subscriber(usize),
+    Batch(Vec<usize>),
 }
 
 /// Where a caller finds its reply.
 enum Slot {
-    Free,
     Waiting(Option<Waker>),
     Ready(Result<Value, RequestError>),
     /// The caller has gone. The reply will still come.
@@ -69,7 +69,7 @@ enum Slot {
 
 impl Requests {
     /// Adds a request. Returns the slot for its reply.
-    pub(super) fn add(&mut self, command: &Command) -> u32 {
+    pub(super) fn add(&mut self, command: &Command) -> usize {
         if let Some(batch) = &self.batch
             && (!command.is("SET")
                 || command
@@ -99,7 +99,7 @@ impl Requests {
         name: &str,
         new: impl FnOnce(bool) -> Command,
         join: impl FnOnce(Command, Command) -> (Command, Command),
-    ) -> u32 {
+    ) -> usize {
         if self
             .batch
             .as_ref()
@@ -237,36 +237,24 @@ impl Requests {
         }
     }
 
-    fn allocate_slot(&mut self) -> u32 {
+    fn allocate_slot(&mut self) -> usize {
         self.waiting += 1;
         self.unwritten += 1;
-
-        match self.free.pop() {
-            Some(slot) => {
-                self.slots[slot as usize] = Slot::Waiting(None);
-                slot
-            }
-            None => {
-                self.slots.push(Slot::Waiting(None));
-                // The cast cannot truncate: 2³² requests would not fit in memory.
-                (self.slots.len() - 1) as u32
-            }
-        }
+        self.slots.insert(Slot::Waiting(None))
     }
 
-    fn fill(&mut self, slot: u32, reply: Result<Value, RequestError>, woken: &mut Vec<Waker>) {
+    fn fill(&mut self, slot: usize, reply: Result<Value, RequestError>, woken: &mut Vec<Waker>) {
         self.waiting -= 1;
-        match replace(&mut self.slots[slot as usize], Slot::Ready(reply)) {
+        match replace(&mut self.slots[slot], Slot::Ready(reply)) {
             Slot::Waiting(waker) => woken.extend(waker),
-            Slot::Abandoned | Slot::Free | Slot::Ready(_) => self.release(slot),
+            Slot::Abandoned | Slot::Ready(_) => drop(self.slots.remove(slot)),
         }
     }
 
     /// Returns the reply in `slot`, and frees the slot. If there is none yet, `waker` is woken when
     /// it comes.
-    pub(super) fn poll(&mut self, slot: u32, waker: &Waker) -> Poll<Result<Value, RequestError>> {
-        let present = &mut self.slots[slot as usize];
-        if let Slot::Waiting(known) = present {
+    pub(super) fn poll(&mut self, slot: usize, waker: &Waker) -> Poll<Result<Value, RequestError>> {
+        if let Slot::Waiting(known) = &mut self.slots[slot] {
             match known {
                 Some(known) => known.clone_from(waker),
                 None => *known = Some(waker.clone()),
@@ -274,30 +262,24 @@ impl Requests {
             return Poll::Pending;
         }
 
-        let Slot::Ready(reply) = replace(present, Slot::Free) else {
+        let Slot::Ready(reply) = self.slots.remove(slot) else {
             unreachable!("only the caller empties its slot, and only once");
         };
-        self.free.push(slot);
         Poll::Ready(reply)
     }
 
     /// Discards the reply for `slot`, now or when it arrives. Returns the caller's waker.
-    pub(super) fn abandon(&mut self, slot: u32) -> Option<Waker> {
-        match &mut self.slots[slot as usize] {
+    pub(super) fn abandon(&mut self, slot: usize) -> Option<Waker> {
+        match &mut self.slots[slot] {
             Slot::Waiting(waker) => {
                 let waker = waker.take();
-                self.slots[slot as usize] = Slot::Abandoned;
+                self.slots[slot] = Slot::Abandoned;
                 return waker;
             }
-            Slot::Ready(_) => self.release(slot),
-            Slot::Free | Slot::Abandoned => {}
+            Slot::Ready(_) => drop(self.slots.remove(slot)),
+            Slot::Abandoned => {}
         }
         None
-    }
-
-    fn release(&mut self, slot: u32) {
-        self.slots[slot as usize] = Slot::Free;
-        self.free.push(slot);
     }
 }
 
