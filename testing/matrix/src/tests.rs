@@ -38,7 +38,7 @@ fn each_promise_notices_when_it_is_broken() {
     // The callers are the holder, the first waiter and the second.
     let forgeries: [(&str, Forgery); 9] = [
         ("Release", |outcome| {
-            outcome.traces[1].work_period = Some(500..600)
+            outcome.traces[1].work_period = Some(500..600);
         }),
         ("Release", |outcome| {
             outcome.traces[1].on_lost_calls.store(1, Ordering::Relaxed);
@@ -47,10 +47,10 @@ fn each_promise_notices_when_it_is_broken() {
             outcome.traces[1].result = Err(ErrorKind::Lost);
         }),
         ("Release", |outcome| {
-            outcome.traces[2].work_period = Some(9_000..9_100)
+            outcome.traces[2].work_period = Some(9_000..9_100);
         }),
         ("Release", |outcome| {
-            outcome.traces[1].work_period = Some(9_000..9_100)
+            outcome.traces[1].work_period = Some(9_000..9_100);
         }),
         ("Release", |outcome| {
             outcome.traces[2].work_period = Some(30_000..30_100);

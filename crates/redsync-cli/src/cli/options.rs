@@ -342,6 +342,7 @@ pub(crate) struct AcquireArgs {
     /// The part of `--wait` that was spent before the nodes were opened.
     #[arg(skip)]
     waited: OnceLock<Duration>,
+
     /// Exit with N (0 to 255) if the lock is still held when the wait ends [default: 75]
     #[arg(short = 'E', long, value_name = "N")]
     #[arg(help_heading = WAITING, hide_short_help = true)]

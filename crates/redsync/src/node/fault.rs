@@ -329,7 +329,7 @@ impl NodeFault {
 
     /// Returns true if the node has refused for a transient reason; see [`is_transient`].
     pub(crate) fn is_transient(&self) -> bool {
-        self.code().is_some_and(passes)
+        self.code().is_some_and(is_transient)
     }
 }
 

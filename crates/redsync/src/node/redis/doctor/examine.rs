@@ -227,7 +227,7 @@ async fn wrong_role(
 
     let is_cluster = info::field(info, "cluster_enabled") == Some("1")
         || route.capabilities(name, |it| it.is_cluster);
-    if !is_cluster || route.shards().await?.is_some() {
+    if !is_cluster || route.has_shards() {
         return Ok(None);
     }
 

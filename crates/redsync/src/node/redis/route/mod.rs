@@ -206,7 +206,12 @@ impl Route {
         }
     }
 
-    /// Returns all primaries, if the node spreads its locks over several.
+    /// Returns true if the node spreads its locks over several primaries.
+    pub(crate) fn has_shards(&self) -> bool {
+        self.cluster().is_some()
+    }
+
+    /// Returns those primaries.
     pub(crate) async fn shards(&self) -> Result<Option<Vec<Shard>>, NodeFault> {
         match self.cluster() {
             Some(cluster) => cluster.servers().await.map(Some),
