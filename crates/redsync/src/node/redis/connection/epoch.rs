@@ -55,7 +55,7 @@ struct EpochStart {
     /// The latest instant at which the epoch can have begun.
     at: Instant,
     /// When the script last ran. This clock also counts while the machine sleeps.
-    checked: protocol::Instant,
+    checked_at: protocol::Instant,
 }
 
 impl EpochStart {
@@ -74,7 +74,7 @@ impl EpochStart {
         Some(Self {
             text: text.clone(),
             at,
-            checked: sent,
+            checked_at: sent,
         })
     }
 
@@ -385,7 +385,7 @@ impl PrimaryEpoch {
     /// No failover completes within [`CHECKED_EVERY`].
     pub(crate) fn is_stale(&self) -> bool {
         self.known.lock().as_ref().is_none_or(|epoch_start| {
-            SystemClock.now().saturating_since(epoch_start.checked) >= CHECKED_EVERY
+            SystemClock.now().saturating_since(epoch_start.checked_at) >= CHECKED_EVERY
         })
     }
 

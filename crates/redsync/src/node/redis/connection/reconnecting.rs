@@ -110,13 +110,13 @@ pub(crate) struct Shared {
     history: ServerHistory,
     readings: UptimeReadings,
     /// When the rate limit for reconnects permits a full burst again.
-    replaced: Mutex<Option<Instant>>,
+    burst_restored_at: Mutex<Option<Instant>>,
     /// How many connections in a row were given up because their server refused to write.
     demotions: AtomicU32,
     /// True if the latest connection led to a genuine Redis or Valkey.
     was_genuine: AtomicBool,
     /// How long the last successful attempt to connect took.
-    connected_in: Mutex<Option<Duration>>,
+    last_connect_duration: Mutex<Option<Duration>>,
     /// The engine's estimate for this node. It learns of each new connection, also of one that a
     /// release or a waiter opens outside of its scope.
     latency: Mutex<Option<Arc<LatencyEstimate>>>,
@@ -180,11 +180,11 @@ impl ReconnectingConnection {
             dialler: Arc::new(dialler),
             state: Mutex::new(State::Idle),
             history: ServerHistory::default(),
-            replaced: Mutex::default(),
+            burst_restored_at: Mutex::default(),
             demotions: AtomicU32::new(0),
             readings: UptimeReadings::default(),
             was_genuine: AtomicBool::new(false),
-            connected_in: Mutex::default(),
+            last_connect_duration: Mutex::default(),
             latency: Mutex::default(),
             is_reported,
         };
@@ -215,7 +215,7 @@ impl ReconnectingConnection {
     /// Waits for a connection for as long as a healthy server may need. The attempt goes on after
     /// that.
     pub(crate) async fn connect(&self) -> Result<(), NodeFault> {
-        let usual = *self.shared.connected_in.lock();
+        let usual = *self.shared.last_connect_duration.lock();
         let Some(usual) = usual else {
             return self.connection().await.map(drop);
         };
@@ -444,7 +444,7 @@ impl Shared {
         let began = Instant::now();
         let connected = self.dialler.connect().await;
         if connected.is_ok() {
-            *self.connected_in.lock() = Some(began.elapsed());
+            *self.last_connect_duration.lock() = Some(began.elapsed());
         }
 
         {
@@ -663,10 +663,11 @@ impl Shared {
     /// Counts a replaced connection. If there were too many, returns when the next caller may
     /// connect.
     fn count_replacement(&self) -> Option<Instant> {
-        let mut replaced = self.replaced.lock();
+        let mut burst_restored_at = self.burst_restored_at.lock();
         let now = Instant::now();
-        let full_at = replaced.map_or(now, |full_at| full_at.max(now)) + RECONNECT_INTERVAL;
-        *replaced = Some(full_at);
+        let full_at =
+            burst_restored_at.map_or(now, |full_at| full_at.max(now)) + RECONNECT_INTERVAL;
+        *burst_restored_at = Some(full_at);
 
         let wait = full_at
             .saturating_duration_since(now)

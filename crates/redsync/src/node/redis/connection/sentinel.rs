@@ -35,7 +35,7 @@ impl SentinelPrimary {
     ///
     /// If no sentinel answers, or if none knows the name.
     pub(crate) async fn find(&self) -> Result<(Endpoint, Sentinels), NodeFault> {
-        let asked = SystemClock.now();
+        let polled_at = SystemClock.now();
         let connections: Vec<IdleConnection> = self
             .sentinels
             .iter()
@@ -50,12 +50,16 @@ impl SentinelPrimary {
                 })?;
 
                 let named = Some((host, port));
-                let is_agreed = self.decided(&answers).as_ref() == Some(&named);
+                let is_agreed = self.majority_answer(&answers).as_ref() == Some(&named);
                 let status = Status {
-                    asked,
-                    named: asked,
-                    agreed: if is_agreed { asked } else { Instant::default() },
-                    answering: count_votes(&named, &answers),
+                    polled_at,
+                    named_at: polled_at,
+                    majority_at: if is_agreed {
+                        polled_at
+                    } else {
+                        Instant::default()
+                    },
+                    expected_votes: count_votes(&named, &answers),
                     is_awaited: true,
                     is_replaced: false,
                 };
@@ -88,7 +92,7 @@ impl SentinelPrimary {
                 known.clone_from(answers);
                 is_news
             });
-            self.decided(answers).is_some()
+            self.majority_answer(answers).is_some()
         };
         let others_are_silent = async {
             _ = so_far
@@ -113,7 +117,7 @@ impl SentinelPrimary {
     }
 
     /// Returns the answer that more than half of all sentinels gave.
-    fn decided(&self, answers: &Replies) -> Option<Named> {
+    fn majority_answer(&self, answers: &Replies) -> Option<Named> {
         let (named, votes) = most_named(answers)?;
         (votes >= Quorum::majority_of(self.sentinels.len())).then_some(named)
     }
@@ -135,14 +139,14 @@ pub(crate) struct Sentinels {
 #[derive(Clone, Copy)]
 struct Status {
     /// When the last poll began.
-    asked: Instant,
+    polled_at: Instant,
     /// When the last poll began in which the sentinels named this server.
-    named: Instant,
+    named_at: Instant,
     /// When the last poll began in which more than half of all sentinels named this server.
-    agreed: Instant,
+    majority_at: Instant,
     /// How many sentinels named this server in the last complete poll. Requests do not wait for
     /// more replies than that.
-    answering: usize,
+    expected_votes: usize,
     /// False if they did not answer in time. No request waits for them then.
     is_awaited: bool,
     /// True if they name another server.
@@ -159,14 +163,14 @@ impl Sentinels {
     ) {
         let now = SystemClock.now();
         let is_due = self.status.send_if_modified(|status| {
-            let since = now.saturating_since(status.asked);
+            let since = now.saturating_since(status.polled_at);
             if since < POLL_INTERVAL {
                 return false;
             }
 
             // After an idle period, requests wait for the sentinels again, even if the last poll
             // had no reply.
-            status.asked = now;
+            status.polled_at = now;
             status.is_awaited |= since >= FRESH;
             true
         });
@@ -184,21 +188,22 @@ impl Sentinels {
 
     /// Polls all sentinels. Publishes the verdict as soon as enough have replied, so that requests
     /// need not wait for the slowest.
-    async fn poll(&self, asked: Instant) -> Verdict {
+    async fn poll(&self, polled_at: Instant) -> Verdict {
         let SentinelPrimary {
             sentinels,
             login,
             account,
             ..
         } = &self.watched;
-        let answering = self.status.borrow().answering;
+        let expected_votes = self.status.borrow().expected_votes;
         let is_replaced = |answers: &Replies| {
-            let named = self.watched.decided(answers).flatten();
-            self.record_agreement(asked, answers);
+            let named = self.watched.majority_answer(answers).flatten();
+            self.record_agreement(polled_at, answers);
             let votes = count_votes(&self.server, answers);
-            if named == self.server || (votes >= answering && self.judge(answers) == Verdict::This)
+            if named == self.server
+                || (votes >= expected_votes && self.judge(answers) == Verdict::This)
             {
-                self.record(asked, Verdict::This);
+                self.record(polled_at, Verdict::This);
             }
             named.is_some() && named != self.server
         };
@@ -214,25 +219,25 @@ impl Sentinels {
 
         let verdict = match timeout(POLL_INTERVAL, answers).await {
             Ok(answers) => {
-                self.record_agreement(asked, &answers);
+                self.record_agreement(polled_at, &answers);
                 let votes = count_votes(&self.server, &answers);
                 // If none named this server, the next poll must not be decided by its first reply.
                 self.status.send_modify(|status| {
-                    status.answering = if votes > 0 { votes } else { usize::MAX }
+                    status.expected_votes = if votes > 0 { votes } else { usize::MAX }
                 });
                 self.judge(&answers)
             }
             Err(_) => Verdict::Nothing,
         };
 
-        self.record(asked, verdict);
+        self.record(polled_at, verdict);
         verdict
     }
 
-    fn record_agreement(&self, asked: Instant, answers: &Replies) {
-        if self.watched.decided(answers).as_ref() == Some(&self.server) {
+    fn record_agreement(&self, polled_at: Instant, answers: &Replies) {
+        if self.watched.majority_answer(answers).as_ref() == Some(&self.server) {
             self.status
-                .send_modify(|status| status.agreed = status.agreed.max(asked));
+                .send_modify(|status| status.majority_at = status.majority_at.max(polled_at));
         }
     }
 
@@ -246,10 +251,10 @@ impl Sentinels {
         }
     }
 
-    fn record(&self, asked: Instant, verdict: Verdict) {
+    fn record(&self, polled_at: Instant, verdict: Verdict) {
         self.status.send_modify(|status| match verdict {
             Verdict::This => {
-                status.named = status.named.max(asked);
+                status.named_at = status.named_at.max(polled_at);
                 status.is_awaited = true;
             }
             Verdict::Another => status.is_replaced = true,
@@ -279,13 +284,13 @@ impl Sentinels {
         let now = SystemClock.now();
         let status = *self.status.borrow();
 
-        let is_awaited = status.is_awaited || now.saturating_since(status.asked) >= FRESH;
-        is_awaited && now.saturating_since(status.named) >= FRESH
+        let is_awaited = status.is_awaited || now.saturating_since(status.polled_at) >= FRESH;
+        is_awaited && now.saturating_since(status.named_at) >= FRESH
     }
 
     /// Returns an instant at which the server was certainly not replaced yet.
     pub(crate) fn last_sight(&self) -> Instant {
-        self.status.borrow().agreed - LEFT_WITHIN.saturating_sub(RECENT)
+        self.status.borrow().majority_at - LEFT_WITHIN.saturating_sub(RECENT)
     }
 
     /// Returns [`last_sight`](Self::last_sight), if most sentinels have named the server lately.
@@ -298,13 +303,15 @@ impl Sentinels {
     async fn wait_for_verdict(&self, max_age: Duration) -> Result<(), NodeFault> {
         let now = SystemClock.now();
         let is_settled = |status: &Status| {
-            status.is_replaced || !status.is_awaited || now.saturating_since(status.named) < max_age
+            status.is_replaced
+                || !status.is_awaited
+                || now.saturating_since(status.named_at) < max_age
         };
 
         let mut status = *self.status.borrow();
         if !is_settled(&status) {
             let mut changes = self.status.subscribe();
-            let limit = REPLY_TIMEOUT.saturating_sub(now.saturating_since(status.asked));
+            let limit = REPLY_TIMEOUT.saturating_sub(now.saturating_since(status.polled_at));
             match timeout(limit, changes.wait_for(is_settled)).await {
                 Ok(Ok(settled)) => status = *settled,
                 _ => self.record(now, Verdict::Nothing),

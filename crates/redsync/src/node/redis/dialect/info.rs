@@ -18,7 +18,7 @@ pub(crate) struct ServerInfo {
     /// Changes each time the server starts. Empty if it is unknown.
     run_id: String,
     /// How many restarts and promotions of the node's server the client has seen.
-    run_number: u64,
+    generation_number: u64,
     /// The id of the server's data history. A promotion begins a new history, but so may a backup.
     replication_id: String,
     /// `None` if the server hides its command statistics, or if the client has not asked for them.
@@ -36,7 +36,7 @@ pub(crate) struct ServerInfo {
     /// only makes the server look younger.
     started: Option<Instant>,
     /// When the client first saw that this server had replaced another, or had been promoted.
-    took_over: Option<Instant>,
+    took_over_at: Option<Instant>,
     /// True if `min-replicas-to-write` is set.
     pub(crate) needs_replicas: bool,
     grants_when_cut_off: bool,
@@ -62,7 +62,7 @@ impl ServerInfo {
         let former = field(replication, "master_replid2").unwrap_or_default();
         Some(Self {
             run_id: field(server, "run_id").unwrap_or_default().to_owned(),
-            run_number: 0,
+            generation_number: 0,
             replication_id: replication_id.to_owned(),
             command_counts: None,
             is_replica: field(replication, "role") == Some("slave"),
@@ -81,7 +81,7 @@ impl ServerInfo {
                 now.checked_sub(uptime.saturating_sub(Duration::from_secs(1)))
                     .unwrap_or_else(|| earliest(now))
             }),
-            took_over: None,
+            took_over_at: None,
             needs_replicas: field(replication, "min_slaves_good_slaves").is_some(),
             grants_when_cut_off: risky_settings::cut_off(replication).is_some(),
             health_warnings: health_warnings(&answers.join("\n")),
@@ -109,29 +109,30 @@ impl ServerInfo {
     /// remember the leases that were granted before.
     fn after(mut self, earlier: &Self, alive: Instant, now: Instant) -> Self {
         let is_promoted = earlier.is_replica && !self.is_replica;
-        let is_same_run = match (self.run_id.is_empty(), self.started, earlier.started) {
+        let is_same_process = match (self.run_id.is_empty(), self.started, earlier.started) {
             // Without a run id, only the time of its start tells one run from another.
             (true, Some(a), Some(b)) => {
                 earlier.run_id.is_empty() && a.max(b) - a.min(b) < SAME_START
             }
             _ => self.run_id == earlier.run_id,
         };
-        self.run_number = earlier.run_number + u64::from(!is_same_run || is_promoted);
+        self.generation_number =
+            earlier.generation_number + u64::from(!is_same_process || is_promoted);
 
-        if !is_same_run {
+        if !is_same_process {
             // A server that restarted here began after it was last alive. One that claims to be
             // older is another server, or its clock was set ahead and its uptime is wrong.
             let is_restarted =
                 self.started >= Some(alive) && !is_promoted && !self.has_former_history;
-            self.took_over = (!is_restarted).then_some(now);
+            self.took_over_at = (!is_restarted).then_some(now);
         } else if is_promoted || self.may_have_failed_over_since(earlier) {
-            self.took_over = Some(now);
+            self.took_over_at = Some(now);
         } else {
             if !self.run_id.is_empty() && earlier.started.is_some() {
                 // Both are upper bounds of the start, so the earlier one is more exact.
                 self.started = self.started.min(earlier.started);
             }
-            self.took_over = earlier.took_over;
+            self.took_over_at = earlier.took_over_at;
         }
         self
     }
@@ -173,7 +174,7 @@ impl ServerInfo {
         let since = if self.is_replica {
             now
         } else {
-            self.took_over.unwrap_or(started).max(started)
+            self.took_over_at.unwrap_or(started).max(started)
         };
         Uptime::AtLeast(now.saturating_duration_since(since))
     }
@@ -184,7 +185,7 @@ impl ServerInfo {
             return None;
         };
         Some(ServerRun {
-            number: self.run_number,
+            number: self.generation_number,
             uptime,
         })
     }

@@ -53,17 +53,17 @@ impl Shards {
         };
 
         let others: Vec<_> = others.iter().filter(|reply| !is_key_error(reply)).collect();
-        let runs: Vec<_> = others
+        let run_ids: Vec<_> = others
             .iter()
             .filter_map(|reply| parse_run_id(reply))
             .collect();
 
         match parse_run_id(marked) {
             None if is_key_error(marked) => Self::One,
-            run if run.is_none() || run != parse_run_id(again) => Self::Unsettled,
-            run if runs.iter().any(|other| Some(*other) != run) => Self::Several,
+            run_id if run_id.is_none() || run_id != parse_run_id(again) => Self::Unsettled,
+            run_id if run_ids.iter().any(|other| Some(*other) != run_id) => Self::Several,
             // If all of them fail, the server refuses such keys with an error of its own.
-            _ if runs.is_empty() || runs.len() == others.len() => Self::One,
+            _ if run_ids.is_empty() || run_ids.len() == others.len() => Self::One,
             _ => Self::Unsettled,
         }
     }
@@ -77,8 +77,10 @@ pub(crate) fn first_failure(replies: Vec<Value>) -> Option<Value> {
 }
 
 fn parse_run_id(reply: &Value) -> Option<&[u8]> {
-    let Value::Text(run) = reply else { return None };
-    Some(run)
+    let Value::Text(run_id) = reply else {
+        return None;
+    };
+    Some(run_id)
 }
 
 /// Returns true if the user may not use the key, or if a cluster member does not serve it.

@@ -84,7 +84,7 @@ pub(crate) struct Member {
 impl SlotMap {
     /// Reads the answer to `CLUSTER SLOTS` of the server at `asked`, which may leave out its own
     /// host. `None` if it has another form, or if no server has slots.
-    pub(crate) fn read(answer: &Value, asked: &str) -> Option<Self> {
+    pub(crate) fn read(answer: &Value, queried_host: &str) -> Option<Self> {
         let Value::Array(ranges) = answer else {
             return None;
         };
@@ -99,8 +99,10 @@ impl SlotMap {
                 return None;
             };
 
-            let primary = parse_member(primary, asked)?;
-            let replicas = replicas.iter().filter_map(|part| parse_member(part, asked));
+            let primary = parse_member(primary, queried_host)?;
+            let replicas = replicas
+                .iter()
+                .filter_map(|part| parse_member(part, queried_host));
             for member in std::iter::once(primary.clone()).chain(replicas) {
                 if !map.members.contains(&member) {
                     map.members.push(member);
@@ -159,7 +161,7 @@ const UNNAMED: &str = "?";
 
 /// Reads `{host, port, id, {"ip": address, …}}`. Without a host, or without any address, the server
 /// is reached by the host that was `asked`.
-fn parse_member(value: &Value, asked: &str) -> Option<Member> {
+fn parse_member(value: &Value, queried_host: &str) -> Option<Member> {
     let Value::Array(parts) = value else {
         return None;
     };
@@ -176,7 +178,7 @@ fn parse_member(value: &Value, asked: &str) -> Option<Member> {
     };
     let host = match host.filter(|host| !host.is_empty()) {
         Some(host) => String::from_utf8(host.clone()).ok()?,
-        None => asked.to_owned(),
+        None => queried_host.to_owned(),
     };
 
     let id = match more.first() {
@@ -217,14 +219,14 @@ pub(crate) enum Redirected {
 
 /// Reads the end of `MOVED 3999 127.0.0.1:6381` and `ASK …`: the slot and the server that keeps it.
 /// The host is missing if it is that of the server at `asked`.
-pub(crate) fn redirection(details: &str, asked: &str) -> Option<(u16, Redirected)> {
+pub(crate) fn redirection(details: &str, queried_host: &str) -> Option<(u16, Redirected)> {
     let (slot, address) = details.split_once(' ')?;
     let (host, port) = address.trim_end().rsplit_once(':')?;
     let port = port.parse().ok()?;
 
     let to = match host {
         UNNAMED => Redirected::Unnamed(port),
-        "" => Redirected::To((asked.to_owned(), port)),
+        "" => Redirected::To((queried_host.to_owned(), port)),
         _ => Redirected::To((host.to_owned(), port)),
     };
     Some((slot.parse().ok()?, to))

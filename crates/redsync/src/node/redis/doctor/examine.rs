@@ -104,14 +104,14 @@ pub(crate) async fn examine(
             findings.extend(unguarded_failover(&info));
         }
         match route.shards().await? {
-            Some(shards) => findings.extend(primaries(shards).await),
+            Some(shards) => findings.extend(examine_primaries(shards).await),
             None => findings.extend(lock_loss_risks(
                 &info,
                 &replicas_needed,
                 is_under_sentinel(route),
             )),
         }
-        findings.extend(unconfirmed(
+        findings.extend(too_few_replicas(
             &info,
             route.address().map_or(0, |it| it.replicas),
         ));
@@ -132,7 +132,7 @@ pub(crate) async fn examine(
                     .iter()
                     .any(|finding| finding.severity == Severity::Error);
                 if withheld.wait.is_some() || !is_explained {
-                    findings.push(restarted(withheld, permit_info.as_deref()));
+                    findings.push(restart_finding(withheld, permit_info.as_deref()));
                 }
             }
         } else if let Some(mut risk) = persistence_risk(&info, &fsync) {
@@ -485,7 +485,7 @@ async fn read_report<F: Future<Output = Result<Reply, NodeFault>>>(
 }
 
 /// Examines each primary of a cluster, because each keeps a part of the locks.
-async fn primaries(shards: Vec<Shard>) -> Vec<Finding> {
+async fn examine_primaries(shards: Vec<Shard>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (address, server) in shards {
         let found = match read_report(|command| server.execute(command)).await {
@@ -579,7 +579,7 @@ pub(super) fn withheld(uptime: Uptime, expiry: Expiry) -> Option<Withheld> {
 }
 
 /// `permit_info` is the command that permits INFO, if the user lacks that permission.
-fn restarted(withheld: Withheld, permit_info: Option<&str>) -> Finding {
+fn restart_finding(withheld: Withheld, permit_info: Option<&str>) -> Finding {
     match withheld.wait {
         Some(wait) => {
             let message = format!(
@@ -691,7 +691,7 @@ fn replicas(info: &str, needed: &str) -> Vec<Finding> {
 }
 
 /// Returns a finding if too few replicas can confirm leases.
-fn unconfirmed(info: &str, needed: u32) -> Option<Finding> {
+fn too_few_replicas(info: &str, needed: u32) -> Option<Finding> {
     let count: u32 = info::field(info, "connected_slaves")?.parse().ok()?;
     if count >= needed {
         return None;
@@ -737,9 +737,9 @@ mod tests {
             Some("set min-replicas-to-write 1 and min-replicas-max-lag 1")
         );
         assert_eq!(replicas(&info("online", 0), "1")[0].kind, "one_replica");
-        assert_eq!(unconfirmed("connected_slaves:1\r\n", 1), None);
+        assert_eq!(too_few_replicas("connected_slaves:1\r\n", 1), None);
         assert_eq!(
-            unconfirmed("connected_slaves:1\r\n", 2).map(|finding| finding.severity),
+            too_few_replicas("connected_slaves:1\r\n", 2).map(|finding| finding.severity),
             Some(Severity::Error)
         );
     }

@@ -153,18 +153,18 @@ impl FailoverGuard<'_> {
                 .record(&status.predecessor, claim, sent, Progress::Arrived);
         }
 
-        let rivals = epoch.rivals_for(status.as_ref().and_then(|status| status.rivals));
+        let rivals_for = epoch.rivals_for(status.as_ref().and_then(|status| status.rivals_for));
         let message = format!(
             "it took over from another server, which may still grant this lock for {} \
              {PERHAPS_NEW}",
-            in_words(rivals)
+            in_words(rivals_for)
         );
         let fault = NodeFault::refused(FAILOVER, message)
             .perhaps_applied()
-            .with_rivals_for(rivals);
+            .with_rivals_for(rivals_for);
 
         // Half of the expiry is available; see `doctor::failover_time`.
-        let least = predecessor.map(|it| 2 * (it.observed().unseen + rivals));
+        let least = predecessor.map(|it| 2 * (it.observed().unseen + rivals_for));
         let fault = with_least_expiry(fault, claim, least);
 
         let is_silent = status.is_some_and(|status| status.is_silent);
@@ -235,14 +235,14 @@ impl FailoverGuard<'_> {
     async fn annotate_fault(&self, fault: NodeFault, claim: &Claim, sent: Instant) -> NodeFault {
         // With `?replicas=N`, a lease counts only if replicas have it.
         let is_refusal = fault.code() == Some(NO_REPLICAS) && !self.route.needs_replicas();
-        let rivals = if is_refusal && claim.trusts_pause {
+        let rivals_for = if is_refusal && claim.trusts_pause {
             self.carry(claim, sent).await
         } else {
             None
         };
 
-        match rivals {
-            Some(rivals) => fault.with_rivals_for(rivals),
+        match rivals_for {
+            Some(rivals_for) => fault.with_rivals_for(rivals_for),
             None if fault.remedy().is_some() => fault,
             None => {
                 let may_query = || self.takeovers.lock().may_query_settings();
@@ -298,7 +298,7 @@ impl FailoverGuard<'_> {
         }
 
         takeovers.record(&status.predecessor, claim, sent, Progress::Carried);
-        status.rivals
+        status.rivals_for
     }
 
     /// Queries the predecessor of the contested primary behind `connection`. `None` if there is
@@ -381,12 +381,12 @@ impl FailoverGuard<'_> {
             }
         }
 
-        let rivals = predecessor
+        let rivals_for = predecessor
             .observed()
             .rivals_for(lease, self.route.sentinel_server().map(|_| LEFT_WITHIN));
         PredecessorStatus {
             predecessor,
-            rivals,
+            rivals_for,
             lease,
             is_silent,
         }
@@ -418,7 +418,7 @@ fn with_least_expiry(fault: NodeFault, claim: &Claim, least: Option<Duration>) -
 struct PredecessorStatus {
     predecessor: Arc<Predecessor>,
     /// For how much longer it may grant the lock. `None` if that is unknown.
-    rivals: Option<Duration>,
+    rivals_for: Option<Duration>,
     lease: ProbedLease,
     is_silent: bool,
 }

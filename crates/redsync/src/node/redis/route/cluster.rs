@@ -49,7 +49,7 @@ struct Topology {
     /// The primary that keeps each slot. Empty until the first refresh.
     owners: Vec<Option<HostAndPort>>,
     /// All members in the latest slot map, including replicas.
-    known: Vec<HostAndPort>,
+    known_members: Vec<HostAndPort>,
     /// Identifies the cluster: the smallest server id. It is the same on all clients, and a
     /// failover does not change it.
     identity: String,
@@ -57,7 +57,7 @@ struct Topology {
     silent: BTreeMap<HostAndPort, Instant>,
     /// When the slot map was last refreshed, and the fault if that failed.
     refreshed_at: Option<Instant>,
-    failed: Option<NodeFault>,
+    refresh_fault: Option<NodeFault>,
 }
 
 impl Cluster {
@@ -233,7 +233,7 @@ impl Cluster {
             .get(&silent)
             .is_some_and(|at| at.elapsed() < SEARCH_DURATION)
         {
-            let mut others = self.topology.lock().known.clone();
+            let mut others = self.topology.lock().known_members.clone();
             others.retain(|address| *address != silent);
             if others.is_empty() {
                 return;
@@ -330,7 +330,9 @@ impl Cluster {
     pub(crate) async fn identity(&self) -> Result<String, NodeFault> {
         let read_at = {
             let topology = self.topology.lock();
-            topology.refreshed_at.filter(|_| topology.failed.is_none())
+            topology
+                .refreshed_at
+                .filter(|_| topology.refresh_fault.is_none())
         };
         if !read_at.is_some_and(identities::accepts_reading) {
             self.refresh_slots().await?;
@@ -446,9 +448,9 @@ impl Cluster {
             let is_recent = topology
                 .refreshed_at
                 .is_some_and(|at| at.elapsed() < REFRESH_INTERVAL);
-            if topology.refreshed_at != before || (topology.failed.is_some() && is_recent) {
+            if topology.refreshed_at != before || (topology.refresh_fault.is_some() && is_recent) {
                 // Another caller has refreshed it meanwhile, or no member answered a moment ago.
-                return topology.failed.clone().map_or(Ok(()), Err);
+                return topology.refresh_fault.clone().map_or(Ok(()), Err);
             }
         }
 
@@ -458,8 +460,8 @@ impl Cluster {
             .iter()
             .filter_map(Endpoint::host_and_port)
             .collect();
-        let known = self.topology.lock().known.clone();
-        for address in known {
+        let known_members = self.topology.lock().known_members.clone();
+        for address in known_members {
             if !hosts.contains(&address) {
                 hosts.push(address);
             }
@@ -489,7 +491,7 @@ impl Cluster {
                 let fault = most_useful_fault(answers).unwrap_or_else(no_slots);
                 let mut topology = self.topology.lock();
                 topology.refreshed_at = Some(Instant::now());
-                topology.failed = Some(fault.clone());
+                topology.refresh_fault = Some(fault.clone());
                 Err(fault)
             }
         }
@@ -517,14 +519,14 @@ impl Cluster {
             .map(|member| member.id.clone())
             .min()
             .unwrap_or_default();
-        topology.known = map
+        topology.known_members = map
             .members
             .into_iter()
             .map(|member| member.address)
             .collect();
         topology.owners = owners;
         topology.refreshed_at = Some(Instant::now());
-        topology.failed = None;
+        topology.refresh_fault = None;
         drop(topology);
 
         if has_moved {
