@@ -73,7 +73,8 @@ impl Account {
         self.user() != "default"
     }
 
-    /// Returns what is probably wrong with a login that a server has refused, if the login shows it.
+    /// Returns what is probably wrong with a login that a server has refused, if the login shows
+    /// it.
     pub(crate) fn mistake(&self) -> Option<Message> {
         let variable =
             |what| Message::new(format!("the {what} seems to be {UNEXPANDED}")).with_fix(EXPAND);

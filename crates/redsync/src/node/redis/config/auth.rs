@@ -59,9 +59,9 @@ impl Login {
         }
     }
 
-    /// Returns credentials other than the `refused` ones, if there are any. Either the server does
-    /// not know the newest password yet, or the last accepted one has expired and its successor is
-    /// slow to fetch.
+    /// Returns credentials other than those that the server has refused, if there are any. Either
+    /// the server does not know the newest password yet, or the last accepted one has expired and
+    /// its successor is slow to fetch.
     pub(crate) async fn fallback_credentials(&self, refused: &Credentials) -> Option<Credentials> {
         let accepted = self.accepted.lock().clone()?;
         if accepted != *refused {

@@ -1,6 +1,7 @@
 //! Describes how to reach a server. `address` reads the URL into an `endpoint` and a login (`auth`,
-//! `credentials`). `tls`, `tls_settings` and `pem` hold the certificates. `account` and `acl` put the
-//! user into messages, and keep the password out of them.
+//! `credentials`). `tls`, `tls_settings` and `pem` hold the certificates. `account` and `acl` put
+//! the user into messages, and keep the password out of them. `lookups` excludes DNS and password
+//! lookups from the connect timeout.
 
 pub(crate) mod account;
 pub(crate) mod acl;

@@ -120,8 +120,8 @@ impl Pem {
             .map_err(|_| format!("{path} holds a damaged {kind}").into())
     }
 
-    /// Returns the message for a file that contains no `wanted`. It names what the file contains
-    /// instead.
+    /// Returns the message for a file that lacks the expected certificate or key. It names what the
+    /// file contains instead.
     fn missing_message(&self, wanted: &str) -> Message {
         let (path, text) = (&self.path, self.text());
         if text.trim_matches(is_blank).is_empty() {

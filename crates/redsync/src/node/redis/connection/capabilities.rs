@@ -43,11 +43,11 @@ pub(crate) struct Capabilities {
     /// refuses it. miniredis 2.30 returns nil, which would mean a grant. The connection's first
     /// acquisition tests it.
     pub(crate) set_get: ProbedCapability,
-    /// Whether one script reaches all keys; see `batch`.
+    /// Whether one script reaches all keys; see `ops::batch`.
     pub(crate) unsharded: ProbedCapability,
     /// How many fenced locks were acquired one by one, for lack of that proof.
     pub(crate) unbatched_grants: AtomicUsize,
-    /// Whether one script reaches all keys with one hash tag; see `holders`.
+    /// Whether one script reaches all keys with one hash tag; see `ops::holders`.
     pub(crate) keeps_hash_tags: ProbedCapability,
     /// How many slots of semaphores were read one by one, for lack of that proof.
     pub(crate) slots_read: AtomicUsize,

@@ -373,8 +373,8 @@ impl Dialler {
     }
 }
 
-/// Fails if the server runs no scripts, because it would grant a lease and never release it. Returns
-/// true if it needs the source of each script.
+/// Fails if the server runs no scripts, because it would grant a lease and never release it.
+/// Returns true if it needs the source of each script.
 ///
 /// `last_reply` answers `SCRIPT LOAD`, or with [`HandshakeMode::KeysOnly`] the no-op script.
 async fn check_scripts(

@@ -28,8 +28,9 @@ pub(crate) struct Handshake<'a> {
     pub(crate) endpoint: &'a Endpoint,
     pub(crate) login: &'a Login,
     pub(crate) account: &'a Account,
-    /// They are sent with the login, before its reply. So they must change no data. Redis closes the
-    /// connection if a client that is not logged in sends more than 10 words or 16 KiB in one word.
+    /// They are sent with the login, before its reply. So they must change no data. Redis closes
+    /// the connection if a client that is not logged in sends more than 10 words or 16 KiB in one
+    /// word.
     pub(crate) commands: &'a [Command],
     /// A command with a key, which replaces `commands` if a proxy closes the connection at those.
     /// `None` if the caller needs their replies.

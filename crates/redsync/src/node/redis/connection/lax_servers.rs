@@ -1,6 +1,6 @@
 //! Handles servers that would grant a lease although they should refuse the write: a replica with
-//! `replica-read-only no`, and a KeyDB or old Redis whose scripts ignore `min-replicas-to-write`. The
-//! client refuses in their place, with the error code that a stricter server sends.
+//! `replica-read-only no`, and a KeyDB or old Redis whose scripts ignore `min-replicas-to-write`.
+//! The client refuses in their place, with the error code that a stricter server sends.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

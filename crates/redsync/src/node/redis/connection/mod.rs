@@ -1,9 +1,11 @@
 //! Keeps a connection to one server open, and sends requests on it.
 //!
-//! `dial` opens a connection by way of `stream` and `handshake`, after `sentinel` and `discovery` have
-//! found the primary. `open` holds it with its `capabilities`, and `reconnecting` replaces it when it
-//! breaks. `requests` sends each request with its checks: `epoch` and `predecessor` for failovers,
-//! `replicas` for replication, and `lax_servers`. `uptime` shares readings of the uptime.
+//! `dial` opens a connection by way of `stream` and `handshake`, after `sentinel` and `discovery`
+//! have found the primary. `open` holds it with its `capabilities`, and `reconnecting` replaces it
+//! when it breaks. `requests` sends each request with its checks: `epoch` and `predecessor` for
+//! failovers, `replicas` for replication, and `lax_servers` for servers that accept writes which
+//! they should refuse. `exchange` is the future of one request. `uptime` shares readings of the
+//! uptime.
 
 pub(crate) mod capabilities;
 pub(crate) mod dial;

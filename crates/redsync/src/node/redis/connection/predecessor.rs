@@ -104,7 +104,7 @@ impl Predecessor {
         self.update(|observed, _| record(observed));
     }
 
-    /// Records what the client observed `at` an earlier instant. `record` gets the time since then.
+    /// Records an earlier observation. `record` gets the time that has passed since `at`.
     pub(crate) fn observe_at(
         &self,
         at: Instant,

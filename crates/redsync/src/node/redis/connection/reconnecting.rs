@@ -518,7 +518,7 @@ impl Shared {
             .map_err(|fault| self.dialler.name_server(fault))
     }
 
-    /// Updates the connection's health from the outcome of a request that was sent at `since`.
+    /// Updates the connection's health from the outcome of a request. `since` is its send time.
     /// Replaces the connection if it is broken, logged out, or leads to a demoted server.
     pub(crate) fn on_reply(
         &self,
@@ -572,7 +572,7 @@ impl Shared {
         }
     }
 
-    /// Counts a request, sent at `since`, that its caller has dropped, if the server had time to
+    /// Counts a request that its caller has dropped, if the server had time to
     /// answer. Without this count, a half-open connection would time out forever, and never be
     /// replaced.
     pub(crate) fn on_timeout(&self, connection: &Arc<Connection>, since: protocol::Instant) {
@@ -617,7 +617,7 @@ impl Shared {
         self.replace(connection, None);
     }
 
-    /// Gives a connection up, for the reason `why` if it is known. The next caller opens a new one.
+    /// Gives a connection up. `why` is the cause, if it is known. The next caller opens a new one.
     pub(crate) fn replace(&self, gone: &Arc<Connection>, why: Option<&NodeFault>) {
         self.give_up(gone, || {
             let Some(retry_at) = self.count_replacement() else {
@@ -641,7 +641,7 @@ impl Shared {
         self.give_up(gone, || State::Idle);
     }
 
-    /// Changes to the `next` state, if `gone` is still the open connection.
+    /// Changes the state, unless this connection has already been replaced.
     fn give_up(&self, gone: &Arc<Connection>, next: impl FnOnce() -> State) {
         {
             let mut state = self.state.lock();

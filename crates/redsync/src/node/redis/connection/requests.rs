@@ -1,8 +1,8 @@
-//! Sends requests on a [`ReconnectingConnection`], each with the checks that it needs. No request is
-//! sent twice.
+//! Sends requests on a [`ReconnectingConnection`], each with the checks that it needs. No request
+//! is sent twice.
 //!
 //! If the server may fail over, each request that may grant or extend a lease is followed by a
-//! check of the primary's epoch; see `failover::epoch`. `lax_servers` adds two more checks of such
+//! check of the primary's epoch; see `epoch`. `lax_servers` adds two more checks of such
 //! requests.
 
 use std::sync::Arc;

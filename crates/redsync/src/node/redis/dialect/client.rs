@@ -14,7 +14,8 @@ pub(crate) use crate::node::redis::wire::Effect;
 use crate::node::redis::wire::Value;
 use crate::node::{Answer, NodeFault};
 
-/// A Redis client that a [`RedisNode`](crate::redis::RedisNode) uses in place of its own connection.
+/// A Redis client that a [`RedisNode`](crate::redis::RedisNode) uses in place of its own
+/// connection.
 ///
 /// [`Display`](fmt::Display) names the server in messages, without a password.
 ///

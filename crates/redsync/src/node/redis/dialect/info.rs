@@ -102,15 +102,15 @@ impl ServerInfo {
         }
     }
 
-    /// Merges this INFO with the `earlier` one of the same node, whose server was last alive at
-    /// `alive`.
+    /// Merges this INFO with the node's previous one. `alive` is the last time at which the
+    /// previous server may have been running.
     ///
     /// SAFETY RULE (protocol §10): a server that replaced another one, or was promoted, does not
     /// remember the leases that were granted before.
     fn after(mut self, earlier: &Self, alive: Instant, now: Instant) -> Self {
         let is_promoted = earlier.is_replica && !self.is_replica;
         let is_same_process = match (self.run_id.is_empty(), self.started, earlier.started) {
-            // Without a run id, only the time of its start tells one run from another.
+            // Without a run id, only the start time distinguishes two server processes.
             (true, Some(a), Some(b)) => {
                 earlier.run_id.is_empty() && a.max(b) - a.min(b) < SAME_START
             }
@@ -137,8 +137,8 @@ impl ServerInfo {
         self
     }
 
-    /// Returns true if the server may have been demoted and promoted again since the `earlier` INFO
-    /// of the same run.
+    /// Returns true if the server may have been demoted and promoted again since an earlier INFO of
+    /// the same process.
     ///
     /// A primary also takes a new replication id when it creates or frees its replication backlog,
     /// as it does for `redis-cli --rdb`. It keeps all leases then.
@@ -179,7 +179,7 @@ impl ServerInfo {
         Uptime::AtLeast(now.saturating_duration_since(since))
     }
 
-    /// Returns the server's present run, or `None` if it does not report its uptime.
+    /// Returns the server's current generation, or `None` if it does not report its uptime.
     pub(crate) fn generation(&self, now: Instant) -> Option<ServerRun> {
         let Uptime::AtLeast(uptime) = self.uptime(now) else {
             return None;

@@ -1,8 +1,9 @@
-//! Defines what redsync says to a server, and how it reads the answers. Nothing here does any I/O.
+//! Defines the requests that redsync sends, and how it parses the replies. Nothing here does any
+//! I/O.
 //!
-//! `keys`, `slots` and `scripts` build the requests. `replies`, `pushes` and `faults` parse what comes
-//! back. `info`, `risky_settings` and `shards` interpret what a server says about itself. `client` has
-//! the public types through which a program's own Redis client takes part.
+//! `keys`, `slots` and `scripts` build the requests. `replies`, `pushes` and `faults` parse what
+//! comes back. `info`, `risky_settings` and `shards` interpret what a server says about itself.
+//! `client` has the public types through which a program's own Redis client takes part.
 
 pub(crate) mod client;
 pub(crate) mod faults;

@@ -26,8 +26,8 @@ impl Pushes {
         listeners.insert(client.clone(), listener);
     }
 
-    /// Passes a message on to the channel's listener. Unless `is_trusted`, the waiter must confirm
-    /// a grant.
+    /// Passes a message on to the channel's listener. If `is_trusted` is false, the waiter must
+    /// confirm a grant.
     pub(crate) fn message(&self, channel: &str, payload: &[u8], is_trusted: bool) {
         let Some(client) = keys::parse_client(channel) else {
             return;

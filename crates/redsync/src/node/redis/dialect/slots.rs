@@ -82,8 +82,8 @@ pub(crate) struct Member {
 }
 
 impl SlotMap {
-    /// Reads the answer to `CLUSTER SLOTS` of the server at `asked`, which may leave out its own
-    /// host. `None` if it has another form, or if no server has slots.
+    /// Reads the reply to `CLUSTER SLOTS`, in which the queried server may omit its own host.
+    /// `None` if the reply has another form, or if no server has slots.
     pub(crate) fn read(answer: &Value, queried_host: &str) -> Option<Self> {
         let Value::Array(ranges) = answer else {
             return None;
@@ -160,7 +160,7 @@ const SCRAMBLE: (u16, u16) = (11_747, 8_653);
 const UNNAMED: &str = "?";
 
 /// Reads `{host, port, id, {"ip": address, …}}`. Without a host, or without any address, the server
-/// is reached by the host that was `asked`.
+/// is reached at the queried host.
 fn parse_member(value: &Value, queried_host: &str) -> Option<Member> {
     let Value::Array(parts) = value else {
         return None;
@@ -218,7 +218,7 @@ pub(crate) enum Redirected {
 }
 
 /// Reads the end of `MOVED 3999 127.0.0.1:6381` and `ASK …`: the slot and the server that keeps it.
-/// The host is missing if it is that of the server at `asked`.
+/// The host is missing if it is that of the queried server.
 pub(crate) fn redirection(details: &str, queried_host: &str) -> Option<(u16, Redirected)> {
     let (slot, address) = details.split_once(' ')?;
     let (host, port) = address.trim_end().rsplit_once(':')?;

@@ -126,8 +126,8 @@ pub(crate) async fn examine(
                 max_expiry.unwrap_or(expiry),
             ) {
                 withheld_for = withheld.wait;
-                // If the server refuses the marker script, an earlier finding explains the
-                // unknown uptime.
+                // If the server refuses the marker script, an earlier finding explains the unknown
+                // uptime.
                 let is_explained = findings
                     .iter()
                     .any(|finding| finding.severity == Severity::Error);
@@ -249,8 +249,8 @@ async fn wrong_role(
     ))
 }
 
-/// Returns true if keys of many slots can be read here. Envoy forwards them, although it
-/// answers as one member does.
+/// Returns true if keys of many slots can be read here. Envoy forwards them, although it answers as
+/// one member does.
 async fn serves_any_key(route: &Route, name: &LockName) -> bool {
     for key in keys::spread(name, 16) {
         if route.execute(Command::new("GET").arg(key)).await.is_err() {
@@ -570,7 +570,7 @@ fn check_latency(round_trip: Duration, expiry: Expiry) -> Option<Finding> {
     )
 }
 
-/// Returns why a node that has been up for `uptime` does not vote.
+/// Returns why the restart guard withholds a node's vote, if it does.
 pub(super) fn withheld(uptime: Uptime, expiry: Expiry) -> Option<Withheld> {
     let drift = Drift::of(expiry, DriftFactor::default()).ok()?;
     Quarantine::of(expiry, drift)
@@ -578,7 +578,8 @@ pub(super) fn withheld(uptime: Uptime, expiry: Expiry) -> Option<Withheld> {
         .err()
 }
 
-/// `permit_info` is the command that permits INFO, if the user lacks that permission.
+/// Returns the finding for a withheld vote. `permit_info` is the command that permits INFO, if the
+/// user lacks that permission.
 fn restart_finding(withheld: Withheld, permit_info: Option<&str>) -> Finding {
     match withheld.wait {
         Some(wait) => {

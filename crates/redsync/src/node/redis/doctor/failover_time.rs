@@ -1,4 +1,4 @@
-//! Estimates how long a failover takes, and which expiry outlasts it.
+//! Checks whether the expiry outlasts a failover, whose duration `route::failover` estimates.
 //!
 //! After a crash, a holder keeps its lock if it extends its lease on the new primary in time. It
 //! has half of the expiry for that: at worst, a third is over when the primary fails, and
@@ -12,8 +12,8 @@ use crate::node::redis::route::Route;
 use crate::node::redis::route::failover::Detector;
 use crate::protocol::Expiry;
 
-/// Returns a finding if a failover may take longer than a lease lasts. `None` also if the
-/// servers do not show their settings.
+/// Returns a finding if a failover may take longer than a lease lasts. `None` also if the servers
+/// do not show their settings.
 pub(crate) async fn slow_failover(
     route: &Route,
     expiry: Expiry,

@@ -1,6 +1,6 @@
 //! Implements what `redsync doctor` checks on a server.
 //!
-//! `examine` runs the checks, and reports each problem as a `Finding`. `failover_time` estimates
+//! `examine` runs the checks, and reports each problem as a `Finding`. `failover_time` checks
 //! whether a lease outlasts a failover. `markers` guides the resharding of a cluster.
 
 pub(crate) mod examine;

@@ -108,8 +108,8 @@ pub(crate) fn acquire_lease<'a>(
             Ok(SetOutcome::Value(holder)) if holder != claim.token.as_str().as_bytes() => {
                 Box::pin(resolve_holder(route, claim, &holder)).await
             }
-            // If the token already holds the lease, `SET NX` did not restart its expiry. The
-            // script does.
+            // If the token already holds the lease, `SET NX` did not restart its expiry. The script
+            // does.
             Ok(SetOutcome::Value(_) | SetOutcome::Unclear) => {
                 Box::pin(acquire_by_script(route, claim)).await
             }
@@ -117,8 +117,8 @@ pub(crate) fn acquire_lease<'a>(
                 Err(Box::pin(with_missing_permissions(route, &claim.name, fault)).await)
             }
             Err(fault) => {
-                // Another program keeps a large value under this name, and the reply has cost
-                // us the connection. Later attempts use the script, which truncates the value.
+                // Another program keeps a large value under this name, and the reply has cost us
+                // the connection. Later attempts use the script, which truncates the value.
                 hints
                     .has_large_values
                     .fetch_or(fault.is_reply_too_large(), Ordering::Relaxed);
@@ -128,9 +128,9 @@ pub(crate) fn acquire_lease<'a>(
     })
 }
 
-/// Returns the result of a `SET` that found `value`. `SET` does not report the key's TTL. If
-/// the value is short or binary, only the TTL shows whether it is data that errors must
-/// not quote, so the script reads it.
+/// Returns the result of a `SET` that found `value`. `SET` does not report the key's TTL. If the
+/// value is short or binary, only the TTL shows whether it is data that errors must not quote, so
+/// the script reads it.
 async fn resolve_holder(route: &Route, claim: &Claim, value: &[u8]) -> Result<Acquired, NodeFault> {
     let holder = Holder::from_bytes(value, TimeLeft::Unknown);
     if holder.needs_time_left() {
@@ -152,8 +152,8 @@ async fn set_if_free(route: &Route, claim: &Claim) -> Result<SetOutcome, NodeFau
 }
 
 /// Does what [`set_if_free`] does, with two commands. Only the first decides the result. If
-/// `is_probe` is true, the second tests whether the server supports `SET NX GET`: the key
-/// exists by then, so it must return a value.
+/// `is_probe` is true, the second tests whether the server supports `SET NX GET`: the key exists by
+/// then, so it must return a value.
 async fn set_and_read(
     route: &Route,
     claim: &Claim,
@@ -364,8 +364,8 @@ pub(crate) async fn extend_lease(
     let keys = Keys::new(&claim.name);
     let exclusive = [keys.lease(), keys.fence()];
     let shared = [keys.lease(), keys.readers(), keys.fence()];
-    // Only the keys in use are declared: while a slot migrates, a cluster refuses a request if
-    // one of its keys does not exist.
+    // Only the keys in use are declared: while a slot migrates, a cluster refuses a request if one
+    // of its keys does not exist.
     let (script, keys) = match (claim.token.is_shared(), fence) {
         (false, 0) => (&scripts::EXTEND, &exclusive[..1]),
         (false, _) => (&scripts::EXTEND, &exclusive[..]),

@@ -21,9 +21,9 @@ use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Effect, FEW_CALLERS, Value};
 use crate::protocol::LockName;
 
-/// Adds a request for the lock `name` to a batch, which costs the server less than one script
-/// per request. `add` appends its keys and arguments in the format of `batch.lua`. If this
-/// returns `None`, or the reply is nil, the caller must send the request individually.
+/// Adds a request for the lock `name` to a batch, which costs the server less than one script per
+/// request. `add` appends its keys and arguments in the format of `batch.lua`. If this returns
+/// `None`, or the reply is nil, the caller must send the request individually.
 pub(crate) fn add_to_batch<'a>(
     route: &'a Route,
     name: &LockName,
@@ -73,8 +73,8 @@ pub(crate) fn is_unsharded(route: &Route, name: &LockName) -> bool {
 
 /// Starts the proof that the server stores all keys, unless it has been started before.
 ///
-/// One script sets keys in many slots, and one `DEL` per key deletes them. Behind a sharding
-/// proxy, some of these `DEL`s go to another shard and find nothing.
+/// One script sets keys in many slots, and one `DEL` per key deletes them. Behind a sharding proxy,
+/// some of these `DEL`s go to another shard and find nothing.
 pub(crate) fn prove_unsharded(route: &Route, connection: &Arc<Connection>, name: &LockName) {
     if !connection.capabilities.unsharded.begin() {
         return;

@@ -14,8 +14,8 @@ use crate::node::redis::wire::Command;
 use crate::node::{Applied, NodeFault};
 use crate::protocol::LockName;
 
-/// Runs a script for the lock `name`, as [`run_script`] does. If the server has become a
-/// replica, runs it once more on the next connection, which may reach the new primary.
+/// Runs a script for the lock `name`, as [`run_script`] does. If the server has become a replica,
+/// runs it once more on the next connection, which may reach the new primary.
 pub(crate) async fn run_on_primary(
     route: &Route,
     name: &LockName,
@@ -51,8 +51,8 @@ pub(crate) async fn run_script(
     }
 }
 
-/// Names the key with the wrong type, because the server's error does not. The lease is read
-/// again: if it is a string, the queue is the culprit.
+/// Names the key with the wrong type, because the server's error does not. The lease is read again:
+/// if it is a string, the queue is the culprit.
 async fn name_wrong_type(
     route: &Route,
     fault: NodeFault,

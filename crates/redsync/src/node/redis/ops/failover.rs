@@ -1,10 +1,9 @@
-//! Implements the failover guard: detects that a new primary has taken over, and keeps leases
-//! through the change.
+//! Extends and releases leases on a node that may fail over, and keeps them while a new primary
+//! takes over. The other parts of the failover guard are:
 //!
-//! * `epoch` uses a marker key to find out how long the server has been the primary.
-//! * `predecessor` remembers the last primary, in case another server replaces it.
+//! * `connection::epoch` reads from a marker key how long the server has been the primary.
+//! * `connection::predecessor` remembers the last primary, in case another server replaces it.
 //! * `takeovers` tracks which leases have reached the new primary.
-//! * This file extends and releases leases on a node that may fail over.
 //!
 //! An extension on a new primary proves nothing while a *rival*, any other server, may still grant
 //! the lock. By the epoch alone, rivals are possible for the whole cut-off time. The *predecessor*,
@@ -134,7 +133,7 @@ impl FailoverGuard<'_> {
         }
     }
 
-    /// Returns the fault of an extension on a primary whose `epoch` is contested.
+    /// Returns the fault of an extension on a primary whose epoch is contested.
     async fn contested_fault(
         &self,
         connection: &Connection,

@@ -40,8 +40,8 @@ pub(crate) fn read_holders<'a>(
     Some(Box::pin(run_holders_script(route, connection, names)))
 }
 
-/// Returns keys with different hash tags, which expose any sharding. A named user's keys keep the tag
-/// of `slot`, because each denied key would enter the ACL log.
+/// Returns keys with different hash tags, which expose any sharding. A named user's keys keep the
+/// tag of `slot`, because each denied key would enter the ACL log.
 fn proof_keys(route: &Route, slot: &LockName) -> Vec<String> {
     if route.account().names_a_user() {
         return (0..PROOF_KEYS)
@@ -51,7 +51,8 @@ fn proof_keys(route: &Route, slot: &LockName) -> Vec<String> {
     keys::spread(slot, PROOF_KEYS)
 }
 
-/// Fails if the proof is not there in time, and while a cluster's slot moves.
+/// Reads all holders in one call. Fails unless the server proves in time that it has all keys, and
+/// while a cluster's hash slot migrates.
 async fn run_holders_script(
     route: &Route,
     connection: Arc<Connection>,

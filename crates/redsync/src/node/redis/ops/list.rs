@@ -13,8 +13,8 @@ use crate::node::{Listed, NodeFault, Page, Search};
 use crate::protocol::{LockName, Token};
 use crate::sync::join_all;
 
-/// Takes one step of a `SCAN` and reads the keys. No step blocks the server for longer than
-/// about a millisecond.
+/// Takes one step of a `SCAN` and reads the keys. No step blocks the server for longer than about a
+/// millisecond.
 pub(crate) async fn list_page(
     route: &Route,
     search: &Search,
@@ -69,8 +69,8 @@ async fn read_locks(
     parse_listing(&reply, names).ok_or_else(|| unexpected("the list script", &reply))
 }
 
-/// Takes one step of a `SCAN`. A cluster's servers are scanned one after the other, so there
-/// `from` is a server's index, a space and its cursor.
+/// Takes one step of a `SCAN`. A cluster's servers are scanned one after the other, so there `from`
+/// is a server's index, a space and its cursor.
 async fn scan_step(
     route: &Route,
     search: &Search,

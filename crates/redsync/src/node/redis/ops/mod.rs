@@ -1,10 +1,9 @@
 //! Implements the operations of a node, as functions of its route.
 //!
 //! `acquire` (also extensions), `queue`, `release`, `offer`, `holders` and `list` are the requests.
-//! They run their scripts through `eval`, after the check of `permissions`. `batch` and
-//! `compare_delete` are fast paths, and `hints` chooses between them.
-//! `failover` and `takeovers` keep leases while a new primary takes
-//! over.
+//! They run their scripts through `eval`, and `permissions` checks the user's ACL rules before a
+//! grant. `batch` and `compare_delete` are fast paths, and `hints` chooses between them. `failover`
+//! and `takeovers` keep leases while a new primary takes over.
 
 pub(crate) mod acquire;
 pub(crate) mod batch;

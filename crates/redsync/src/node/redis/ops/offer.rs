@@ -38,7 +38,8 @@ pub(crate) fn begin_offer<'a>(
     }
 
     Some(Box::pin(async move {
-        // A refused subscription enters the ACL log, so it must be worth trying.
+        // A refused subscription enters the ACL log, so subscribe only if the door's holder accepts
+        // offers.
         if is_subscribed.is_none() && !has_recipient(route, door).await? {
             return Ok(Offered::Reserved {
                 slots: 0,
@@ -49,8 +50,9 @@ pub(crate) fn begin_offer<'a>(
     }))
 }
 
-/// A user whose rules name single keys cannot run the test for pushes. An offer does without
-/// that proof, because no lease depends on a reservation.
+/// Returns true if pushes are reliable enough for offers. A user whose rules name single keys
+/// cannot run the test for pushes. An offer does without that proof, because no lease depends on a
+/// reservation.
 fn delivers_reservations(route: &Route, door: &LockName) -> bool {
     !route.may_lose_pushes(door)
         || route.capabilities(door, |it| it.is_echo_denied.load(Ordering::Relaxed))

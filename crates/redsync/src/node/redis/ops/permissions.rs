@@ -1,7 +1,7 @@
 //! Checks the user's permissions before a grant, so that the node can release the lease again.
 //!
-//! A user may be allowed to set a key and not to delete it. So for a user that the URL names,
-//! each prefix of lock names, such as `orders:` for `orders:42`, is checked in one of three ways:
+//! A user may be allowed to set a key and not to delete it. So for a user that the URL names, each
+//! prefix of lock names, such as `orders:` for `orders:42`, is checked in one of three ways:
 //!
 //! 1. The client tries all commands and keys that a lock needs, which costs a round trip. If the
 //!    server denies something later, the same check finds the missing permissions.
@@ -140,8 +140,7 @@ fn learn_pattern(route: &Route, connection: &Arc<Connection>, name: &LockName) {
     });
 }
 
-/// Returns `fault`, or if the server denied something, a fault that names the missing
-/// permissions.
+/// Returns `fault`, or if the server denied something, a fault that names the missing permissions.
 pub(crate) async fn with_missing_permissions(
     route: &Route,
     name: &LockName,
@@ -173,7 +172,7 @@ pub(crate) async fn with_missing_permissions(
 
 /// Returns the permissions for the lock `name` that the user lacks.
 async fn all_missing(route: &Route, name: &LockName) -> Result<Vec<Permission>, NodeFault> {
-    // Connects first, or a denied handshake would pass for the reply to each probe.
+    // Connects first, or a denied handshake would be mistaken for the reply to each probe.
     route.connection(name).await?;
 
     let (missing, by_key) =
@@ -187,8 +186,8 @@ async fn all_missing(route: &Route, name: &LockName) -> Result<Vec<Permission>, 
     }
 }
 
-/// Returns the commands and keys that the user may not combine, because of selectors or
-/// read-only key patterns.
+/// Returns the commands and keys that the user may not combine, because of selectors or read-only
+/// key patterns.
 async fn missing_by_key(route: &Route, name: &LockName) -> Result<Vec<Permission>, NodeFault> {
     let [lease, queue, fence, readers] = Keys::new(name).all();
     let query = scripts::DENIALS.by_source(&[lease]);
@@ -371,8 +370,8 @@ const PROBES: [(&str, &[&str]); 13] = [
     ("ZREMRANGEBYRANK", &["0", "0"]),
 ];
 
-/// After how many checks a connection starts to learn patterns. That costs the server about as much as these
-/// checks did, and a short-lived process never gets there.
+/// After how many checks a connection starts to learn patterns. That costs the server about as much
+/// as these checks did, and a short-lived process never gets there.
 const CHECKS: u64 = 100;
 
 /// The same in a cluster, where each check costs a round trip.

@@ -35,8 +35,8 @@ pub(crate) async fn release_lease(
     match compare_delete(route, hints, name, token).await? {
         Remaining::Nothing => {}
         Remaining::HandOver => {
-            // The lease is gone. If this fails, the first waiter finds the lock free at its
-            // next request.
+            // The lease is gone. If this fails, the first waiter finds the lock free at its next
+            // request.
             _ = release_by_script(route, name, token, succession).await;
         }
         Remaining::Everything => {

@@ -52,7 +52,8 @@ impl Takeovers {
             .map_or(Progress::Unknown, |(progress, _)| *progress)
     }
 
-    /// Records the progress of a lease by a request that was sent at `sent`.
+    /// Records the progress of a lease on the new primary. Its expiry counts from `sent`, the time
+    /// of the request.
     pub(crate) fn record(
         &mut self,
         predecessor: &Arc<Predecessor>,

@@ -186,7 +186,7 @@ impl Cluster {
         Ok(None)
     }
 
-    /// Waits for the `answer` of the primary at `address`, which keeps `slot`. Fails as soon as the
+    /// Waits for the reply of the primary at `address`, which keeps `slot`. Fails as soon as the
     /// client learns that this server keeps no slots any more. It may still apply the request.
     /// After a fault, the client refreshes the slot map.
     pub(crate) async fn unless_replaced<T>(
@@ -223,8 +223,8 @@ impl Cluster {
         }
     }
 
-    /// Polls the other members for the slot map until the `silent` one has lost all its slots,
-    /// because a replica has taken over. Stops if no request has waited for it for a while.
+    /// Polls the other members for the slot map until the unresponsive primary has lost all its
+    /// slots, because a replica has taken over. Stops if no request has waited for it for a while.
     async fn seek_successor(self: Arc<Self>, slot: Option<u16>, silent: HostAndPort) {
         while self
             .topology
@@ -406,8 +406,7 @@ impl Cluster {
         self.members.seeds.first()?.at(host.clone(), *port).ok()
     }
 
-    /// Refreshes the slot map after a fault of the server at `suspect`, at most once per
-    /// [`REFRESH_INTERVAL`].
+    /// Refreshes the slot map after a server's fault, at most once per [`REFRESH_INTERVAL`].
     async fn refresh_after_fault(&self, suspect: &HostAndPort) {
         let is_recent = self
             .topology
@@ -536,7 +535,7 @@ impl Cluster {
     }
 }
 
-/// Reads a reply of the server at `from` as a redirection: its code, the slot, and where it leads.
+/// Parses a server's reply as a redirection: its code, the slot, and where it leads.
 fn parse_redirect<'a>(reply: &'a Value, from: &HostAndPort) -> Option<(&'a str, u16, Redirected)> {
     let Value::Error(error) = reply else {
         return None;

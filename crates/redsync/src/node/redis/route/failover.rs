@@ -1,6 +1,6 @@
-//! Knows what replaces a route's primary when it fails, and estimates how long that takes.
+//! Reads a route's failover settings, and estimates how long a failover takes.
 //!
-//! The doctor explains why a lease must last for twice that time; see `doctor::failover_time`.
+//! A lease must last for twice that time; `doctor::failover_time` explains why.
 
 use std::time::Duration;
 
@@ -87,8 +87,8 @@ impl Route {
         Some(detector.least_expiry(silence, primary.cut_off))
     }
 
-    /// Asks the servers what detects a failed primary, after how long a silence, and for how long a primary
-    /// that is cut off may go on granting.
+    /// Queries the servers' settings. Returns the failure detector, its timeout, and for how long a
+    /// primary that is cut off may go on granting.
     pub(crate) async fn failover_settings(&self) -> Option<(Detector, Duration, Duration)> {
         let (detector, silence, connection) = match &self.server {
             Server::Single(server) => match &server.shared.dialler.address.target {

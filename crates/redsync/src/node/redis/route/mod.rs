@@ -1,8 +1,10 @@
 //! Finds the server for each request.
 //!
 //! Only this folder knows whether a node is a single server, a cluster or the program's own client.
-//! This file connects and sends. `status` says what is known of the server, `subscriptions` gets
-//! its pushes, and `failover` knows what replaces it.
+//! This file connects and sends. `status` reports the server's capabilities and health,
+//! `subscriptions` subscribes to its pushes, and `failover` reads its failover settings. `cluster`
+//! follows a cluster's slot map, `redis_rs` adapts the redis crate, and `checked_prefixes` caches
+//! permission checks.
 
 pub(crate) mod checked_prefixes;
 mod cluster;
@@ -38,7 +40,7 @@ use crate::node::{InvalidUrl, NodeFault, Remedy};
 use crate::protocol::LockName;
 use crate::sync::Mutex;
 
-/// The way from a node to the server of each lock.
+/// Routes a node's requests to the server of each lock.
 pub(crate) struct Route {
     server: Server,
     /// The listeners for the server's messages.
@@ -58,7 +60,7 @@ enum Server {
         readings: UptimeReadings,
         /// The client's subscriptions.
         channels: Channels,
-        /// As in [`Capabilities`].
+        /// As in `Capabilities::counts_receivers`.
         counts_receivers: ProbedCapability,
         /// SAFETY RULE (protocol §7): this random number is part of the names of this node's
         /// channels. So a grant counts for the node that pushed it, even if the program passes the
@@ -177,7 +179,7 @@ impl Route {
         }
     }
 
-    /// Calls `read` with that server, if it is known without a request.
+    /// Calls `read` with the server of the lock `name`, if it is known without a request.
     #[inline]
     fn with_known_server<T>(
         &self,
@@ -219,8 +221,8 @@ impl Route {
         }
     }
 
-    /// Returns the connection for the lock `name`, and opens it if necessary. `None` with the program's own
-    /// client.
+    /// Returns the connection for the lock `name`, and opens it if necessary. `None` with the
+    /// program's own client.
     pub(crate) async fn connection(
         &self,
         name: &LockName,
@@ -231,7 +233,7 @@ impl Route {
         }
     }
 
-    /// Returns that connection only if it is open.
+    /// Returns the connection for the lock `name`, if it is open.
     pub(crate) fn open_connection(&self, name: &LockName) -> Option<Arc<Connection>> {
         self.with_known_server(name, ReconnectingConnection::current)
     }

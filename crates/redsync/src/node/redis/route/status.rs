@@ -48,7 +48,7 @@ impl Route {
         Some(&self.single()?.shared.dialler.address)
     }
 
-    /// Returns the latest INFO of that server, without a request.
+    /// Returns the latest INFO without a request, if one server keeps all locks.
     pub(crate) fn known_info(&self) -> Option<Arc<ServerInfo>> {
         self.single()?.known_info()
     }
@@ -77,8 +77,8 @@ impl Route {
             return cluster.identity().await;
         }
         if let Server::Single(server) = &self.server {
-            // Connects first, so that a refused login is an error, and is not taken for a
-            // refusal of INFO.
+            // Connects first, so that a refused login is an error, and is not taken for a refusal
+            // of INFO.
             let connection = server.connection().await?;
             if identities::accepts_reading(connection.since)
                 && let Some(known) = server
@@ -136,8 +136,7 @@ impl Route {
 
         let mut warnings = Vec::new();
         for (address, server) in cluster.servers().await? {
-            // An unreachable primary is a fault of the requests that need it, not a health
-            // warning.
+            // An unreachable primary is a fault of the requests that need it, not a health warning.
             if let Ok(Some(server_info)) = server.server_info().await {
                 warnings.extend(
                     server_info

@@ -73,7 +73,8 @@ impl Route {
     }
 
     /// Tests once whether scripts count the program's own client as a receiver of `contact`, which
-    /// [`push_channel`](Self::push_channel) has returned. Our connections do so when they subscribe.
+    /// [`push_channel`](Self::push_channel) has returned. The node's own connections run this test
+    /// when they subscribe.
     pub(crate) async fn test_own_client(&self, name: &LockName, contact: &str) {
         if let Server::Client {
             counts_receivers, ..

@@ -8,7 +8,7 @@
 -- ARGV[2]  '1': include texts that may be locks of other libraries; '0': leave them out
 -- Reply    five for each lock: its number among the names, from 1; holder's token; milliseconds
 --          left or -1; number of waiters; fence counter or 0
--- Called by list::list_page.
+-- Called by list::read_locks.
 
 --#include lib/fence.lua: counter_at
 

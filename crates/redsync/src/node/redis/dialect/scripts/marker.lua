@@ -1,5 +1,5 @@
 -- Reads the marker, which says since when this server remembers all leases. Starts a new epoch if
--- the marker is missing, or if it names another run of a server or another primary's history.
+-- the marker is missing, or if it names another server process or another primary's history.
 --
 -- KEYS[1]  the marker
 -- KEYS[2]  the counters of promotions; missing in a cluster, and if the user may not use them
