@@ -1,5 +1,7 @@
 //! Contains what is special about the locks of a call that acquires several: the members of
-//! `lock_all`, and a semaphore's door and slots (protocol §13 and §15).
+//! `lock_all`, and a semaphore's door and slots (protocol §13 and §15). The *door* is the lock for
+//! which a semaphore's callers queue. Clients *offer* slots to one node, the *dispatcher*, which
+//! reserves a free one for the door's holder.
 //!
 //! The rest of the engine calls a few methods of [`Role`], and knows none of these parts. For
 //! [`Role::Single`], each method does nothing special.
@@ -73,8 +75,9 @@ impl Role {
         matches!(self, Self::Slot { .. })
     }
 
-    /// Returns true if the call no longer needs this lock: it is through the door. It is then no sign
-    /// of trouble that it leaves the queue, or that its lease is gone.
+    /// Returns true if the call no longer needs this lock: it is the door, and the call has a
+    /// reservation or a permit. It is then no sign of trouble that it leaves the queue, or that its
+    /// lease is gone.
     pub(crate) fn is_obsolete(&self) -> bool {
         matches!(self, Self::Door { inbox: Some(inbox), .. } if inbox.is_served())
     }

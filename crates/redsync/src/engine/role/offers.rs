@@ -1,9 +1,13 @@
 //! Offers a semaphore's free slots to its waiters (protocol §15).
 //!
-//! One node, the *dispatcher*, matches the slots with the callers at the door. It is the node that
-//! has known the semaphore longest, so clients choose the same one, and never one that has just lost
-//! its data. A client passes over a node that it finds slow. The dispatcher only advises: a caller
-//! still acquires its [reserved](super::reservation) slot on a majority.
+//! One node, the *dispatcher*, matches the slots with the callers that queue for the *door*, the
+//! lock of the semaphore's own name. An *offer* names slots that may be free. The dispatcher
+//! reserves each free one for the door's holder, and passes the door to the next caller.
+//!
+//! The dispatcher is the node that has known the semaphore longest, so clients choose the same one,
+//! and never one that has just lost its data. A client passes over a node that it finds slow. The
+//! dispatcher only advises: a caller still acquires its [reserved](super::reservation) slot on a
+//! majority.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -36,7 +40,8 @@ pub(crate) struct Offers {
     seems_full: AtomicBool,
     /// How many callers of this client accept offers.
     pub(super) inboxes: AtomicUsize,
-    /// The time and the expiry of this client's last renewal of the capacity lease.
+    /// The time and the expiry of this client's last renewal of the capacity lease, which records
+    /// the number of slots on the nodes.
     last_renewal: Ordered<Option<(Instant, Expiry)>>,
 }
 
@@ -85,8 +90,9 @@ impl Offers {
     }
 
     /// Records that node `index` has failed a request. `sent` is when it was sent. If it has
-    /// answered another one since, it is merely slow. Two dispatchers would reserve one slot for
-    /// two callers.
+    /// answered another one since, it is merely slow, and is not marked as failing. Otherwise this
+    /// client would choose a new dispatcher while others keep the old one, and the two could
+    /// reserve one slot for two callers.
     pub(crate) fn record_failure(&self, index: usize, sent: Instant) {
         let mut all = self.candidates.lock();
         let candidate = all[index].get_or_insert(Candidate {
@@ -133,9 +139,10 @@ impl Offers {
 
     /// Returns the node whose reply a request for a slot awaits, even after a majority has granted.
     ///
-    /// With few slots, the door's holder asks for them itself while it still accepts offers. If it went
-    /// on without the dispatcher, that could reserve its slot for the next caller, who would then be
-    /// overtaken.
+    /// With few slots, the door's holder asks for them itself while it still accepts offers.
+    /// Without this wait, caller A could win a slot on the other nodes and release the door. The
+    /// dispatcher, where the slot is still free, reserves it for B. B leaves the door for a slot
+    /// that A holds, and later callers overtake B.
     pub(crate) fn awaited_node(&self) -> Option<usize> {
         let may_race = self.slots.number() <= FEW_SLOTS && self.inboxes.load(Ordering::Relaxed) > 0;
         let (index, _) = may_race.then(|| self.dispatcher())??;

@@ -1,4 +1,6 @@
-//! Delivers the slots that a semaphore's dispatcher reserves (protocol §15).
+//! Delivers the slots that a semaphore's dispatcher reserves (protocol §15). Callers queue for the
+//! *door*, the lock of the semaphore's own name. The *dispatcher* is the one node that matches them
+//! with free slots.
 //!
 //! A reservation is a slot's lease on one node, under the token with which a caller waited at the
 //! door. That token contains the number of the caller's [`Inbox`].
@@ -90,7 +92,7 @@ impl Inbox {
         self.is_served.store(true, Ordering::Relaxed);
     }
 
-    /// Returns true if the caller is through the door.
+    /// Returns true if the caller no longer needs the door: it has a reservation or a permit.
     pub(crate) fn is_served(&self) -> bool {
         self.is_served.load(Ordering::Relaxed)
     }
@@ -111,7 +113,8 @@ pub(crate) struct Reservation {
     index: usize,
     pub(crate) grant: Grant,
     is_released: bool,
-    /// True if dropping it now is a missed hand-over.
+    /// True if dropping it now is a missed hand-over: a grant that its waiter never used, which is
+    /// a sign of overload.
     is_wasted: bool,
 }
 

@@ -5,6 +5,8 @@
 //! arrival, and two callers never wait for each other's slots.
 //!
 //! That admits one caller at a time. So most callers of one permit get it by [`reserved`] instead.
+//! There, clients *offer* slots to one node, the *dispatcher*, which reserves each free one for the
+//! next caller at the door.
 
 mod reserved;
 
@@ -165,8 +167,8 @@ impl PermitAcquisition {
         self.end(tried)
     }
 
-    /// Runs `collecting` while it acquires and renews the capacity lease. Fails if the semaphore
-    /// is in use with a different number of slots.
+    /// Runs `collecting` while it acquires and renews the capacity lease, which records the number
+    /// of slots on the nodes. Fails if the semaphore is in use with a different number of slots.
     async fn with_capacity_lease(
         &self,
         collecting: impl Future<Output = Result<Guards, Error>> + Send,
@@ -376,8 +378,9 @@ impl PermitAcquisition {
             let may_block_rival = held.iter().len() > 0 || race.is_repeated();
             held.undo_within(Duration::MAX).await;
 
-            // Slots of later callers may become free, because those callers yield. So may this
-            // caller's own, which `is_later` includes.
+            // Slots of later callers may become free, because those callers release them for an
+            // earlier caller after a split vote. So may this caller's own, which `is_later`
+            // includes.
             let is_later = |holder: &Holder| race.precedes(holder.token());
             let closed = holders
                 .iter()
@@ -479,7 +482,9 @@ impl PermitAcquisition {
                 // Only the dispatcher refuses a reserved slot, so a majority may still grant it.
                 // Release it for the waiter.
                 Ok(guard) if guard.state.must_yield() => {}
-                // An attempt has no queue entry there, so the slot could still be reserved for another caller.
+                // The dispatcher has not granted the slot, and an attempt leaves no queue entry
+                // there. It could find the slot free and reserve it for another caller, so release
+                // it.
                 Ok(guard) if awaited.is_some_and(|index| !guard.state.is_granted_on(index)) => {}
                 Ok(guard) => granted.push(guard),
                 Err(error) if error.kind() == ErrorKind::Taken => {}

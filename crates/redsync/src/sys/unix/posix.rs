@@ -51,8 +51,11 @@ pub(crate) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Moves a file by linking and unlinking it, because a link never replaces a file. A directory is
-/// renamed, which never replaces one that contains files. A process that finds the file under both
-/// names refuses it for that request.
+/// renamed, which never replaces one that contains files.
+///
+/// Between the link and the unlink, the file has two names. redsync rejects files with several hard
+/// links (see `other_names`), so another process that checks the file just then fails its current
+/// request. After the unlink, the check passes.
 #[cfg(not(target_vendor = "apple"))]
 pub(crate) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
     if from.is_dir() {

@@ -7,6 +7,15 @@
 //! or names another primary. The client runs that script when it connects, and then about once a
 //! second while it sends requests. After each request that may grant or extend a lease, it reads
 //! the key in the same write; see `ReconnectingConnection::exchange_with_epoch`.
+//!
+//! The marker's text is `RUN_ID:REPLICATION_ID:ELECTIONS STAMP`, with the stamp in microseconds. A
+//! server can be promoted again with the same ids, so the script also compares *counters* of the
+//! commands that promote it. `ELECTIONS` counts `SLAVEOF` calls. A second key counts `REPLICAOF`
+//! calls, and identifies the last `CONFIG RESETSTAT`, which zeroes both counts.
+//!
+//! An epoch is *contested* while it is younger than the *cut-off time*, for which a former primary
+//! may go on granting. For example, a partition isolates primary A, and B is promoted. A holder
+//! extends its lease on B, but the lease expires on A, which grants the lock to another client.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -152,6 +161,9 @@ impl PrimaryEpoch {
     }
 
     /// Finds a marker key that this server accepts, and runs the marker script on it.
+    ///
+    /// It retries at most twice: without the counters key, and with a key in one of the server's
+    /// own slots if the server turns out to be in a cluster.
     async fn locate<F: Future<Output = Result<Value, NodeFault>>>(
         send: impl Fn(Command) -> F,
         source: EpochSource,
@@ -173,7 +185,9 @@ impl PrimaryEpoch {
 
         let mut slot_fault = None;
         loop {
-            // Sent now, so that it travels with the commands for a cluster.
+            // `Ok` is the user's override. `Err` is no failure: it holds a future that reads the
+            // server's setting. Its `CONFIG GET` is sent now, to share a round trip with the
+            // `CLUSTER` commands.
             let configured = cut_off.ok_or_else(|| configured_cut_off(&send, is_cluster, account));
             if is_cluster {
                 let id = send(Command::new("CLUSTER").arg("MYID"));
@@ -215,13 +229,13 @@ impl PrimaryEpoch {
                     return Err(parse_unguarded(error, account));
                 }
                 // A redirection: the server is in a cluster, although neither HELLO nor INFO has
-                // said so.
+                // said so. Retry with a key in one of its slots.
                 _ if has_moved(&reply) && !is_cluster => is_cluster = true,
                 Value::Error(error) if !has_moved(&reply) => {
                     let fault = refused(error.code(), error.details(), account);
                     match fault.remedy() {
                         // The user may have access only to the marker key, or the server may keep
-                        // the counters key in another shard.
+                        // the counters key in another shard. Retry without the counters key.
                         Some(_) if epoch.has_counters => epoch.has_counters = false,
                         Some(_) if is_denied(&fault) && !fault.has_acl_command() => {
                             return Err(epoch.denied_fault(&fault, account));
@@ -346,7 +360,9 @@ impl PrimaryEpoch {
             script.number(1).arg(&self.key)
         };
 
-        // In whole seconds, so a replica may have been silent for one more.
+        // The argument is the longest lag, in seconds, at which a replica still counts as following
+        // this server. INFO reports whole seconds, so the true lag may be one more. Subtracting
+        // that second keeps it within the cut-off time.
         script.number(self.cut_off.as_secs().saturating_sub(1).max(1))
     }
 
@@ -425,8 +441,10 @@ impl PrimaryEpoch {
 
     /// Records that this primary was seen: it has replied to a request that was sent at `sent`.
     ///
-    /// SAFETY RULE (protocol §10): only an uncontested primary can tell a holder that it has no
-    /// rival. Under sentinels, only their replies show that it has not been replaced.
+    /// SAFETY RULE (protocol §10): nothing is recorded while the epoch is contested. After the next
+    /// failover, holders treat the recorded primary as the only other server that may grant their
+    /// locks. That would be wrong if an earlier primary could still grant too. Under sentinels,
+    /// only their replies show that it has not been replaced.
     pub(crate) fn record_sight(&self, sent: protocol::Instant) {
         let seen = self
             .sentinels

@@ -1,6 +1,9 @@
 //! Tracks the *predecessor*: the last uncontested primary of a node, which a client remembers in
-//! case another server takes over. The protocol's [`FormerPrimary`] defines the rules. This file
-//! keeps the ages of its observations in step with the system clock.
+//! case another server takes over. A primary is *uncontested* once its own predecessor can no
+//! longer grant leases. A *sight* is evidence that a server was still the primary at some instant.
+//!
+//! The protocol's [`FormerPrimary`] defines the rules. This file keeps the ages of its observations
+//! in step with the system clock.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};

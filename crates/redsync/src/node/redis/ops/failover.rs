@@ -6,10 +6,11 @@
 //! * `takeovers` tracks which leases have reached the new primary.
 //!
 //! An extension on a new primary proves nothing while a *rival*, any other server, may still grant
-//! the lock. By the epoch alone, rivals are possible for the whole cut-off time. The *predecessor*,
-//! the primary that the client has left, can shorten that time: it extends the lease too, or shows
-//! that it has stopped granting. The node reports the remaining time in its fault, and the guard
-//! compares it with the validity of its own lease.
+//! the lock. By the epoch alone, rivals are possible for the whole *cut-off time*, for which an
+//! isolated primary may go on granting. Until that has passed, the new primary's epoch is
+//! *contested*. The *predecessor*, the primary that the client has left, can shorten that time: it
+//! extends the lease too, or shows that it has stopped granting. The node reports the remaining
+//! time in its fault, and the guard compares it with the validity of its own lease.
 //!
 //! A new primary may refuse writes until a replica has copied its data. Its *pause*, the time in
 //! which its grants do not count, begins only then, so the pause protects the holder as an
@@ -75,7 +76,8 @@ impl FailoverGuard<'_> {
             extended = Box::pin(extend_lease(self.route, claim, IfFree::Retake)).await;
         }
 
-        // A waiter may have reached the new primary before the carried lease did.
+        // A waiter may have reached the new primary before the carried lease did: the lease expires
+        // while the server refuses writes, writes resume, and the waiter's request arrives first.
         if let Ok(Extended::HeldByAnother(other)) = &extended
             && is_carried
             && Box::pin(self.displace(claim, other)).await
@@ -253,9 +255,10 @@ impl FailoverGuard<'_> {
     /// Carries the lease through the time in which a new primary refuses writes. Returns for how
     /// long rivals may grant the lock, or `None` if the pause does not protect this token.
     ///
-    /// SAFETY RULE (protocol §10): the server still has its predecessor's marker, so none of its
-    /// grants counts for `max_expiry`. The sentinels must name it, because a primary that is cut
-    /// off also refuses writes, and its successor's pause may be over.
+    /// SAFETY RULE (protocol §10): the server still has its predecessor's marker. Its own epoch,
+    /// and with it the pause, begins only when it can write a new one. So none of its grants counts
+    /// for `max_expiry`. The sentinels must name it, because a primary that is cut off also refuses
+    /// writes, and its successor's pause may be over.
     async fn carry(&self, claim: &Claim, sent: Instant) -> Option<Duration> {
         let server = self.route.sentinel_server()?;
         let connection = server.connection().await.ok()?;

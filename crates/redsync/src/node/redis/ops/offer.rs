@@ -1,4 +1,6 @@
-//! Offers a semaphore's slots to its waiters, by `offer.lua`.
+//! Offers a semaphore's slots to its waiters, by `offer.lua`. The waiters queue for the *door*, the
+//! lock of the semaphore's own name. The script reserves a free slot for the door's holder, and
+//! tells it by a *push*, a Pub/Sub message.
 //!
 //! The script derives a waiter's channel from its token, and needs the keys of many locks. So only
 //! the node's own connection to a genuine Redis or Valkey takes offers, and only with pushes.

@@ -1,8 +1,10 @@
-//! Acquires one permit with the help of the dispatcher (protocol §15).
+//! Acquires one permit with the help of the *dispatcher*, the one node that matches free slots with
+//! waiting callers (protocol §15). Clients *offer* it slots that may be free. It answers with a
+//! *reservation*: a slot's lease on that node alone, which is not yet a permit.
 //!
-//! The caller queues at the door as usual. When the dispatcher reserves a slot for it, a task
-//! acquires that slot, and the caller leaves the door. If no reservation comes, the caller goes on
-//! to the queues of all slots.
+//! The caller queues as usual at the *door*, the lock of the semaphore's own name. When the
+//! dispatcher reserves a slot for it, a task acquires that slot, and the caller leaves the door. If
+//! no reservation comes, the caller goes on to the queues of all slots.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -27,8 +29,8 @@ use crate::primitives::multi_lock_call::MultiLockCall;
 use crate::protocol::Slots;
 
 impl PermitAcquisition {
-    /// SAFETY RULE (protocol §15): a reservation takes the door away, so only a caller of one
-    /// permit accepts it.
+    /// SAFETY RULE (protocol §15): a reservation takes the door away, and only the door's holder
+    /// may wait for several slots. So only a caller of one permit accepts a reservation.
     pub(super) fn accepts_offers(&self) -> bool {
         self.permits == 1 && self.slot.options.succession == Succession::HandOver
     }
@@ -212,8 +214,9 @@ struct ReservationTaker {
 }
 
 impl ReservationTaker {
-    /// Waits for a reservation, and acquires its slot. If the dispatcher was wrong, the caller has left
-    /// the door nevertheless. It then keeps its turn by waiting for the other slots too, with its ticket.
+    /// Waits for a reservation, and acquires its slot. If the dispatcher was wrong, the caller has
+    /// left the door nevertheless. It then keeps its turn by waiting for the other slots too, with
+    /// its ticket, which orders it in every queue.
     async fn run(
         self,
         reserved: oneshot::Receiver<Reservation>,
@@ -242,8 +245,9 @@ impl ReservationTaker {
         Ok((granted.await?, reservation))
     }
 
-    /// Waits in the queues of all slots. There it may take the reservations of later callers. So a
-    /// client's callers take turns, or each would send more of them into all queues.
+    /// Waits in the queues of all slots. There it may take the reservations of later callers. Each
+    /// of those would then enter all queues too, and take further reservations. So only one caller
+    /// of a client does this at a time.
     async fn wait_for_any_slot(&self) -> Result<Guard, Error> {
         let _turn = self.offers.all_queues.lock().await;
         let names = self.slot.name.slots(self.slots)?;
