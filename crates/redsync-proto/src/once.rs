@@ -117,7 +117,9 @@ impl Period {
     ///
     /// A node without a record that restarted before the current period began has forgotten no run
     /// of this period. Unless the job runs `at_most_once`, the node
-    /// [presumes](JobVote::is_presumed_due) that it is due.
+    /// [presumes](JobVote::is_presumed_due) that the job is due: it votes `Unknown` with a wait of
+    /// zero. That counts as due only once all nodes have replied or failed, and none has voted
+    /// `Ran`.
     pub fn vote(self, known: KnownRun, waited: Duration, at_most_once: bool) -> JobVote {
         let remembered = match known.uptime {
             Uptime::Unbroken => Duration::MAX,

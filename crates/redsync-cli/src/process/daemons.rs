@@ -1,11 +1,16 @@
-//! Distinguishes the command's daemons from its work, by scanning for orphans periodically.
+//! Distinguishes the command's daemons from its *work*: the processes that must end before redsync
+//! releases the lock after a signal.
 //!
-//! A *daemon* is an orphan in another session, such as an ssh agent or a service that a script has
-//! started. Nobody waits for it, so after Ctrl-C, a hang-up or a crash it runs on without the lock.
+//! An *orphan* is a process whose parent has ended. It is *detached* if it has also left redsync's
+//! session. Periodic scans find detached orphans, and each becomes a *daemon* one scan later.
+//! Examples are an ssh agent, or a service that a script has started. Nobody waits for a daemon, so
+//! after Ctrl-C, a hang-up or a crash it runs on without the lock.
 //!
-//! SAFETY RULE (protocol §11): a process that a signal has made an orphan is still work. redsync
-//! learns of the signal only afterwards, so an orphan counts as a daemon only from the scan after
-//! the one that found it, and the scans end with the first signal.
+//! SAFETY RULE (protocol §11): redsync must still wait for a process whose parent a signal has
+//! ended. Suppose that Ctrl-C ends a script whose worker runs in another session, and a scan finds
+//! the worker before redsync learns of the signal. If the worker became a daemon at once, redsync
+//! would release the lock while it runs. The delay of one scan gives redsync time to learn of the
+//! signal, and the first signal ends the scans.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -23,7 +28,7 @@ use crate::process::tree::Tree;
 pub(crate) struct Daemons {
     tree: Tree,
     daemons: Rc<RefCell<Vec<Identity>>>,
-    /// The orphans that the last scan found.
+    /// The detached orphans that the last scan found. The next scan makes them daemons.
     detached: Vec<Identity>,
     next_scan: Option<Instant>,
 }
@@ -49,7 +54,7 @@ impl Daemons {
         while let Some(next) = self.next_scan {
             SystemClock.sleep_until(next).await;
 
-            // Only the orphans from the previous scan become daemons.
+            // Only the detached orphans from the previous scan become daemons.
             let previous = std::mem::replace(&mut self.detached, self.tree.detached());
             self.daemons.replace(previous);
 
@@ -71,13 +76,14 @@ impl Daemons {
         self.next_scan = None;
     }
 
-    /// Counts all processes as work from now on.
+    /// Counts all processes as work from now on, including those that were daemons.
     pub(crate) fn count_as_work(&mut self) {
         self.stop_scanning();
         self.daemons.take();
     }
 }
 
-/// The time from the scan that finds an orphan to the next one. Together with [`LONGEST_TICK`], it
-/// makes the one second that the manual states.
+/// The time from the scan that finds a new detached orphan to the scan that makes it a daemon.
+/// Finding it takes up to [`LONGEST_TICK`] (650 ms), so it is a daemon within one second, as the
+/// manual states.
 const RESCAN_DELAY: Duration = Duration::from_millis(350);

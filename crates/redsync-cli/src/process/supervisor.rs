@@ -1,5 +1,6 @@
-//! Waits for the command to end, and after a signal for the rest of its work. Meanwhile, it
-//! forwards signals, and ends the command if the lock is about to expire.
+//! Waits for the command to end, and after a signal for the rest of its *work*: all processes that
+//! it started, except daemons such as an ssh agent. Meanwhile, it forwards signals, and ends the
+//! command if the lock is about to expire.
 
 use std::cell::Cell;
 use std::os::unix::process::ExitStatusExt;
@@ -82,7 +83,7 @@ pub(crate) async fn supervise(
     }
 
     // `lead` does not wait for leftover processes: they could keep the lock forever, while no
-    // leader works.
+    // leader's command runs.
     if held.ends_rest && (cause.is_none() || !supervisor.signals.requests_exit()) {
         if cause.is_none() {
             warn_of_rest(&child.tree, held);

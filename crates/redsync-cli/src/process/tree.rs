@@ -1,9 +1,9 @@
 //! Tracks all running processes that the command started, in any process group or session.
 //!
 //! su(1), setsid(1), a shell with job control and an inner redsync start processes outside the
-//! command's group. On Linux, redsync becomes a subreaper before the command starts: a process that
-//! loses its parent becomes a child of redsync. So all these processes are descendants of redsync.
-//! Without /proc, it only knows the group.
+//! command's group. On Linux, redsync becomes a subreaper before the command starts: an *orphan*, a
+//! process whose parent has ended, then becomes a child of redsync instead of init. So all these
+//! processes are descendants of redsync. Without /proc, it only knows the group.
 //!
 //! Other systems have no subreapers. There, redsync scans all processes as the watchdog does
 //! (`descendants`). A thread also scans the command's descendants periodically, so that they are

@@ -1,4 +1,7 @@
 //! A waiter in the queue, and the answers that it expects.
+//!
+//! In a *hand-over*, a node grants a released lease to the first waiter. A *push* is the message
+//! that tells the waiter so. A waiter *yields* when it gives its lease back and queues again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -15,7 +18,8 @@ use tokio::time::sleep;
 use super::owner::abandon;
 use super::{Breach, Client, LONG, LONGER, Lease, Lock, Owner, Push, Trial, Verdict, answered};
 
-/// An owner that may wait in the queue. Each of its requests has a new round.
+/// An owner that may wait in the queue. Each of its requests has a new *round*: a sequence number,
+/// which the node stores with the queue entry and repeats in a push.
 #[derive(Clone)]
 pub(crate) struct Waiter {
     owner: Owner,
@@ -92,7 +96,7 @@ impl Waiter {
     }
 }
 
-/// Requests. A fault or a timeout is a breach.
+/// Requests. A fault or a timeout is a *breach*: the node fails the check.
 impl Waiter {
     async fn yield_lease(&self, expiry: Duration) -> Result<Entered, Breach> {
         self.client

@@ -1,8 +1,11 @@
 //! Tracks one token's leases on all nodes, as its client knows them.
 //!
-//! The client registers each request before it sends it, and passes in each reply and each pushed
-//! grant, in whatever order they arrive. [`Leases`] then says whether the client holds the lock,
-//! and which nodes may still have the token.
+//! The client registers each request before it sends it, and passes in each reply and each *pushed*
+//! grant (a node's message that a queued token now has the lease), in whatever order they arrive.
+//! [`Leases`] then says whether the client holds the lock, and which nodes may still have the
+//! token.
+//!
+//! A waiter with too few leases for a majority *yields* them: it gives them back and queues again.
 //!
 //! | file | idea |
 //! |---|---|
@@ -100,9 +103,10 @@ impl Leases {
 
     /// Returns what a waiting client does at `now`.
     ///
-    /// SAFETY RULE (protocol §7): a node may apply a yield even if its reply was lost. So a client
-    /// never holds the lock with such a token, and never passes it to another process. While a
-    /// yield is unanswered, the client waits.
+    /// SAFETY RULE (protocol §7): a node may apply a yield even if its reply was lost. The client
+    /// could get a majority, and the delayed yield could then pass one of those leases to another
+    /// waiter. So a client never holds the lock with such a token, and never passes it to another
+    /// process. While a yield is unanswered, the client waits.
     pub fn next_move(&mut self, now: Instant) -> NextMove {
         match self.standing(now) {
             _ if self.needs_new_token() => NextMove::ReplaceToken,

@@ -2,7 +2,8 @@
 //!
 //! In a long queue, the first waiter is always about to give up. Its grant and its departure cross
 //! in transit, and its release hands the lock to the next waiter, who has just left too. The lock
-//! is then always held, but no caller gets to run its work. Networks call this congestion collapse.
+//! is then always held, but no caller gets to run its *work*, the code that it needs the lock for.
+//! Networks call this congestion collapse.
 //!
 //! So under overload, time is slotted, and waiters leave together. Each leaves on the last *tick*
 //! of the wall clock before its deadline. The first waiter that stays has a whole tick to receive
@@ -81,8 +82,9 @@ struct GiveUp {
 
 /// Lets the waiters of a client that is not served stay longer.
 ///
-/// The lock goes to those who stay longest. So the client that keeps the most time for its work
-/// would never be served, and never learn that it needs less.
+/// The lock goes to those who stay longest. A waiter leaves early enough to finish its work before
+/// it would be cancelled. So the client with the highest estimate for that work leaves first. It
+/// would never be served, and never learn that it needs less time.
 #[derive(Debug, Default)]
 struct Starvation {
     last_grant: Instant,

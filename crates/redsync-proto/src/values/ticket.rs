@@ -1,5 +1,5 @@
-//! Defines tickets, which order the queue, and rounds, which link a pushed grant to the request
-//! that queued its waiter.
+//! Defines tickets, which order the queue, and rounds, which tell a waiter which of its requests a
+//! grant belongs to.
 
 use core::fmt;
 
@@ -42,9 +42,14 @@ impl fmt::Display for Ticket {
 }
 
 /// The number of a waiter's request. A later request has a higher number. A node stores it with the
-/// queue entry that the request sets or renews, and a pushed grant names it. So the waiter knows
-/// that the node granted the lease after that request was sent, and whether the waiter has yielded
-/// the lease since.
+/// queue entry that the request sets or renews. When the node later grants the lease to that entry,
+/// it *pushes* the grant: it sends the waiter a message, which names the stored round. The lease
+/// cannot have begun before that request was sent, so the waiter counts its validity from then.
+///
+/// Rounds also expose late pushes. A node grants the lease to round 1, and the push is delayed. The
+/// waiter learns of the lease in round 2, but has no majority. In round 3 it *yields*: it gives the
+/// lease back and queues again. Then the push arrives. Its round is older than the yield, so the
+/// waiter ignores it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Round(u32);
 

@@ -48,7 +48,8 @@ impl Token {
     ///
     /// # Errors
     ///
-    /// [`InvalidOption`] when it is empty, longer than [`Token::MAX_BYTES`] or [`Token::READERS`].
+    /// [`InvalidOption`] when it is empty, longer than [`Token::MAX_BYTES`], or equal to
+    /// [`Token::READERS`].
     pub fn from_text(text: impl AsRef<str>) -> Result<Self, InvalidOption> {
         let text = text.as_ref();
         match text.len() {
@@ -267,8 +268,8 @@ impl fmt::Debug for Token {
 /// A holder's description of its work, for people: a text of up to 256 bytes, without control
 /// characters.
 ///
-/// It is the last part of the token, after a space. So it costs no request, and stays the same
-/// while the lock is held.
+/// It is the last part of the token, after a space. Nodes store the token anyway, so the payload
+/// costs no extra request. It stays the same while the lock is held.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Payload(Arc<str>);
 

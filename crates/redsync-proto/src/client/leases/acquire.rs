@@ -1,5 +1,7 @@
 //! Gets and keeps leases. It tracks requests to acquire, enter, yield and extend, and applies their
-//! replies and pushed grants.
+//! replies and pushed grants. To *enter* is to join the queue, or to renew an entry in it. To
+//! *yield* is to give back leases that are too few for a majority, and queue again. A grant is
+//! *pushed* if the node announces it in a message of its own, rather than in a reply.
 //!
 //! The client registers a request before it sends the first byte. The registering method returns
 //! the request's number, and the nodes to send it to unless the caller chooses them. A reply names
@@ -148,8 +150,9 @@ impl Leases {
         (number, nodes)
     }
 
-    /// Adopts a token that another process acquired, and presumes that any node may have its lease.
-    /// `pending` is the shortest TTL that a lost request of that process may still set.
+    /// Adopts a token that another process acquired. Any node may have its lease, so all are
+    /// recorded as having granted it. That adds no validity: only their replies do. `pending` is
+    /// the shortest TTL that a lost request of that process may still set.
     pub fn presume(&mut self, pending: Option<Duration>, term: LeaseTerm, now: Instant) {
         let number = self.next_request(term, now);
         for node in 0..self.nodes.len() {

@@ -62,7 +62,8 @@ impl Leases {
         };
 
         // If the client did not know of a lease, an unanswered request brought the one that the
-        // release found. A yield cannot have done so, because it needs a lease.
+        // release found. A yield cannot have done so, because it gives a lease back, and so needs
+        // one to exist already.
         let is_uncertain = release.kind == Kind::Release { is_uncertain: true };
         let found = usize::from(is_uncertain && !self.requests.has(node, Kind::Yield));
         let pending = self.requests.pending_since_release(node);
@@ -75,7 +76,8 @@ impl Leases {
             // The node may apply the other unanswered requests later.
             Released::Released | Released::Left if pending > found => NodeState::Requested,
             Released::Released | Released::Left => NodeState::Released,
-            // "Not held" may mean "not yet".
+            // "Not held" may mean "not yet": the release overtakes a request to acquire and finds
+            // nothing, and the node then grants that request.
             Released::NotHeld | Released::HeldByAnother(_) if pending > 0 => NodeState::Requested,
             Released::NotHeld | Released::HeldByAnother(_) => NodeState::None,
         };
@@ -105,8 +107,8 @@ impl Leases {
             || open.all(|node| self.requests.unanswered(node).next().is_none())
     }
 
-    /// Returns what to do with a grant that `node` pushed for the queue entry that request `number`
-    /// set.
+    /// Returns what to do with a grant that `node` pushed (announced outside any reply) for the
+    /// queue entry that request `number` set.
     pub(super) fn pushed_after_release(&mut self, node: usize, number: RequestNumber) -> Push {
         // An unanswered request may bring the lease after the release.
         if self.requests.release(node).is_none() || self.requests.pending_since_release(node) > 0 {
