@@ -25,7 +25,7 @@ impl Load {
     }
 }
 
-/// The figures of one round.
+/// The figures of one round. A *pair* is one lock and its unlock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Round {
     pub(crate) pairs_per_second: f64,

@@ -1,4 +1,6 @@
-//! Contestants that take turns on the same servers, and the medians of their rounds.
+//! Contestants that take turns on the same servers, and the medians of their rounds. A *contestant*
+//! is a lock implementation under test, and a *round* is one timed run of it. A *pair* is one lock
+//! and its unlock. Speed is in pairs per second, and CPU time is per pair.
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -79,8 +81,8 @@ impl Rounds {
             .map(|at| &figures[at]);
         for ((contestant, figures), server_us) in contestants.iter().zip(&figures).zip(&server_us) {
             let of = |figure: fn(&Round) -> f64| median(figures.iter().map(figure));
-            // The ratio of each round, so that a temporary slowdown of the machine does not affect
-            // it.
+            // The median of the ratios within each round. A round's contestants run back to back,
+            // so a temporary slowdown of the machine tends to affect both sides of a ratio.
             let ratio = |other: &[Round], figure: fn(&Round) -> f64| {
                 median(
                     figures

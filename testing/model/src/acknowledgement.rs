@@ -1,8 +1,9 @@
 //! Grants that count once the replicas have them.
 //!
 //! A client can let `WAIT` tell it how many replicas have a write. `WAIT` looks at the last write
-//! of its own connection. A release may grant the lease to a waiter, which has written nothing
-//! since. Its `WAIT` would be answered for an older write. So the waiter writes something first.
+//! of its own connection. Suppose that B queues, the replicas copy that, and A's release grants B
+//! the lease. The grant is A's write, so B's `WAIT` succeeds even if no replica has it. B therefore
+//! writes something first: a replica that has this write also has the earlier grant.
 //!
 //! There is one primary with two replicas, two clients, and one failover. There is no time: the
 //! lease of a client that does not hold the lock may expire at any moment.

@@ -1,8 +1,9 @@
 //! A lock that stays closed after an early release: `hold_at_least`.
 //!
 //! Three callers start the same short job. The first one releases the lock early. Until its
-//! shortest hold is over, no other caller gets the lock, even if the node restarts without its
-//! data. The lock is on one node, with a queue: the other models check majorities.
+//! shortest hold (`AT_LEAST` ticks from its grant) is over, the lock is *closed*: no other caller
+//! gets the lock, even if the node restarts without its data. The lock is on one node, with a
+//! queue: the other models check majorities.
 
 use std::time::Duration;
 

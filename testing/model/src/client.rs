@@ -19,7 +19,8 @@ pub(crate) struct Client {
     pub(crate) call: Option<Call>,
     /// The nodes on which the client is to renew its queue entry, one bit for each.
     pub(crate) due: u8,
-    /// How many more times it may extend and yield.
+    /// How many more times it may extend its leases, and yield them: give back leases that are too
+    /// few for a majority, and queue again.
     pub(crate) extensions: u8,
     pub(crate) yields: u8,
 }
@@ -32,7 +33,7 @@ pub(crate) struct Call {
     pub(crate) floor: Option<Fence>,
 }
 
-/// One token.
+/// One attempt to get the lock. Its token identifies it to the nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Attempt {
     pub(crate) token: Token,

@@ -1,6 +1,6 @@
 //! What a client does. It drives the library's own [`Leases`]: it registers requests and sends
-//! them, passes in answers and pushes, and does what follows. A mutant passes in something wrong,
-//! or skips a call.
+//! them, passes in answers and pushes (nodes' notifications to waiters), and does what follows. A
+//! mutant, which breaks one rule on purpose, passes in something wrong, or skips a call.
 
 use std::time::Duration;
 
@@ -119,7 +119,7 @@ impl<'a> Driver<'a> {
         self.send(nodes.iter().copied(), number, RequestBody::Enter, ticket);
     }
 
-    /// Yields the leases of a minority.
+    /// Gives back leases that are too few for a majority, and queues again on their nodes.
     pub(crate) fn yield_leases(&mut self) {
         let (term, now, ticket) = (self.world.term, self.now(), self.this().call.ticket);
         let yielded = match self.world.keeps(Rule::YieldedLeasesCountForNothing) {
@@ -425,8 +425,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// The number of a request that the client registers only now, for mutants that count from the
-    /// wrong moment.
+    /// The number of a request that the client registers only now, for mutants that count a lease's
+    /// validity from the grant's arrival instead of from the request.
     fn number(&mut self, node: usize) -> RequestNumber {
         let (term, now) = (self.world.term, self.now());
         self.leases().enter(&[node], term, now)

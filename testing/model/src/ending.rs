@@ -1,9 +1,10 @@
 //! Liveness: once nothing more goes wrong, every waiter gets the lock, and in the end no node has
-//! any lease or place.
+//! any lease or place in its queue.
 //!
 //! This is checked where a world's time ends. From there on all messages arrive, clients renew
-//! their places when due, and holders release at once. Strays are lost. The pushes that are on
-//! their way all arrive in one run, and are all lost in another.
+//! their places when due, and holders release at once. Strays (requests of a broken connection or a
+//! crashed client) are lost. The pushes (nodes' notifications to waiters) that are on their way all
+//! arrive in one run, and are all lost in another.
 
 use std::sync::Arc;
 
@@ -36,8 +37,9 @@ fn ends_well(world: &World, mut state: State) -> bool {
     let mut waiting: Vec<u8> = state.clients().filter(is_waiting).collect();
     let expiries = EXPIRIES * world.configuration.clients.len() as u8;
     for _ in 0..expiries * world.configuration.expiry {
-        // Claim windows double. So a client that gets a yielded lease straight back yields only a
-        // few times per expiry.
+        // A waiter with too few leases for a majority yields them (gives them back) after a delay.
+        // The library doubles that delay whenever the same lease comes straight back, so a waiter
+        // yields only a few times per expiry. One yield per tick stands for that.
         state
             .clients
             .iter_mut()
@@ -83,7 +85,7 @@ fn next(state: &State) -> Option<Action> {
         Phase::Waiting if state.renewable(client) != 0 => Some(Action::Renew(client)),
         _ => None,
     };
-    // When nothing else happens, claim windows end.
+    // When nothing else happens, the delay before a yield ends.
     let of_minority = |client: &u8| state.can_yield(*client);
     state
         .clients()

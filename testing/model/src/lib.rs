@@ -1,10 +1,11 @@
 //! redsync's protocol under a model checker.
 //!
-//! A *world* is a few nodes and clients, and the messages between them, in discrete time.
-//! Connections break, requests arrive late or never, replies and pushes arrive in any order,
-//! clients and nodes crash, nodes lose their data, and clocks are wrong. The checker visits every
-//! state of a small world, and searches for one that violates a property. A *mutant* breaks one
-//! rule on purpose. If the checker does not catch it, the model has a hole.
+//! A *world* is a few nodes and clients, and the messages between them, in discrete time. A *push*
+//! is a message that a node sends unasked, usually to tell a waiter of a grant. Connections break,
+//! requests arrive late or never, replies and pushes arrive in any order, clients and nodes crash,
+//! nodes lose their data, and clocks are wrong. The checker visits every state of a small world,
+//! and searches for one that violates a property. A *mutant* breaks one rule on purpose. If the
+//! checker does not catch it, the model has a hole.
 //!
 //! # What is shared with the library
 //!
@@ -15,9 +16,11 @@
 //! Smaller models cover one feature each. Some run real rules, and others only check a design.
 //! `docs/internals/evidence.md` says which.
 //!
-//! The main model leaves out: adopting a lease, barging, corrected tickets, several callers in one
-//! process, and the retention of counters. It has no timers: a client may renew, yield or extend in
-//! any state that allows it.
+//! The main model leaves out: adopting another process's lease, barging (taking a lock ahead of the
+//! queue), correcting tickets (waiters' arrival times) for wrong clocks, several callers in one
+//! process, and the retention of fence counters. It has no timers: a client may renew its queue
+//! entry, yield (give back leases that are too few for a majority) or extend its leases in any
+//! state that allows it.
 //!
 //! # Where to read on
 //!

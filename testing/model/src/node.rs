@@ -1,5 +1,6 @@
 //! A node, for one name. It runs the rules of [`redsync_proto::node`], as the library's nodes do. A
-//! mutant breaks a rule from outside: it changes what the step sees or leaves behind.
+//! mutant, a variant that the checker must catch, breaks a rule from outside: it changes what the
+//! step sees or leaves behind.
 //!
 //! Times are microseconds by the node's own clock. Tokens are numbers.
 
@@ -46,7 +47,7 @@ impl NodeToken for Token {
     }
 }
 
-/// A client that receives pushes; below 32.
+/// A client that receives pushes, the messages that a node sends unasked. The id is below 32.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u8);
 
@@ -80,7 +81,7 @@ pub enum Told {
         client: ClientId,
         /// The token that has the lease.
         token: Token,
-        /// The round of its place.
+        /// The number of the request that created or last renewed its place in the queue.
         round: u32,
         /// The counter, if the client asked for a fence.
         fence: Option<Fence>,

@@ -1,20 +1,23 @@
-//! A job that runs once in each period: marks beside the lock.
+//! A job that runs once in each period.
 //!
-//! The job runs under the exclusive lock. A *mark* on a majority of nodes says when the last run
-//! began. The rules:
+//! The job runs under the exclusive lock. A *mark* is a node's record of when the last run began.
+//! Clients write it to a majority of nodes. The rules:
 //!
-//! - (a) One mark is enough to skip the job. To run it takes a majority of nodes on which it is
-//!   due.
-//! - (b) A node that lost its data says only what it can remember. If the job must not run twice,
-//!   an older mark proves nothing. Otherwise the job may be due on such a node, but only after all
-//!   nodes have answered.
-//! - (c) A mark counts from when the caller of its run came, and the job must have been due then.
+//! - (a) One node's mark of a recent run is enough to skip the job. To run it takes a majority of
+//!   nodes on which it is due.
+//! - (b) A node that lost its data may have lost the latest mark. If the job must not run twice, an
+//!   older mark proves nothing. Otherwise a node without a mark may *presume* that the job is due:
+//!   its vote counts only after all nodes have answered, because another may still have the mark.
+//! - (c) A mark holds the time at which the caller arrived, before it waited for the lock. The job
+//!   must have been due at that time, or a caller that waited through a long run would repeat it.
 //! - (d) A client starts the job only while it holds the lock.
 //! - (e) A client writes the mark after the job has succeeded; or, for a job that must not run
-//!   twice, before it starts. It leaves the mark of a later run.
+//!   twice, before it starts. It never overwrites a later mark. Otherwise: A loses the lock while
+//!   it works, B runs and writes its mark, A writes its older mark, and the job is due too soon.
 //!
 //! A period has three ticks. A lock may be lost at any moment, and its client does not notice at
-//! once. Nobody calls the job all the time, so it is due after two ticks.
+//! once. The library makes a job due after about two thirds of its period if no call was skipped
+//! recently. The model never records skipped calls, so its job is due after two ticks.
 
 use std::time::Duration;
 
@@ -116,6 +119,8 @@ pub(crate) struct State {
     has_started_twice: bool,
     has_skipped_wrongly: bool,
     has_skipped: bool,
+    /// True once a caller that arrived just `DUE` ticks after the previous run's caller has run the
+    /// job. That is less than a period, but allowed: the checker must reach this case.
     has_run_early: bool,
 }
 
@@ -191,15 +196,17 @@ impl Once {
         } else {
             Duration::ZERO
         };
-        // The present period has just begun, so each node that lost its data presumes that the job
-        // is due.
+        // `is_called` says whether a call was skipped recently. `present` is the time since the
+        // current period began. Zero puts every data loss before this period, so no mark of this
+        // period seems lost, and a node without a mark presumes that the job is due (rule b).
         let known = KnownRun {
             ago: mark.map(ticks),
             is_called: false,
             uptime,
             present: Duration::ZERO,
         };
-        // A little less than its ticks, because a job is due only after more than two thirds.
+        // A job is due only after slightly more than two thirds of its period. With a period of 2.9
+        // ticks, two ticks are enough.
         let period = Period::new(TICK * u32::from(PERIOD) * 29 / 30).expect("whole seconds");
         period.vote(
             known,
@@ -233,7 +240,8 @@ impl Once {
         written.iter().filter(|is_written| **is_written).count() >= needed
     }
 
-    /// (e) True if the mark comes before the work.
+    /// (e) True if the mark comes before the work. That is `at_most_once` if the rule is kept, and
+    /// its opposite if the rule is broken.
     fn marks_first(self) -> bool {
         self.at_most_once == self.keeps(Rule::MarksFollowTheWork)
     }

@@ -182,9 +182,9 @@ fn fences_grow(_: &World, state: &State) -> bool {
     })
 }
 
-/// No node has a lease or a place for a token that has ended, once no message of it is on its way.
-/// A request that came after the client had stopped releasing the token is exempt: what it leaves
-/// behind expires.
+/// No node has a lease or a place in its queue for a token whose attempt has ended, once no message
+/// of it is on its way. A request that came after the client had stopped releasing the token is
+/// exempt: what it leaves behind expires.
 fn ended_tokens_are_gone(_: &World, state: &State) -> bool {
     let (now, micros) = (state.instant(), state.micros());
     state.attempts().all(|(client, number, attempt)| {
@@ -201,7 +201,7 @@ fn ended_tokens_are_gone(_: &World, state: &State) -> bool {
 }
 
 /// A client passes a grant that it does not want on to the next waiter, as soon as it receives the
-/// push.
+/// push, the node's message about that grant.
 fn unwanted_grants_are_released(_: &World, state: &State) -> bool {
     state.unwanted.iter().all(|(client, node, token)| {
         let releases =

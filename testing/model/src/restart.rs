@@ -1,4 +1,5 @@
-//! A single server that restarts while callers wait, without the restart guard.
+//! A single server that restarts while callers wait, without the restart guard, which makes every
+//! client ignore a restarted server's grants until earlier leases have expired.
 //!
 //! A holds the lock, and B and C ask for it again and again. The server restarts once, with all its
 //! data or with none. Each caller's [`Witness`] remembers the holder that it saw. After the

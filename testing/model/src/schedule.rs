@@ -1,7 +1,8 @@
 //! A job that runs once at each time of a schedule.
 //!
-//! Callers come for any time at any moment, so their clocks are as wrong as can be. They decide by
-//! the library's [`ScheduledTime`] and [`JobVote`]. A lock may be lost unnoticed, and a write may
+//! A caller may ask to run any scheduled time at any moment, which covers every error of its clock.
+//! Each node keeps up to two *records* of scheduled times that have run. They decide by the
+//! library's [`ScheduledTime`] and [`JobVote`]. A lock may be lost unnoticed, and a write may
 //! arrive after its caller has gone on. A node may restart, or be replaced in a failover: it then
 //! has none of its records, or lacks its last one.
 
@@ -30,7 +31,8 @@ pub(crate) struct Schedule {
     broken: Option<Rule>,
 }
 
-/// As long as the longest lead.
+/// As long as the longest *lead*: how long before a scheduled time a node starts to vote on it and
+/// to accept its record.
 const TICK: u64 = ScheduledTime::TOLERANCE.as_secs();
 
 const TWICE: Schedule = Schedule {
@@ -370,7 +372,8 @@ impl Schedule {
             let counts = self.at_most_once || caller.is_recorded && (!has_guessed || is_known);
             caller.has_started && self.time_of(other).time == time && counts
         });
-        // After a lost lock, a job that is recorded after the work may run twice.
+        // After a lost lock, a job that is recorded after the work may run twice: A loses the lock
+        // while it works, and B takes it, finds no record yet, and starts.
         if is_repeated && (self.at_most_once || state.losses == 0) {
             state.fault = Some(Fault::Repeated);
         }

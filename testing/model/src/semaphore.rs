@@ -1,16 +1,17 @@
 //! A semaphore: two slots on three nodes, and callers that want one or both.
 //!
-//! Each slot is a lock on a majority of the nodes. A caller first asks for the *door* and for as
-//! many slots as it needs, all at once. If it gets the door and not all of the slots, it waits
-//! behind the door for any slot on each node. Without the door, it gives everything back and waits
-//! for the door.
+//! Each slot is a lock on a majority of the nodes. A caller first asks for the *door*, the lock at
+//! which callers queue, and for as many slots as it needs, all at once. If it gets the door and not
+//! all of the slots, it keeps the door and waits for any slot on each node. Without the door, it
+//! gives everything back and waits for the door. Otherwise A and B could each keep one slot and
+//! wait forever for the other.
 //!
-//! The door is a lock with a queue by tickets: the other models check that. A client may lose it
-//! while it waits for slots.
+//! The door is a lock with a queue ordered by ticket, a caller's arrival time: the other models
+//! check that. A client may lose it while it waits for slots.
 //!
 //! A node may also reserve a slot that it sees as free for a waiting caller of one permit, who then
 //! leaves the door. Any node may do so for any such caller here, because clients may disagree on
-//! the dispatcher, and its view may be wrong.
+//! which node is the *dispatcher*, the one that makes reservations, and its view may be wrong.
 
 use std::array::from_fn;
 
@@ -148,7 +149,8 @@ pub(crate) enum Step {
     /// A node reserves a slot for a caller.
     Reserve(usize, usize, usize),
     Widen(usize),
-    /// Each node has granted this slot to another caller. They yield it to the lowest ticket.
+    /// Each node has granted this slot to another caller. None has a majority, so they give it
+    /// back, and the nodes grant it to the lowest ticket.
     Converge(usize),
 }
 

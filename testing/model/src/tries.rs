@@ -1,8 +1,9 @@
 //! Callers that try a free lock at the same moment.
 //!
-//! Three callers ask three nodes, of which one may be down. A caller without a majority releases
-//! what it got. The library's [`Race`] then decides if it asks again. The winner keeps the lock.
-//! Pauses are left out, so a caller may ask again any number of times.
+//! Three callers ask three nodes, of which one may be down. The vote can split: A, B and C each get
+//! one node. A caller without a majority releases what it got. The library's [`Race`] then decides
+//! if it asks again. The winner keeps the lock. Pauses are left out, so a caller may ask again any
+//! number of times.
 
 use std::sync::LazyLock;
 use std::time::Duration;

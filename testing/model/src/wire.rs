@@ -1,9 +1,9 @@
 //! The messages between clients and nodes.
 //!
 //! Each client has one connection to each node. The node applies its requests in order. The client
-//! may receive the answers in any order, and pushes at any time. Once a connection breaks, or a
-//! client crashes, its requests are strays: the node may apply them at any later time, or never,
-//! and no client receives the answers.
+//! may receive the answers in any order, and pushes (messages that a node sends unasked) at any
+//! time. Once a connection breaks, or a client crashes, its requests are strays: the node may apply
+//! them at any later time, or never, and no client receives the answers.
 
 use redsync_proto::leases::RequestNumber;
 
@@ -42,8 +42,9 @@ pub(crate) enum RequestBody {
     Extend,
     Retake,
     Release,
-    /// Release a lease that the node pushed to a client that did not want it. The client does not
-    /// wait for the answer.
+    /// Release a lease that the client no longer wants: a waiter gives up, the node grants it the
+    /// lease before learning that, and the push of that grant arrives. The client does not wait for
+    /// the answer.
     PassOn,
 }
 

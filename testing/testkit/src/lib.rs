@@ -39,6 +39,7 @@
 //! | `control` | sends commands to a server |
 //! | `resp` | the wire format and [`Reply`] |
 //! | `process`, `directory`, `port` | the resources of a server, released on drop |
+//! | `place` | where server directories are created, and their common prefix |
 //! | `watchdog` | cleans up after a killed test process |
 //! | `proxy` | a bad network before a server: [`Proxy`] |
 //! | `front` | a server that is not a whole Redis: [`Front`] and its [`Quirk`]s |
@@ -58,6 +59,8 @@
 //! | `secrets` | [`addresses_with_secrets`]: addresses that must not show a password |
 //! | `soak` | [`repetitions`] |
 //! | `system` | where Linux and macOS differ: [`process_state`], [`children_of`], [`resident_bytes`], [`install_command`] |
+//! | `child_test` | starts another test of the same program as a child process |
+//! | `stopwatch` | measures time, less the stalls of a busy machine |
 //! | `wait` | [`wait_until`] |
 
 mod address;

@@ -75,7 +75,8 @@ impl Verdict {
         let is_below = |percent| 100 * (served + SLACK) < percent * ideal;
         let calls = self.ideal.calls(&window);
         let ideal_keeps_up = 10 * calls.abs_diff(ideal) <= calls;
-        // A millisecond would then decide whether all calls succeed or none.
+        // If the work takes over 90 % of a timeout that includes it, a millisecond can decide
+        // whether all calls succeed or none. Shortfalls in the disturbed phase then do not count.
         let work_fills_timeout = workload.wait_mode == WaitMode::RunTimeout
             && workload.work_time(workload.disturbed.start, workload.mean_work)
                 > workload.limits[0] * 9 / 10;
