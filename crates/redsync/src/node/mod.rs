@@ -139,7 +139,8 @@ pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, NodeFault>> + Sen
 ///
 /// Put `#[deny(clippy::missing_trait_methods)]` on the wrapper's `impl Node`, so that Clippy reports
 /// a forgotten method, including one that a later release adds. It also asks for the hidden
-/// `paused_clock`, which a wrapper can forward in the same way.
+/// `paused_clock`, which a wrapper can forward in the same way. The type that `server_run` returns is in
+/// the crate `redsync-proto`.
 pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// Returns a text that two nodes share if, and only if, they are the same store. A server that
     /// is listed twice would vote twice. Redis: the server's run id, or without one its address.

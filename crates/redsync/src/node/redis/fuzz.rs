@@ -14,12 +14,13 @@ use tokio::io::AsyncWriteExt;
 
 use super::dialect::pushes::Pushes;
 use super::dialect::{faults, keys};
-use super::wire::Command;
 use super::*;
 use crate::node::Grant;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::dialect::client::{Messages, Reply};
-use crate::node::redis::wire::{ErrorReply, Multiplexer, RequestError, Value, decode_replies};
+use crate::node::redis::wire::{
+    Command, ErrorReply, Multiplexer, RequestError, Value, decode_replies,
+};
 use crate::protocol::{Expiry, Fence, Proposal, Round, Ticket};
 use crate::sync::Mutex;
 
