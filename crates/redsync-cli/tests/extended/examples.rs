@@ -328,11 +328,17 @@ fn of_page(path: &str) -> Vec<Example> {
     examples
 }
 
-/// Parses the crontab of the README: a variable, and a command after five fields for the time.
+/// Parses the README's nodes file and its crontab, where a command follows five fields for the time.
 fn of_crontab() -> Example {
     let readme = read("README.md");
     let mut lines = readme.split_once("```crontab\n").unwrap().1.lines();
-    let setup = format!("export {}\n", lines.next().unwrap());
+    let (_, nodes) = readme.split_once("# /etc/redsync/nodes\n").unwrap();
+    let (nodes, _) = nodes.split_once("\n```").unwrap();
+    // Tests must not write to /etc. A rename keeps a running example from reading half a file.
+    let setup = format!(
+        "export REDSYNC_NODES_FILE=\"$SITE/nodes\"\n\
+         echo '{nodes}' >\"$SITE/nodes.$$\" && mv \"$SITE/nodes.$$\" \"$SITE/nodes\"\n"
+    );
     Example {
         setup,
         text: lines
