@@ -18,8 +18,11 @@ mod in_a_service {}
 #[doc = include_str!("../../../docs/scheduled-jobs.md")]
 mod scheduled_jobs {}
 
-#[doc = include_str!("../../../docs/migrating.md")]
-mod migrating {}
+#[doc = include_str!("../../../docs/guides/rust-service.md")]
+mod rust_service {}
+
+#[doc = include_str!("../../../docs/guides/from-go.md")]
+mod from_go {}
 
 #[doc = include_str!("../../README.md")]
 mod package_readme {}

@@ -69,7 +69,9 @@
 //!   next one in one round trip, or two on servers that can fail over.
 //! * **Cleanup.** A cancelled call, a failed attempt or a dropped guard releases its leases. At
 //!   worst, they expire.
-//! * **Slow nodes.** A hung or dead minority delays no lock.
+//! * **Slow nodes.** Locking continues without waiting for a hung or dead minority, with two
+//!   exceptions. Simultaneous callers that each lock only some of the other nodes may need a slow
+//!   node's reply. And a hung node can delay one handover of a semaphore by 150 ms.
 //! * **Restarts.** With several nodes, a restarted node does not vote until the leases it may have
 //!   forgotten have expired.
 //!
@@ -82,8 +84,14 @@
 //! * Programs that use other libraries poll. On a busy lock they may never succeed, unless you set
 //!   [`barging`](Mutex::barging).
 //!
-//! See `docs/safety.md` in the repository for the reasons, and `docs/troubleshooting.md` for help
-//! with operations.
+//! # The manual
+//!
+//! The manual is not part of this package, and has no website yet. Paths such as `docs/safety.md`
+//! name its Markdown files in redsync's source repository.
+//!
+//! * `docs/guides/rust-service.md` and `docs/guides/from-go.md` lead from a first lock to production.
+//! * `docs/safety.md` states all guarantees and limits, with their reasons.
+//! * `docs/troubleshooting.md` explains errors and stuck locks.
 //!
 //! # Modules
 //!
@@ -102,7 +110,7 @@
 //! | `blocking` | the module `blocking`: locks without async | |
 //! | `schedule` | jobs with a cron schedule: `Redsync::once_at`, `Once::repeat` | |
 //! | `serde` | `Serialize` and `Deserialize` for [`Lease`] and [`Fence`]; `Deserialize` for [`LockOptions`] | |
-//! | `metrics` | metrics through the `metrics` facade, 0.24 and 0.25; `docs/monitoring.md` lists their names | |
+//! | `metrics` | metrics through the `metrics` facade, 0.24 and 0.25; `docs/monitoring.md` in [the manual](#the-manual) lists their names | |
 //!
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
 

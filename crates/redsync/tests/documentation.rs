@@ -78,16 +78,17 @@ fn every_file_of_tests_that_a_page_names_exists() {
 #[test]
 fn every_rust_block_of_a_page_is_compiled() {
     let doc_tests = read(Path::new(ROOT).join("crates/redsync/src/doctests.rs"));
-    for page in files(&Path::new(ROOT).join("docs"), "md") {
+    for page in pages() {
         let name = page
-            .file_name()
-            .and_then(|name| name.to_str())
-            .expect("names are text");
+            .strip_prefix(ROOT)
+            .expect("pages are in the repository");
+        let name = name.to_string_lossy().replace('\\', "/");
         // The tests in `recipes/` compile and run the code of the fencing page.
-        let is_compiled = name == "fencing.md" || doc_tests.contains(&format!("docs/{name}\""));
+        let is_compiled =
+            name == "docs/fencing.md" || doc_tests.contains(&format!("../../../{name}\""));
         assert!(
             is_compiled || !read(&page).contains("```rust"),
-            "add docs/{name} to src/doctests.rs"
+            "add {name} to src/doctests.rs"
         );
     }
 }
@@ -238,6 +239,7 @@ fn pages() -> Vec<PathBuf> {
         "SECURITY.md",
         "recipes/README.md",
         "scripts/README.md",
+        "testing/README.md",
         "testing/bench/README.md",
     ] {
         pages.push(Path::new(ROOT).join(name));

@@ -292,7 +292,7 @@ impl<F> Guard<F> {
 impl Guard<Fence> {
     /// Returns this holder's fence. It is larger than that of every earlier fenced holder, as long
     /// as the nodes keep their counters. For what is guaranteed if they do not, see
-    /// `docs/safety.md` in the repository.
+    /// `docs/safety.md` in [the manual](crate#the-manual).
     ///
     /// Send it to the resource with each request. The resource rejects a fence that is smaller than
     /// one it has seen. Extending and renewing keep the fence.

@@ -84,7 +84,8 @@ impl Mutex {
     /// releases it.
     ///
     /// For work that blocks, use [`run_blocking`](Mutex::run_blocking). **Do not** pass the handle
-    /// of `spawn` or `spawn_blocking`: that work has begun before the lock is acquired.
+    /// of `spawn`, `spawn_blocking` or actix's `web::block`: that work has begun before the lock is
+    /// acquired.
     ///
     /// Returns the work's result even if the release fails, because the work is done. The lock then
     /// expires, and the event `work is done, but its release failed` reports the error.
@@ -132,8 +133,8 @@ impl Mutex {
     ///
     /// In the last three cases, nothing renews the lock any more. It becomes free after one expiry
     /// at the latest, even if the thread is still running. A thread is also unprotected if the work
-    /// returns or panics without awaiting it. For other threads and for a `LocalSet`, see
-    /// `docs/in-a-service.md` in the repository.
+    /// returns or panics without awaiting it. For other threads and for actix's `LocalSet`, see
+    /// `docs/in-a-service.md` in [the manual](crate#the-manual).
     ///
     /// With a `lock_delay`, cancelled work keeps its lock for that delay instead of 20 ms, and in
     /// the last three cases the lock becomes free that much later.
@@ -440,8 +441,8 @@ impl Mutex {
     ///
     /// A resource that compares fences can reject the late write of a paused holder.
     /// [`FenceCheck`](crate::FenceCheck) does so inside one process. For SQL, Redis and HTTP
-    /// recipes, see `docs/fencing.md` in the repository. Most acquisitions with a fence take no
-    /// extra round trip.
+    /// recipes, see `docs/fencing.md` in [the manual](crate#the-manual).
+    /// Most acquisitions with a fence take no extra round trip.
     ///
     /// Each name leaves a counter on each node for 30 days. If you use many names, such as one for
     /// each order, set [`fence_retention`](Mutex::fence_retention).
