@@ -1,5 +1,5 @@
-//! Types the commands of `docs/getting-started.md` into one shell, and compares what they print
-//! with the page.
+//! Types the commands of `docs/getting-started.md` and `docs/guides/cron-job.md` into a shell,
+//! and compares what they print with the page.
 
 use std::fs::File;
 use std::io::Write;
@@ -11,6 +11,7 @@ use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::Machine;
+use crate::support::doctor::sound;
 
 #[test]
 fn each_command_prints_what_the_page_shows() {
@@ -19,10 +20,50 @@ fn each_command_prints_what_the_page_shows() {
     placeholder.kill();
     let page = PAGE.replace("6400", &placeholder.port().to_string());
 
-    let steps = steps(&page);
-    assert!(steps.len() > 15, "{steps:?}");
+    follow(&page, &mut Shell::start());
+}
+
+#[test]
+fn the_cron_guide_works_as_shown() {
+    let server = sound().start();
+    let page = CRON_GUIDE
+        .replace("redis://127.0.0.1:6400", &server.url())
+        .replace("sudo ", "")
+        .replace("/etc/redsync", "config")
+        .replace("/usr/local/bin/", "")
+        .replace("pg_dump", "echo");
 
     let mut shell = Shell::start();
+    shell.run("export REDSYNC_NODES_FILE=$PWD/config/nodes");
+    follow(&page, &mut shell);
+
+    let job = cron_command(&page, "30 2 * * * ");
+    let alert = cron_command(&page, "0 * * * * ");
+
+    shell.run(&job.replace("echo", "false"));
+    let mail = shell.run(alert);
+    assert!(mail.contains("failed"), "{mail}");
+
+    shell.run(job);
+    assert_eq!(shell.machine.read("shop.sql"), "shop\n");
+
+    // Neither a skipped run nor a passed check makes cron send mail.
+    assert_eq!(shell.run(job).trim(), "");
+    assert_eq!(shell.run(alert).trim(), "");
+}
+
+/// Returns the command of the page's crontab line that begins with `schedule`.
+fn cron_command<'a>(page: &'a str, schedule: &str) -> &'a str {
+    page.lines()
+        .find_map(|line| line.strip_prefix(schedule))
+        .unwrap()
+}
+
+/// Runs the commands of the page's console blocks, and checks their output.
+fn follow(page: &str, shell: &mut Shell) {
+    let steps = steps(page);
+    assert!(steps.len() >= 10, "{steps:?}");
+
     for (command, shown) in steps {
         let expected = stable_words(shown);
         let mut printed = shell.run(command);
@@ -129,6 +170,7 @@ fn zone_where_it_is_noon() -> String {
 }
 
 const PAGE: &str = include_str!("../../../docs/getting-started.md");
+const CRON_GUIDE: &str = include_str!("../../../docs/guides/cron-job.md");
 
 /// Marks the end of a command's output.
 const END: &str = "END-OF-OUTPUT";

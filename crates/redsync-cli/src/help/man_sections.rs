@@ -50,6 +50,11 @@ pub(crate) const SUPERVISION: Table = &[
          start (at most 500ms). If a node has not released the lock by then, its key expires.",
     ),
     (
+        "If a key holds other data",
+        "redsync also exits with 69 if the lock's key holds another type of data (WRONGTYPE), \
+         or if its fence counter is damaged.",
+    ),
+    (
         "Commands that run as another user",
         "An ordinary user cannot signal a command that runs as another user (sudo, setuid), so \
          such a command keeps running if the lock is lost. redsync warns, waits up to 5s for it \
@@ -108,4 +113,5 @@ pub(crate) const SUPERVISION: Table = &[
 
 pub(crate) const SEE_ALSO: &str = "flock(1), sh(1), redis-server(1), and the manual in the docs/ directory of redsync's \
          source, especially getting-started.md, command.md, scheduled-jobs.md, signals.md, \
-         servers.md, failovers.md, urls.md, monitoring.md, troubleshooting.md and glossary.md.";
+         servers.md, failovers.md, urls.md, monitoring.md, troubleshooting.md and glossary.md. \
+         For a cron job, start with guides/cron-job.md.";

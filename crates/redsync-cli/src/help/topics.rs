@@ -462,7 +462,10 @@ const DOCTOR: Topic = Topic {
     reads: &[NODE_VARIABLES],
     sets: &[],
     exit_codes: &[
-        ("0", "There are no errors or warnings."),
+        (
+            "0",
+            "There are no errors or warnings. Nodes file warnings do not count.",
+        ),
         (
             "1",
             "There are errors or warnings, but a majority of nodes can store locks.",

@@ -60,6 +60,51 @@ fn the_manual_page_has_the_sections_that_operators_look_for() {
 }
 
 #[test]
+fn the_help_and_the_docs_list_the_same_exit_codes() {
+    let help = Machine::new().redsync(["--help"]).stdout;
+    let (_, section) = help.split_once("Exit codes:\n").unwrap();
+    let in_help: Vec<&str> = section
+        .lines()
+        .map_while(|line| line.split_whitespace().next())
+        .filter(|code| !matches!(*code, "0" | "other"))
+        .collect();
+
+    let docs = include_str!("../../../../docs/command.md");
+    let in_docs: Vec<String> = first_column(docs, "| code |")
+        .iter()
+        .map(|code| code.replace(' ', ""))
+        .collect();
+
+    assert_eq!(in_docs, in_help);
+}
+
+#[test]
+fn the_manual_page_and_the_docs_agree_on_signals() {
+    let page = Machine::new().redsync(["man"]).stdout;
+    let docs = include_str!("../../../../docs/signals.md");
+
+    let groups = first_column(docs, "| signal |");
+    let recipients = ["all of the command", "its process group"];
+    assert_eq!(groups.len(), recipients.len());
+    for (group, recipient) in groups.iter().zip(recipients) {
+        let names = group.replace("SIG", "");
+        let (others, last) = names.rsplit_once(", ").unwrap();
+        let phrase = format!("{others} and {last} to {recipient}");
+        assert!(page.contains(&phrase), "no {phrase:?} in {page}");
+    }
+
+    let unspaced = |text: &str| text.replace([' ', '\n'], "");
+    for phrase in [
+        "SIGKILL when a twentieth is left (at most 500 ms)",
+        "when a sixth of the",
+        "is left (at most 2 s)",
+    ] {
+        assert!(unspaced(&page).contains(&unspaced(phrase)), "{phrase}");
+        assert!(unspaced(docs).contains(&unspaced(phrase)), "{phrase}");
+    }
+}
+
+#[test]
 fn the_help_and_the_manual_name_every_exit_code_and_every_variable() {
     let machine = Machine::new();
     let (help, page) = (
@@ -187,4 +232,14 @@ fn read_all(directory: &Path, text: &mut String) {
             text.push_str(&fs::read_to_string(path).unwrap());
         }
     }
+}
+
+/// Returns the first cell of each row of the Markdown table that begins with `header`.
+fn first_column<'a>(page: &'a str, header: &str) -> Vec<&'a str> {
+    page.lines()
+        .skip_while(|line| !line.starts_with(header))
+        .skip(2)
+        .map_while(|row| row.split('|').nth(1))
+        .map(str::trim)
+        .collect()
 }
