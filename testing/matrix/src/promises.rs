@@ -245,11 +245,12 @@ fn errors_tell_the_truth(outcome: &Outcome, trace: &Trace) -> Result<(), String>
                 && plan.case.wait_mode != WaitMode::Unless
         }
         ErrorKind::NoQuorum => {
-            plan.outage()
+            let lacks_votes = plan
+                .outage()
                 .iter()
                 .chain(&outcome.quarantine())
-                .any(is_near)
-                && !outcome.campaigns_again(trace)
+                .any(is_near);
+            (lacks_votes && !outcome.campaigns_again(trace))
                 || outcome.allows(&except::RESTARTS_LEAVE_JOBS_IN_DOUBT)
         }
         ErrorKind::ValidityExhausted => outcome.may_have_lost_turn(trace),

@@ -206,6 +206,11 @@ fn exit_codes(codes: Table) -> String {
     for (code, meaning) in codes {
         let _ = writeln!(text, "  {code:<7}{meaning}");
     }
+    if codes.iter().any(|(code, _)| *code == "69") {
+        text.push_str(
+            "\n69 can also mean that the lock's key or fence counter holds other data.\n",
+        );
+    }
     text
 }
 

@@ -468,7 +468,7 @@ const DOCTOR: Topic = Topic {
         ),
         (
             "1",
-            "There are errors or warnings, but a majority of nodes can store locks.",
+            "Nodes have errors or warnings, but a majority can store locks.",
         ),
         (
             "64",

@@ -461,6 +461,9 @@ async fn a_closure_is_inside_the_enclosing_call_of_another_name_and_keeps_its_lo
 #[tokio::test]
 async fn nesting_does_not_make_a_future_larger() {
     let (_site, lock) = Site::new();
-    let single = size_of_val(&lock.run(ready(())));
-    assert_eq!(size_of_val(&lock.run(lock.run(ready(())))), single);
+    let once = || lock.run(ready(())).map(drop);
+    assert_eq!(
+        size_of_val(&lock.run(once()).map(drop)),
+        size_of_val(&once())
+    );
 }
