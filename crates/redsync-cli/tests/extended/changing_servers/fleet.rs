@@ -4,6 +4,7 @@
 //! job. A client can be stopped cleanly, and started again with other nodes.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -237,7 +238,7 @@ impl Ledger {
         ]
     }
 
-    fn violate(&self, what: impl ToString) {
+    fn violate(&self, what: impl Display) {
         self.violations.lock().unwrap().push(what.to_string());
     }
 }
