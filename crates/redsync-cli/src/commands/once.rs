@@ -165,11 +165,12 @@ fn refuse_run_only_options(run: &RunArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Warns if a scheduled job's name leaves no room for the keys that `redsync jobs` reads.
+/// Warns if a scheduled job's name leaves no room for the keys that `redsync jobs` reads. The job
+/// still runs, so a quiet crontab line stays quiet.
 fn warn_if_unlisted(client: &Client, args: &OnceArgs, report: &Report) {
     let name = &args.run.name;
     let has_room = |job: LockName| has_room_for_notes(&job, &client.prefix);
-    if args.schedule.is_none() || LockName::new(name).map_or(true, has_room) {
+    if report.quiet || args.schedule.is_none() || LockName::new(name).map_or(true, has_room) {
         return;
     }
 

@@ -325,7 +325,9 @@ fn a_job_whose_name_is_too_long_for_the_list_runs_with_a_warning() {
 
     for (bytes, is_listed) in [(996, true), (997, false)] {
         let name = "y".repeat(bytes);
-        let once = machine.redsync(["once", "-q", "--schedule", "@daily", &name, "true"]);
+        let quiet = machine.redsync(["once", "-q", "--schedule", "@daily", &name, "true"]);
+        assert!(!quiet.stderr.contains("`redsync jobs`"), "{quiet}");
+        let once = machine.redsync(["once", "--schedule", "@daily", &name, "true"]);
         assert_eq!(once.code, Some(0), "{once}");
         assert_eq!(once.stderr.contains("`redsync jobs`"), !is_listed, "{once}");
     }
