@@ -1,5 +1,6 @@
 //! The pages in `docs/` name tests, files and Rust code. All of them must exist and compile.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -16,9 +17,13 @@ fn every_test_that_the_safety_page_names_exists() {
         "the page names only {} tests",
         tests.len()
     );
+    let functions: BTreeSet<&str> = code
+        .split("fn ")
+        .filter_map(|rest| Some(rest.split_once('(')?.0))
+        .collect();
     let missing: Vec<_> = tests
         .iter()
-        .filter(|name| !code.contains(&format!("fn {name}(")))
+        .filter(|name| !functions.contains(*name))
         .collect();
     assert!(
         missing.is_empty(),

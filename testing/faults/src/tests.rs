@@ -1,4 +1,5 @@
 use redsync::ErrorKind;
+use redsync_simulation::in_parallel;
 use redsync_simulation::rules::Ending;
 
 use crate::history::{History, Outcome, WaitMode};
@@ -93,10 +94,8 @@ fn first_seed(is_wanted: impl Fn(&Scenario) -> bool) -> u64 {
 }
 
 fn assert_pass(seeds: impl IntoIterator<Item = u64>) {
-    let broken: String = seeds
-        .into_iter()
-        .map(|seed| Report::new(seed).to_string())
-        .collect();
+    let seeds = Vec::from_iter(seeds);
+    let broken = in_parallel(&seeds, |seed| Report::new(*seed).to_string()).concat();
     assert!(
         broken.is_empty(),
         "{broken}replay a seed with: cargo run -p redsync-faults -- SEED --trace"

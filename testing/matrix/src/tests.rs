@@ -1,6 +1,7 @@
 use std::sync::atomic::Ordering;
 
 use redsync::ErrorKind;
+use redsync_simulation::in_parallel;
 
 use crate::promises::PROMISES;
 use crate::runner::Outcome;
@@ -8,7 +9,7 @@ use crate::{Case, Report, exceptions};
 
 #[test]
 fn a_sample_of_all_cells_keeps_the_promises() {
-    assert_pass(Case::sample(75, 1));
+    assert_pass(&Case::sample(75, 1));
 }
 
 /// A sample of all cases would miss these, because they need several things at once.
@@ -29,7 +30,7 @@ fn rare_combinations_keep_the_promises() {
     ];
     let mut cases = Case::sample(1, 1);
     cases.retain(|case| rare.iter().any(|words| case.has(words)));
-    assert_pass(cases);
+    assert_pass(&cases);
 }
 
 #[test]
@@ -84,12 +85,9 @@ fn each_exception_is_stated_on_its_page() {
     }
 }
 
-fn assert_pass(cases: Vec<Case>) {
+fn assert_pass(cases: &[Case]) {
     assert!(!cases.is_empty());
-    let faults: String = cases
-        .into_iter()
-        .map(|case| Report::new(case, 1).to_string())
-        .collect();
+    let faults = in_parallel(cases, |case| Report::new(*case, 1).to_string()).concat();
     assert!(
         faults.is_empty(),
         "{faults}replay a case with: cargo run -p redsync-matrix -- CASE --trace"

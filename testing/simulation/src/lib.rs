@@ -7,6 +7,7 @@
 mod clock;
 mod link;
 mod network;
+mod parallel;
 mod random;
 pub mod rules;
 mod server;
@@ -14,5 +15,6 @@ mod server;
 pub use clock::{Millis, SimulatedClock, simulate, simulate_with_seed};
 pub use link::{Fate, Link, Request};
 pub use network::{Connection, Route};
+pub use parallel::in_parallel;
 pub use random::Random;
 pub use server::Server;
