@@ -410,14 +410,22 @@ fn replica_past_quarantine(primary: &RedisServer) -> RedisServer {
     replica
 }
 
-fn promote(replica: &RedisServer) {
+/// Returns a time just before the promotion.
+fn promote(replica: &RedisServer) -> Instant {
+    let before = SystemClock.now();
     replica.command(&["REPLICAOF", "NO", "ONE"]);
     assert!(replica.info("replication").contains("role:master"));
+    before
 }
 
-/// Fails unless the node's vote is withheld for most of the quarantine.
+/// Fails unless the node's vote is withheld until one expiry after its promotion. On a slow machine,
+/// some or all of that time has passed already.
 #[track_caller]
-fn assert_withheld(tried: Result<Option<Guard>, Error>) {
+fn assert_withheld(promoted: Instant, tried: Result<Option<Guard>, Error>) {
+    let left = (promoted + SHORT).saturating_since(SystemClock.now());
+    if left.is_zero() {
+        return;
+    }
     let error = tried.expect_err("the vote of a newly promoted replica must not count");
     let [
         NodeError::Withheld {
@@ -427,7 +435,7 @@ fn assert_withheld(tried: Result<Option<Guard>, Error>) {
     else {
         panic!("{error}")
     };
-    assert!(*wait > SHORT / 2, "{wait:?}");
+    assert!(*wait >= left, "{wait:?} instead of {left:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -454,9 +462,10 @@ async fn a_promoted_replica_does_not_vote_after_a_health_check() {
     let redsync = guarded(std::slice::from_ref(&replica)).await;
     assert_eq!(redsync.health_warnings().await.unwrap().len(), 1);
 
-    promote(&replica);
+    let promoted = promote(&replica);
 
     assert_withheld(
+        promoted,
         redsync
             .mutex("name")
             .expiry(SHORT)
@@ -475,9 +484,9 @@ async fn a_promoted_replica_does_not_vote_after_it_refused_a_lock() {
     let refused = mutex.try_lock().await.unwrap_err();
     assert_contains(&refused.to_string(), &["read-only replica"]);
 
-    promote(&replica);
+    let promoted = promote(&replica);
 
-    assert_withheld(mutex.try_lock().await);
+    assert_withheld(promoted, mutex.try_lock().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -486,9 +495,10 @@ async fn a_promoted_replica_does_not_vote_for_a_client_that_was_connected() {
     let replica = replica_past_quarantine(&primary);
     let redsync = guarded(std::slice::from_ref(&replica)).await;
 
-    promote(&replica);
+    let promoted = promote(&replica);
 
     assert_withheld(
+        promoted,
         redsync
             .mutex("name")
             .expiry(SHORT)
@@ -511,9 +521,10 @@ async fn a_promoted_replica_behind_a_custom_client_does_not_vote() {
         .unwrap();
     assert_eq!(redsync.health_warnings().await.unwrap().len(), 1);
 
-    promote(&replica);
+    let promoted = promote(&replica);
 
     assert_withheld(
+        promoted,
         redsync
             .mutex("name")
             .expiry(SHORT)
@@ -529,10 +540,10 @@ async fn a_promoted_replica_does_not_vote_after_a_reconnect() {
     let replica = replica_past_quarantine(&primary);
     let redsync = guarded(std::slice::from_ref(&replica)).await;
     let mutex = redsync.mutex("name").expiry(SHORT).timeout_factor(0.5);
-    promote(&replica);
+    let promoted = promote(&replica);
     // The first vote after the promotion, and the first after the client has seen the promotion.
-    assert_withheld(mutex.try_lock().await);
-    assert_withheld(mutex.try_lock().await);
+    assert_withheld(promoted, mutex.try_lock().await);
+    assert_withheld(promoted, mutex.try_lock().await);
 
     replica.command(&["CLIENT", "KILL", "TYPE", "normal"]);
 
@@ -541,7 +552,7 @@ async fn a_promoted_replica_does_not_vote_after_a_reconnect() {
     while tried.as_ref().is_err_and(is_cut) {
         tried = mutex.try_lock().await;
     }
-    assert_withheld(tried);
+    assert_withheld(promoted, tried);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -556,10 +567,11 @@ async fn a_promoted_replica_behind_a_custom_client_does_not_vote_in_repeated_tri
         .build()
         .unwrap();
     assert_eq!(redsync.health_warnings().await.unwrap().len(), 1);
-    promote(&replica);
+    let promoted = promote(&replica);
 
     for _ in 0..5 {
         assert_withheld(
+            promoted,
             redsync
                 .mutex("name")
                 .expiry(SHORT)

@@ -358,6 +358,7 @@ async fn servers_that_lost_their_data_do_not_say_that_a_job_is_due() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_that_lost_their_data_before_the_present_period_began_cost_no_run() {
+    let servers = servers(3);
     // Of many periods, the one that begins first after 3 s. That is nearly always within 4 s.
     let now = SystemClock.wall_micros();
     let starts_in = |seconds: u64| {
@@ -369,7 +370,6 @@ async fn servers_that_lost_their_data_before_the_present_period_began_cost_no_ru
         .filter(is_late_enough)
         .min_by_key(|seconds| starts_in(*seconds))
         .unwrap();
-    let servers = servers(3);
     let urls = servers.iter().map(RedisServer::url);
     let redsync = Redsync::builder()
         .restart_guard(true)
@@ -377,13 +377,15 @@ async fn servers_that_lost_their_data_before_the_present_period_began_cost_no_ru
         .connect()
         .await
         .unwrap();
-    let job = redsync.once("report", Duration::from_secs(seconds)).with(
-        LockOptions::new()
-            .expiry(Duration::from_millis(500))
-            .timeout_factor(0.5),
-    );
+    let options = LockOptions::new()
+        .expiry(Duration::from_secs(2))
+        .timeout_factor(0.5);
+    let job = redsync
+        .once("report", Duration::from_secs(seconds))
+        .with(options.clone());
+    let in_old_period = redsync.once("other", LONG).with(options);
     assert_eq!(
-        job.begin().await.unwrap_err().kind(),
+        in_old_period.begin().await.unwrap_err().kind(),
         ErrorKind::NoQuorum,
         "it may have run in this period"
     );

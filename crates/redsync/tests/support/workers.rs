@@ -36,7 +36,6 @@ pub(crate) struct Entry<'a> {
     /// How long the worker holds the lock.
     pub(crate) hold: Duration,
     pub(crate) expiry: Duration,
-    pub(crate) renew: bool,
 }
 
 impl<'a> Entry<'a> {
@@ -47,7 +46,6 @@ impl<'a> Entry<'a> {
             name,
             hold: Duration::ZERO,
             expiry: Duration::from_secs(8),
-            renew: true,
         }
     }
 
@@ -57,13 +55,6 @@ impl<'a> Entry<'a> {
 
     pub(crate) const fn expiry(self, expiry: Duration) -> Self {
         Self { expiry, ..self }
-    }
-
-    pub(crate) const fn unrenewed(self) -> Self {
-        Self {
-            renew: false,
-            ..self
-        }
     }
 }
 
@@ -143,10 +134,9 @@ impl Fleet {
             name,
             hold,
             expiry,
-            renew,
         } = entry;
         let command = format!(
-            "{number} {name} {} {} {renew}",
+            "{number} {name} {} {}",
             hold.as_micros(),
             expiry.as_millis()
         );
@@ -391,7 +381,7 @@ async fn work(urls: &str, mut received: mpsc::UnboundedReceiver<String>) {
 /// order of its commands.
 fn begin(redsync: &Redsync, records: &Arc<Mutex<Client>>, command: &str) {
     let words: Vec<&str> = command.split(' ').collect();
-    let [number, name, hold, expiry, renew] = words[..] else {
+    let [number, name, hold, expiry] = words[..] else {
         panic!("invalid command: {command:?}")
     };
     let number: usize = number.parse().unwrap();
@@ -400,11 +390,7 @@ fn begin(redsync: &Redsync, records: &Arc<Mutex<Client>>, command: &str) {
         name.to_owned(),
     );
     let expiry = Duration::from_millis(expiry.parse().unwrap());
-    let mutex = redsync
-        .mutex(&name)
-        .expiry(expiry)
-        .timeout_factor(0.25)
-        .renew(renew == "true");
+    let mutex = redsync.mutex(&name).expiry(expiry).timeout_factor(0.25);
     let mut waiting: Pin<Box<dyn Future<Output = Result<Guard, Error>> + Send>> =
         Box::pin(async move { mutex.lock().await });
     let entered = SystemClock.now();

@@ -40,12 +40,9 @@ async fn a_killed_holder_blocks_waiters_for_one_expiry_and_causes_few_commands()
     let mut workers = Fleet::start(5, &fleet);
     workers.enter(
         4,
-        Entry::new(WAITERS, "name")
-            .expiry(EXPIRY)
-            .unrenewed()
-            .holding_for(10 * EXPIRY),
+        Entry::new(WAITERS, "name").expiry(EXPIRY).holding_for(LONG),
     );
-    let held_since = workers.held(WAITERS, DEADLINE);
+    workers.held(WAITERS, DEADLINE);
     for number in 0..WAITERS {
         // The first waiter keeps the lock for a while, so that the commands until its grant can be
         // counted.
@@ -63,21 +60,20 @@ async fn a_killed_holder_blocks_waiters_for_one_expiry_and_causes_few_commands()
     let before = commands(server);
     let stalls = Stopwatch::start();
     workers.kill(4);
-    let took = workers
+    let left = Duration::from_millis(server.pttl("name").try_into().unwrap_or(0));
+    let lease_ends = SystemClock.now() + left.min(EXPIRY);
+    let late = workers
         .held(0, EXPIRY + DEADLINE)
-        .saturating_since(held_since);
+        .saturating_since(lease_ends);
     let sent = commands(server) - before;
-    println!(
-        "the first waiter had the lock {took:?} after the killed holder; clients sent {sent} commands"
-    );
     workers.all_freed(WAITERS, DEADLINE);
     assert_eq!(
         workers.order(EventKind::Held)[1..],
         (0..WAITERS).collect::<Vec<_>>()
     );
     assert!(
-        took <= EXPIRY + MARGIN + stalls.stalled(),
-        "it took {took:?}"
+        late <= MARGIN + stalls.stalled(),
+        "the first waiter had the lock {late:?} after the expiry"
     );
     assert!(
         sent < 2 * WAITERS as u64,
