@@ -7,10 +7,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::support::scripted::{Kind, Scripted};
 use crate::support::{
     DEADLINE, assert_contains, client_for, cluster, connect, connect_to, keys_on, timed,
 };
 use rand::RngExt;
+use redsync::clock::TokioClock;
 use redsync::{ErrorKind, LostSignals, Permit, Redsync, Semaphore, Wait};
 use redsync_testkit::{Proxy, RedisServer, Stopwatch, servers, wait_until};
 use tokio::task::JoinSet;
@@ -906,5 +908,29 @@ async fn inspecting_a_semaphore_shows_the_holder_of_each_slot() {
             .unwrap()
             .owner(),
         Some("ann")
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_of_several_permits_finds_free_slots_without_entering_their_queues() {
+    let clock = TokioClock::new();
+    let node = Scripted::with_clock(clock.clone());
+    let redsync = Redsync::builder()
+        .nodes(node.clone())
+        .clock(clock)
+        .build()
+        .unwrap();
+    let pool = redsync.semaphore("pool", 16);
+    let _held = pool.acquire_many(8).await.unwrap();
+
+    // Its first attempt is at random slots, and nearly always meets a taken one.
+    let _rest = pool.acquire_many(8).await.unwrap();
+
+    let entered = node.requests(&[Kind::Enter]);
+    assert!(
+        entered
+            .iter()
+            .all(|request| request.name.as_str() == "pool"),
+        "{entered:?}"
     );
 }

@@ -361,3 +361,21 @@ fn a_wait_that_ends_while_a_majority_is_down_reports_no_quorum() {
         sleep(20 * SECOND).await;
     });
 }
+
+#[test]
+fn the_number_of_slots_stays_fixed_for_a_permit_whose_last_holder_has_expired() {
+    for seconds in 1..=8 {
+        simulate(async |clock| {
+            let fleet = Fleet::new(clock);
+            let holder = fleet.semaphore(1).expiry(seconds * SECOND).renew(false);
+            let _held = holder.acquire().await.unwrap();
+            let permit = fleet.semaphore(1).renew(false).acquire().await.unwrap();
+
+            sleep(permit.guards().remaining() - SECOND / 20).await;
+
+            let refusal = fleet.semaphore(2).try_acquire().await.unwrap_err();
+            assert_eq!(refusal.kind(), ErrorKind::Invalid, "after {seconds} s");
+            sleep(SECOND).await;
+        });
+    }
+}

@@ -447,6 +447,34 @@ async fn a_job_runs_once_on_nodes_that_refuse_or_ignore_its_notes() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn slow_notes_leave_most_of_the_locks_validity_to_the_work() {
+    let site = Site::new();
+    // After this crash, the next attempt has two notes to write.
+    drop(site.hourly().begin().await.unwrap());
+    site.at(1.0).await;
+    for node in &site.nodes {
+        node.on(&[Kind::Acquire], |request, apply| {
+            if request.name.as_str().contains(":redsync-") {
+                Box::pin(pending())
+            } else {
+                apply
+            }
+        });
+    }
+    let expiry = Duration::from_secs(1);
+    let options = LockOptions::new()
+        .expiry(expiry)
+        .timeout_factor(0.5)
+        .renew(false);
+    let job = site.hourly().with(options).at_most_once();
+
+    let turn = job.begin().await.unwrap().unwrap();
+
+    let left = turn.guard().remaining();
+    assert!(left > expiry / 2, "{left:?}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_list_costs_the_same_requests_for_each_job_and_no_note_has_an_errors_text() {
     let servers = servers(1);
