@@ -89,7 +89,7 @@ pub(crate) fn warn_of_unusual(names: &[&str], report: &Report) {
             );
             report.note("lease_as_name", &message);
         } else if let Some(meant) = name.strip_suffix('\r') {
-            // Nobody means that, so a script's log gets the warning too.
+            // A carriage return is always a mistake, so this warning also goes to a script's log.
             let message = format!(
                 "lock {name:?} is not lock {meant:?}: its name ends in a carriage return; convert \
                  the file that it comes from, for example with dos2unix"

@@ -148,6 +148,7 @@ impl Program<'_> {
             match call().await {
                 // A caller may fail to get a lock. A holder must not fail to keep one.
                 Err(error) if error.kind() == ErrorKind::Lost => self.ledger.violate(error),
+                // The pause between two calls.
                 _ => sleep(Duration::from_millis(50)).await,
             }
         }
@@ -256,6 +257,7 @@ impl Work {
         if self.holders.fetch_add(1, SeqCst) >= most_holders {
             ledger.violate(format!("more than {most_holders} held one name"));
         }
+        // The work takes time, so that a second holder would overlap it.
         sleep(Duration::from_millis(millis)).await;
         self.holders.fetch_sub(1, SeqCst);
         self.done.fetch_add(1, SeqCst);
