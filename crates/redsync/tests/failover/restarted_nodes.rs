@@ -14,7 +14,7 @@ use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::node::Uptime;
 use redsync::redis::RedisNode;
 use redsync::{Error, ErrorKind, Guard, NodeError, Redsync, Wait};
-use redsync_testkit::{Front, Proxy, Quirk, RedisServer, servers, wait_until};
+use redsync_testkit::{Front, Proxy, Quirk, RedisServer, Stopwatch, servers, wait_until};
 use tokio::time::timeout;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -410,20 +410,25 @@ fn replica_past_quarantine(primary: &RedisServer) -> RedisServer {
     replica
 }
 
-/// Returns a time just before the promotion.
-fn promote(replica: &RedisServer) -> Instant {
-    let before = SystemClock.now();
+/// Returns a stopwatch that has started just before the promotion.
+fn promote(replica: &RedisServer) -> Stopwatch {
+    let before = Stopwatch::start();
     replica.command(&["REPLICAOF", "NO", "ONE"]);
     assert!(replica.info("replication").contains("role:master"));
     before
 }
 
-/// Fails unless the node's vote is withheld until one expiry after its promotion. On a slow machine,
-/// some or all of that time has passed already.
+/// Fails unless the node's vote is withheld until one expiry after its promotion.
 #[track_caller]
-fn assert_withheld(promoted: Instant, tried: Result<Option<Guard>, Error>) {
-    let left = (promoted + SHORT).saturating_since(SystemClock.now());
+fn assert_withheld(promoted: Stopwatch, tried: Result<Option<Guard>, Error>) {
+    let left = SHORT.saturating_sub(promoted.elapsed());
     if left.is_zero() {
+        // The node may vote by now. Only a stall of the machine excuses such a late result.
+        assert!(
+            promoted.net() < SHORT,
+            "{tried:?} after {:?}",
+            promoted.net()
+        );
         return;
     }
     let error = tried.expect_err("the vote of a newly promoted replica must not count");

@@ -363,7 +363,8 @@ fn a_wait_that_ends_while_a_majority_is_down_reports_no_quorum() {
 }
 
 #[test]
-fn the_number_of_slots_stays_fixed_for_a_permit_whose_last_holder_has_expired() {
+fn the_number_of_slots_stays_fixed_when_a_waiter_takes_an_expired_slot() {
+    // The slot expires at various times between two renewals of the capacity lease.
     for seconds in 1..=8 {
         simulate(async |clock| {
             let fleet = Fleet::new(clock);

@@ -472,6 +472,7 @@ async fn slow_notes_leave_most_of_the_locks_validity_to_the_work() {
     let turn = job.begin().await.unwrap().unwrap();
 
     let left = turn.guard().remaining();
+    assert!(left < expiry * 3 / 4, "it did not wait for both notes");
     assert!(left > expiry / 2, "{left:?}");
 }
 
