@@ -9,7 +9,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use clap::Args;
-use redsync::Redsync;
+use redsync::{LockOptions, Redsync};
 use redsync_testkit::{RedisServer, servers};
 use serde_json::json;
 
@@ -136,10 +136,13 @@ fn count(
 
 impl CountedRun {
     pub(crate) async fn run(&self) -> Result<(), Box<dyn Error>> {
-        let (redsync, bare) = (
-            Redsync::connect(&self.urls).await?,
-            Bare::connect(&self.urls).await?,
-        );
+        // It waits for all nodes, as the floor does. Otherwise each reply after the majority's needs a
+        // background task, and the counts depend on how the servers are scheduled.
+        let builder = Redsync::builder()
+            .urls(&self.urls)
+            .lock_options(LockOptions::new().fail_fast(false));
+        let redsync = builder.connect().await?;
+        let bare = Bare::connect(&self.urls).await?;
         let (is_floor, pairs) = (self.contestant == "floor", self.pairs);
         let task = tokio::spawn(async move {
             for _ in 0..pairs {
