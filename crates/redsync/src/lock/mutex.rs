@@ -104,6 +104,8 @@ impl Mutex {
     /// # }
     /// ```
     ///
+    /// The returned future is at most twice as large as `work`, plus a constant.
+    ///
     /// # Errors
     ///
     /// * Those of [`lock`](Mutex::lock). The work has not begun.
