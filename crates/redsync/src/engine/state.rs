@@ -166,6 +166,13 @@ impl TokenState {
         self.lock().leases.valid_until()
     }
 
+    /// Returns the latest instant to which the requests so far can move `valid_until`, if they all have
+    /// the configured expiry.
+    pub(crate) fn may_be_valid_until(&self) -> Instant {
+        let term = self.config.term();
+        self.lock().leases.horizon() - term.expiry.saturating_sub(term.trusted)
+    }
+
     /// Returns true if the client has released the token. No node should have it any more.
     pub(super) fn is_released(&self) -> bool {
         self.lock().leases.is_released()

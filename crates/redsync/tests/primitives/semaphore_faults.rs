@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use redsync::node::{Node, Succession};
 use redsync::{ErrorKind, Permit, Redsync, Semaphore};
-use redsync_simulation::{Connection, Millis, Route, Server, SimulatedClock, simulate};
+use redsync_simulation::{
+    Connection, Millis, Route, Server, SimulatedClock, simulate, simulate_with_seed,
+};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -379,4 +381,39 @@ fn the_number_of_slots_stays_fixed_when_a_waiter_takes_an_expired_slot() {
             sleep(SECOND).await;
         });
     }
+}
+
+/// The reply to a heartbeat can prolong a permit after the caller has got it.
+#[test]
+fn the_number_of_slots_stays_fixed_for_a_permit_that_is_granted_during_a_heartbeat() {
+    let mut was_prolonged = false;
+    for seed in 0..4 {
+        simulate_with_seed(seed, async |clock| {
+            let fleet = Fleet::new(clock);
+            let semaphore = |slots, later| {
+                let node = fleet.connect(0, move |now| if now < 1_000 { 1 } else { later });
+                let client = Redsync::builder().nodes(node).clock(clock).build().unwrap();
+                client.semaphore("pool", slots).max_hold(8 * SECOND)
+            };
+            let held = semaphore(1, 1).acquire().await.unwrap();
+
+            // The first heartbeat is sent after 2.4 to 2.67 s, so it usually crosses the grant.
+            let waiter = semaphore(1, 150);
+            let (permit, ()) = tokio::join!(waiter.acquire(), async {
+                sleep(SECOND * 5 / 2).await;
+                drop(held);
+            });
+            let permit = permit.unwrap();
+            let first_end = permit.guards().valid_until();
+            sleep(SECOND).await;
+            was_prolonged |= permit.guards().valid_until() > first_end;
+
+            sleep(permit.guards().remaining() - SECOND / 20).await;
+
+            let refusal = semaphore(2, 1).try_acquire().await.unwrap_err();
+            assert_eq!(refusal.kind(), ErrorKind::Invalid, "seed {seed}");
+            sleep(SECOND).await;
+        });
+    }
+    assert!(was_prolonged, "no heartbeat has crossed the grant");
 }

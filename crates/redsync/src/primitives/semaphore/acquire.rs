@@ -240,7 +240,7 @@ impl PermitAcquisition {
             }
         };
 
-        self.capacity.outlast(&self.call.engine, held.valid_until());
+        self.capacity.outlast(&self.call.engine, &held);
         let mut guards = self.call.complete(held);
         guards.sort_by_key(|guard| guard.name().slot_number());
 

@@ -11,6 +11,7 @@ use crate::engine::role::offers::Offers;
 use crate::engine::settings::Settings;
 use crate::error::{Error, NodeError};
 use crate::node::{Acquired, Claim, Proposal};
+use crate::primitives::guards::Guards;
 use crate::protocol::{Fence, Instant, InvalidOption, Slots};
 use crate::wait::TryLimit;
 
@@ -77,10 +78,12 @@ impl CapacityLease {
         (will_renew && is_fresh).then_some(sent)
     }
 
-    /// Renews the lease in the background, unless it lasts as long as a permit that is `valid_until`
-    /// then. The permit's own renewals include the lease, but there may be none.
-    pub(super) fn outlast(&self, engine: &Arc<Engine>, valid_until: Instant) {
-        if self.offers.capacity_ends() < Some(valid_until) {
+    /// Renews the lease in the background, unless it lasts as long as the permit that is `held`.
+    /// The permit's own renewals include the lease, but there may be none.
+    pub(super) fn outlast(&self, engine: &Arc<Engine>, held: &Guards) {
+        // The reply to a waiter's heartbeat may still prolong a slot.
+        let ends = held.iter().map(|slot| slot.state.may_be_valid_until());
+        if self.offers.capacity_ends() < ends.min() {
             let (lease, shared) = (self.clone(), Arc::clone(engine));
             engine
                 .tasks
