@@ -561,16 +561,26 @@ async fn resetting_a_server_s_counters_costs_no_lock_and_hides_no_later_promotio
     server.command(&["SLAVEOF", "NO", "ONE"]);
     connect_to(&url).await;
     age_marker(&server);
-    if server
-        .command(&["INFO", "commandstats"])
-        .text()
-        .contains("config|resetstat")
-    {
-        // No client sees the counter at zero. Redis 6 does not count resets.
-        server.command(&["CONFIG", "RESETSTAT"]);
+    // Redis 6 does not count resets.
+    if let Some(earlier) = last_reset(&server) {
+        // Only its duration in microseconds tells a reset from the one before (protocol §10).
+        wait_until("a reset has another duration", DEADLINE, || {
+            server.command(&["CONFIG", "RESETSTAT"]);
+            last_reset(&server).is_some_and(|reset| reset != earlier)
+        });
+        // No client sees the counter at zero.
         server.command(&["SLAVEOF", "NO", "ONE"]);
         assert!(withheld(&connect_to(&url).await).await.is_some());
     }
+}
+
+/// Returns the server's statistics of its last `CONFIG RESETSTAT`.
+fn last_reset(server: &RedisServer) -> Option<String> {
+    server
+        .info("commandstats")
+        .lines()
+        .find_map(|line| line.strip_prefix("cmdstat_config|resetstat:"))
+        .map(str::to_owned)
 }
 
 /// Released clients compare the marker with this text, and stamp a new one if it differs.
