@@ -3,6 +3,7 @@
 //!
 //! `REDSYNC_FAILOVERS=20` repeats the failovers under load that often.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -61,20 +62,16 @@ fn age_marker(server: &RedisServer) {
 
 const MARKER: &str = "{}:redsync:marker";
 
-/// Returns for how much longer the only node's vote is withheld, if it is.
+/// Returns for how much longer the only node's vote is withheld, or `None` if it grants a lock.
 async fn withheld(redsync: &Redsync) -> Option<Duration> {
-    match redsync.mutex("another").expiry(EXPIRY).try_lock().await {
-        Ok(Some(guard)) => {
-            // A release in the background may come too late for the next client, which would find
-            // the lock taken.
-            let _ = guard.unlock().await;
-            None
-        }
-        Ok(None) => None,
-        Err(error) => match error.nodes() {
-            [NodeError::Withheld { wait, .. }] => *wait,
-            _ => panic!("{error}"),
-        },
+    // Each call takes a new lock, because the last call's lease may not be released yet.
+    static CALLS: AtomicUsize = AtomicUsize::new(0);
+    let name = format!("probe {}", CALLS.fetch_add(1, Ordering::Relaxed));
+
+    let error = redsync.mutex(name).expiry(EXPIRY).lock_now().await.err()?;
+    match error.nodes() {
+        [NodeError::Withheld { wait, .. }] if wait.is_some() => *wait,
+        _ => panic!("{error}"),
     }
 }
 
