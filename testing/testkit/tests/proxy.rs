@@ -98,13 +98,19 @@ fn assert_ends(client: &mut Client, end: ErrorKind) {
 }
 
 /// The directory of the proxy's thread in `/proc`.
-fn thread_of_proxy(port: u16) -> Option<PathBuf> {
+fn thread_of_proxy(port: u16) -> PathBuf {
     let name = format!("proxy-{port}\n");
-    fs::read_dir("/proc/self/task")
-        .unwrap()
-        .flatten()
-        .map(|thread| thread.path())
-        .find(|thread| fs::read_to_string(thread.join("comm")).is_ok_and(|comm| comm == name))
+    let mut found = None;
+    // A listing may skip a thread while those of other tests exit.
+    wait_until("the proxy's thread is listed", DEADLINE, || {
+        found = fs::read_dir("/proc/self/task")
+            .unwrap()
+            .flatten()
+            .map(|thread| thread.path())
+            .find(|thread| fs::read_to_string(thread.join("comm")).is_ok_and(|comm| comm == name));
+        found.is_some()
+    });
+    found.unwrap()
 }
 
 #[test]
@@ -620,7 +626,7 @@ fn a_dropped_proxy_closes_its_port_connections_and_thread() {
     assert_answers(&mut client);
     proxy.hold();
     client.send(&["PING"]).unwrap();
-    assert!(thread_of_proxy(port).is_some());
+    let thread = thread_of_proxy(port);
 
     let began = Stopwatch::start();
     drop(proxy);
@@ -631,9 +637,7 @@ fn a_dropped_proxy_closes_its_port_connections_and_thread() {
         began.elapsed()
     );
     // The kernel lists a thread for a moment after it was joined.
-    wait_until("the thread has ended", DEADLINE, || {
-        thread_of_proxy(port).is_none()
-    });
+    wait_until("the thread has ended", DEADLINE, || !thread.exists());
     assert_ends(&mut client, ErrorKind::UnexpectedEof);
     assert_eq!(
         Client::connect(&address).unwrap_err().kind(),
@@ -649,7 +653,7 @@ fn an_idle_proxy_sleeps() {
     fixture.proxy.delay(NEVER);
     client.send(&["PING"]).unwrap();
     assert_silent(&mut client);
-    let thread = thread_of_proxy(fixture.proxy.port()).unwrap();
+    let thread = thread_of_proxy(fixture.proxy.port());
     let turns = || {
         let status = fs::read_to_string(thread.join("status")).unwrap();
         let switches = |kind: &str| -> u64 {
