@@ -12,16 +12,18 @@ use std::time::Duration;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
 use redsync::node::NodeFault;
 use redsync::{Redsync, Remedy, Wait};
-use redsync_testkit::{Proxy, RedisServer, servers};
+use redsync_testkit::{Proxy, RedisServer, ms, secs, servers};
 use support::calendar::{Calendar, START};
 use support::crowd::{Ending, Primitive, WORK, call, crowd, distant_clients};
 use support::scripted::Kind;
-use support::{DEADLINE, client_for};
+use support::{
+    DEADLINE, Held, assert_contains, assert_taken, client_for, client_on, default_client,
+};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-const SHORT: Duration = Duration::from_millis(300);
+const SHORT: Duration = ms(300);
 
 /// Collects the events and spans of one thread.
 #[derive(Clone, Default)]
@@ -165,14 +167,7 @@ fn taking_and_releasing_a_lock_is_logged_at_debug_level() {
     let (_server, redsync) = one_server();
 
     let log = log_of(|| async {
-        redsync
-            .mutex("orders")
-            .lock()
-            .await
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        redsync.mutex("orders").held().await.unlock().await.unwrap();
     });
 
     let acquired = log.only("lock acquired");
@@ -211,7 +206,7 @@ fn a_job_that_fails_is_reported_and_one_that_succeeds_is_not() {
     let redsync = client_for(["memory:".to_owned()]);
 
     let log = log_of(|| async {
-        let job = redsync.once("report", Duration::from_secs(60));
+        let job = redsync.once("report", secs(60));
         job.run(async { Err::<(), _>("disk full") }).await.unwrap();
         job.run(async { Ok::<_, ()>(()) }).await.unwrap();
     });
@@ -238,12 +233,10 @@ fn a_thread_that_waits_for_its_own_lock_is_reported() {
     let own = log.clone();
 
     // Redsync's thread polls this future, and logs the event.
-    let waited = mutex
-        .expiry(Duration::from_secs(1))
-        .lock_unless(async move {
-            CURRENT.set(Some(own));
-            tokio::time::sleep(Duration::from_secs(3)).await;
-        });
+    let waited = mutex.expiry(secs(1)).lock_unless(async move {
+        CURRENT.set(Some(own));
+        tokio::time::sleep(secs(3)).await;
+    });
 
     assert!(waited.is_err());
     assert!(log.only("lock is held by its own waiter").fields["advice"].contains("reentrant"));
@@ -258,13 +251,9 @@ fn a_task_that_waits_for_its_own_lock_is_reported() {
     let redsync = client_for(["memory:".to_owned()]);
 
     let log = log_of(|| async {
-        let _held = redsync.mutex("orders").lock().await.unwrap();
-        let mutex = redsync.mutex("orders").expiry(Duration::from_secs(1));
-        assert!(
-            tokio::time::timeout(Duration::from_secs(3), mutex.lock())
-                .await
-                .is_err()
-        );
+        let _held = redsync.mutex("orders").held().await;
+        let mutex = redsync.mutex("orders").expiry(secs(1));
+        assert!(tokio::time::timeout(secs(3), mutex.lock()).await.is_err());
     });
 
     assert_eq!(
@@ -298,18 +287,17 @@ fn a_name_cannot_forge_a_line_of_the_log() {
     let name = "a\nERROR \u{1b}[2Jb";
 
     let log = log_of(|| async {
-        let guard = redsync.mutex(name).lock().await.unwrap();
-        assert!(redsync.mutex(name).try_lock().await.unwrap().is_none());
+        let guard = redsync.mutex(name).held().await;
+        assert_taken(&redsync.mutex(name)).await;
         guard.unlock().await.unwrap();
         redsync
             .lock_all([name])
-            .lock()
+            .held()
             .await
-            .unwrap()
             .unlock()
             .await
             .unwrap();
-        drop(redsync.semaphore(name, 2).acquire().await.unwrap());
+        drop(redsync.semaphore(name, 2).held().await);
     });
 
     assert_eq!(
@@ -338,8 +326,8 @@ fn a_waiter_behind_other_data_warns_once_and_one_behind_a_lock_does_not() {
     let log = log_of(|| async {
         let wait =
             async |name, wait: Wait| redsync.mutex(name).wait(wait).lock().await.unwrap_err();
-        let limit = Wait::from(Duration::from_secs(2));
-        let polling = Wait::tries(3).retry_delay(Duration::from_millis(10));
+        let limit = Wait::from(secs(2));
+        let polling = Wait::tries(3).retry_delay(ms(10));
         tokio::join!(
             wait("cached", limit.clone()),
             wait("cached", polling),
@@ -363,7 +351,7 @@ fn the_event_of_a_taken_lock_names_the_holder() {
     server.set("orders", "5f1c@web-2:311", Some(60_000));
 
     let log = log_of(|| async {
-        assert!(redsync.mutex("orders").try_lock().await.unwrap().is_none());
+        assert_taken(&redsync.mutex("orders")).await;
     });
 
     let recorded = log.only("lock not acquired");
@@ -406,16 +394,16 @@ fn failed_renewals_cause_one_warning_and_the_loss_an_error() {
         // loss.
         let mutex = redsync
             .mutex("orders")
-            .expiry(Duration::from_millis(1_500))
+            .expiry(ms(1_500))
             .timeout_factor(0.2);
-        let guard = mutex.lock().await.unwrap();
+        let guard = mutex.held().await;
         let renewed = guard.valid_until();
         while guard.valid_until() == renewed {
             tokio::task::yield_now().await;
         }
         server.pause();
         let lost = guard.lost().await;
-        assert!(lost.to_string().contains("did not answer"), "{lost}");
+        assert_contains(&lost, &["did not answer"]);
         server.resume();
     });
 
@@ -457,16 +445,13 @@ fn dropping_a_guard_during_renewal_is_logged_at_debug_level() {
 
     let log = log_of(|| async {
         // The renewal's request deadline is longer than this test.
-        let mutex = redsync
-            .mutex("orders")
-            .expiry(Duration::from_secs(1))
-            .timeout_factor(0.8);
-        let guard = mutex.lock().await.unwrap();
+        let mutex = redsync.mutex("orders").expiry(secs(1)).timeout_factor(0.8);
+        let guard = mutex.held().await;
         proxy.hold();
         // Renewal starts after a third of a second.
-        tokio::time::sleep(Duration::from_millis(400)).await;
+        tokio::time::sleep(ms(400)).await;
         // If the thread has stalled, the renewal has not started yet. It does in this pause.
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::sleep(ms(50)).await;
         drop(guard);
         proxy.pass();
         assert!(redsync.drain(DEADLINE).await);
@@ -493,7 +478,7 @@ fn the_release_of_a_dropped_guard_is_logged_once() {
     let (_server, redsync) = one_server();
 
     let log = log_of(|| async {
-        drop(redsync.mutex("orders").lock().await.unwrap());
+        drop(redsync.mutex("orders").held().await);
         assert!(redsync.drain(DEADLINE).await);
     });
 
@@ -512,11 +497,10 @@ fn the_failed_release_of_a_dropped_guard_is_logged() {
     let log = log_of(|| async {
         let guard = redsync
             .mutex("orders")
-            .expiry(Duration::from_secs(1))
+            .expiry(secs(1))
             .renew(false)
-            .lock()
-            .await
-            .unwrap();
+            .held()
+            .await;
         server.kill();
         drop(guard);
         assert!(redsync.drain(DEADLINE).await);
@@ -540,9 +524,8 @@ fn dropping_or_unlocking_a_lost_guard_logs_one_loss() {
                 .mutex("orders")
                 .expiry(SHORT)
                 .renew(false)
-                .lock()
-                .await
-                .unwrap();
+                .held()
+                .await;
             guard.lost().await;
             match unlocks {
                 true => _ = guard.unlock().await.unwrap_err(),
@@ -569,7 +552,7 @@ fn a_failed_attempt_logs_no_release() {
     }
 
     let log = log_of(|| async {
-        assert!(redsync.mutex("orders").try_lock().await.unwrap().is_none());
+        assert_taken(&redsync.mutex("orders")).await;
         assert!(redsync.drain(DEADLINE).await);
     });
 
@@ -582,7 +565,7 @@ fn converting_adopting_and_releasing_a_lease_are_logged() {
     let (_server, redsync) = one_server();
 
     let log = log_of(|| async {
-        let lease = redsync.mutex("orders").lock().await.unwrap().into_lease();
+        let lease = redsync.mutex("orders").held().await.into_lease();
         let lease = redsync.adopt(&lease).await.unwrap().into_lease();
         redsync.mutex("orders").release(&lease).await.unwrap();
         redsync.adopt(&lease).await.unwrap_err();
@@ -610,12 +593,7 @@ fn every_time_field_names_its_unit() {
     let (server, redsync) = one_server();
 
     let log = log_of(|| async {
-        let guard = redsync
-            .mutex("orders")
-            .expiry(Duration::from_secs(1))
-            .lock()
-            .await
-            .unwrap();
+        let guard = redsync.mutex("orders").expiry(secs(1)).held().await;
         server.pause();
         guard.lost().await;
         server.resume();
@@ -642,14 +620,7 @@ fn an_outage_is_logged_at_its_start_and_its_end_only() {
     let (server, redsync) = one_server();
 
     let log = log_of(|| async {
-        redsync
-            .mutex("orders")
-            .lock()
-            .await
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        redsync.mutex("orders").held().await.unlock().await.unwrap();
         server.kill();
         let gone = std::time::Instant::now();
         while gone.elapsed() < SHORT {
@@ -680,13 +651,12 @@ fn an_outage_is_logged_at_its_start_and_its_end_only() {
 #[test]
 fn waiting_for_restarted_nodes_is_logged_once_for_each_call() {
     let servers = servers(3);
-    let builder = Redsync::builder().urls(servers.iter().map(RedisServer::url));
-    let redsync = builder.build().unwrap();
+    let redsync = default_client(servers.iter().map(RedisServer::url));
 
     let log = log_of(|| async {
         let mutex = redsync
             .mutex("orders")
-            .wait(Wait::up_to(SHORT).retry_delay(Duration::from_millis(20)));
+            .wait(Wait::up_to(SHORT).retry_delay(ms(20)));
         mutex.lock().await.unwrap_err();
         redsync
             .mutex("orders")
@@ -733,14 +703,7 @@ fn a_server_that_evicts_keys_causes_a_warning() {
     let redsync = client_for([server.url()]);
 
     let log = log_of(|| async {
-        redsync
-            .mutex("orders")
-            .lock()
-            .await
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        redsync.mutex("orders").held().await.unlock().await.unwrap();
     });
 
     let recorded = log.only("node is unfit to hold locks");
@@ -760,12 +723,7 @@ fn retaking_a_lease_is_logged() {
     let redsync = client_for(servers.iter().map(RedisServer::url));
 
     let log = log_of(|| async {
-        let guard = redsync
-            .mutex("orders")
-            .fail_fast(false)
-            .lock()
-            .await
-            .unwrap();
+        let guard = redsync.mutex("orders").fail_fast(false).held().await;
         servers[1].flushall();
         guard.extend().await.unwrap();
     });
@@ -789,9 +747,8 @@ fn differing_fence_counters_are_logged_and_counted() {
         redsync
             .mutex("orders")
             .fenced()
-            .lock()
+            .held()
             .await
-            .unwrap()
             .unlock()
             .await
             .unwrap();
@@ -817,13 +774,13 @@ async fn load(mean_gap: Duration) {
     let call = |redsync, number| call(redsync, number, Primitive::Mutex, Ending::Wait, WORK);
 
     let clients = distant_clients(1, 3);
-    crowd(&clients, 1, mean_gap, Duration::from_secs(4), call).await;
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    crowd(&clients, 1, mean_gap, secs(4), call).await;
+    tokio::time::sleep(secs(2)).await;
 }
 
 #[test]
 fn an_overload_is_logged_at_its_start_and_its_end_only() {
-    let log = log_of(|| load(Duration::from_millis(15)));
+    let log = log_of(|| load(ms(15)));
 
     let began = log.only("lock is overloaded");
     assert_eq!(
@@ -849,8 +806,8 @@ fn an_overload_is_logged_at_its_start_and_its_end_only() {
 fn missed_hand_overs_are_counted_under_overload_only() {
     let missed = |mean_gap| metrics_of(|| load(mean_gap))["redsync_missed_hand_overs_total{}"];
 
-    assert!(missed(Duration::from_millis(15)) >= 3.0);
-    assert_eq!(missed(Duration::from_millis(150)), 0.0);
+    assert!(missed(ms(15)) >= 3.0);
+    assert_eq!(missed(ms(150)), 0.0);
 }
 
 /// Runs `story` on one thread and returns its metrics, keyed by name and labels.
@@ -898,9 +855,7 @@ fn building_redsync_describes_all_metrics_and_sets_counters_to_0() {
     let snapshotter = recorder.snapshotter();
 
     // The recipes test version 0.25.
-    metrics_0_24::with_local_recorder(&recorder, || {
-        Redsync::builder().urls([server.url()]).build().unwrap()
-    });
+    metrics_0_24::with_local_recorder(&recorder, || default_client([server.url()]));
 
     let recorded = snapshotter.snapshot().into_vec();
     for (key, unit, description, value) in &recorded {
@@ -940,7 +895,7 @@ fn building_redsync_describes_all_metrics_and_sets_counters_to_0() {
 fn a_recorder_installed_after_redsync_gets_all_metrics_at_the_first_use() {
     let (_server, redsync) = {
         let server = RedisServer::start();
-        let redsync = Redsync::builder().urls([server.url()]).build().unwrap();
+        let redsync = default_client([server.url()]);
         (server, redsync)
     };
 
@@ -953,14 +908,7 @@ fn a_recorder_installed_after_redsync_gets_all_metrics_at_the_first_use() {
             .build()
             .unwrap();
         runtime.block_on(async {
-            redsync
-                .mutex("orders")
-                .lock()
-                .await
-                .unwrap()
-                .unlock()
-                .await
-                .unwrap();
+            redsync.mutex("orders").held().await.unlock().await.unwrap();
         });
     });
 
@@ -998,16 +946,9 @@ fn acquisitions_waits_and_holds_are_counted() {
 
     let metrics = metrics_of(|| async {
         for _ in 0..3 {
-            redsync
-                .mutex("orders")
-                .lock()
-                .await
-                .unwrap()
-                .unlock()
-                .await
-                .unwrap();
+            redsync.mutex("orders").held().await.unlock().await.unwrap();
         }
-        assert!(redsync.mutex("taken").try_lock().await.unwrap().is_none());
+        assert_taken(&redsync.mutex("taken")).await;
     });
 
     assert_eq!(
@@ -1033,12 +974,7 @@ fn renewals_losses_and_errors_of_nodes_are_counted() {
     let (server, redsync) = one_server();
 
     let metrics = metrics_of(|| async {
-        let guard = redsync
-            .mutex("orders")
-            .expiry(Duration::from_secs(1))
-            .lock()
-            .await
-            .unwrap();
+        let guard = redsync.mutex("orders").expiry(secs(1)).held().await;
         let renewed = guard.valid_until();
         while guard.valid_until() == renewed {
             tokio::task::yield_now().await;
@@ -1065,8 +1001,7 @@ fn renewals_losses_and_errors_of_nodes_are_counted() {
 #[test]
 fn withheld_votes_are_counted() {
     let servers = servers(3);
-    let builder = Redsync::builder().urls(servers.iter().map(RedisServer::url));
-    let redsync = builder.build().unwrap();
+    let redsync = default_client(servers.iter().map(RedisServer::url));
 
     let metrics = metrics_of(|| async {
         redsync
@@ -1092,33 +1027,28 @@ fn withheld_votes_are_counted() {
 
 #[test]
 fn each_loss_is_logged_with_its_reason() {
-    const SECOND: Duration = Duration::from_secs(1);
     let reason_of = |case: &str| {
         let (clock, case) = (redsync::clock::DrivenClock::new(), case.to_owned());
         let node = redsync::node::MemoryNode::with_clock(clock.clone());
-        let redsync = Redsync::builder()
-            .nodes(node.clone())
-            .clock(clock.clone())
-            .build()
-            .unwrap();
+        let redsync = client_on(&clock, node.clone());
         let log = log_of(|| async {
             let mutex = redsync
                 .mutex("orders")
                 .renew(case != "off")
-                .max_hold(20 * SECOND);
-            let guard = mutex.lock().await.unwrap();
+                .max_hold(secs(20));
+            let guard = mutex.held().await;
             match &*case {
                 "gone" | "unlocked" => mutex.release(&guard.lease()).await.unwrap(),
                 "down" => node.set_down(true),
                 "shutdown" => _ = redsync.shutdown().await,
-                "stalled" => clock.advance(9 * SECOND),
+                "stalled" => clock.advance(secs(9)),
                 _ => {}
             }
             if case == "unlocked" {
                 return drop(guard.unlock().await);
             }
             for _ in 0..200 {
-                clock.advance(SECOND / 8);
+                clock.advance(secs(1) / 8);
                 for _ in 0..5 {
                     tokio::task::yield_now().await;
                 }
@@ -1142,20 +1072,20 @@ fn each_loss_is_logged_with_its_reason() {
 #[test]
 fn a_loss_that_only_the_release_shows_is_counted() {
     let (server, redsync) = one_server();
-    let mutex = redsync.mutex("orders").expiry(Duration::from_secs(300));
+    let mutex = redsync.mutex("orders").expiry(secs(300));
 
     let metrics = metrics_of(|| async {
         mutex.run(async { server.flushall() }).await.unwrap();
         mutex
             .clone()
-            .hold_at_least(Duration::from_secs(60))
+            .hold_at_least(secs(60))
             .run(async { server.flushall() })
             .await
             .unwrap();
-        let guard = mutex.lock().await.unwrap();
+        let guard = mutex.held().await;
         server.set("orders", "another", None);
         drop(guard);
-        assert!(redsync.drain(Duration::from_secs(10)).await);
+        assert!(redsync.drain(secs(10)).await);
     });
 
     assert_eq!(metrics["redsync_losses_total{}"], 3.0);
@@ -1166,12 +1096,7 @@ fn a_release_that_is_sent_again_counts_no_loss() {
     let (server, redsync) = one_server();
 
     let log = log_of(|| async {
-        let guard = redsync
-            .mutex("orders")
-            .expiry(Duration::from_secs(300))
-            .lock()
-            .await
-            .unwrap();
+        let guard = redsync.mutex("orders").expiry(secs(300)).held().await;
         // The unlock is dropped after its first poll, which sends the request. The drop sends
         // another.
         tokio::select! {
@@ -1179,7 +1104,7 @@ fn a_release_that_is_sent_again_counts_no_loss() {
             _ = guard.unlock() => {}
             () = async {} => {}
         }
-        assert!(redsync.drain(Duration::from_secs(10)).await);
+        assert!(redsync.drain(secs(10)).await);
     });
 
     assert_eq!(

@@ -61,6 +61,7 @@
 //! | `system` | where Linux and macOS differ: [`process_state`], [`children_of`], [`resident_bytes`], [`install_command`] |
 //! | `child_test` | starts another test of the same program as a child process |
 //! | `stopwatch` | measures time, less the stalls of a busy machine |
+//! | `durations` | [`ms`], [`secs`] |
 //! | `wait` | [`wait_until`] |
 
 mod address;
@@ -73,6 +74,7 @@ mod cluster;
 mod configuration;
 mod control;
 mod directory;
+mod durations;
 mod failover;
 mod front;
 mod fuzz;
@@ -101,6 +103,7 @@ pub use child_test::child_test;
 pub use client::Client;
 pub use clock::faketime_library;
 pub use cluster::{Cluster, SlotMove};
+pub use durations::{ms, secs};
 pub use failover::Pair;
 pub use front::{Front, Quirk};
 pub use fuzz::{INPUTS_VARIABLE, SEED_VARIABLE, fuzz};

@@ -4,7 +4,6 @@
 use std::future::poll_fn;
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
-use std::time::Duration;
 
 use redsync::node::{
     Acquired, Claim, ClientId, Expiry, Extended, IfFree, Node, Place, Proposal, Released, Round,
@@ -12,15 +11,17 @@ use redsync::node::{
 };
 use redsync::redis::RedisNode;
 use redsync::{Fence, LockName, Token};
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, ms, secs};
 use tokio::task::JoinHandle;
+
+use crate::support::assert_matches;
 
 /// Enough for several batches.
 const MANY: usize = 200;
 
 fn claim(number: usize) -> Claim {
     let (name, token) = (format!("lock {number}"), format!("token {number}"));
-    let expiry = Expiry::new(Duration::from_secs(60)).unwrap();
+    let expiry = Expiry::new(secs(60)).unwrap();
     Claim::new(
         LockName::new(name).unwrap(),
         Token::from_text(token).unwrap(),
@@ -31,7 +32,7 @@ fn claim(number: usize) -> Claim {
 fn fenced(number: usize) -> Claim {
     let fence = Fence::new(1_700_000_000_000_000).unwrap();
     let mut claim = claim(number);
-    claim.fence = Some(Proposal::new(fence, Duration::from_secs(60)));
+    claim.fence = Some(Proposal::new(fence, secs(60)));
     claim
 }
 
@@ -102,17 +103,14 @@ async fn each_caller_gets_the_answer_that_it_would_get_alone() {
         async move { node.extend(&claim(number), IfFree::Leave).await }
     };
     let answers = all(at_once([10, 40, 41, 42, 43, 44, 45, 1_000], extend)).await;
-    assert!(
-        matches!(answers[0], Ok(Extended::HeldByAnother(_))),
-        "{answers:?}"
-    );
+    assert_matches!(answers[0], Ok(Extended::HeldByAnother(_)));
     assert!(
         answers[1..7]
             .iter()
             .all(|answer| matches!(answer, Ok(Extended::Extended(None)))),
         "{answers:?}"
     );
-    assert!(matches!(answers[7], Ok(Extended::NotHeld)), "{answers:?}");
+    assert_matches!(answers[7], Ok(Extended::NotHeld));
 }
 
 #[tokio::test]
@@ -195,7 +193,7 @@ async fn a_cancelled_request_leaves_the_others_alone_and_can_be_undone_at_once()
             .unwrap();
     }
     for acquired in kept {
-        assert!(matches!(acquired.await, Ok(Acquired::Granted(None))));
+        assert_matches!(acquired.await, Ok(Acquired::Granted(None)));
     }
     assert_eq!(
         server.keys().len(),
@@ -315,12 +313,9 @@ async fn requests_that_travel_together_notice_that_the_server_has_lost_its_data(
             let mut after = 0;
             while after < 10 {
                 let is_after = lost.get().is_some();
-                assert!(matches!(
-                    node.acquire(&claim).await,
-                    Ok(Acquired::Granted(None))
-                ));
+                assert_matches!(node.acquire(&claim).await, Ok(Acquired::Granted(None)));
                 let uptime = node.uptime(&claim.name).await.unwrap();
-                let is_old = matches!(uptime, Uptime::AtLeast(uptime) if uptime > Duration::from_secs(3_000));
+                let is_old = matches!(uptime, Uptime::AtLeast(uptime) if uptime > secs(3_000));
                 assert!(is_old || lost.get().is_some(), "{uptime:?}");
                 assert!(
                     !(is_old && is_after),
@@ -342,6 +337,6 @@ async fn requests_that_travel_together_notice_that_the_server_has_lost_its_data(
 
 async fn wait_until_busy(server: &RedisServer) {
     while server.command_count("set") < 1_000 {
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        tokio::time::sleep(ms(1)).await;
     }
 }

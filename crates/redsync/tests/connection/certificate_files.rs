@@ -1,11 +1,10 @@
 //! Certificates and keys in files as people save and replace them.
 
 use std::fs;
-use std::time::Duration;
 
-use crate::support::{DEADLINE, assert_contains};
+use crate::support::{DEADLINE, Held, assert_contains};
 use redsync::{Error, Redsync};
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, ms, secs};
 
 /// Another authority, which signed nothing here.
 const OTHER: &str = include_str!("certificates/twin.pem");
@@ -172,7 +171,7 @@ async fn an_unusable_certificate_file_is_refused_with_the_cause() {
         ),
     ] {
         let error = case.connect(file, content).await.unwrap_err();
-        assert_contains(&error.to_string(), &[said]);
+        assert_contains(&error, &[said]);
     }
 }
 
@@ -195,12 +194,7 @@ impl Holder {
         let redsync = Redsync::connect([case.server.tls_url().replace(&from, &to)])
             .await
             .unwrap();
-        let guard = redsync
-            .mutex("name")
-            .expiry(Duration::from_secs(60))
-            .lock()
-            .await
-            .unwrap();
+        let guard = redsync.mutex("name").expiry(secs(60)).held().await;
         Self { case, guard }
     }
 
@@ -218,7 +212,7 @@ impl Holder {
             match self.guard.extend().await {
                 // The first request may still find the old connection.
                 Err(error) if error.remedy().is_none() && began.elapsed() < DEADLINE => {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
+                    tokio::time::sleep(ms(20)).await;
                 }
                 extended => return extended.map(drop),
             }
@@ -312,5 +306,5 @@ async fn an_authority_that_is_removed_from_its_file_is_no_longer_trusted() {
 
     let error = holder.reconnect().await.unwrap_err();
 
-    assert_contains(&error.to_string(), &["invalid peer certificate"]);
+    assert_contains(&error, &["invalid peer certificate"]);
 }

@@ -4,11 +4,13 @@
 use std::error::Error as _;
 use std::fmt::Debug;
 use std::fs;
-use std::time::Duration;
 
-use crate::support::{assert_contains, connect_to, timed, with_causes};
+use crate::support::{
+    Held, assert_contains, assert_matches, assert_taken, connect_to, default_client, timed,
+    with_causes,
+};
 use redsync::{Error, NodeError, Redsync, Wait};
-use redsync_testkit::{Proxy, RedisServer};
+use redsync_testkit::{Proxy, RedisServer, ms, secs};
 
 /// Takes, extends and releases a lock through `url`. Returns its token.
 async fn lock_through(url: &str) -> Result<String, Error> {
@@ -75,7 +77,7 @@ async fn a_server_that_requires_a_certificate_refuses_a_client_without_one() {
         &with_causes(&connected.unwrap_err()),
         &["cannot connect", "localhost", "CertificateRequired"],
     );
-    assert!(took < Duration::from_secs(5), "{took:?}");
+    assert!(took < secs(5), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -94,7 +96,7 @@ async fn a_certificate_of_an_unknown_authority_is_refused_with_the_cause() {
 
     let message = connected.unwrap_err().to_string();
     assert_contains(&message, &["cannot connect", "certificate", "localhost"]);
-    assert!(took < Duration::from_secs(5), "{took:?}");
+    assert!(took < secs(5), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,10 +149,7 @@ async fn a_certificate_of_another_host_is_refused_with_the_cause() {
 
     let error = Redsync::connect([url]).await.unwrap_err();
 
-    assert_contains(
-        &error.to_string(),
-        &["cannot connect", "certificate", "127.0.0.2"],
-    );
+    assert_contains(&error, &["cannot connect", "certificate", "127.0.0.2"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,7 +165,7 @@ async fn a_tls_client_fails_on_a_plain_port_and_does_not_hang() {
         &connected.unwrap_err().to_string(),
         &["no quorum to connect", "localhost"],
     );
-    assert!(took < Duration::from_secs(5), "{took:?}");
+    assert!(took < secs(5), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -180,7 +179,7 @@ async fn a_plain_client_fails_on_a_tls_port_and_does_not_hang() {
         &connected.unwrap_err().to_string(),
         &["no quorum to connect", &url],
     );
-    assert!(took < Duration::from_secs(5), "{took:?}");
+    assert!(took < secs(5), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,7 +189,7 @@ async fn a_database_number_is_used() {
         .await
         .unwrap();
 
-    let _guard = redsync.mutex("name").lock().await.unwrap();
+    let _guard = redsync.mutex("name").held().await;
 
     assert_contains(&server.info("keyspace"), &["db3:keys=1"]);
     assert_eq!(server.keys(), [""; 0], "database 0 is not used");
@@ -203,7 +202,7 @@ async fn a_database_number_of_a_unix_socket_is_used() {
         .await
         .unwrap();
 
-    let _guard = redsync.mutex("name").lock().await.unwrap();
+    let _guard = redsync.mutex("name").held().await;
 
     assert_contains(&server.info("keyspace"), &["db3:keys=1"]);
 }
@@ -263,7 +262,7 @@ async fn all_requests_share_one_connection() {
 
     let locking = (0..50).map(|number| {
         let mutex = redsync.mutex(format!("name {number}"));
-        tokio::spawn(async move { mutex.lock().await.unwrap().unlock().await.unwrap() })
+        tokio::spawn(async move { mutex.held().await.unlock().await.unwrap() })
     });
     for locking in locking.collect::<Vec<_>>() {
         locking.await.unwrap();
@@ -283,7 +282,7 @@ async fn the_error_names_a_closed_port_and_the_cause() {
     let error = Redsync::connect(["redis://127.0.0.1:1"]).await.unwrap_err();
 
     assert_contains(
-        &error.to_string(),
+        &error,
         &[
             "no quorum to connect",
             "redis://127.0.0.1:1",
@@ -305,7 +304,7 @@ async fn the_error_names_a_host_that_does_not_resolve() {
     // An unreachable resolver can take longer than the request deadline.
     let is_slow_resolver = matches!(error.nodes(), [NodeError::Timeout { .. }]);
     assert!(is_slow_resolver || message.contains("lookup"), "{message}");
-    assert!(took < Duration::from_secs(5), "{took:?}");
+    assert!(took < secs(5), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -316,8 +315,8 @@ async fn a_url_listed_twice_is_refused_and_named() {
         .await
         .unwrap_err();
 
-    assert!(matches!(error, Error::DuplicateNode { .. }), "{error:?}");
-    assert_contains(&error.to_string(), &[&server.url(), "is listed twice"]);
+    assert_matches!(error, Error::DuplicateNode { .. });
+    assert_contains(&error, &[&server.url(), "is listed twice"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -328,9 +327,9 @@ async fn a_server_listed_by_port_and_by_socket_is_refused_and_both_are_named() {
         .await
         .unwrap_err();
 
-    assert!(matches!(error, Error::DuplicateNode { .. }), "{error:?}");
+    assert_matches!(error, Error::DuplicateNode { .. });
     assert_contains(
-        &error.to_string(),
+        &error,
         &[&server.url(), &server.unix_url(), "are the same server"],
     );
 }
@@ -346,11 +345,8 @@ async fn a_server_listed_by_number_and_by_name_is_refused_and_both_are_named() {
         .await
         .unwrap_err();
 
-    assert!(matches!(error, Error::DuplicateNode { .. }), "{error:?}");
-    assert_contains(
-        &error.to_string(),
-        &[&server.url(), &by_name, "are the same server"],
-    );
+    assert_matches!(error, Error::DuplicateNode { .. });
+    assert_contains(&error, &[&server.url(), &by_name, "are the same server"]);
     assert!(!error.to_string().contains(&other.url()), "{error}");
 }
 
@@ -363,8 +359,8 @@ async fn two_databases_of_one_server_are_refused() {
         .await
         .unwrap_err();
 
-    assert!(matches!(error, Error::DuplicateNode { .. }), "{error:?}");
-    assert_contains(&error.to_string(), &[&server.url(), &third]);
+    assert_matches!(error, Error::DuplicateNode { .. });
+    assert_contains(&error, &[&server.url(), &third]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -376,13 +372,13 @@ async fn a_duplicate_server_that_answers_late_does_not_vote() {
     let urls = [servers[0].url(), servers[1].url(), proxy.url()];
     let builder = Redsync::builder().restart_guard(false).urls(urls);
     let redsync = builder.connect().await.unwrap();
-    proxy.delay(Duration::from_millis(150));
+    proxy.delay(ms(150));
     let mutex = redsync.mutex("name").fail_fast(false);
     for mutex in [
         mutex.clone(),
-        mutex.wait(Wait::tries(32).retry_delay(Duration::from_millis(50))),
+        mutex.wait(Wait::tries(32).retry_delay(ms(50))),
     ] {
-        let guard = mutex.lock().await.unwrap();
+        let guard = mutex.held().await;
         guard.unlock().await.unwrap();
     }
     let health_warnings = redsync.health_warnings().await.unwrap();
@@ -395,7 +391,7 @@ async fn a_duplicate_server_that_answers_late_does_not_vote() {
     // With one server down, the other would be a majority if it voted twice.
     servers[1].kill();
     let error = redsync.mutex("name").try_lock().await.unwrap_err();
-    assert_contains(&error.to_string(), &["is the same server as another"]);
+    assert_contains(&error, &["is the same server as another"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -403,7 +399,7 @@ async fn an_empty_list_of_urls_is_refused() {
     let error = Redsync::connect([""; 0]).await.unwrap_err();
 
     assert_contains(
-        &error.to_string(),
+        &error,
         &["invalid nodes: the list is empty; name at least one node"],
     );
 }
@@ -432,7 +428,7 @@ async fn a_connected_redsync_does_not_show_its_password() {
     for url in [server.url(), server.unix_url(), server.tls_url()] {
         let redsync = Redsync::connect([url]).await.unwrap();
         let mutex = redsync.mutex("name");
-        let guard = mutex.lock().await.unwrap();
+        let guard = mutex.held().await;
 
         let debug = |value: &dyn Debug| format!("{value:?} {value:#?}");
         assert_secret_kept(&debug(&redsync));
@@ -465,7 +461,7 @@ async fn errors_do_not_show_passwords() {
         let error = Redsync::connect([&url]).await.unwrap_err();
         assert_error_keeps_secret(&error);
 
-        let redsync = Redsync::builder().urls([&url]).build().unwrap();
+        let redsync = default_client([&url]);
         let error = redsync
             .mutex("name")
             .wait(Wait::tries(1))
@@ -525,11 +521,11 @@ async fn a_certificate_file_may_vanish_before_the_first_connection() {
         server.tls_port(),
         ca.display()
     );
-    let redsync = Redsync::builder().urls([url]).build().unwrap();
+    let redsync = default_client([url]);
 
     fs::remove_file(&ca).unwrap();
 
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     guard.unlock().await.unwrap();
 }
 
@@ -539,8 +535,8 @@ async fn the_error_names_a_missing_certificate_file() {
         .await
         .unwrap_err();
 
-    assert!(matches!(error, Error::InvalidUrl(_)), "{error:?}");
-    assert_contains(&error.to_string(), &["cannot read /no/such/file"]);
+    assert_matches!(error, Error::InvalidUrl(_));
+    assert_contains(&error, &["cannot read /no/such/file"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -554,7 +550,7 @@ async fn a_certificate_file_without_a_certificate_is_refused_and_named() {
         .await
         .unwrap_err();
 
-    assert_contains(&error.to_string(), &[&file]);
+    assert_contains(&error, &[&file]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -567,20 +563,10 @@ async fn shutdown_does_not_wait_for_a_node_that_was_never_reachable() {
     let builder = Redsync::builder().restart_guard(false).urls(urls);
     let redsync = builder.connect().await.unwrap();
 
-    redsync
-        .mutex("name")
-        .lock()
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    redsync.mutex("name").held().await.unlock().await.unwrap();
 
     let (took, is_done) = timed(redsync.shutdown()).await;
-    assert!(
-        is_done && took < Duration::from_secs(2),
-        "{is_done} after {took:?}"
-    );
+    assert!(is_done && took < secs(2), "{is_done} after {took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -588,7 +574,7 @@ async fn a_key_with_a_large_value_is_taken_and_breaks_one_connection_at_most() {
     let server = RedisServer::start();
     server.command(&["SET", "large", &"x".repeat(2 << 20)]);
     let redsync = connect_to(&server).await;
-    let other = redsync.mutex("other").lock().await.unwrap();
+    let other = redsync.mutex("other").held().await;
     // The client reads the first answer and closes the connection, because SET returns the whole
     // value.
     let _ = redsync.mutex("large").try_lock().await;
@@ -603,10 +589,10 @@ async fn a_key_with_a_large_value_is_taken_and_breaks_one_connection_at_most() {
         warning.unwrap().trim().parse::<u64>().unwrap()
     };
     let before = connections();
-    let large = redsync.mutex("large").timeout_factor(0.25);
+    let large = redsync.mutex("large");
     for _ in 0..10 {
-        assert!(large.try_lock().await.unwrap().is_none());
-        assert!(large.clone().fenced().try_lock().await.unwrap().is_none());
+        assert_taken(&large).await;
+        assert_taken(&large.clone().fenced()).await;
     }
     assert!(
         redsync
@@ -632,7 +618,7 @@ async fn only_connect_reuses_what_the_handshake_has_read() {
 
     Redsync::connect(front.url()).await.unwrap();
     let for_connect = infos();
-    let redsync = Redsync::builder().urls(front.url()).build().unwrap();
+    let redsync = default_client(front.url());
     redsync.check_nodes().await.unwrap();
 
     assert_eq!(infos() - for_connect, for_connect + 1);

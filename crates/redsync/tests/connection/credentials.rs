@@ -2,13 +2,12 @@
 
 use std::fs;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use redsync::redis::Credentials;
 use redsync::{Guard, Redsync, Remedy};
-use redsync_testkit::{Front, Liar, Lie, RedisServer, Stage, wait_until};
+use redsync_testkit::{Front, Liar, Lie, RedisServer, Stage, ms, wait_until};
 
-use crate::support::{DEADLINE, assert_contains, client_for, with_causes};
+use crate::support::{DEADLINE, Held, assert_contains, client_for, with_causes};
 
 fn server() -> RedisServer {
     RedisServer::builder()
@@ -52,12 +51,7 @@ async fn a_holder_keeps_its_lock_while_the_password_in_a_file_changes() {
         server.address(),
         file.display()
     )]);
-    let guard = redsync
-        .mutex("name")
-        .timeout_factor(0.25)
-        .lock()
-        .await
-        .unwrap();
+    let guard = redsync.mutex("name").held().await;
 
     for half_done in ["", "token-two\r\n"] {
         // The file is being written, or is ahead of the server.
@@ -77,7 +71,7 @@ async fn an_open_connection_logs_in_again_once_when_the_credentials_change() {
     let server = server();
     let front = Front::before(&server, &[]);
     let (redsync, password) = by_function(&front.address());
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     server.command(&["ACL", "SETUSER", "app", ">token-two"]);
 
     *password.lock().unwrap() = Some("token-two");
@@ -86,7 +80,7 @@ async fn an_open_connection_logs_in_again_once_when_the_credentials_change() {
         front.command_count("AUTH") > 0
     });
     // Long enough for a further reading of the credentials.
-    tokio::time::sleep(Duration::from_millis(1_500)).await;
+    tokio::time::sleep(ms(1_500)).await;
     assert_eq!(
         ["AUTH", "HELLO"].map(|command| front.command_count(command)),
         [1, 1]
@@ -98,12 +92,7 @@ async fn an_open_connection_logs_in_again_once_when_the_credentials_change() {
 async fn a_failing_function_matters_only_before_the_first_login() {
     let server = server();
     let (redsync, password) = by_function(&server.address());
-    let guard = redsync
-        .mutex("name")
-        .timeout_factor(0.25)
-        .lock()
-        .await
-        .unwrap();
+    let guard = redsync.mutex("name").timeout_factor(0.25).held().await;
     *password.lock().unwrap() = None;
     survives_a_new_connection(&server, &guard).await;
 
@@ -144,7 +133,7 @@ async fn a_slow_function_replaces_a_token_that_has_expired_without_a_connection(
             let password = *shared.lock().unwrap();
             async move {
                 // Longer than a new connection waits if it has former credentials.
-                tokio::time::sleep(Duration::from_millis(800)).await;
+                tokio::time::sleep(ms(800)).await;
                 Ok(Credentials::new("app", password))
             }
         });
@@ -156,9 +145,8 @@ async fn a_slow_function_replaces_a_token_that_has_expired_without_a_connection(
     redsync
         .mutex("name")
         .wait(DEADLINE)
-        .lock()
+        .held()
         .await
-        .unwrap()
         .unlock()
         .await
         .unwrap();
@@ -172,12 +160,7 @@ async fn a_connection_whose_login_has_ended_is_replaced() {
             stage == Stage::Extend && std::mem::take(&mut *is_logged_out.lock().unwrap());
         is_refused.then(|| Lie::Reply(b"-NOAUTH Authentication required.\r\n".to_vec()))
     });
-    let guard = client_for([server.url()])
-        .mutex("name")
-        .timeout_factor(0.25)
-        .lock()
-        .await
-        .unwrap();
+    let guard = client_for([server.url()]).mutex("name").held().await;
     guard.extend().await.unwrap();
     assert_eq!(server.connections(), 2);
 }
@@ -198,7 +181,7 @@ async fn a_wrong_or_missing_password_file_fails_at_once_and_shows_no_secret() {
             .await
             .unwrap_err();
         assert_eq!(error.remedy(), Some(Remedy::Access), "{error}");
-        assert_contains(&error.to_string(), &[said]);
+        assert_contains(&error, &[said]);
         assert!(!with_causes(&error).contains("hunter2"), "{error}");
         fs::write(&file, "hunter2").unwrap();
     }
@@ -223,9 +206,8 @@ async fn a_holder_keeps_its_lock_while_the_function_panics() {
         .unwrap()
         .mutex("name")
         .timeout_factor(0.25)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
 
     *is_broken.lock().unwrap() = true;
 

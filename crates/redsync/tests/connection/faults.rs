@@ -3,11 +3,13 @@
 
 use std::time::Duration;
 
-use crate::support::{DEADLINE, assert_contains, connect, timed, with_causes};
+use crate::support::{
+    DEADLINE, Held, assert_contains, assert_matches, connect, default_client, timed, with_causes,
+};
 use redsync::{Error, ErrorKind, Redsync};
-use redsync_testkit::{Proxy, RedisServer, servers};
+use redsync_testkit::{Proxy, RedisServer, ms, secs, servers};
 
-const EXPIRY: Duration = Duration::from_secs(30);
+const EXPIRY: Duration = secs(30);
 
 #[tokio::test]
 async fn an_idle_connection_that_the_server_closed_fails_no_request() {
@@ -15,7 +17,7 @@ async fn an_idle_connection_that_the_server_closed_fails_no_request() {
         .map(|_| RedisServer::builder().config("timeout", "1").start())
         .collect();
     let redsync = connect(&servers).await;
-    let guard = redsync.mutex("name").expiry(EXPIRY).lock().await.unwrap();
+    let guard = redsync.mutex("name").expiry(EXPIRY).held().await;
     let is_closed = |server: &RedisServer| {
         !server
             .command(&["CLIENT", "LIST"])
@@ -47,7 +49,7 @@ async fn errors_omit_a_password_that_the_server_quotes() {
 
     let shown = format!("{}\n{error:?}\n{error:#?}", with_causes(&error));
     assert!(!shown.contains("hunter2"), "{shown}");
-    assert_contains(&error.to_string(), &["unknown command"]);
+    assert_contains(&error, &["unknown command"]);
 }
 
 #[tokio::test]
@@ -62,7 +64,7 @@ async fn errors_omit_a_token_that_the_server_quotes() {
 
     let shown = format!("{}\n{error:?}\n{error:#?}", with_causes(&error));
     assert!(!shown.contains("hunter2"), "{shown}");
-    assert_contains(&error.to_string(), &["unknown command"]);
+    assert_contains(&error, &["unknown command"]);
 }
 
 #[tokio::test]
@@ -74,11 +76,8 @@ async fn connect_finds_a_duplicate_server_beside_a_hung_node() {
     let (took, connected) = timed(Redsync::connect(twice)).await;
 
     let error = connected.unwrap_err();
-    assert!(matches!(error, Error::DuplicateNode { .. }), "{error}");
-    assert!(
-        took < Duration::from_millis(900),
-        "{took:?}: the hung node delayed the error"
-    );
+    assert_matches!(error, Error::DuplicateNode { .. });
+    assert!(took < ms(900), "{took:?}: the hung node delayed the error");
 }
 
 #[tokio::test]
@@ -89,7 +88,7 @@ async fn a_hung_minority_delays_connecting_by_less_than_900_ms() {
     let (took, connected) = timed(Redsync::connect(servers.iter().map(RedisServer::url))).await;
 
     connected.unwrap();
-    assert!(took < Duration::from_millis(900), "{took:?}");
+    assert!(took < ms(900), "{took:?}");
 }
 
 #[tokio::test]
@@ -99,9 +98,8 @@ async fn the_client_retries_the_release_of_a_lease_after_the_node_resumes() {
     let lease = redsync
         .mutex("name")
         .expiry(EXPIRY)
-        .lock()
+        .held()
         .await
-        .unwrap()
         .into_lease();
     server.pause();
 
@@ -120,10 +118,7 @@ async fn the_client_retries_the_release_of_a_lease_after_the_node_resumes() {
 
 #[test]
 fn locking_without_a_runtime_returns_an_error() {
-    let redsync = Redsync::builder()
-        .urls(["redis://127.0.0.1:1"])
-        .build()
-        .unwrap();
+    let redsync = default_client(["redis://127.0.0.1:1"]);
     let mutex = redsync.mutex("name");
     let mut locking = Box::pin(mutex.lock());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -133,7 +128,7 @@ fn locking_without_a_runtime_returns_an_error() {
     };
 
     assert_eq!(error.kind(), ErrorKind::Runtime);
-    assert_contains(&error.to_string(), &["tokio runtime", "redsync::blocking"]);
+    assert_contains(&error, &["tokio runtime", "redsync::blocking"]);
 }
 
 #[tokio::test]
@@ -156,6 +151,6 @@ async fn wait_until_async(what: &str, mut condition: impl FnMut() -> bool) {
             "timed out waiting until {what}"
         );
         // The server sends no event for this condition.
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        tokio::time::sleep(ms(10)).await;
     }
 }

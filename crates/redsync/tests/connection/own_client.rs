@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use crate::support::in_flight::counting_node;
 use crate::support::own_client::PlainClient;
+use crate::support::{Held, assert_contains, assert_taken};
 use redsync::node::Node;
 use redsync::redis::RedisNode;
 use redsync::{ErrorKind, LockName, Redsync};
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, ms, secs};
 use tokio::time::timeout;
 
 /// How long a test waits for an event on a busy machine.
-const DEADLINE: Duration = Duration::from_secs(10);
+const DEADLINE: Duration = secs(10);
 
 async fn redsync_with_plain_client(server: &RedisServer) -> Redsync {
     let client = PlainClient::connect(&server.address())
@@ -26,8 +27,8 @@ async fn a_custom_client_and_the_built_in_client_exclude_each_other() {
     let ours = redsync_with_plain_client(&server).await;
     let theirs = Redsync::connect([server.url()]).await.unwrap();
 
-    let guard = ours.mutex("shared").lock().await.unwrap();
-    assert!(theirs.mutex("shared").try_lock().await.unwrap().is_none());
+    let guard = ours.mutex("shared").held().await;
+    assert_taken(&theirs.mutex("shared")).await;
     guard.extend().await.unwrap();
     let holder = theirs
         .inspect("shared")
@@ -55,13 +56,13 @@ async fn two_waiters_with_custom_clients_both_get_the_lock() {
         redsync_with_plain_client(&server).await,
         redsync_with_plain_client(&server).await,
     );
-    let guard = first.mutex("queue").lock().await.unwrap();
+    let guard = first.mutex("queue").held().await;
     let waiting = [first.mutex("queue"), second.mutex("queue")]
         .map(|mutex| tokio::spawn(async move { mutex.lock().await?.unlock().await }));
     let in_queue = timeout(DEADLINE, async {
         // The queue sends no event when a waiter enters.
         while first.inspect("queue").await.unwrap().waiting() < 2 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            tokio::time::sleep(ms(5)).await;
         }
     });
     in_queue.await.expect("both waiters are in the queue");
@@ -86,14 +87,14 @@ async fn a_custom_client_passes_on_server_errors() {
 
     let error = redsync
         .mutex("queue")
-        .expiry(Duration::from_secs(2))
+        .expiry(secs(2))
         .timeout_factor(0.25)
         .try_lock()
         .await
         .unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
-    assert!(error.to_string().contains("WRONGTYPE"), "{error}");
+    assert_contains(&error, &["WRONGTYPE"]);
 }
 
 #[tokio::test]

@@ -5,13 +5,12 @@ use std::time::Duration;
 use redis::aio::{ConnectionLike, ConnectionManager, ConnectionManagerConfig};
 use redsync::Redsync;
 use redsync::redis::{RedisNode, RedisRs, RedisRsPushes};
-use redsync_testkit::{Front, Quirk, RedisServer, Stopwatch, servers, wait_until};
-use tokio::time::timeout;
+use redsync_testkit::{Front, Quirk, RedisServer, Stopwatch, ms, secs, servers, wait_until};
 
-use crate::support::{DEADLINE, connect};
+use crate::support::{DEADLINE, Held, assert_contains, assert_taken, connect, soon};
 
 /// An expiry with which no lease ends, and no waiter sends a heartbeat, before a test's deadline.
-const LONG: Duration = Duration::from_secs(120);
+const LONG: Duration = secs(120);
 
 async fn client_for<C: ConnectionLike + Clone + Send + Sync + 'static>(
     client: RedisRs<C>,
@@ -43,11 +42,10 @@ async fn hand_over(
         .mutex(name)
         .expiry(LONG)
         .fail_fast(false)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     let mutex = waiting.mutex(name).expiry(LONG);
-    let waiter = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    let waiter = tokio::spawn(async move { mutex.held().await });
     wait_until("the waiter is in the queue", DEADLINE, || {
         servers.iter().all(|server| server.waiting(name) == 1)
     });
@@ -55,10 +53,7 @@ async fn hand_over(
 
     holder.unlock().await.unwrap();
 
-    let next = timeout(DEADLINE, waiter)
-        .await
-        .expect("the waiter gets the lock")
-        .unwrap();
+    let next = soon(waiter).await.unwrap();
     next.unlock().await.unwrap();
 }
 
@@ -73,7 +68,7 @@ fn await_silence(servers: &[RedisServer]) {
     wait_until("the waiter does not poll", DEADLINE, || {
         let before = scripts();
         // A waiter that expects no pushes asks every 50 ms.
-        std::thread::sleep(Duration::from_millis(300));
+        std::thread::sleep(ms(300));
         scripts() == before
     });
 }
@@ -86,19 +81,17 @@ async fn a_multiplexed_connection_takes_locks_also_without_resp3() {
     let redsync =
         client_for(RedisRs::new("the server", connection).with_pushes(&RedisRsPushes::default()))
             .await;
-    let guard = redsync.mutex("name").fenced().lock().await.unwrap();
+    let guard = redsync.mutex("name").fenced().held().await;
     assert_eq!(server.get("name").as_deref(), Some(guard.token().as_str()));
-    assert!(redsync.mutex("name").try_lock().await.unwrap().is_none());
+    assert_taken(&redsync.mutex("name")).await;
     guard.unlock().await.unwrap();
     hand_over("name", std::slice::from_ref(&server), &redsync, |_| ()).await;
 
     server.command(&["RPUSH", "list", "no lock"]);
     let error = redsync.mutex("list").try_lock().await.unwrap_err();
-    assert!(
-        error
-            .to_string()
-            .contains("the server: the key with this name holds something other than a lock"),
-        "{error}"
+    assert_contains(
+        &error.to_string(),
+        &["the server: the key with this name holds something other than a lock"],
     );
 }
 
@@ -161,6 +154,6 @@ async fn a_waiter_polls_as_a_backup_if_publish_does_not_count_its_connection() {
 
     servers[0].command(&["DEL", "name"]);
 
-    let locked = timeout(DEADLINE, waiter).await.expect("the waiter polls");
+    let locked = soon(waiter).await;
     locked.unwrap().unwrap().unlock().await.unwrap();
 }

@@ -5,13 +5,13 @@ use std::slice;
 use std::time::Duration;
 
 use crate::support::route::Route;
-use crate::support::{DEADLINE, DEFAULT_FACTOR, connect_to, wait_until_empty};
+use crate::support::{DEADLINE, DEFAULT_FACTOR, Held, connect_to, wait_until_empty};
 use redsync::{Mutex, Redsync};
-use redsync_testkit::{RedisServer, wait_until};
+use redsync_testkit::{RedisServer, ms, secs, wait_until};
 use tokio::time::timeout;
 
 /// How long the background may take to release an abandoned lease. Far less than the expiry.
-const SOON: Duration = Duration::from_secs(3);
+const SOON: Duration = secs(3);
 
 /// Waits until all background work of `redsync` has ended.
 async fn settle(redsync: &Redsync) {
@@ -49,13 +49,7 @@ async fn the_client_does_not_repeat_a_set_whose_reply_was_lost() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_does_not_repeat_an_extension_whose_reply_was_lost() {
     let route = Route::open().await;
-    let guard = route
-        .redsync
-        .mutex("name")
-        .renew(false)
-        .lock()
-        .await
-        .unwrap();
+    let guard = route.redsync.mutex("name").renew(false).held().await;
     // The server loads the script with this request.
     guard.extend().await.unwrap();
     let extensions = || route.server.command_count("pexpire");
@@ -85,7 +79,7 @@ async fn the_client_does_not_repeat_a_request_after_a_reset() {
     let mutex = route
         .redsync
         .mutex("name")
-        .expiry(Duration::from_secs(1))
+        .expiry(secs(1))
         .timeout_factor(0.5);
     mutex
         .try_lock()
@@ -116,7 +110,7 @@ async fn the_client_sends_each_request_once_when_replies_are_dropped() {
         let mutex = route
             .redsync
             .mutex(format!("name {number}"))
-            .expiry(Duration::from_secs(1));
+            .expiry(secs(1));
         mutex
             .timeout_factor(DEFAULT_FACTOR)
             .try_lock()
@@ -136,24 +130,17 @@ async fn the_client_sends_each_request_once_when_replies_are_dropped() {
 /// An expiry of one minute, so that a key that disappears was released. The request deadline is
 /// 300 ms.
 fn one_minute(redsync: &Redsync) -> Mutex {
-    redsync
-        .mutex("name")
-        .expiry(Duration::from_secs(60))
-        .timeout_factor(0.005)
+    redsync.mutex("name").expiry(secs(60)).timeout_factor(0.005)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_releases_a_lock_cancelled_during_a_delayed_request() {
     // Shorter than the request deadline in one case; in the other, so long that the client abandons
     // the connection.
-    for pause in [Duration::from_millis(50), Duration::from_millis(1500)] {
+    for pause in [ms(50), ms(1500)] {
         let route = Route::open().await;
         route.proxy.hold();
-        let locking = tokio::time::timeout(
-            Duration::from_millis(100),
-            one_minute(&route.redsync).lock(),
-        )
-        .await;
+        let locking = tokio::time::timeout(ms(100), one_minute(&route.redsync).lock()).await;
         assert!(locking.is_err(), "the call was cancelled");
         // The time for which the network is silent.
         tokio::time::sleep(pause).await;
@@ -207,7 +194,7 @@ async fn the_client_releases_a_lock_cancelled_before_its_connection_broke() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_releases_a_dropped_guard_over_a_new_connection() {
     let route = Route::open().await;
-    let guard = one_minute(&route.redsync).lock().await.unwrap();
+    let guard = one_minute(&route.redsync).held().await;
     route.proxy.half_open();
 
     drop(guard);
@@ -219,7 +206,7 @@ async fn the_client_releases_a_dropped_guard_over_a_new_connection() {
 async fn guard_without_scripts() -> (RedisServer, Redsync, redsync::Guard) {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     server.command(&["SCRIPT", "FLUSH"]);
     server.command(&["CONFIG", "RESETSTAT"]);
     (server, redsync, guard)
@@ -244,7 +231,7 @@ async fn a_server_that_lost_its_scripts_costs_one_more_request() {
 async fn that_request_loads_the_script_again() {
     let (server, redsync, guard) = guard_without_scripts().await;
     guard.unlock().await.unwrap();
-    let next = redsync.mutex("name").lock().await.unwrap();
+    let next = redsync.mutex("name").held().await;
     server.command(&["CONFIG", "RESETSTAT"]);
 
     next.unlock().await.unwrap();

@@ -5,10 +5,9 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::time::Duration;
 
 use crate::support::connect_to;
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, secs};
 use rustix::net::{getpeername, getsockname, sockopt};
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
 
@@ -26,7 +25,7 @@ async fn connections_enable_tcp_keepalive() {
     );
     let noticed_after = idle + interval * sockopt::tcp_keepcnt(&socket).unwrap();
     assert!(
-        noticed_after <= Duration::from_secs(15),
+        noticed_after <= secs(15),
         "a peer that vanished is noticed after {noticed_after:?}"
     );
 }

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use crate::support::DEADLINE;
+use crate::support::{DEADLINE, assert_matches};
 use redsync::{Error, Guess, LockOptions, NodeError, Once, Redsync};
-use redsync_testkit::{Cluster, RedisServer, Sentinels, wait_until};
+use redsync_testkit::{Cluster, RedisServer, Sentinels, secs, wait_until};
 
-const PERIOD: Duration = Duration::from_secs(1_000 * 24 * 3_600);
-const EXPIRY: Duration = Duration::from_secs(3);
+const PERIOD: Duration = secs(1_000 * 24 * 3_600);
+const EXPIRY: Duration = secs(3);
 
 async fn connect(url: &str) -> Redsync {
     Redsync::builder()
@@ -77,10 +77,7 @@ async fn is_refused(job: &Once) {
     let error = job.begin().await.expect_err("the job may have run");
     let doubt = 10 * DEADLINE..PERIOD + PERIOD / 10;
     let is_long = |node: &NodeError| matches!(node, NodeError::Withheld { wait: Some(wait), .. } if doubt.contains(wait));
-    assert!(
-        matches!(&error, Error::NoQuorum { nodes, .. } if nodes.iter().all(is_long)),
-        "{error}"
-    );
+    assert_matches!(&error, Error::NoQuorum { nodes, .. } if nodes.iter().all(is_long));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,9 +3,9 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::support::DEADLINE;
+use crate::support::{DEADLINE, Held, assert_contains};
 use redsync::{ErrorKind, Mutex, Redsync};
-use redsync_testkit::{Proxy, RedisServer, Stopwatch, wait_until};
+use redsync_testkit::{Proxy, RedisServer, Stopwatch, ms, secs, wait_until};
 
 /// A primary with a replica, and a client that wants the replica to confirm its leases.
 /// `?failover=0s` and the short `max_expiry` make the first lock wait for only a second.
@@ -15,7 +15,7 @@ struct Pair {
     redsync: Redsync,
 }
 
-const EXPIRY: Duration = Duration::from_secs(1);
+const EXPIRY: Duration = secs(1);
 
 impl Pair {
     async fn start() -> Self {
@@ -38,13 +38,7 @@ impl Pair {
             replica,
             redsync,
         };
-        pair.mutex("first")
-            .lock()
-            .await
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        pair.mutex("first").held().await.unlock().await.unwrap();
         pair
     }
 
@@ -71,7 +65,7 @@ fn a_failover_right_after_a_grant_keeps_the_lease() {
 async fn fail_over_after_grant(round: usize) {
     let pair = Pair::start().await;
     let mutex = pair.mutex("name");
-    let mut guard = mutex.lock().await.unwrap();
+    let mut guard = mutex.held().await;
     // Half of the leases come by hand-over, for which the waiter writes nothing.
     if round % 2 == 1 {
         let waiting = tokio::spawn({
@@ -79,7 +73,7 @@ async fn fail_over_after_grant(round: usize) {
             async move { mutex.lock().await }
         });
         while pair.primary.waiting("name") == 0 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            tokio::time::sleep(ms(5)).await;
         }
         guard.unlock().await.unwrap();
         guard = waiting.await.unwrap().unwrap();
@@ -100,11 +94,9 @@ async fn a_lease_that_no_replica_confirms_does_not_count_and_the_error_says_so()
     let began = Stopwatch::start();
     let error = pair.mutex("name").try_lock().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
-    assert!(
-        error
-            .to_string()
-            .contains("only 0 of 1 replicas have confirmed the lease"),
-        "{error}"
+    assert_contains(
+        &error.to_string(),
+        &["only 0 of 1 replicas have confirmed the lease"],
     );
     assert!(began.net() < DEADLINE, "{:?}", began.elapsed());
     wait_until("the lease is released", DEADLINE, || {
@@ -112,13 +104,7 @@ async fn a_lease_that_no_replica_confirms_does_not_count_and_the_error_says_so()
     });
 
     pair.replica.resume();
-    pair.mutex("name")
-        .lock()
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    pair.mutex("name").held().await.unlock().await.unwrap();
 }
 
 /// A failover that leaves the client's first connection on the former primary, which does not know
@@ -135,7 +121,7 @@ async fn both_connections_follow_an_address_to_the_new_primary() {
         .await
         .unwrap();
     let mutex = redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.9);
-    mutex.lock().await.unwrap().unlock().await.unwrap();
+    mutex.held().await.unlock().await.unwrap();
 
     proxy.lead_to(&next.primary);
     let clients = former.primary.command(&["CLIENT", "LIST"]);

@@ -7,17 +7,15 @@ use std::time::Duration;
 
 use crate::support::own_client::PlainClient;
 use crate::support::{
-    DEADLINE, assert_contains, both_ways, client_for, keys_on, timed, timed_both_ways,
-    wait_until_empty,
+    DEADLINE, Held, assert_contains, assert_matches, both_ways, client_for, keys_on, soon, timed,
+    timed_both_ways, wait_until_empty,
 };
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::node::Uptime;
 use redsync::redis::RedisNode;
 use redsync::{Error, ErrorKind, Guard, NodeError, Redsync, Wait};
-use redsync_testkit::{Front, Proxy, Quirk, RedisServer, Stopwatch, servers, wait_until};
+use redsync_testkit::{Front, Proxy, Quirk, RedisServer, Stopwatch, ms, secs, servers, wait_until};
 use tokio::time::timeout;
-
-const SECOND: Duration = Duration::from_secs(1);
 
 /// Connects to `servers` with the restart guard on.
 async fn guarded(servers: &[RedisServer]) -> Redsync {
@@ -43,7 +41,7 @@ async fn rival(redsync: Redsync, expiry: Duration, restart_guard: bool) -> (Guar
             return (guard, SystemClock.now());
         }
         // The pause between two tries.
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        tokio::time::sleep(ms(5)).await;
     }
 }
 
@@ -59,14 +57,14 @@ enum ThirdNodeFault {
 /// A client holds the lock on nodes 1 and 2. Node 2 restarts without its data, and node 3 becomes
 /// reachable. Returns the end of the guard, and when a rival that polls gets the lock.
 async fn end_and_rival_lock(third: ThirdNodeFault, rival_guards: bool) -> (Instant, Instant) {
-    const EXPIRY: Duration = Duration::from_secs(3);
+    const EXPIRY: Duration = secs(3);
     let servers = servers(3);
     let proxy = Proxy::before(&servers[2]);
     let urls = [servers[0].url(), servers[1].url(), proxy.url()];
     let bob = guarded(&servers).await;
     if third == ThirdNodeFault::CutOff {
         // Until then, the votes of nodes 1 and 3 do not count for the rival.
-        tokio::time::sleep(EXPIRY + SECOND / 4).await;
+        tokio::time::sleep(EXPIRY + secs(1) / 4).await;
         proxy.refuse();
     } else {
         servers[2].kill();
@@ -76,9 +74,8 @@ async fn end_and_rival_lock(third: ThirdNodeFault, rival_guards: bool) -> (Insta
         .mutex("name")
         .expiry(EXPIRY)
         .renew(false)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     wait_until("two nodes have the key", DEADLINE, || {
         servers[..2].iter().all(|s| s.get("name").is_some())
     });
@@ -103,7 +100,7 @@ async fn a_restarted_node_does_not_vote_for_a_rival_before_the_holders_end() {
         end.saturating_since(locked_at)
     );
     assert!(
-        locked_at <= end + 6 * SECOND,
+        locked_at <= end + secs(6),
         "{:?} after the end",
         locked_at.saturating_since(end)
     );
@@ -119,7 +116,7 @@ async fn two_restarted_nodes_do_not_vote_for_a_rival_before_the_holders_end() {
         end.saturating_since(locked_at)
     );
     assert!(
-        locked_at <= end + 6 * SECOND,
+        locked_at <= end + secs(6),
         "{:?} after the end",
         locked_at.saturating_since(end)
     );
@@ -163,12 +160,9 @@ async fn try_lock_on_newly_started_servers_fails_and_names_them_and_the_wait() {
         else {
             panic!("{failure:?}")
         };
-        assert!(
-            *wait > 4 * SECOND && *wait <= Duration::from_millis(8_082),
-            "{wait:?}"
-        );
+        assert!(*wait > secs(4) && *wait <= ms(8_082), "{wait:?}");
         assert_contains(
-            &error.to_string(),
+            &error,
             &[&server.url(), "restarted", "cannot vote for up to"],
         );
     }
@@ -183,14 +177,14 @@ async fn a_polling_caller_outlasts_the_quarantine_of_newly_started_servers() {
     // The default of 32 tries would end after a third of a second.
     let mutex = redsync
         .mutex("name")
-        .expiry(2 * SECOND)
+        .expiry(secs(2))
         .timeout_factor(0.25)
-        .wait(Wait::tries(32).retry_delay(Duration::from_millis(10)));
+        .wait(Wait::tries(32).retry_delay(ms(10)));
 
     let (took, locked) = timed_both_ways(timeout(DEADLINE, mutex.lock())).await;
 
     assert!(locked.expect("the call ends").unwrap().is_valid());
-    assert!(took.real > SECOND && took.net < 5 * SECOND, "{took:?}");
+    assert!(took.real > secs(1) && took.net < secs(5), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -204,14 +198,14 @@ async fn a_waiter_outlasts_the_quarantine_of_newly_started_servers() {
         DEADLINE,
         redsync
             .mutex("name")
-            .expiry(2 * SECOND)
+            .expiry(secs(2))
             .timeout_factor(0.25)
             .lock(),
     ))
     .await;
 
     assert!(locked.expect("the call ends").unwrap().is_valid());
-    assert!(took.real > SECOND && took.net < 5 * SECOND, "{took:?}");
+    assert!(took.real > secs(1) && took.net < secs(5), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -224,7 +218,7 @@ async fn a_single_try_ends_at_once_when_votes_are_withheld() {
     let (took, locked) = timed(redsync.mutex("name").wait(Wait::tries(1)).lock()).await;
 
     assert_eq!(locked.unwrap_err().kind(), ErrorKind::NoQuorum);
-    assert!(took < 2 * SECOND, "{took:?}");
+    assert!(took < secs(2), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -234,15 +228,12 @@ async fn a_wait_for_restarted_nodes_ends_at_its_limit() {
         .await
         .unwrap();
 
-    for mutex in both_ways(&redsync.mutex("name"), Wait::up_to(SECOND), SECOND / 50) {
+    for mutex in both_ways(&redsync.mutex("name"), Wait::up_to(secs(1)), secs(1) / 50) {
         let (took, locked) = timed(mutex.lock()).await;
 
         let error = locked.unwrap_err();
-        assert!(
-            matches!(error.nodes(), [NodeError::Withheld { .. }, ..]),
-            "{error}"
-        );
-        assert!(took < 2 * SECOND, "{took:?}");
+        assert_matches!(error.nodes(), [NodeError::Withheld { .. }, ..]);
+        assert!(took < secs(2), "{took:?}");
     }
 }
 
@@ -268,12 +259,9 @@ async fn restart_guard_withholds_the_vote_of_a_newly_started_single_node() {
         .await
         .unwrap_err();
 
-    assert!(
-        matches!(error.nodes(), [NodeError::Withheld { .. }]),
-        "{error}"
-    );
+    assert_matches!(error.nodes(), [NodeError::Withheld { .. }]);
     assert_contains(
-        &error.to_string(),
+        &error,
         &[
             "no quorum to take lock \"name\"",
             &server.url(),
@@ -298,11 +286,10 @@ async fn a_valid_guard_can_be_extended_with_a_restarted_minority() {
     let redsync = guarded(&servers).await;
     let guard = redsync
         .mutex("name")
-        .expiry(2 * SECOND)
+        .expiry(secs(2))
         .timeout_factor(0.25)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     // `lock` returns after two grants, and the guard must know those of the two other servers.
     assert!(redsync.drain(DEADLINE).await);
     servers[1].kill();
@@ -311,7 +298,7 @@ async fn a_valid_guard_can_be_extended_with_a_restarted_minority() {
     let extended = guard.extend().await;
 
     extended.unwrap();
-    assert!(guard.remaining() > SECOND);
+    assert!(guard.remaining() > secs(1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -323,12 +310,9 @@ async fn inspect_reports_for_how_long_votes_are_withheld() {
 
     for node in inspection.nodes() {
         let wait = node
-            .withheld_for(8 * SECOND)
+            .withheld_for(secs(8))
             .expect("the server has just started");
-        assert!(
-            wait > 4 * SECOND && wait <= Duration::from_millis(8_082),
-            "{wait:?}"
-        );
+        assert!(wait > secs(4) && wait <= ms(8_082), "{wait:?}");
     }
 }
 
@@ -336,7 +320,7 @@ async fn inspect_reports_for_how_long_votes_are_withheld() {
 async fn inspect_reports_no_withheld_votes_after_the_quarantine() {
     let servers = servers(3);
     let redsync = guarded(&servers).await;
-    let expiry = Duration::from_millis(100);
+    let expiry = ms(100);
     // A new server's uptime counts from its first answer, and `check_nodes` does not wait for the
     // last server.
     redsync.inspect("name").await.unwrap();
@@ -389,12 +373,12 @@ async fn the_client_releases_a_late_grant_whose_vote_is_withheld() {
     wait_until("the late SET is applied", DEADLINE, || {
         servers[2].command_count("set") > 0
     });
-    wait_until_empty(&servers, 3 * SECOND);
+    wait_until_empty(&servers, secs(3));
 }
 
 /// An uptime of 2 s, less a second for rounding, just exceeds the quarantine for this expiry. Half
 /// of it outlasts a stall of the machine.
-const SHORT: Duration = Duration::from_millis(900);
+const SHORT: Duration = ms(900);
 
 /// Returns a replica whose uptime exceeds the quarantine for `SHORT`.
 fn replica_past_quarantine(primary: &RedisServer) -> RedisServer {
@@ -487,7 +471,7 @@ async fn a_promoted_replica_does_not_vote_after_it_refused_a_lock() {
     let redsync = guarded(std::slice::from_ref(&replica)).await;
     let mutex = redsync.mutex("name").expiry(SHORT).timeout_factor(0.5);
     let refused = mutex.try_lock().await.unwrap_err();
-    assert_contains(&refused.to_string(), &["read-only replica"]);
+    assert_contains(&refused, &["read-only replica"]);
 
     let promoted = promote(&replica);
 
@@ -606,7 +590,7 @@ async fn a_promoted_replica_votes_again_after_the_quarantine() {
     .await;
 
     assert!(locked.expect("the call ends").unwrap().is_valid());
-    assert!(took < 4 * SECOND, "{took:?}");
+    assert!(took < secs(4), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -647,10 +631,7 @@ async fn a_newly_started_server_behind_a_custom_client_does_not_vote() {
 
     let error = redsync.mutex("name").try_lock().await.unwrap_err();
 
-    assert!(
-        matches!(error.nodes(), [NodeError::Withheld { wait: Some(_), .. }]),
-        "{error}"
-    );
+    assert_matches!(error.nodes(), [NodeError::Withheld { wait: Some(_), .. }]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -668,7 +649,7 @@ async fn a_server_behind_a_custom_client_votes_after_the_quarantine() {
         DEADLINE,
         redsync
             .mutex("name")
-            .expiry(SECOND)
+            .expiry(secs(1))
             .timeout_factor(0.25)
             .lock(),
     )
@@ -687,10 +668,10 @@ async fn known_uptime(redsync: &Redsync) -> Duration {
             {
                 return uptime;
             }
-            tokio::time::sleep(SECOND / 100).await;
+            tokio::time::sleep(secs(1) / 100).await;
         }
     };
-    timeout(DEADLINE, read).await.expect("the server answers")
+    soon(read).await
 }
 
 /// True if the client of `url` takes `event` for a failover of `server`, once it has reconnected.
@@ -701,7 +682,7 @@ async fn counts_as_failover(
 ) -> bool {
     let redsync = client_for([url]);
     // The uptime must have something to lose.
-    tokio::time::sleep(SECOND.saturating_sub(known_uptime(&redsync).await)).await;
+    tokio::time::sleep(secs(1).saturating_sub(known_uptime(&redsync).await)).await;
     let began = std::time::Instant::now();
 
     event(server);

@@ -5,14 +5,14 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use redsync::{Error, Guard, LockOptions, Mutex, Redsync, Wait};
-use redsync_testkit::{Proxy, RedisServer, wait_until};
+use redsync_testkit::{Proxy, RedisServer, ms, secs, wait_until};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::support::DEADLINE;
+use crate::support::{DEADLINE, Held, assert_taken, soon};
 
 /// The doubt lasts longer than any test.
-const LONG: Duration = Duration::from_secs(300);
+const LONG: Duration = secs(300);
 
 async fn mutex(server: &RedisServer, expiry: Duration) -> Mutex {
     let redsync = Redsync::builder()
@@ -36,14 +36,14 @@ fn queue(server: &RedisServer, mutex: Mutex) -> JoinHandle<Result<Guard, Error>>
 
 async fn assert_waits<T>(waiter: &JoinHandle<T>) {
     // Time for the caller to take a grant that must not count.
-    sleep(Duration::from_millis(300)).await;
+    sleep(ms(300)).await;
     assert!(!waiter.is_finished());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiters_keep_the_key_and_do_not_start_beside_the_holder() {
     let server = RedisServer::start();
-    let holder = mutex(&server, LONG).await.lock().await.unwrap();
+    let holder = mutex(&server, LONG).await.held().await;
     let waiters = [
         queue(&server, mutex(&server, LONG).await),
         queue(&server, mutex(&server, LONG).await),
@@ -56,21 +56,13 @@ async fn waiters_keep_the_key_and_do_not_start_beside_the_holder() {
 
     assert_waits(&waiters[0]).await;
     assert!(holder.is_valid() && !waiters[1].is_finished());
-    assert!(
-        mutex(&server, LONG)
-            .await
-            .try_lock()
-            .await
-            .unwrap()
-            .is_none(),
-        "a newcomer is held off"
-    );
+    assert_taken(&mutex(&server, LONG).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_does_not_trust_the_lock_that_another_waiter_hands_to_it() {
     let server = RedisServer::start();
-    let _holder = mutex(&server, LONG).await.lock().await.unwrap();
+    let _holder = mutex(&server, LONG).await.held().await;
     let waiters = [
         queue(&server, mutex(&server, LONG).await.owner("0")),
         queue(&server, mutex(&server, LONG).await.owner("1")),
@@ -97,9 +89,9 @@ async fn callers_that_poll_or_wait_for_a_slot_do_not_start_beside_the_holder() {
     let polling = redsync
         .mutex("name")
         .expiry(LONG)
-        .wait(Wait::forever().retry_delay(Duration::from_millis(10)));
+        .wait(Wait::forever().retry_delay(ms(10)));
     let pool = redsync.semaphore("pool", 1).expiry(LONG);
-    let (_holder, permit) = (polling.lock().await.unwrap(), pool.acquire().await.unwrap());
+    let (_holder, permit) = (polling.held().await, pool.held().await);
     let slot = permit.guards().iter().next().unwrap().name().to_string();
     let for_slot = tokio::spawn(async move { pool.acquire().await });
     wait_until("the caller waits for the slot", DEADLINE, || {
@@ -123,12 +115,8 @@ async fn callers_that_poll_or_wait_for_a_slot_do_not_start_beside_the_holder() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_gets_the_lock_one_expiry_after_the_restart() {
     let server = RedisServer::start();
-    let holder = mutex(&server, Duration::from_secs(2))
-        .await
-        .lock()
-        .await
-        .unwrap();
-    let waiter = queue(&server, mutex(&server, Duration::from_secs(2)).await);
+    let holder = mutex(&server, secs(2)).await.held().await;
+    let waiter = queue(&server, mutex(&server, secs(2)).await);
 
     server.restart();
 
@@ -143,7 +131,7 @@ async fn a_waiter_gets_the_lock_one_expiry_after_the_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_holder_on_the_restarted_server_ends_the_doubt() {
     let server = RedisServer::builder().persistent().start();
-    let holder = mutex(&server, LONG).await.lock().await.unwrap();
+    let holder = mutex(&server, LONG).await.held().await;
     let waiter = queue(&server, mutex(&server, LONG).await);
 
     server.restart();
@@ -152,30 +140,30 @@ async fn the_same_holder_on_the_restarted_server_ends_the_doubt() {
     });
     holder.unlock().await.unwrap();
 
-    drop(timeout(DEADLINE, waiter).await.unwrap().unwrap().unwrap());
+    drop(soon(waiter).await.unwrap().unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_without_the_restart_guard_trusts_the_restarted_server() {
     let server = RedisServer::start();
-    let _holder = mutex(&server, LONG).await.lock().await.unwrap();
+    let _holder = mutex(&server, LONG).await.held().await;
     let waiter = queue(&server, mutex(&server, LONG).await.restart_guard(false));
 
     server.restart();
 
-    drop(timeout(DEADLINE, waiter).await.unwrap().unwrap().unwrap());
+    drop(soon(waiter).await.unwrap().unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_server_and_a_new_connection_to_it_delay_no_hand_over() {
     let server = RedisServer::start();
-    let holder = mutex(&server, LONG).await.lock().await.unwrap();
+    let holder = mutex(&server, LONG).await.held().await;
     let waiter = queue(&server, mutex(&server, LONG).await);
 
     server.command(&["CLIENT", "KILL", "TYPE", "pubsub"]);
     holder.unlock().await.unwrap();
 
-    drop(timeout(DEADLINE, waiter).await.unwrap().unwrap().unwrap());
+    drop(soon(waiter).await.unwrap().unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,7 +178,7 @@ async fn a_candidate_remembers_the_leader_when_its_wait_ends_during_the_restart(
             .expiry(LONG)
     };
     let _leader = election(server.url()).await.campaign().await.unwrap();
-    let candidate = election(proxy.url()).await.wait(Duration::from_secs(2));
+    let candidate = election(proxy.url()).await.wait(secs(2));
     let leads = tokio::spawn(async move { candidate.lead(|_| async {}).await });
     wait_until("the candidate waits", DEADLINE, || {
         server.waiting("name") == 1
@@ -199,7 +187,7 @@ async fn a_candidate_remembers_the_leader_when_its_wait_ends_during_the_restart(
     proxy.refuse();
     server.restart();
     // Until the wait has ended, and `lead` has begun another.
-    sleep(Duration::from_millis(2_100)).await;
+    sleep(ms(2_100)).await;
     proxy.pass();
     wait_until("the server has granted the lock", DEADLINE, || {
         server.command_count("set") > 0
@@ -216,7 +204,7 @@ async fn a_caller_that_has_seen_only_the_door_of_a_semaphore_does_not_start_besi
         .unwrap()
         .semaphore("pool", 1)
         .expiry(LONG);
-    let _permit = pool.acquire().await.unwrap();
+    let _permit = pool.held().await;
     let lines = || {
         server
             .keys()
@@ -259,7 +247,7 @@ async fn a_refusal_that_is_read_after_the_restart_counts_for_the_run_before() {
     let server = RedisServer::start();
     let redsync = Redsync::connect(server.url()).await.unwrap();
     let mutex = redsync.mutex("name").expiry(LONG).timeout_factor(0.4);
-    let _holder = mutex.lock().await.unwrap();
+    let _holder = mutex.held().await;
     let mut call = Box::pin(async move { mutex.lock().await });
     let mut context = Context::from_waker(Waker::noop());
     assert!(call.as_mut().poll(&mut context).is_pending());
@@ -272,14 +260,14 @@ async fn a_refusal_that_is_read_after_the_restart_counts_for_the_run_before() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(DEADLINE, reconnecting).await.unwrap();
+    soon(reconnecting).await;
     let waiter = tokio::spawn(call);
     let granted = async {
         while server.get("name").is_none() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(DEADLINE, granted).await.unwrap();
+    soon(granted).await;
 
     assert_waits(&waiter).await;
 }
@@ -288,18 +276,18 @@ async fn a_refusal_that_is_read_after_the_restart_counts_for_the_run_before() {
 async fn the_same_holder_ends_the_doubt_of_a_waiter_that_reconnects_slowly() {
     let server = RedisServer::builder().persistent().start();
     let proxy = Proxy::before(&server);
-    let holder = mutex(&server, LONG).await.lock().await.unwrap();
+    let holder = mutex(&server, LONG).await.held().await;
     let distant = Redsync::connect(proxy.url()).await.unwrap();
     let waiter = queue(&server, distant.mutex("app:name").expiry(LONG));
 
-    proxy.delay_new(Duration::from_millis(200));
+    proxy.delay_new(ms(200));
     server.restart();
     wait_until("the waiter has renewed its entry", DEADLINE, || {
         server.command_count("zadd") > 0
     });
     holder.unlock().await.unwrap();
 
-    drop(timeout(DEADLINE, waiter).await.unwrap().unwrap().unwrap());
+    drop(soon(waiter).await.unwrap().unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -308,15 +296,15 @@ async fn lock_all_distrusts_a_restart_for_a_name_whose_holder_it_has_not_seen() 
     let options = LockOptions::new().expiry(LONG).timeout_factor(0.4);
     let builder = Redsync::builder().urls(server.url()).lock_options(options);
     let redsync = builder.connect().await.unwrap();
-    let first = redsync.mutex("a").lock().await.unwrap();
+    let first = redsync.mutex("a").held().await;
     let mut call = Box::pin(redsync.lock_all(["a", "b"]).wait(LONG).lock());
     while server.waiting("a") == 0 || server.get("b").is_some() {
-        assert!(timeout(Duration::from_millis(1), &mut call).await.is_err());
+        assert!(timeout(ms(1), &mut call).await.is_err());
     }
 
     // The call gets "a" while it is not polled, and another caller takes "b".
     first.unlock().await.unwrap();
-    let _holder = redsync.mutex("b").lock().await.unwrap();
+    let _holder = redsync.mutex("b").held().await;
     server.restart();
     while redsync.mutex("other").try_lock().await.is_err() {
         tokio::task::yield_now().await;

@@ -3,12 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{DEADLINE, client_for};
+use crate::support::{DEADLINE, Held, assert_contains, client_for};
 use redsync::{Mutex, Redsync};
-use redsync_testkit::{Pair, wait_until};
+use redsync_testkit::{Pair, secs, wait_until};
 
 /// The expiry of all locks here. Guards renew themselves several times during a test.
-const EXPIRY: Duration = Duration::from_secs(3);
+const EXPIRY: Duration = secs(3);
 
 /// Connects before the failover.
 async fn connect(pair: &Pair) -> Redsync {
@@ -25,7 +25,7 @@ fn mutex(redsync: &Redsync) -> Mutex {
 async fn a_holder_keeps_its_lock_during_a_failover() {
     let pair = Pair::start();
     let redsync = connect(&pair).await;
-    let guard = mutex(&redsync).lock().await.unwrap();
+    let guard = mutex(&redsync).held().await;
     let first_end = guard.valid_until();
     pair.fail_over();
     wait_until("the guard is renewed", DEADLINE, || {
@@ -45,10 +45,7 @@ async fn the_first_call_after_a_failover_succeeds() {
     let redsync = connect(&pair).await;
     let (plain, fenced) = (redsync.mutex("plain"), redsync.mutex("fenced").fenced());
     // Each of these calls is the first on its connection after the failover.
-    let [released, adopted] = [
-        plain.lock().await.unwrap(),
-        redsync.mutex("kept").lock().await.unwrap(),
-    ];
+    let [released, adopted] = [plain.held().await, redsync.mutex("kept").held().await];
     let lease = adopted.into_lease();
     pair.fail_over();
     released.unlock().await.unwrap();
@@ -81,7 +78,7 @@ async fn waiters_get_the_lock_in_order_after_a_failover() {
         connect(&pair).await,
         connect(&pair).await,
     ];
-    let guard = mutex(&holder).lock().await.unwrap();
+    let guard = mutex(&holder).held().await;
     let waiting = tokio::spawn({
         let mutex = mutex(&waiter);
         async move { mutex.lock().await.map(|guard| (guard, Instant::now())) }
@@ -125,10 +122,10 @@ async fn waiters_get_the_lock_in_order_after_a_failover() {
 async fn a_waiter_on_the_demoted_server_receives_no_grant_that_the_new_primary_took_back() {
     let pair = Pair::start();
     let (holder, waiter) = (connect(&pair).await, connect(&pair).await);
-    let guard = mutex(&holder).lock().await.unwrap();
+    let guard = mutex(&holder).held().await;
     let waiting = tokio::spawn({
         // With this expiry, the waiter does not renew its place during the test.
-        let mutex = waiter.mutex("name").expiry(Duration::from_secs(60));
+        let mutex = waiter.mutex("name").expiry(secs(60));
         async move { mutex.lock().await }
     });
     wait_until("the waiter is in the queue", DEADLINE, || {
@@ -137,7 +134,7 @@ async fn a_waiter_on_the_demoted_server_receives_no_grant_that_the_new_primary_t
     pair.fail_over();
     let newcomer = connect(&pair).await;
     let behind = tokio::spawn({
-        let mutex = newcomer.mutex("name").expiry(Duration::from_secs(60));
+        let mutex = newcomer.mutex("name").expiry(secs(60));
         async move { mutex.lock().await }
     });
     wait_until("the newcomer is in the queue", DEADLINE, || {
@@ -161,9 +158,9 @@ async fn the_client_does_not_reconnect_all_the_time_to_a_replica() {
     pair.proxy.lead_to(&pair.first);
     let before = pair.proxy.connections();
     let began = Instant::now();
-    while began.elapsed() < Duration::from_secs(3) {
+    while began.elapsed() < secs(3) {
         let error = mutex(&redsync).try_lock().await.unwrap_err();
-        assert!(error.to_string().contains("READONLY"), "{error}");
+        assert_contains(&error, &["READONLY"]);
     }
     let connections = pair.proxy.connections() - before;
     assert!(connections <= 8, "{connections} connections in 3 s");

@@ -3,16 +3,18 @@
 
 use std::time::Duration;
 
+use crate::support::Held as _;
 use crate::support::delayed_node::settle;
 use crate::support::scripted::Scripted;
 use redsync::clock::{Clock, DrivenClock, Instant};
 use redsync::node::Node;
 use redsync::{Guard, Redsync};
+use redsync_testkit::{ms, secs};
 use tokio::task::JoinHandle;
 
-const EXPIRY: Duration = Duration::from_secs(8);
+const EXPIRY: Duration = secs(8);
 /// The expiry plus the drift allowance.
-const QUARANTINE: Duration = Duration::from_millis(8_082);
+const QUARANTINE: Duration = ms(8_082);
 
 /// The token of the waiter's guard, if that guard is valid.
 type Held = Option<String>;
@@ -25,20 +27,20 @@ async fn handed_over(
     is_fenced: bool,
 ) -> (DrivenClock, JoinHandle<Held>, Instant, String) {
     let clock = DrivenClock::new();
-    clock.advance(Duration::from_secs(100));
+    clock.advance(secs(100));
     let nodes = [0; 3].map(|_| Scripted::with_clock(clock.clone()));
     let redsync = || {
         let builder = Redsync::builder().clock(clock.clone()).restart_guard(true);
         builder.nodes(nodes.clone()).build().unwrap()
     };
     let (first, second) = (redsync(), redsync());
-    let holder = first.mutex("name").expiry(EXPIRY).lock().await.unwrap();
+    let holder = first.mutex("name").expiry(EXPIRY).held().await;
     settle().await;
     let waiter = tokio::spawn(async move {
         let mutex = second.mutex("name").expiry(EXPIRY);
         match is_fenced {
-            true => token_if_valid(&mutex.fenced().lock().await.unwrap()),
-            false => token_if_valid(&mutex.lock().await.unwrap()),
+            true => token_if_valid(&mutex.fenced().held().await),
+            false => token_if_valid(&mutex.held().await),
         }
     });
     settle().await;
@@ -99,7 +101,7 @@ async fn pushed_grants_of_a_restarted_majority_count_only_after_its_quarantine()
         acquired_at.saturating_since(restarted)
     );
     assert!(
-        acquired_at < restarted + QUARANTINE + Duration::from_millis(200),
+        acquired_at < restarted + QUARANTINE + ms(200),
         "more than 200 ms after the quarantine"
     );
     assert_eq!(
@@ -111,7 +113,7 @@ async fn pushed_grants_of_a_restarted_majority_count_only_after_its_quarantine()
 
 #[tokio::test]
 async fn leases_from_the_quarantine_of_a_majority_never_supply_a_fence() {
-    for before in [Duration::ZERO, QUARANTINE - Duration::from_millis(40)] {
+    for before in [Duration::ZERO, QUARANTINE - ms(40)] {
         let (clock, waiter, restarted, token) = handed_over(2, before, true).await;
         assert!(
             !waiter.is_finished(),

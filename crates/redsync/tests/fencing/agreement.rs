@@ -8,8 +8,10 @@ use std::time::Duration;
 use redsync::clock::{Clock, TokioClock};
 use redsync::node::{Claim, Expiry, IfFree, Node, Proposal, Succession, Uptime};
 use redsync::{Fence, LockName, Redsync, Token, Wait};
+use redsync_testkit::{ms, secs};
 use tokio::time::Instant;
 
+use crate::support::Held;
 use crate::support::scripted::{Kind, Scripted};
 
 /// The paused clock of the test on this thread. Its nodes and clients share it.
@@ -37,17 +39,14 @@ async fn nodes_with_a_delayed_uptime_hand_over_with_a_fence() {
     for node in &nodes {
         node.reports_uptime(|| async {
             tokio::task::yield_now().await;
-            Ok(Uptime::AtLeast(Duration::from_secs(3_600)))
+            Ok(Uptime::AtLeast(secs(3_600)))
         });
     }
     let last = Arc::new(AtomicUsize::new(0));
     let callers: Vec<_> = (0..8)
         .map(|_| {
             // Short, because a caller reports an error only after it has failed for one expiry.
-            let mutex = client_for(&nodes)
-                .mutex("name")
-                .expiry(Duration::from_millis(500))
-                .fenced();
+            let mutex = client_for(&nodes).mutex("name").expiry(ms(500)).fenced();
             let last = Arc::clone(&last);
             tokio::spawn(async move {
                 for _ in 0..100 {
@@ -74,11 +73,8 @@ async fn count(node: &Scripted, ahead: Duration) {
         Token::from_text("before").unwrap(),
     );
     let fence = clock().wall_micros() + u64::try_from(ahead.as_micros()).unwrap();
-    let mut claim = Claim::new(name, token, Expiry::new(Duration::from_secs(8)).unwrap());
-    claim.fence = Some(Proposal::new(
-        Fence::new(fence).unwrap(),
-        Duration::from_secs(60),
-    ));
+    let mut claim = Claim::new(name, token, Expiry::new(secs(8)).unwrap());
+    claim.fence = Some(Proposal::new(Fence::new(fence).unwrap(), secs(60)));
     node.acquire(&claim).await.unwrap();
     node.release(&claim.name, &claim.token, Succession::HandOver)
         .await
@@ -89,8 +85,8 @@ async fn count(node: &Scripted, ahead: Duration) {
 async fn two_nodes_agree_on_a_fence_without_a_silent_third() {
     let nodes = [0; 3].map(|_| node());
     nodes[0].hangs(&[Kind::Extend]);
-    count(&nodes[1], Duration::from_millis(500)).await;
-    count(&nodes[2], Duration::from_millis(900)).await;
+    count(&nodes[1], ms(500)).await;
+    count(&nodes[2], ms(900)).await;
     let began = Instant::now();
 
     let guard = client_for(&nodes)
@@ -102,11 +98,7 @@ async fn two_nodes_agree_on_a_fence_without_a_silent_third() {
         .expect("the lock is free");
 
     // Less than the request deadline of the silent node, 400 ms.
-    assert!(
-        began.elapsed() < Duration::from_millis(350),
-        "{:?}",
-        began.elapsed()
-    );
+    assert!(began.elapsed() < ms(350), "{:?}", began.elapsed());
     let highest = nodes[2].inspect(guard.name()).await.unwrap().fence;
     assert_eq!(Some(guard.fence()), highest);
 }
@@ -117,8 +109,8 @@ async fn nodes_that_cannot_agree() -> [Scripted; 3] {
     nodes[..2]
         .iter()
         .for_each(|node| node.hangs(&[Kind::Extend]));
-    count(&nodes[1], Duration::from_millis(500)).await;
-    count(&nodes[2], Duration::from_millis(900)).await;
+    count(&nodes[1], ms(500)).await;
+    count(&nodes[2], ms(900)).await;
     nodes
 }
 
@@ -127,7 +119,7 @@ async fn nodes_that_cannot_agree_extend_the_wait_limit_by_one_try_at_most() {
     // A try has two requests that hang, of 400 ms each. Without the limit, the caller would go on
     // for 8 s.
     let mutex = |nodes: &[Scripted]| client_for(nodes).mutex("name").fenced();
-    let (ends, most) = (Duration::from_millis(300), Duration::from_millis(2_500));
+    let (ends, most) = (ms(300), ms(2_500));
 
     for polling in [true, false] {
         let nodes = nodes_that_cannot_agree().await;
@@ -137,7 +129,7 @@ async fn nodes_that_cannot_agree_extend_the_wait_limit_by_one_try_at_most() {
             .for_each(|node| node.hangs(&[Kind::Release]));
         let wait = Wait::up_to(ends);
         let wait = if polling {
-            wait.retry_delay(Duration::from_millis(10))
+            wait.retry_delay(ms(10))
         } else {
             wait
         };
@@ -165,18 +157,15 @@ async fn a_caller_retries_the_fence_agreement_for_a_full_expiry_after_a_long_wai
     let until_asked = async |more: usize| {
         let least = nodes[0].count(Kind::Extend) + more;
         while nodes[0].count(Kind::Extend) < least {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            tokio::time::sleep(ms(1)).await;
         }
     };
-    let mutex = client_for(&nodes)
-        .mutex("name")
-        .expiry(Duration::from_millis(600))
-        .fenced();
+    let mutex = client_for(&nodes).mutex("name").expiry(ms(600)).fenced();
     let caller = tokio::spawn(async move { mutex.lock().await });
     until_asked(1).await;
-    let holder = client_for(&nodes).mutex("name").lock().await.unwrap();
+    let holder = client_for(&nodes).mutex("name").held().await;
     // Longer than the caller retries an agreement.
-    tokio::time::sleep(Duration::from_millis(1_500)).await;
+    tokio::time::sleep(ms(1_500)).await;
 
     holder.unlock().await.unwrap();
 
@@ -197,15 +186,15 @@ async fn a_fenced_lease_is_adopted_although_the_counter_has_grown() {
     let mutex = client_for(std::slice::from_ref(&node))
         .mutex("name")
         .fenced();
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     let (fence, lease) = (guard.fence(), guard.into_lease());
     // The node loses the lease. Another client takes and releases the lock. Then the first token
     // takes it again.
     node.release(lease.name(), lease.token(), Succession::HandOver)
         .await
         .unwrap();
-    count(&node, Duration::from_millis(1)).await;
-    let expiry = Expiry::new(Duration::from_secs(8)).unwrap();
+    count(&node, ms(1)).await;
+    let expiry = Expiry::new(secs(8)).unwrap();
     let again = Claim::new(lease.name().clone(), lease.token().clone(), expiry);
     node.acquire(&again).await.unwrap();
     assert!(node.inspect(lease.name()).await.unwrap().fence > Some(fence));
@@ -220,27 +209,27 @@ async fn a_counter_far_ahead_does_not_raise_the_fence_while_another_node_is_only
     // One node is slow to grant the lock, to raise its counter, or to queue the caller.
     for slow in [Kind::Acquire, Kind::Extend, Kind::Enter] {
         let nodes = [0; 3].map(|_| node());
-        count(&nodes[1], Duration::from_millis(500)).await;
+        count(&nodes[1], ms(500)).await;
         raise(&nodes[2], Fence::MAX.as_u64() - 1).await;
         let redsync = client_for(&nodes);
         if slow == Kind::Enter {
-            let held = redsync.mutex("name").lock().await.unwrap();
+            let held = redsync.mutex("name").held().await;
             let second = redsync.mutex("name");
-            let waits = tokio::spawn(async move { second.lock().await.unwrap().unlock().await });
+            let waits = tokio::spawn(async move { second.held().await.unlock().await });
             while nodes[0].inspect(held.name()).await.unwrap().waiting == 0 {
-                tokio::time::sleep(Duration::from_millis(1)).await;
+                tokio::time::sleep(ms(1)).await;
             }
             held.unlock().await.unwrap();
             waits.await.unwrap().unwrap();
         }
-        nodes[0].applies_after(&[slow], || tokio::time::sleep(Duration::from_millis(60)));
+        nodes[0].applies_after(&[slow], || tokio::time::sleep(ms(60)));
         // The caller must not wait for the request deadline, which is 1 s with this factor.
         let (mutex, began) = (
             redsync.mutex("name").timeout_factor(0.125).fenced(),
             Instant::now(),
         );
 
-        let guard = mutex.lock().await.unwrap();
+        let guard = mutex.held().await;
 
         let ahead = guard.fence().as_u64().saturating_sub(clock().wall_micros());
         assert!(
@@ -248,7 +237,7 @@ async fn a_counter_far_ahead_does_not_raise_the_fence_while_another_node_is_only
             "slow {slow:?}: the fence is {ahead} us ahead"
         );
         assert!(
-            began.elapsed() < Duration::from_millis(900),
+            began.elapsed() < ms(900),
             "slow {slow:?}: {:?}",
             began.elapsed()
         );
@@ -266,13 +255,10 @@ async fn raise(node: &Scripted, fence: u64) {
         LockName::new("name").unwrap(),
         Token::from_text("before").unwrap(),
     );
-    let mut claim = Claim::new(name, token, Expiry::new(Duration::from_secs(8)).unwrap());
-    claim.fence = Some(Proposal::new(Fence::MIN, Duration::from_secs(60)));
+    let mut claim = Claim::new(name, token, Expiry::new(secs(8)).unwrap());
+    claim.fence = Some(Proposal::new(Fence::MIN, secs(60)));
     node.acquire(&claim).await.unwrap();
-    claim.fence = Some(Proposal::new(
-        Fence::new(fence).unwrap(),
-        Duration::from_secs(60),
-    ));
+    claim.fence = Some(Proposal::new(Fence::new(fence).unwrap(), secs(60)));
     node.extend(&claim, IfFree::Leave).await.unwrap();
     node.release(&claim.name, &claim.token, Succession::HandOver)
         .await
@@ -282,26 +268,17 @@ async fn raise(node: &Scripted, fence: u64) {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_hangs_on_a_release_does_not_extend_the_wait_limit() {
     let nodes = [0; 3].map(|_| node());
-    let expiry = Duration::from_secs(60);
-    let _held = client_for(&nodes)
-        .mutex("name")
-        .expiry(expiry)
-        .lock()
-        .await
-        .unwrap();
+    let expiry = secs(60);
+    let _held = client_for(&nodes).mutex("name").expiry(expiry).held().await;
     nodes[0].hangs(&[Kind::Release]);
     let began = Instant::now();
 
     let waiting = client_for(&nodes)
         .mutex("name")
         .expiry(expiry)
-        .wait(Duration::from_millis(300));
+        .wait(ms(300));
     waiting.lock().await.unwrap_err();
 
     // At this expiry, the node may take 2 s to answer.
-    assert!(
-        began.elapsed() < Duration::from_secs(1),
-        "{:?}",
-        began.elapsed()
-    );
+    assert!(began.elapsed() < secs(1), "{:?}", began.elapsed());
 }

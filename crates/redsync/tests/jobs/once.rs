@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant as StdInstant};
 
 use crate::support::stores::Stores;
-use crate::support::{DEADLINE, assert_contains, connect};
+use crate::support::{DEADLINE, Held, assert_contains, connect, guarded_client};
 use redsync::clock::{Clock, Instant, Sleep, SystemClock};
 use redsync::{Error, ErrorKind, Guess, LockOptions, NodeError, Redsync};
-use redsync_testkit::{Front, Quirk, RedisServer, servers, wait_until};
+use redsync_testkit::{Front, Quirk, RedisServer, ms, secs, servers, wait_until};
 
 /// No test lasts until its end, unless it begins right before it.
-const LONG: Duration = Duration::from_secs(1_000 * 24 * 3_600);
+const LONG: Duration = secs(1_000 * 24 * 3_600);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_callers_do_a_job_once() {
@@ -85,7 +85,7 @@ async fn a_job_that_is_marked_first_never_runs_twice() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_that_ask_all_the_time_get_a_turn_in_each_period() {
-    const PERIOD: Duration = Duration::from_secs(2);
+    const PERIOD: Duration = secs(2);
     for stores in Stores::of_each_kind() {
         let redsync = stores.client().await;
         let job = redsync.once("report", PERIOD);
@@ -105,7 +105,7 @@ async fn callers_that_ask_all_the_time_get_a_turn_in_each_period() {
                 // stalled, the job counts as rarely called.
                 let is_called = granted - skipped < PERIOD * 2 / 7;
                 let least = if is_called {
-                    PERIOD - Duration::from_millis(50)
+                    PERIOD - ms(50)
                 } else {
                     PERIOD * 2 / 3
                 };
@@ -128,14 +128,14 @@ async fn callers_that_ask_all_the_time_get_a_turn_in_each_period() {
                 skipped = asked;
             }
             // Callers come several times in each period.
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(ms(100)).await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_is_due_early_if_nobody_has_called_it_for_long() {
-    const PERIOD: Duration = Duration::from_secs(6);
+    const PERIOD: Duration = secs(6);
     let servers = servers(3);
     let redsync = connect(&servers).await;
     let run = async |name: &'static str, skipped_after: Option<Duration>| {
@@ -169,7 +169,7 @@ async fn a_job_is_due_early_if_nobody_has_called_it_for_long() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn work_that_outlasts_its_period_is_not_repeated_by_those_who_waited() {
-    const PERIOD: Duration = Duration::from_secs(3);
+    const PERIOD: Duration = secs(3);
     let servers = servers(3);
     let redsync = connect(&servers).await;
     let run = async |name: &'static str, succeeds: bool| {
@@ -220,11 +220,11 @@ async fn work_that_outlasts_its_period_is_not_repeated_by_those_who_waited() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_that_is_marked_first_is_not_repeated_after_long_work() {
-    const PERIOD: Duration = Duration::from_secs(2);
+    const PERIOD: Duration = secs(2);
     let servers = servers(1);
     let redsync = connect(&servers).await;
     // Both look for the mark before the job begins.
-    let guard = redsync.mutex("mail").lock().await.unwrap();
+    let guard = redsync.mutex("mail").held().await;
     let callers = [(); 2].map(|()| {
         let job = redsync.once("mail", PERIOD).at_most_once();
         tokio::spawn(async move {
@@ -311,18 +311,11 @@ async fn one_mark_is_enough_to_skip_a_job() {
 async fn servers_that_lost_their_data_do_not_say_that_a_job_is_due() {
     let servers = servers(3);
     let urls = servers.iter().map(RedisServer::url);
-    let redsync = Redsync::builder()
-        .restart_guard(true)
-        .urls(urls)
-        .connect()
-        .await
-        .unwrap();
+    let redsync = guarded_client(urls).await;
     // The lock's own quarantine is short.
-    let job = redsync.once("report", LONG).with(
-        LockOptions::new()
-            .expiry(Duration::from_millis(500))
-            .timeout_factor(0.5),
-    );
+    let job = redsync
+        .once("report", LONG)
+        .with(LockOptions::new().expiry(ms(500)).timeout_factor(0.5));
 
     let error = job.begin().await.unwrap_err();
 
@@ -365,24 +358,15 @@ async fn servers_that_lost_their_data_before_the_present_period_began_cost_no_ru
         let length = seconds * 1_000_000;
         Duration::from_micros(length - (now + length / 11) % length)
     };
-    let is_late_enough = |seconds: &u64| starts_in(*seconds) >= Duration::from_secs(3);
+    let is_late_enough = |seconds: &u64| starts_in(*seconds) >= secs(3);
     let seconds = (600..200_000)
         .filter(is_late_enough)
         .min_by_key(|seconds| starts_in(*seconds))
         .unwrap();
     let urls = servers.iter().map(RedisServer::url);
-    let redsync = Redsync::builder()
-        .restart_guard(true)
-        .urls(urls)
-        .connect()
-        .await
-        .unwrap();
-    let options = LockOptions::new()
-        .expiry(Duration::from_secs(2))
-        .timeout_factor(0.5);
-    let job = redsync
-        .once("report", Duration::from_secs(seconds))
-        .with(options.clone());
+    let redsync = guarded_client(urls).await;
+    let options = LockOptions::new().expiry(secs(2)).timeout_factor(0.5);
+    let job = redsync.once("report", secs(seconds)).with(options.clone());
     let in_old_period = redsync.once("other", LONG).with(options);
     assert_eq!(
         in_old_period.begin().await.unwrap_err().kind(),
@@ -430,7 +414,7 @@ async fn servers_that_lost_their_data_before_the_present_period_began_cost_no_ru
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_mark_of_an_earlier_run_shows_that_servers_have_kept_their_data() {
-    const PERIOD: Duration = Duration::from_secs(30);
+    const PERIOD: Duration = secs(30);
     let servers: Vec<RedisServer> = (0..3)
         .map(|_| RedisServer::builder().config("appendonly", "yes").start())
         .collect();
@@ -474,17 +458,10 @@ async fn the_mark_of_an_earlier_run_shows_that_servers_have_kept_their_data() {
         server.restart();
     }
 
-    let after = Redsync::builder()
-        .restart_guard(true)
-        .urls(urls())
-        .connect()
-        .await
-        .unwrap();
-    let job = after.once("report", PERIOD).with(
-        LockOptions::new()
-            .expiry(Duration::from_millis(500))
-            .timeout_factor(0.5),
-    );
+    let after = guarded_client(urls()).await;
+    let job = after
+        .once("report", PERIOD)
+        .with(LockOptions::new().expiry(ms(500)).timeout_factor(0.5));
 
     let error = job.clone().at_most_once().begin().await.unwrap_err();
     assert_eq!(
@@ -549,7 +526,7 @@ async fn a_wrong_clock_does_not_repeat_a_job() {
             .clock(WrongClock { ahead_micros })
             .urls(urls);
         let (right, wrong) = (connect(&servers).await, builder.connect().await.unwrap());
-        let hourly = |redsync: &Redsync, name: &str| redsync.once(name, Duration::from_secs(3_600));
+        let hourly = |redsync: &Redsync, name: &str| redsync.once(name, secs(3_600));
 
         hourly(&right, name)
             .begin()
@@ -582,13 +559,9 @@ async fn a_wrong_clock_does_not_repeat_a_job() {
 #[tokio::test]
 async fn wrong_periods_names_and_guards_are_refused() {
     let redsync = Redsync::connect(["memory:"]).await.unwrap();
-    let error = redsync
-        .once("report", Duration::from_millis(1500))
-        .begin()
-        .await
-        .unwrap_err();
+    let error = redsync.once("report", ms(1500)).begin().await.unwrap_err();
     assert_contains(
-        &error.to_string(),
+        &error,
         &["invalid period: 1.5s is not a whole number of seconds"],
     );
     let error = redsync
@@ -597,11 +570,11 @@ async fn wrong_periods_names_and_guards_are_refused() {
         .await
         .unwrap_err();
     assert_contains(
-        &error.to_string(),
+        &error,
         &["invalid name: it has 1010 bytes; the maximum for a job"],
     );
 
-    let other = redsync.mutex("other").lock().await.unwrap();
+    let other = redsync.mutex("other").held().await;
     let error = redsync
         .once("report", LONG)
         .begin_under(other, None)
@@ -609,7 +582,7 @@ async fn wrong_periods_names_and_guards_are_refused() {
         .unwrap_err();
 
     assert_contains(
-        &error.to_string(),
+        &error,
         &["invalid guard: it belongs to lock \"other\", not \"report\""],
     );
 }
@@ -630,10 +603,7 @@ fn the_blocking_form_does_a_job_once() {
 
 #[tokio::test]
 async fn callers_that_ask_during_long_work_do_not_run_the_job_early() {
-    let (clock, hour) = (
-        redsync::clock::DrivenClock::new(),
-        Duration::from_secs(3_600),
-    );
+    let (clock, hour) = (redsync::clock::DrivenClock::new(), secs(3_600));
     let redsync = Redsync::builder()
         .urls(["memory:"])
         .clock(clock.clone())
@@ -656,7 +626,7 @@ async fn callers_that_ask_during_long_work_do_not_run_the_job_early() {
     assert!(!job.is_done().await.unwrap());
 }
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = secs(3_600);
 
 /// A daily job whose time passes only by the clock that comes with it.
 fn daily_job() -> (redsync::clock::DrivenClock, redsync::Mutex, redsync::Once) {
@@ -682,7 +652,7 @@ async fn a_takeover_does_not_cost_the_next_period_its_run() {
     clock.advance(20 * HOUR);
     failing.into_guard().unlock().await.unwrap();
 
-    call.begin_under(lock.lock().await.unwrap())
+    call.begin_under(lock.held().await)
         .await
         .unwrap()
         .unwrap()
@@ -708,14 +678,14 @@ async fn an_overrun_is_not_repeated_and_costs_no_run_that_is_called_early() {
     // Its token is new, but it came with the first caller.
     assert!(
         same_day
-            .begin_under(lock.lock().await.unwrap())
+            .begin_under(lock.held().await)
             .await
             .unwrap()
             .is_none()
     );
     assert!(
         next_day
-            .begin_under(lock.lock().await.unwrap())
+            .begin_under(lock.held().await)
             .await
             .unwrap()
             .is_some()
@@ -724,7 +694,7 @@ async fn an_overrun_is_not_repeated_and_costs_no_run_that_is_called_early() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_that_draws_new_tokens_does_not_repeat_long_work() {
-    const PERIOD: Duration = Duration::from_secs(2);
+    const PERIOD: Duration = secs(2);
     let servers = servers(1);
     let redsync = connect(&servers).await;
     let job = redsync.once("report", PERIOD);
@@ -759,12 +729,7 @@ async fn a_mark_of_any_age_shows_that_servers_have_kept_their_data() {
         .await
         .unwrap()
         .unwrap();
-    let redsync = Redsync::builder()
-        .restart_guard(true)
-        .urls([servers[0].url()])
-        .connect()
-        .await
-        .unwrap();
+    let redsync = guarded_client([servers[0].url()]).await;
     for periods in 1..=5 {
         let mark = format!(
             "{periods}:done:{}:{}",
@@ -801,5 +766,5 @@ async fn a_server_that_hides_its_uptime_is_not_said_to_have_restarted() {
 
     let error = redsync.once("report", LONG).is_done().await.unwrap_err();
 
-    assert_contains(&error.to_string(), &["does not report its uptime"]);
+    assert_contains(&error, &["does not report its uptime"]);
 }

@@ -7,12 +7,13 @@ use std::time::Duration;
 use redsync::clock::Clock;
 use redsync::node::{SqliteNode, Uptime};
 use redsync::{ErrorKind, Guess, Once, Redsync};
+use redsync_testkit::{ms, secs};
 use tokio::time::sleep;
 
-use crate::support::assert_contains;
 use crate::support::calendar::{Calendar, START, wipe};
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::stores::Stores;
+use crate::support::{assert_contains, client_on};
 
 const HOUR: f64 = 3_600.0;
 
@@ -86,7 +87,7 @@ async fn a_call_belongs_to_the_time_of_its_arrival_and_waits_until_the_next() {
 
     let (waiter, patient) = (
         hourly(&calendar, &nodes),
-        hourly(&calendar, &nodes).wait(Duration::from_secs(9_000)),
+        hourly(&calendar, &nodes).wait(secs(9_000)),
     );
     let (waited, late) = tokio::join!(
         async {
@@ -141,10 +142,7 @@ async fn a_restart_puts_the_times_until_five_minutes_later_in_doubt() {
         let payment = guess(job.clone().at_most_once()).await;
         assert_eq!((payment.is_err(), calendar.seconds()), (is_in_doubt, 5_400));
         if let Err(error) = payment {
-            assert_contains(
-                &error.to_string(),
-                &["job \"job\" is in doubt", "use run_if_unknown"],
-            );
+            assert_contains(&error, &["job \"job\" is in doubt", "use run_if_unknown"]);
             assert_eq!(
                 guess(job.at_most_once().run_if_unknown(true))
                     .await
@@ -176,10 +174,7 @@ async fn a_clock_that_is_far_ahead_runs_nothing_and_blocks_no_later_time() {
         .await
         .unwrap_err();
 
-    assert_contains(
-        &error.to_string(),
-        &["2027-01-04T01:00:00Z", "2027-01-04T00:54:59Z"],
-    );
+    assert_contains(&error, &["2027-01-04T01:00:00Z", "2027-01-04T00:54:59Z"]);
     assert_eq!(
         (error.remedy(), runs(&hourly(&calendar, &nodes)).await),
         (None, Some(0.0))
@@ -191,21 +186,14 @@ async fn a_record_from_a_day_when_all_clocks_were_ahead_is_an_error_and_not_a_sk
     let (calendar, directory) = (Calendar::new(), tempfile::tempdir().unwrap());
     let job = |calendar: Calendar| {
         let node = SqliteNode::with_clock(directory.path().join("locks"), calendar.clone());
-        let client = Redsync::builder()
-            .clock(calendar)
-            .nodes([node])
-            .build()
-            .unwrap();
+        let client = client_on(&calendar, [node]);
         client.once_at("job", "TZ=UTC @hourly").timeout_factor(0.25)
     };
     assert_eq!(runs(&job(calendar.ahead_by(86_400_000))).await, Some(24.0));
 
     let error = job(calendar).begin().await.unwrap_err();
 
-    assert_contains(
-        &error.to_string(),
-        &["2027-01-05T00:00:00Z", "unlock job:done:at:"],
-    );
+    assert_contains(&error, &["2027-01-05T00:00:00Z", "unlock job:done:at:"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -278,7 +266,7 @@ async fn the_loop_never_overlaps_and_finishes_its_run_after_the_stop() {
     let job = calendar
         .client(&calendar.nodes(1))
         .once_at("job", "TZ=UTC @hourly")
-        .expiry(Duration::from_secs(600));
+        .expiry(secs(600));
     assert_eq!(repeats(&job, &calendar, 4.0, 2.5).await, [1.0, 3.0]);
     assert_eq!(calendar.seconds(), 6 * 3_600);
 }
@@ -315,7 +303,7 @@ async fn the_loop_retries_failed_nodes_until_the_next_time_but_not_its_own_work(
 async fn a_stop_does_not_cost_a_run_that_is_being_recorded() {
     let calendar = Calendar::new();
     let nodes = calendar.nodes(1);
-    nodes[0].answers_after(&[Kind::Acquire], || sleep(Duration::from_millis(100)));
+    nodes[0].answers_after(&[Kind::Acquire], || sleep(ms(100)));
     let job = hourly(&calendar, &nodes).at_most_once();
     assert_eq!(
         repeats(&job, &calendar, 1.0 + 0.15 / HOUR, 0.0).await,
@@ -345,7 +333,7 @@ async fn a_test_on_memory_runs_a_month() {
     let work = async |_| Ok::<_, &str>(count.replace_with(|count| *count + 1));
     redsync
         .once_at("job", "TZ=UTC @daily")
-        .repeat(sleep(Duration::from_secs(30 * 86_400)), work)
+        .repeat(sleep(secs(30 * 86_400)), work)
         .await
         .unwrap();
     assert_eq!(count.take(), 30);
@@ -355,10 +343,10 @@ async fn a_test_on_memory_runs_a_month() {
 async fn the_loop_fails_at_once_without_a_valid_schedule() {
     let redsync = Redsync::connect("memory:").await.unwrap();
     let jobs = ["61 * * * *", "0 0 30 2 *"].map(|schedule| redsync.once_at("job", schedule));
-    for job in jobs.into_iter().chain([
-        redsync.once("job", Duration::from_secs(60)),
-        redsync.once_at("", "@daily"),
-    ]) {
+    for job in jobs
+        .into_iter()
+        .chain([redsync.once("job", secs(60)), redsync.once_at("", "@daily")])
+    {
         let error = job
             .repeat(pending::<()>(), |_| ready(Ok::<(), &str>(())))
             .await

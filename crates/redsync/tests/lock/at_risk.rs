@@ -1,35 +1,24 @@
 //! `Guard::at_risk`: the warning before a loss.
 
-use std::time::Duration;
-
 use crate::support::stores::Stores;
-use crate::support::{DEADLINE, connect};
-use redsync::Redsync;
+use crate::support::{Held, client_on, connect, soon};
 use redsync::clock::{Clock, DrivenClock};
 use redsync::node::MemoryNode;
-use redsync_testkit::servers;
+use redsync_testkit::{ms, secs, servers};
 use tokio::task::yield_now;
-use tokio::time::timeout;
-
-const SECOND: Duration = Duration::from_secs(1);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guard_is_at_risk_when_renewal_fails_and_half_of_the_expiry_is_left() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let guard = redsync
-        .mutex("report")
-        .expiry(6 * SECOND)
-        .lock()
-        .await
-        .unwrap();
+    let guard = redsync.mutex("report").expiry(secs(6)).held().await;
     servers.iter().for_each(|server| server.pause());
 
-    timeout(DEADLINE, guard.at_risk()).await.unwrap();
+    soon(guard.at_risk()).await;
 
     assert!(guard.is_valid(), "the warning came too late");
     assert!(
-        guard.remaining() <= 3 * SECOND,
+        guard.remaining() <= secs(3),
         "{:?} were left",
         guard.remaining()
     );
@@ -42,16 +31,16 @@ async fn a_guard_without_renewal_is_at_risk_at_half_of_its_expiry() {
         let redsync = stores.client().await;
         let mutex = redsync
             .mutex("report")
-            .expiry(4 * SECOND)
+            .expiry(secs(4))
             .timeout_factor(0.5)
             .renew(false);
-        let guard = mutex.lock().await.unwrap();
+        let guard = mutex.held().await;
 
         guard.at_risk().await;
 
         let left = guard.remaining();
         assert!(
-            guard.is_valid() && left <= 2 * SECOND,
+            guard.is_valid() && left <= secs(2),
             "{}: {left:?} were left",
             stores.kind
         );
@@ -63,26 +52,20 @@ async fn a_guard_without_renewal_is_at_risk_at_half_of_its_expiry() {
 async fn a_guard_that_is_renewed_is_not_at_risk() {
     let clock = DrivenClock::new();
     let node = MemoryNode::with_clock(clock.clone());
-    let client = || {
-        Redsync::builder()
-            .clock(clock.clone())
-            .nodes(node.clone())
-            .build()
-            .unwrap()
-    };
+    let client = || client_on(&clock, node.clone());
     let (first, second) = (client(), client());
     // A waiter's lease counts from its last request. So less than half of the expiry is left when
     // the guard is first renewed.
-    let held = first.mutex("report").lock().await.unwrap();
+    let held = first.mutex("report").held().await;
     let waiting = tokio::spawn(async move { second.mutex("report").lock().await });
     settle().await;
-    clock.advance(Duration::from_millis(2_300));
+    clock.advance(ms(2_300));
     held.unlock().await.unwrap();
     settle().await;
     let guard = waiting.await.unwrap().unwrap();
-    assert!(guard.remaining() < 6 * SECOND);
+    assert!(guard.remaining() < secs(6));
     let at_risk = tokio::spawn(guard.at_risk());
-    let end = clock.now() + 3600 * SECOND;
+    let end = clock.now() + secs(3600);
     while clock.now() < end {
         settle().await;
         let next = clock.next_wake().map_or(end, |next| next.min(end));
@@ -93,7 +76,7 @@ async fn a_guard_that_is_renewed_is_not_at_risk() {
 
     guard.unlock().await.unwrap();
 
-    timeout(DEADLINE, at_risk).await.unwrap().unwrap();
+    soon(at_risk).await.unwrap();
 }
 
 /// Lets all other tasks run until they wait. The driven clock does not advance.
@@ -106,27 +89,18 @@ async fn settle() {
 #[tokio::test]
 async fn a_guard_is_at_risk_after_its_last_renewal_under_a_maximum_hold() {
     let clock = DrivenClock::new();
-    let redsync = Redsync::builder()
-        .clock(clock.clone())
-        .nodes(MemoryNode::with_clock(clock.clone()));
-    let guard = redsync
-        .build()
-        .unwrap()
+    let guard = client_on(&clock, MemoryNode::with_clock(clock.clone()))
         .mutex("report")
-        .max_hold(12 * SECOND)
-        .lock()
-        .await
-        .unwrap();
+        .max_hold(secs(12))
+        .held()
+        .await;
     let at_risk = tokio::spawn(guard.at_risk());
 
     while !at_risk.is_finished() {
-        clock.advance(SECOND / 10);
+        clock.advance(secs(1) / 10);
         settle().await;
     }
 
     let left = guard.remaining();
-    assert!(
-        3 * SECOND < left && left <= 4 * SECOND,
-        "{left:?} were left"
-    );
+    assert!(secs(3) < left && left <= secs(4), "{left:?} were left");
 }

@@ -1,8 +1,7 @@
 //! A service reads its lock options from its configuration.
 
-use std::time::Duration;
-
 use redsync::{LockOptions, Wait};
+use redsync_testkit::secs;
 use serde_json::{Value, json};
 
 #[track_caller]
@@ -13,7 +12,7 @@ fn assert_reads(configuration: Value, expected: &LockOptions) {
 
 #[test]
 fn each_key_sets_the_option_of_its_name() {
-    let (new, time) = (LockOptions::new, Duration::from_secs(90));
+    let (new, time) = (LockOptions::new, secs(90));
     for (key, value, expected) in [
         ("wait", json!("1m30s"), new().wait(time)),
         ("expiry", json!("1m30s"), new().expiry(time)),

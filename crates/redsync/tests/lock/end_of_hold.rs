@@ -10,18 +10,17 @@ use redsync::inspect::TimeLeft;
 use redsync::node::{MemoryNode, Node};
 use redsync::redis::RedisNode;
 use redsync::{Guard, Mutex, Redsync};
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, secs};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::support::DEADLINE;
 use crate::support::delayed_node::until;
+use crate::support::{DEADLINE, Held, assert_free, assert_matches, assert_taken, client_on};
 
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::stores::Stores;
 
-const SECOND: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = secs(3600);
 
 fn mutex(node: &MemoryNode) -> Mutex {
     Redsync::new(node.clone()).unwrap().mutex("name")
@@ -42,12 +41,12 @@ async fn a_waiter_starts_when_the_hold_ends_although_the_first_has_given_up() {
             // Without a push, the waiters would not ask again for 20 minutes.
             let mutex = async || stores.client().await.mutex("name").expiry(HOUR).fenced();
             let (first, second) = (mutex().await, mutex().await);
-            let holder = mutex().await.hold_at_least(3 * SECOND);
+            let holder = mutex().await.hold_at_least(secs(3));
             let holder = if is_reader { holder.shared() } else { holder };
             let operator = stores.client().await;
             let waiting = async || operator.inspect("name").await.unwrap().waiting();
 
-            let guard = holder.lock().await.unwrap();
+            let guard = holder.held().await;
             let first = tokio::spawn(async move { first.lock().await.map(drop) });
             until("the first waits", async || waiting().await == 1).await;
             let second = tokio::spawn(async move { second.lock().await.map(drop) });
@@ -56,7 +55,7 @@ async fn a_waiter_starts_when_the_hold_ends_although_the_first_has_given_up() {
             guard.unlock().await.unwrap();
             first.abort();
 
-            let second = timeout(60 * SECOND, second).await.expect(stores.kind);
+            let second = timeout(secs(60), second).await.expect(stores.kind);
             second.unwrap().unwrap();
         }));
     }
@@ -66,31 +65,31 @@ async fn a_waiter_starts_when_the_hold_ends_although_the_first_has_given_up() {
 #[tokio::test(start_paused = true)]
 async fn the_end_of_a_hold_leaves_an_adopted_lease_alone() {
     let node = MemoryNode::new();
-    let guard = mutex(&node).hold_at_least(2 * SECOND).lock().await.unwrap();
+    let guard = mutex(&node).hold_at_least(secs(2)).held().await;
     let lease = guard.lease();
     guard.unlock().await.unwrap();
     let adopted = mutex(&node).renew(false).adopt(&lease).await.unwrap();
 
-    sleep(4 * SECOND).await;
+    sleep(secs(4)).await;
 
     assert!(adopted.is_valid());
-    assert!(mutex(&node).try_lock().await.unwrap().is_none());
+    assert_taken(&mutex(&node)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_retry_does_not_shorten_an_adopted_lease() {
     for (hold, outage) in [
-        (3 * SECOND, SECOND / 50),
-        (3 * SECOND, SECOND),
-        (20 * SECOND, SECOND),
+        (secs(3), secs(1) / 50),
+        (secs(3), secs(1)),
+        (secs(20), secs(1)),
     ] {
         let node = MemoryNode::new();
-        let guard = mutex(&node).hold_at_least(hold).lock().await.unwrap();
+        let guard = mutex(&node).hold_at_least(hold).held().await;
         let lease = guard.lease();
         unlock_in_outage(guard, &node, outage).await;
         let adopted = mutex(&node).expiry(HOUR).adopt(&lease).await.unwrap();
 
-        sleep(60 * SECOND).await;
+        sleep(secs(60)).await;
 
         assert!(adopted.is_valid());
         assert!(mutex(&node).try_lock().await.unwrap().is_none(), "{hold:?}");
@@ -100,45 +99,39 @@ async fn a_retry_does_not_shorten_an_adopted_lease() {
 #[tokio::test(start_paused = true)]
 async fn a_hold_survives_an_outage_that_its_lease_survives() {
     let node = MemoryNode::new();
-    let guard = mutex(&node).hold_at_least(HOUR).lock().await.unwrap();
-    unlock_in_outage(guard, &node, SECOND * 78 / 10).await;
+    let guard = mutex(&node).hold_at_least(HOUR).held().await;
+    unlock_in_outage(guard, &node, secs(78) / 10).await;
 
-    sleep(HOUR - 10 * SECOND).await;
+    sleep(HOUR - secs(10)).await;
 
-    assert!(mutex(&node).try_lock().await.unwrap().is_none());
+    assert_taken(&mutex(&node)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_retry_does_not_close_a_lock_that_was_released_meanwhile() {
     let node = MemoryNode::new();
-    let guard = mutex(&node).hold_at_least(HOUR).lock().await.unwrap();
+    let guard = mutex(&node).hold_at_least(HOUR).held().await;
     let lease = guard.lease();
-    unlock_in_outage(guard, &node, SECOND).await;
+    unlock_in_outage(guard, &node, secs(1)).await;
     mutex(&node).release(&lease).await.unwrap();
 
-    sleep(2 * SECOND).await;
+    sleep(secs(2)).await;
 
-    assert!(mutex(&node).try_lock().await.unwrap().is_some());
+    assert_free(&mutex(&node)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_retries_end_once_the_nodes_have_answered() {
     let node = Scripted::with_clock(redsync::clock::TokioClock::new());
-    let builder = Redsync::builder().clock(redsync::clock::TokioClock::new());
-    let redsync = builder.nodes(node.clone()).build().unwrap();
-    let guard = redsync
-        .mutex("name")
-        .hold_at_least(HOUR)
-        .lock()
-        .await
-        .unwrap();
+    let redsync = client_on(&redsync::clock::TokioClock::new(), node.clone());
+    let guard = redsync.mutex("name").hold_at_least(HOUR).held().await;
     node.refuses_connection(&[Kind::Extend]);
     guard.unlock().await.unwrap_err();
-    sleep(SECOND).await;
+    sleep(secs(1)).await;
     let failed = node.count(Kind::Extend);
 
     node.answers(&[Kind::Extend]);
-    sleep(60 * SECOND).await;
+    sleep(secs(60)).await;
 
     assert_eq!(node.count(Kind::Extend), failed + 1);
 }
@@ -147,17 +140,12 @@ async fn the_retries_end_once_the_nodes_have_answered() {
 async fn a_drain_does_not_wait_for_the_retries() {
     let node = MemoryNode::new();
     let redsync = Redsync::new(node.clone()).unwrap();
-    let guard = redsync
-        .mutex("name")
-        .hold_at_least(HOUR)
-        .lock()
-        .await
-        .unwrap();
+    let guard = redsync.mutex("name").hold_at_least(HOUR).held().await;
     node.set_down(true);
 
     drop(guard);
 
-    assert!(redsync.drain(SECOND / 10).await);
+    assert!(redsync.drain(secs(1) / 10).await);
 }
 
 #[test]
@@ -169,9 +157,9 @@ fn the_end_of_a_runtime_does_not_shorten_an_adopted_lease() {
             .unwrap()
     });
     let node = MemoryNode::new();
-    let (holder, adopter) = (mutex(&node).hold_at_least(60 * SECOND), mutex(&node));
+    let (holder, adopter) = (mutex(&node).hold_at_least(secs(60)), mutex(&node));
     let lease = runtime.block_on(async {
-        let guard = holder.lock().await.unwrap();
+        let guard = holder.held().await;
         let lease = guard.lease();
         unlock_in_outage(guard, &node, Duration::ZERO).await;
         lease
@@ -181,7 +169,7 @@ fn the_end_of_a_runtime_does_not_shorten_an_adopted_lease() {
     drop(runtime);
 
     let look = other.block_on(node.inspect(lease.name())).unwrap();
-    assert!(matches!(look.holder.unwrap().time_left(), TimeLeft::For(left) if left > HOUR / 2));
+    assert_matches!(look.holder.unwrap().time_left(), TimeLeft::For(left) if left > HOUR / 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,19 +178,14 @@ async fn a_retry_that_arrives_after_an_adoption_shortens_nothing() {
     for name in ["writer", "reader"] {
         let redis = Scripted::around(RedisNode::open(&server.url()).unwrap(), SystemClock);
         for node in [redis, Scripted::new()] {
-            let redsync = Redsync::builder().nodes(node.clone()).build().unwrap();
-            let mutex = redsync.mutex(name).expiry(60 * SECOND);
+            let redsync = Redsync::new(node.clone()).unwrap();
+            let mutex = redsync.mutex(name).expiry(secs(60));
             let mutex = if name == "reader" {
                 mutex.shared()
             } else {
                 mutex
             };
-            let guard = mutex
-                .clone()
-                .hold_at_least(600 * SECOND)
-                .lock()
-                .await
-                .unwrap();
+            let guard = mutex.clone().hold_at_least(secs(600)).held().await;
             let lease = guard.lease();
             node.refuses_connection(&[Kind::Extend]);
             guard.unlock().await.unwrap_err();

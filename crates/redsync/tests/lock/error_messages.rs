@@ -2,15 +2,13 @@
 
 use std::error::Error;
 use std::future::pending;
-use std::time::Duration;
 
 use redsync::node::{MemoryNode, NodeFault};
 use redsync::{Lease, Redsync, Wait};
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, secs};
 
-use crate::support::{assert_contains, connect_to};
+use crate::support::{Held, assert_contains, connect_to};
 
-const SECOND: Duration = Duration::from_secs(1);
 const ITSELF: &str = "this task or thread itself";
 
 #[tokio::test(start_paused = true)]
@@ -67,11 +65,11 @@ async fn a_loss_names_the_option_that_ended_the_lock() {
     let mutex = Redsync::new(MemoryNode::new()).unwrap().mutex("a");
 
     for (mutex, reason) in [
-        (mutex.clone().max_hold(20 * SECOND), "max_hold is over"),
+        (mutex.clone().max_hold(secs(20)), "max_hold is over"),
         (mutex.renew(false), "renewal is off"),
     ] {
         let error = mutex.run(pending::<()>()).await.unwrap_err();
-        assert_contains(&error.to_string(), &["its time ran out", reason]);
+        assert_contains(&error, &["its time ran out", reason]);
     }
 }
 
@@ -79,7 +77,7 @@ async fn a_loss_names_the_option_that_ended_the_lock() {
 async fn only_the_task_that_holds_a_lock_is_told_that_it_does() {
     async fn refusals(locks: Redsync) -> Vec<String> {
         let mut errors = Vec::new();
-        for wait in [Wait::tries(1), Wait::up_to(SECOND)] {
+        for wait in [Wait::tries(1), Wait::up_to(secs(1))] {
             errors.extend([
                 locks.mutex("a").wait(wait.clone()).lock().await.err(),
                 locks
@@ -97,8 +95,8 @@ async fn only_the_task_that_holds_a_lock_is_told_that_it_does() {
             .collect()
     }
     let locks = Redsync::new(MemoryNode::new()).unwrap();
-    let _guard = locks.mutex("a").lock().await.unwrap();
-    let _permit = locks.semaphore("s", 1).acquire().await.unwrap();
+    let _guard = locks.mutex("a").held().await;
+    let _permit = locks.semaphore("s", 1).held().await;
 
     let own = refusals(locks.clone()).await;
     let others = tokio::spawn(refusals(locks)).await.unwrap();
@@ -110,11 +108,11 @@ async fn only_the_task_that_holds_a_lock_is_told_that_it_does() {
 #[test]
 fn a_blocked_thread_is_told_that_it_holds_the_lock() {
     let locks = redsync::blocking::Redsync::connect("memory:").unwrap();
-    let _guard = locks.mutex("a").expiry(600 * SECOND).lock().unwrap();
+    let _guard = locks.mutex("a").expiry(secs(600)).lock().unwrap();
 
     let error = locks.mutex("a").lock_now().unwrap_err();
 
-    assert_contains(&error.to_string(), &[ITSELF]);
+    assert_contains(&error, &[ITSELF]);
 }
 
 #[tokio::test]
@@ -141,7 +139,7 @@ async fn twenty_bytes_that_are_no_text_are_a_lock_if_they_expire() {
         let holder = locks.inspect("a").await.unwrap().holder().unwrap();
 
         let named = if is_lock { "rslock" } else { "no lock" };
-        assert_contains(&error.to_string(), &[named]);
+        assert_contains(&error, &[named]);
         assert_eq!(holder.seems_no_lock(), !is_lock, "{value}");
         assert_eq!(holder.owner(), None, "{value}");
     }
@@ -162,16 +160,16 @@ async fn a_name_that_holds_a_hash_gets_the_advice_to_rename_unless_it_is_redisso
             "another name or --prefix",
             "Redisson, which must keep its name",
         ];
-        assert_contains(&error.to_string(), &advice);
+        assert_contains(&error, &advice);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_was_not_asked_is_not_said_to_lack_the_lease() {
     let nodes = [(); 3].map(|()| MemoryNode::new());
-    let locks = Redsync::builder().nodes(nodes.clone()).build().unwrap();
+    let locks = Redsync::new(nodes.clone()).unwrap();
     nodes[0].set_down(true);
-    let guard = locks.mutex("a").fail_fast(false).lock().await.unwrap();
+    let guard = locks.mutex("a").fail_fast(false).held().await;
     nodes[1].set_down(true);
 
     let extended = guard.extend().await.unwrap_err().to_string();
@@ -189,13 +187,13 @@ async fn only_a_reader_is_told_that_it_waits_behind_a_writer() {
     let prices = locks.rw_mutex("prices");
     let _reader = tokio::spawn(prices.read().lock()).await.unwrap().unwrap();
     let _writer = tokio::spawn(prices.write().lock());
-    tokio::time::sleep(SECOND).await;
+    tokio::time::sleep(secs(1)).await;
 
-    for wait in [Wait::tries(1), Wait::up_to(SECOND)] {
+    for wait in [Wait::tries(1), Wait::up_to(secs(1))] {
         let reader = prices.read().wait(wait.clone()).lock().await.unwrap_err();
         let writer = prices.write().wait(wait).lock().await.unwrap_err();
 
-        assert_contains(&reader.to_string(), &["held by readers", "a writer"]);
+        assert_contains(&reader, &["held by readers", "a writer"]);
         assert_eq!(writer.to_string(), r#"lock "prices" is held by readers"#);
     }
 }

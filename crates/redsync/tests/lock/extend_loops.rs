@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use redsync::node::MemoryNode;
 use redsync::{Guard, Redsync};
+use redsync_testkit::secs;
 use tokio::time::{Instant, sleep};
 
-const SECOND: Duration = Duration::from_secs(1);
+use crate::support::Held;
 
 async fn lock(nodes: &[MemoryNode], expiry: Duration) -> Guard {
-    let redsync = Redsync::builder().nodes(nodes.to_vec()).build().unwrap();
+    let redsync = Redsync::new(nodes.to_vec()).unwrap();
     let mutex = redsync.mutex("name").expiry(expiry).renew(false);
-    mutex.lock().await.unwrap()
+    mutex.held().await
 }
 
 fn begin_outage(node: &MemoryNode, length: Duration) {
@@ -27,9 +28,9 @@ fn begin_outage(node: &MemoryNode, length: Duration) {
 async fn a_loop_around_extend_lets_time_pass() {
     for count in [1, 3] {
         let nodes: Vec<_> = (0..count).map(|_| MemoryNode::new()).collect();
-        let guard = lock(&nodes, 8 * SECOND).await;
+        let guard = lock(&nodes, secs(8)).await;
         for node in &nodes[..count / 2 + 1] {
-            begin_outage(node, 5 * SECOND);
+            begin_outage(node, secs(5));
         }
 
         let mut failures = 0;
@@ -43,28 +44,28 @@ async fn a_loop_around_extend_lets_time_pass() {
 #[tokio::test(start_paused = true)]
 async fn a_loop_with_a_pause_of_its_own_gets_no_other() {
     let node = MemoryNode::new();
-    let guard = lock(std::slice::from_ref(&node), 60 * SECOND).await;
+    let guard = lock(std::slice::from_ref(&node), secs(60)).await;
     node.set_down(true);
     guard.extend().await.unwrap_err();
     let began = Instant::now();
 
     for _ in 0..10 {
-        sleep(SECOND / 10).await;
+        sleep(secs(1) / 10).await;
         guard.extend().await.unwrap_err();
     }
 
-    assert_eq!(began.elapsed(), SECOND);
+    assert_eq!(began.elapsed(), secs(1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_outage_long_after_the_last_call_gets_a_new_wait() {
     let node = MemoryNode::new();
-    let guard = lock(std::slice::from_ref(&node), 600 * SECOND).await;
-    begin_outage(&node, 10 * SECOND);
+    let guard = lock(std::slice::from_ref(&node), secs(600)).await;
+    begin_outage(&node, secs(10));
     guard.extend().await.unwrap_err();
-    sleep(10 * SECOND).await;
+    sleep(secs(10)).await;
 
-    begin_outage(&node, SECOND);
+    begin_outage(&node, secs(1));
 
     guard.extend().await.unwrap();
 }

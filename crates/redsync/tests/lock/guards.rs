@@ -5,15 +5,16 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::{
-    DEADLINE, assert_contains, connect, connect_to, keys_on, timed, wait_until_empty,
+    DEADLINE, Held, assert_contains, assert_matches, connect, connect_to, keys_on, timed,
+    wait_until_empty,
 };
 use redsync::{Error, ErrorKind, Guard, Mutex, NodeError, Redsync, Wait};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = secs(60);
 
 /// Long enough to take a lock on a busy machine, and short enough to wait for its end.
-const SHORT: Duration = Duration::from_millis(300);
+const SHORT: Duration = ms(300);
 
 /// Returns a guard that has expired on its own clock and on `server`'s.
 async fn expired(mutex: Mutex, server: &RedisServer) -> Guard {
@@ -22,9 +23,8 @@ async fn expired(mutex: Mutex, server: &RedisServer) -> Guard {
         .expiry(SHORT)
         .timeout_factor(0.5)
         .renew(false)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     wait_until("the guard and its key have expired", DEADLINE, || {
         !guard.is_valid() && server.get(&name).is_none()
     });
@@ -35,7 +35,7 @@ async fn expired(mutex: Mutex, server: &RedisServer) -> Guard {
 async fn try_lock_returns_none_for_a_held_lock() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let _held = redsync.mutex("name").lock().await.unwrap();
+    let _held = redsync.mutex("name").held().await;
 
     let tried = redsync.mutex("name").try_lock().await.unwrap();
 
@@ -46,12 +46,7 @@ async fn try_lock_returns_none_for_a_held_lock() {
 async fn locking_a_held_lock_fails_and_names_the_holder() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let _held = redsync
-        .mutex("name")
-        .owner("web-2:311")
-        .lock()
-        .await
-        .unwrap();
+    let _held = redsync.mutex("name").owner("web-2:311").held().await;
 
     let error = redsync
         .mutex("name")
@@ -61,7 +56,7 @@ async fn locking_a_held_lock_fails_and_names_the_holder() {
         .unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::Taken);
-    assert_contains(&error.to_string(), &["lock \"name\" is held by web-2:311"]);
+    assert_contains(&error, &["lock \"name\" is held by web-2:311"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,13 +64,7 @@ async fn an_unlocked_lock_is_free_at_once() {
     let servers = servers(3);
     let (ann, bob) = (connect(&servers).await, connect(&servers).await);
     for _ in 0..50 {
-        ann.mutex("name")
-            .lock()
-            .await
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        ann.mutex("name").held().await.unlock().await.unwrap();
 
         let tried = bob.mutex("name").try_lock().await.unwrap();
 
@@ -92,13 +81,8 @@ async fn the_owners_label_is_part_of_the_key() {
         .build()
         .unwrap();
 
-    let _default = redsync.mutex("default").lock().await.unwrap();
-    let _own = redsync
-        .mutex("own")
-        .owner("web-2:311")
-        .lock()
-        .await
-        .unwrap();
+    let _default = redsync.mutex("default").held().await;
+    let _own = redsync.mutex("own").owner("web-2:311").held().await;
 
     assert!(server.get("default").unwrap().ends_with("@batch"));
     assert!(server.get("own").unwrap().ends_with("@web-2:311"));
@@ -109,7 +93,7 @@ async fn the_token_is_the_keys_value() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
 
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
 
     assert_eq!(server.get("name").as_deref(), Some(guard.token().as_str()));
 }
@@ -120,7 +104,7 @@ async fn extending_renews_the_lease_on_every_node() {
         let servers = servers(nodes);
         let redsync = connect(&servers).await;
         let mutex = redsync.mutex("name").expiry(MINUTE).fail_fast(false);
-        let guard = mutex.lock().await.unwrap();
+        let guard = mutex.held().await;
         for server in &servers {
             server.command(&["PEXPIRE", "name", "20000"]);
         }
@@ -141,40 +125,35 @@ async fn extending_renews_the_lease_on_every_node() {
 async fn extend_by_sets_the_remaining_time() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync
-        .mutex("name")
-        .timeout_factor(0.5)
-        .lock()
-        .await
-        .unwrap();
+    let guard = redsync.mutex("name").timeout_factor(0.5).held().await;
 
     guard.extend_by(MINUTE).await.unwrap();
     assert!((50_000..=60_000).contains(&server.pttl("name")));
-    assert!(guard.remaining() > Duration::from_secs(50));
+    assert!(guard.remaining() > secs(50));
 
-    guard.extend_by(Duration::from_secs(2)).await.unwrap();
+    guard.extend_by(secs(2)).await.unwrap();
     assert!((1..=2_000).contains(&server.pttl("name")));
-    assert!(guard.remaining() < Duration::from_secs(2));
+    assert!(guard.remaining() < secs(2));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn extending_by_an_invalid_time_is_refused_and_changes_nothing() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").expiry(MINUTE).lock().await.unwrap();
+    let guard = redsync.mutex("name").expiry(MINUTE).held().await;
     for (nonsense, reason) in [
         (Duration::ZERO, "invalid expiry: it is zero"),
         (Duration::from_micros(999), "999µs is less than the 1ms"),
-        (Duration::from_millis(2), "leaves no time to hold"),
+        (ms(2), "leaves no time to hold"),
         (Duration::MAX, "more than the longest expiry"),
     ] {
         let error = guard.extend_by(nonsense).await.unwrap_err();
 
         assert_eq!(error.kind(), ErrorKind::Invalid);
-        assert_contains(&error.to_string(), &[reason]);
+        assert_contains(&error, &[reason]);
     }
     assert!(server.pttl("name") > 50_000);
-    assert!(guard.remaining() > Duration::from_secs(50));
+    assert!(guard.remaining() > secs(50));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -187,10 +166,7 @@ async fn extending_an_expired_guard_asks_no_server() {
 
         let error = guard.extend().await.unwrap_err();
 
-        assert!(
-            matches!(&error, Error::Lost(lost) if !lost.was_released() && lost.cause().is_none()),
-            "{error:?}"
-        );
+        assert_matches!(&error, Error::Lost(lost) if !lost.was_released() && lost.cause().is_none());
         assert_eq!(
             error.to_string(),
             "lock \"name\" was lost: its time ran out, because renewal is off"
@@ -213,7 +189,7 @@ async fn an_expired_guard_stays_lost_although_its_key_still_exists() {
         .expiry(MINUTE)
         .drift_factor(0.995)
         .renew(false);
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     wait_until("the guard has expired", DEADLINE, || !guard.is_valid());
     let before = server.pttl("name");
 
@@ -234,7 +210,7 @@ async fn unlocking_a_lost_guard_fails_at_once() {
         .expiry(MINUTE)
         .drift_factor(0.995)
         .renew(false);
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     wait_until("the guard has expired", DEADLINE, || !guard.is_valid());
     server.pause();
 
@@ -246,10 +222,7 @@ async fn unlocking_a_lost_guard_fails_at_once() {
         error.to_string(),
         "lock \"name\" was lost: its time ran out, because renewal is off"
     );
-    assert!(
-        took < Duration::from_millis(500),
-        "{took:?}: this must not ask a server"
-    );
+    assert!(took < ms(500), "{took:?}: this must not ask a server");
     server.resume();
 }
 
@@ -257,14 +230,14 @@ async fn unlocking_a_lost_guard_fails_at_once() {
 async fn unlocking_fails_with_already_expired_after_the_server_lost_the_key() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     server.flushall();
 
     let error = guard.unlock().await.unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::AlreadyExpired);
     assert_contains(
-        &error.to_string(),
+        &error,
         &["cannot release lock \"name\": its lease has ended"],
     );
 }
@@ -273,14 +246,14 @@ async fn unlocking_fails_with_already_expired_after_the_server_lost_the_key() {
 async fn unlocking_fails_and_leaves_the_key_of_a_new_holder() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     server.set("name", "5f1c@other:1", Some(60_000));
 
     let error = guard.unlock().await.unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::Taken);
     assert_contains(
-        &error.to_string(),
+        &error,
         &["cannot release lock \"name\": it is now held by other:1"],
     );
     assert_eq!(server.get("name").as_deref(), Some("5f1c@other:1"));
@@ -292,19 +265,14 @@ async fn extending_fails_and_leaves_the_key_of_a_new_holder() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     for repair in [false, true] {
-        let guard = redsync
-            .mutex("name")
-            .repair_on_extend(repair)
-            .lock()
-            .await
-            .unwrap();
+        let guard = redsync.mutex("name").repair_on_extend(repair).held().await;
         server.set("name", "5f1c@other:1", Some(60_000));
 
         let error = guard.extend().await.unwrap_err();
 
         assert_eq!(error.kind(), ErrorKind::Taken);
         assert_contains(
-            &error.to_string(),
+            &error,
             &["cannot extend lock \"name\": it is now held by other:1"],
         );
         assert!(!guard.is_valid(), "the server has denied the lease");
@@ -320,7 +288,7 @@ async fn extending_fails_and_leaves_the_key_of_a_new_holder() {
 async fn dropping_a_guard_leaves_the_key_of_a_new_holder() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     server.set("name", "other", Some(60_000));
 
     drop(guard);
@@ -334,7 +302,7 @@ async fn extending_retakes_the_lease_on_a_node_that_lost_it() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     let mutex = redsync.mutex("name").fail_fast(false);
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     servers[1].flushall();
 
     guard.extend().await.unwrap();
@@ -353,7 +321,7 @@ async fn extending_takes_the_lease_on_a_node_that_was_down_before() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     servers[1].kill();
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     servers[1].restart();
 
     wait_until_repaired(&guard, &servers[1]).await;
@@ -372,7 +340,7 @@ async fn wait_until_repaired(guard: &Guard, server: &RedisServer) {
         );
         guard.extend().await.unwrap();
         // The pause between two extensions.
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        tokio::time::sleep(ms(10)).await;
     }
 }
 
@@ -381,7 +349,7 @@ async fn extending_never_overwrites_the_key_of_another_holder() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     let mutex = redsync.mutex("name").fail_fast(false);
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     servers[1].set("name", "another-holder", Some(60_000));
 
     guard.extend().await.unwrap();
@@ -399,7 +367,7 @@ async fn without_repair_a_node_that_lost_the_key_stays_empty() {
         .mutex("name")
         .repair_on_extend(false)
         .fail_fast(false);
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     servers[1].flushall();
 
     guard.extend().await.unwrap();
@@ -411,7 +379,7 @@ async fn without_repair_a_node_that_lost_the_key_stays_empty() {
 async fn extending_fails_with_already_expired_after_a_majority_lost_the_lease() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     // `lock` returns at a majority. This waits for the other grants.
     assert!(redsync.drain(DEADLINE).await);
     servers[0].flushall();
@@ -419,11 +387,8 @@ async fn extending_fails_with_already_expired_after_a_majority_lost_the_lease() 
 
     let error = guard.extend().await.unwrap_err();
 
-    assert!(
-        matches!(&error, Error::AlreadyExpired { nodes, .. }
-            if nodes.iter().all(|node| matches!(node, NodeError::NotHeld { .. }))),
-        "{error:?}"
-    );
+    assert_matches!(&error, Error::AlreadyExpired { nodes, .. }
+            if nodes.iter().all(|node| matches!(node, NodeError::NotHeld { .. })));
     assert!(!guard.is_valid());
 }
 
@@ -435,7 +400,7 @@ async fn a_lost_guard_is_never_valid_again() {
         .mutex("name")
         .repair_on_extend(false)
         .fail_fast(false);
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     let token = guard.token().to_string();
     servers[0].flushall();
     servers[1].flushall();
@@ -455,7 +420,7 @@ async fn a_dropped_guard_releases_soon() {
     for nodes in [1, 3] {
         let servers = servers(nodes);
         let redsync = connect(&servers).await;
-        let guard = redsync.mutex("name").expiry(MINUTE).lock().await.unwrap();
+        let guard = redsync.mutex("name").expiry(MINUTE).held().await;
 
         drop(guard);
 
@@ -468,7 +433,7 @@ async fn a_guard_dropped_outside_the_runtime_releases_soon() {
     for nodes in [1, 3] {
         let servers = servers(nodes);
         let redsync = connect(&servers).await;
-        let guard = redsync.mutex("name").expiry(MINUTE).lock().await.unwrap();
+        let guard = redsync.mutex("name").expiry(MINUTE).held().await;
 
         thread::spawn(move || drop(guard)).join().unwrap();
 
@@ -481,13 +446,7 @@ async fn draining_waits_for_the_releases_of_dropped_guards() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     for number in 0..100 {
-        drop(
-            redsync
-                .mutex(format!("name {number}"))
-                .lock()
-                .await
-                .unwrap(),
-        );
+        drop(redsync.mutex(format!("name {number}")).held().await);
     }
 
     assert!(redsync.drain(DEADLINE).await);
@@ -500,19 +459,15 @@ async fn a_guard_is_never_valid_for_longer_than_its_key() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     // Without the drift allowance, even a small error in the start of the lease shows.
-    let mutex = redsync
-        .mutex("name")
-        .drift_factor(0.0)
-        .expiry(Duration::from_secs(5))
-        .timeout_factor(0.25);
+    let mutex = redsync.mutex("name").drift_factor(0.0).expiry(secs(5));
     for round in 0..300 {
-        let guard = mutex.lock().await.unwrap();
+        let guard = mutex.held().await;
         if round % 2 == 1 {
             guard.extend().await.unwrap();
         }
         // Asks the server first: until the test reads `remaining`, the server's time can only
         // decrease.
-        let server_time = Duration::from_millis(u64::try_from(server.pttl("name")).unwrap());
+        let server_time = ms(u64::try_from(server.pttl("name")).unwrap());
         let guard_time = guard.remaining();
         assert!(
             guard_time <= server_time,
@@ -527,7 +482,7 @@ async fn tasks_that_share_a_mutex_have_separate_guards() {
     let server = RedisServer::start();
     let mutex = connect_to(&server).await.mutex("name").expiry(MINUTE);
     let stale = expired(mutex.clone(), &server).await;
-    let sibling = mutex.lock().await.unwrap();
+    let sibling = mutex.held().await;
 
     assert_ne!(stale.token(), sibling.token());
     assert!(sibling.is_valid() && !stale.is_valid());
@@ -588,7 +543,7 @@ async fn names_may_hold_any_character() {
         &"long".repeat(256),
     ];
     for name in names {
-        let guard = redsync.mutex(name).lock().await.unwrap();
+        let guard = redsync.mutex(name).held().await;
         assert_eq!(server.keys(), [name]);
         assert!(
             redsync.mutex(name).try_lock().await.unwrap().is_none(),
@@ -604,7 +559,7 @@ async fn names_may_hold_any_character() {
 async fn names_with_a_common_prefix_are_different_locks() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let _longer = redsync.mutex("foobar").lock().await.unwrap();
+    let _longer = redsync.mutex("foobar").held().await;
 
     let shorter = redsync.mutex("foo").try_lock().await.unwrap();
 

@@ -3,20 +3,22 @@
 use std::time::{Duration, Instant};
 
 use crate::support::stores::Stores;
-use crate::support::{DEADLINE, client_for, connect, keys_on, timed};
+use crate::support::{
+    DEADLINE, Held, assert_free, client_for, connect, guarded_client, keys_on, timed,
+};
 use redsync::{ErrorKind, Mutex, NodeError, Redsync};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 
-const HOLD: Duration = Duration::from_millis(1500);
+const HOLD: Duration = ms(1500);
 
 /// Longer than restarted servers do not vote for a lock of this expiry.
-const LONG_HOLD: Duration = Duration::from_secs(6);
-const EXPIRY: Duration = Duration::from_millis(500);
+const LONG_HOLD: Duration = secs(6);
+const EXPIRY: Duration = ms(500);
 
 fn held(redsync: &Redsync) -> Mutex {
     redsync
         .mutex("report")
-        .expiry(Duration::from_secs(3))
+        .expiry(secs(3))
         .timeout_factor(0.25)
         .hold_at_least(HOLD)
 }
@@ -26,7 +28,7 @@ async fn a_waiter_gets_the_lock_only_when_the_least_hold_is_over() {
     for stores in Stores::of_each_kind() {
         let (first, second) = (stores.client().await, stores.client().await);
         let began = Instant::now();
-        let guard = held(&first).lock().await.unwrap();
+        let guard = held(&first).held().await;
         let waiting = tokio::spawn(async move {
             held(&second)
                 .lock()
@@ -59,24 +61,16 @@ async fn a_waiter_gets_the_lock_only_when_the_least_hold_is_over() {
 async fn a_least_hold_may_be_longer_than_the_expiry() {
     for stores in Stores::of_each_kind() {
         let (first, second) = (stores.client().await, stores.client().await);
-        let short = Duration::from_millis(500);
+        let short = ms(500);
         let began = Instant::now();
-        drop(
-            held(&first)
-                .expiry(short)
-                .timeout_factor(0.5)
-                .lock()
-                .await
-                .unwrap(),
-        );
+        drop(held(&first).expiry(short).timeout_factor(0.5).held().await);
 
         let guard = second
             .mutex("report")
             .expiry(short)
             .timeout_factor(0.5)
-            .lock()
-            .await
-            .unwrap();
+            .held()
+            .await;
 
         assert!(
             began.elapsed() >= HOLD,
@@ -92,12 +86,10 @@ async fn a_least_hold_may_be_longer_than_the_expiry() {
 async fn a_release_after_the_least_hold_frees_the_lock_at_once() {
     for stores in Stores::of_each_kind() {
         let redsync = stores.client().await;
-        let mutex = redsync
-            .mutex("report")
-            .hold_at_least(Duration::from_millis(1));
-        let guard = mutex.lock().await.unwrap();
+        let mutex = redsync.mutex("report").hold_at_least(ms(1));
+        let guard = mutex.held().await;
         // The least hold must be over.
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        tokio::time::sleep(ms(5)).await;
 
         guard.unlock().await.unwrap();
 
@@ -109,10 +101,8 @@ async fn a_release_after_the_least_hold_frees_the_lock_at_once() {
 async fn a_cancelled_release_still_keeps_the_lock_closed() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let mutex = held(&redsync)
-        .expiry(Duration::from_secs(60))
-        .hold_at_least(Duration::from_secs(30));
-    let guard = mutex.lock().await.unwrap();
+    let mutex = held(&redsync).expiry(secs(60)).hold_at_least(secs(30));
+    let guard = mutex.held().await;
     let mut unlocking = Box::pin(guard.unlock());
     // One poll begins the release. Without the pause, another thread may finish it during that
     // poll.
@@ -132,20 +122,12 @@ async fn a_cancelled_release_still_keeps_the_lock_closed() {
 async fn a_least_hold_keeps_the_fence_counter() {
     for stores in Stores::of_each_kind() {
         let redsync = stores.client().await;
-        let mutex = redsync
-            .mutex("report")
-            .hold_at_least(Duration::from_millis(300))
-            .fenced();
-        let first = mutex.lock().await.unwrap();
+        let mutex = redsync.mutex("report").hold_at_least(ms(300)).fenced();
+        let first = mutex.held().await;
         let fence = first.fence();
         first.unlock().await.unwrap();
 
-        let second = mutex
-            .expiry(Duration::from_millis(900))
-            .timeout_factor(0.5)
-            .lock()
-            .await
-            .unwrap();
+        let second = mutex.expiry(ms(900)).timeout_factor(0.5).held().await;
 
         assert!(fence < second.fence(), "{}", stores.kind);
         second.unlock().await.unwrap();
@@ -171,14 +153,14 @@ async fn a_refused_attempt_keeps_nothing_closed() {
 async fn a_lost_lock_is_not_kept_closed() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let guard = held(&redsync).lock().await.unwrap();
+    let guard = held(&redsync).held().await;
     servers.iter().for_each(|server| server.flushall());
     guard.extend().await.unwrap_err();
 
     let error = guard.unlock().await.unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::Lost);
-    assert!(redsync.mutex("report").try_lock().await.unwrap().is_some());
+    assert_free(&redsync.mutex("report")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -196,9 +178,8 @@ async fn restarted_servers_keep_a_closed_lock_closed() {
     // The servers have started a moment ago, and no lease is older.
     short(&redsync)
         .restart_guard(false)
-        .lock()
+        .held()
         .await
-        .unwrap()
         .unlock()
         .await
         .unwrap();
@@ -212,14 +193,9 @@ async fn restarted_servers_keep_a_closed_lock_closed() {
         server.restart();
     }
     let urls = servers.iter().map(RedisServer::url);
-    let next = Redsync::builder()
-        .restart_guard(true)
-        .urls(urls)
-        .connect()
-        .await
-        .unwrap();
+    let next = guarded_client(urls).await;
     let refused = short(&next).try_lock().await.unwrap_err();
-    let guard = short(&next).lock().await.unwrap();
+    let guard = short(&next).held().await;
 
     assert!(
         began.elapsed() >= LONG_HOLD,
@@ -237,13 +213,9 @@ async fn restarted_servers_keep_a_closed_lock_closed() {
 #[tokio::test]
 async fn a_least_hold_beyond_the_longest_hold_is_refused() {
     let redsync = client_for(["memory:".to_owned()]);
-    let mutex = redsync.mutex("report").max_hold(Duration::from_secs(20));
+    let mutex = redsync.mutex("report").max_hold(secs(20));
 
-    let error = mutex
-        .hold_at_least(Duration::from_secs(30))
-        .lock()
-        .await
-        .unwrap_err();
+    let error = mutex.hold_at_least(secs(30)).lock().await.unwrap_err();
 
     assert_eq!(
         error.to_string(),
@@ -262,7 +234,7 @@ async fn a_user_without_the_queues_keys_keeps_the_minimum_hold() {
     let server = RedisServer::start();
     server.command(&["ACL", "SETUSER", "default", "resetkeys", "~report"]);
     let mutex = client_for([server.url()]).mutex("report");
-    let guard = mutex.hold_at_least(DEADLINE * 60).lock().await.unwrap();
+    let guard = mutex.hold_at_least(DEADLINE * 60).held().await;
 
     guard.unlock().await.unwrap();
 

@@ -1,11 +1,9 @@
 //! `inspect` reports a lock as free, held, contended or unknown, and does not change it.
 
-use std::time::Duration;
-
-use crate::support::{connect, connect_to};
+use crate::support::{Held, assert_matches, connect, connect_to};
 use redsync::NodeError;
 use redsync::inspect::{LockState, TimeLeft};
-use redsync_testkit::{RedisServer, servers};
+use redsync_testkit::{RedisServer, ms, secs, servers};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn inspect_reports_a_free_lock() {
@@ -23,11 +21,8 @@ async fn inspect_reports_the_holder_and_its_remaining_time() {
     for nodes in [1, 3] {
         let servers = servers(nodes);
         let redsync = connect(&servers).await;
-        let mutex = redsync
-            .mutex("name")
-            .owner("web-2:311")
-            .expiry(Duration::from_secs(60));
-        let guard = mutex.lock().await.unwrap();
+        let mutex = redsync.mutex("name").owner("web-2:311").expiry(secs(60));
+        let guard = mutex.held().await;
 
         let holder = redsync.inspect("name").await.unwrap().holder().unwrap();
 
@@ -37,10 +32,7 @@ async fn inspect_reports_the_holder_and_its_remaining_time() {
         let TimeLeft::For(left) = holder.time_left() else {
             panic!("{holder:?}");
         };
-        assert!(
-            left > Duration::from_secs(50) && left <= Duration::from_secs(60),
-            "{left:?}"
-        );
+        assert!(left > secs(50) && left <= secs(60), "{left:?}");
     }
 }
 
@@ -57,10 +49,7 @@ async fn the_remaining_time_is_that_of_a_majority_of_leases() {
     let TimeLeft::For(left) = holder.time_left() else {
         panic!("{holder:?}");
     };
-    assert!(
-        left > Duration::from_secs(10) && left <= Duration::from_secs(20),
-        "{left:?}"
-    );
+    assert!(left > secs(10) && left <= secs(20), "{left:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,7 +82,7 @@ async fn a_lock_without_a_majority_holder_is_contended() {
 async fn inspect_reports_a_failed_node_beside_the_holder() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let guard = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
+    let guard = redsync.mutex("name").fail_fast(false).held().await;
     servers[1].kill();
 
     let inspection = redsync.inspect("name").await.unwrap();
@@ -116,7 +105,7 @@ async fn inspect_reports_a_failed_node_beside_the_holder() {
 async fn a_lock_is_unknown_with_a_majority_down() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let _guard = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
+    let _guard = redsync.mutex("name").fail_fast(false).held().await;
     servers[0].kill();
     servers[1].kill();
 
@@ -137,11 +126,8 @@ async fn inspect_waits_for_a_hung_node_for_2500_ms_at_most() {
     let inspection = inspected.unwrap();
     assert_eq!(inspection.state(), LockState::Free);
     let answer = &inspection.nodes()[0].answer;
-    assert!(
-        matches!(answer, Err(NodeError::Timeout { .. })),
-        "{answer:?}"
-    );
-    assert!(took < Duration::from_millis(2500), "{took:?}");
+    assert_matches!(answer, Err(NodeError::Timeout { .. }));
+    assert!(took < ms(2500), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

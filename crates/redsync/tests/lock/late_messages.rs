@@ -8,21 +8,22 @@ use crate::support::delayed_node::{
     DelayedNode, Delivery, delayed, direct, over_nodes, settle, until,
 };
 use crate::support::{
-    DEADLINE, assert_contains, client_for, cluster, connect, connect_to, timed, with_causes,
+    DEADLINE, Held, assert_contains, assert_taken, client_for, cluster, connect, connect_to, soon,
+    timed, with_causes,
 };
 use redsync::node::{ClientId, MemoryNode, Node, SqliteNode, Succession};
 use redsync::redis::RedisNode;
 use redsync::{Error, Guard, Mutex, Redsync};
-use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-const EXPIRY: Duration = Duration::from_millis(1_500);
+const EXPIRY: Duration = ms(1_500);
 
 /// The longest hand-over on a busy machine. Less than the interval at which places are renewed.
-const SOON: Duration = Duration::from_secs(1);
+const SOON: Duration = secs(1);
 
 /// Returns a node, a client whose messages the test can delay, and a client with a fast connection.
 fn one_delayed_node() -> (Arc<DelayedNode>, Redsync, Redsync) {
@@ -39,11 +40,7 @@ fn wait_for(mutex: Mutex) -> JoinHandle<Result<Guard, Error>> {
 
 /// Returns the guard of a started wait.
 async fn guard_of(wait: JoinHandle<Result<Guard, Error>>) -> Guard {
-    timeout(DEADLINE, wait)
-        .await
-        .expect("the waiter gets the lock")
-        .unwrap()
-        .unwrap()
+    soon(wait).await.unwrap().unwrap()
 }
 
 /// A runtime that the test can end early.
@@ -65,7 +62,7 @@ async fn end(runtime: Runtime) {
 #[tokio::test]
 async fn the_client_does_not_release_a_held_lock_on_a_delayed_push() {
     let (node, waiter, others) = one_delayed_node();
-    let held = others.mutex("name").lock().await.unwrap();
+    let held = others.mutex("name").held().await;
     let wait = wait_for(waiter.mutex("name").expiry(EXPIRY));
     until("the waiter is in the queue", async || {
         node.waiting("name").await == 1
@@ -81,10 +78,7 @@ async fn the_client_does_not_release_a_held_lock_on_a_delayed_push() {
     settle().await;
 
     assert_eq!(node.released(), []);
-    assert!(
-        others.mutex("name").try_lock().await.unwrap().is_none(),
-        "another client has the lock, too"
-    );
+    assert_taken(&others.mutex("name")).await;
     guard.extend().await.expect("the lease is unchanged");
     assert!(guard.is_valid());
 }
@@ -92,7 +86,7 @@ async fn the_client_does_not_release_a_held_lock_on_a_delayed_push() {
 #[tokio::test]
 async fn the_client_does_not_release_a_handed_on_lock_on_a_delayed_push() {
     let (node, waiter, others) = one_delayed_node();
-    let held = others.mutex("name").lock().await.unwrap();
+    let held = others.mutex("name").held().await;
     let wait = wait_for(waiter.mutex("name").expiry(EXPIRY));
     until("the waiter is in the queue", async || {
         node.waiting("name").await == 1
@@ -107,18 +101,15 @@ async fn the_client_does_not_release_a_handed_on_lock_on_a_delayed_push() {
     settle().await;
 
     assert_eq!(node.released(), []);
-    assert!(
-        others.mutex("name").try_lock().await.unwrap().is_none(),
-        "another client has the lock, too"
-    );
+    assert_taken(&others.mutex("name")).await;
     adopted.extend().await.expect("the lease is unchanged");
 }
 
 #[tokio::test]
 async fn an_adopted_guard_ends_before_a_pending_renewal_of_the_place_can_end_its_lease() {
     let (node, waiter, others) = one_delayed_node();
-    let held = others.mutex("name").lock().await.unwrap();
-    let wait = wait_for(waiter.mutex("name").expiry(Duration::from_secs(1)));
+    let held = others.mutex("name").held().await;
+    let wait = wait_for(waiter.mutex("name").expiry(secs(1)));
     until("the waiter is in the queue", async || {
         node.waiting("name").await == 1
     })
@@ -130,10 +121,7 @@ async fn an_adopted_guard_ends_before_a_pending_renewal_of_the_place_can_end_its
     .await;
     held.unlock().await.unwrap();
     let lease = guard_of(wait).await.into_lease();
-    let adopting = others
-        .mutex("name")
-        .expiry(Duration::from_secs(60))
-        .renew(false);
+    let adopting = others.mutex("name").expiry(secs(60)).renew(false);
     let adopted = adopting.adopt(&lease).await.unwrap();
     assert!(adopted.is_valid());
 
@@ -157,24 +145,19 @@ async fn an_adopted_lease_of_three_nodes_gets_its_full_expiry() {
     let [first, second] = [0, 1].map(|_| over_nodes(direct(&nodes)));
     let lease = first
         .mutex("name")
-        .expiry(Duration::from_secs(1))
-        .lock()
+        .expiry(secs(1))
+        .held()
         .await
-        .unwrap()
         .into_lease();
 
     let guard = second
         .mutex("name")
-        .expiry(Duration::from_secs(60))
+        .expiry(secs(60))
         .adopt(&lease)
         .await
         .unwrap();
 
-    assert!(
-        guard.remaining() > Duration::from_secs(50),
-        "{:?}",
-        guard.remaining()
-    );
+    assert!(guard.remaining() > secs(50), "{:?}", guard.remaining());
 }
 
 #[tokio::test]
@@ -184,12 +167,7 @@ async fn a_waiter_whose_yield_was_lost_holds_by_a_new_token() {
         let waiter = over_nodes(delayed(&nodes));
         let others = over_nodes(direct(&nodes));
         let other_majority = over_nodes(direct(&nodes[1..]));
-        let held = other_majority
-            .mutex("name")
-            .fail_fast(false)
-            .lock()
-            .await
-            .unwrap();
+        let held = other_majority.mutex("name").fail_fast(false).held().await;
         nodes[0].yields(delivery);
         let wait = wait_for(waiter.mutex("name").expiry(EXPIRY));
         // The waiter has one lease of three.
@@ -226,9 +204,9 @@ async fn a_waiter_yields_a_minority_long_before_it_renews_its_place() {
     let nodes = [DelayedNode::new(), DelayedNode::new(), DelayedNode::new()];
     let waiter = over_nodes(delayed(&nodes));
     let others = over_nodes(direct(&nodes));
-    let held = others.mutex("name").fail_fast(false).lock().await.unwrap();
+    let held = others.mutex("name").fail_fast(false).held().await;
     // Places are renewed every 20 s at this expiry.
-    let _wait = wait_for(waiter.mutex("name").expiry(Duration::from_secs(60)));
+    let _wait = wait_for(waiter.mutex("name").expiry(secs(60)));
     for node in &nodes {
         until("the waiter is in the queue", async || {
             node.waiting("name").await == 1
@@ -252,15 +230,10 @@ async fn a_waiter_does_not_hold_while_a_yield_is_unanswered() {
     let nodes = [DelayedNode::new(), DelayedNode::new(), DelayedNode::new()];
     let waiter = over_nodes(delayed(&nodes));
     let other_majority = over_nodes(direct(&nodes[1..]));
-    let held = other_majority
-        .mutex("name")
-        .fail_fast(false)
-        .lock()
-        .await
-        .unwrap();
+    let held = other_majority.mutex("name").fail_fast(false).held().await;
     nodes[0].yields(Delivery::Delayed);
     // At this expiry, a request may take 2 s.
-    let wait = wait_for(waiter.mutex("name").expiry(Duration::from_secs(40)));
+    let wait = wait_for(waiter.mutex("name").expiry(secs(40)));
     until("the waiter yields", async || !nodes[0].yielded().is_empty()).await;
 
     held.unlock().await.unwrap();
@@ -288,11 +261,11 @@ async fn a_waiter_does_not_hold_while_a_yield_is_unanswered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_yield_in_a_stalled_runtime_does_not_delay_the_waiter_by_an_expiry() {
-    let expiry = Duration::from_secs(6);
+    let expiry = secs(6);
     let nodes = [DelayedNode::new(), DelayedNode::new(), DelayedNode::new()];
     let waiter = over_nodes(delayed(&nodes));
     let others = over_nodes(direct(&nodes));
-    let held = others.mutex("name").fail_fast(false).lock().await.unwrap();
+    let held = others.mutex("name").fail_fast(false).held().await;
     // The driver of the queue runs in the runtime of the first waiter.
     let (block, blocked) = oneshot::channel::<()>();
     let (mutex, begun) = (waiter.mutex("name").expiry(expiry), Arc::new(Notify::new()));
@@ -341,7 +314,7 @@ async fn a_yield_in_a_stalled_runtime_does_not_delay_the_waiter_by_an_expiry() {
     held.unlock().await.unwrap();
 
     let (took, guard) = timed(guard_of(wait)).await;
-    assert!(took < expiry - Duration::from_secs(1), "{took:?}");
+    assert!(took < expiry - secs(1), "{took:?}");
     assert_ne!(
         *guard.token(),
         nodes[0].yielded()[0].claim.token,
@@ -356,8 +329,8 @@ async fn the_client_releases_a_place_or_lease_whose_renewal_arrives_after_the_re
     for (is_answered, is_free) in [(false, false), (false, true), (true, false), (true, true)] {
         let case = format!("answered: {is_answered}, free: {is_free}");
         let (node, waiter, others) = one_delayed_node();
-        let mut held = Some(others.mutex("name").lock().await.unwrap());
-        let wait = wait_for(waiter.mutex("name").expiry(Duration::from_secs(60)));
+        let mut held = Some(others.mutex("name").held().await);
+        let wait = wait_for(waiter.mutex("name").expiry(secs(60)));
         until("the waiter is in the queue", async || {
             node.waiting("name").await == 1
         })
@@ -427,7 +400,7 @@ async fn grant_pushed_during_its_release() -> ([Redsync; 2], Arc<DelayedNode>) {
     let nodes = [DelayedNode::new(), DelayedNode::new(), DelayedNode::new()];
     let waiter = over_nodes(delayed(&nodes));
     let others = over_nodes(direct(&nodes));
-    let held = others.mutex("name").lock().await.unwrap();
+    let held = others.mutex("name").held().await;
     // At this expiry, the leases outlast the test.
     let wait = wait_for(waiter.mutex("name").expiry(DEADLINE * 2));
     for node in &nodes {
@@ -457,7 +430,7 @@ async fn grant_pushed_during_its_release() -> ([Redsync; 2], Arc<DelayedNode>) {
 #[tokio::test]
 async fn a_request_lost_with_its_runtime_does_not_delay_the_next_waiter() {
     let (node, waiter, others) = one_delayed_node();
-    let held = others.mutex("name").lock().await.unwrap();
+    let held = others.mutex("name").held().await;
     // The driver of the queue runs in the runtime of the first waiter.
     let runtime = another_runtime();
     let mutex = waiter.mutex("name").expiry(EXPIRY);
@@ -500,7 +473,7 @@ async fn a_request_lost_with_its_runtime_does_not_delay_the_next_waiter() {
 async fn a_waiter_gets_the_lock_after_the_runtime_of_its_connection_has_ended() {
     let server = RedisServer::start();
     let holder = connect_to(&server).await;
-    let held = holder.mutex("name").lock().await.unwrap();
+    let held = holder.mutex("name").held().await;
     let runtime = another_runtime();
     let waiter = client_for([server.url()]);
     let connecting = waiter.clone();
@@ -509,7 +482,7 @@ async fn a_waiter_gets_the_lock_after_the_runtime_of_its_connection_has_ended() 
         .await
         .unwrap()
         .unwrap();
-    let wait = wait_for(waiter.mutex("name").expiry(Duration::from_secs(9)));
+    let wait = wait_for(waiter.mutex("name").expiry(secs(9)));
     wait_until("the waiter is in the queue", DEADLINE, || {
         server.waiting("name") == 1
     });
@@ -538,7 +511,7 @@ async fn the_first_waiter_checks_the_key_of_another_library_often() {
             servers.iter().all(|server| server.waiting("name") == 1)
         });
         // Longer than the requests that follow the first answers.
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        tokio::time::sleep(ms(300)).await;
 
         let (took, guard) = timed(async {
             servers
@@ -551,7 +524,7 @@ async fn the_first_waiter_checks_the_key_of_another_library_often() {
         println!("{nodes} nodes: the waiter had the lock after {took:?}");
         assert!(guard.is_valid());
         assert!(
-            took <= Duration::from_millis(400),
+            took <= ms(400),
             "{nodes} nodes: the waiter had the lock after {took:?}"
         );
     }
@@ -581,9 +554,7 @@ async fn entering_without_places_is_an_error() {
         Arc::new(SqliteNode::new(directory.path().join("locks"))),
     ];
     for node in nodes {
-        let asked = timeout(DEADLINE, node.enter(&ClientId::random(), &[]))
-            .await
-            .expect("the node answers");
+        let asked = soon(node.enter(&ClientId::random(), &[])).await;
         assert!(asked.is_err(), "{node}: {asked:?}");
     }
 }

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use crate::support::{DEADLINE, assert_contains, client_for, connect, connect_to, keys_on};
+use crate::support::{
+    DEADLINE, Held, assert_contains, assert_free, client_for, connect, connect_to, keys_on,
+};
 use redsync::inspect::LockState;
 use redsync::{ErrorKind, Lease};
-use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
+use redsync_testkit::{Proxy, RedisServer, ms, secs, servers, wait_until};
 use tokio::time::timeout;
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_client_adopts_extends_and_releases_a_written_lease() {
@@ -17,9 +19,8 @@ async fn another_client_adopts_extends_and_releases_a_written_lease() {
     let lease = here
         .mutex("orders 42:é")
         .expiry(MINUTE)
-        .lock()
+        .held()
         .await
-        .unwrap()
         .into_lease();
     let written = lease.to_string();
 
@@ -28,23 +29,17 @@ async fn another_client_adopts_extends_and_releases_a_written_lease() {
 
     assert_eq!(read, lease);
     assert_eq!(guard.token(), lease.token());
-    assert!(guard.remaining() > Duration::from_secs(50));
+    assert!(guard.remaining() > secs(50));
     guard.extend().await.unwrap();
     guard.unlock().await.unwrap();
-    assert!(
-        here.mutex("orders 42:é")
-            .try_lock()
-            .await
-            .unwrap()
-            .is_some()
-    );
+    assert_free(&here.mutex("orders 42:é")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_survives_json() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let lease = redsync.mutex("na\"me\\").lock().await.unwrap().into_lease();
+    let lease = redsync.mutex("na\"me\\").held().await.into_lease();
     let json = serde_json::to_string(&lease).unwrap();
 
     let read: Lease = serde_json::from_str(&json).unwrap();
@@ -60,10 +55,7 @@ async fn a_lease_survives_json() {
 async fn json_without_a_valid_lease_is_refused_with_the_cause() {
     let error = serde_json::from_str::<Lease>("\"redsync:8000:name\"").unwrap_err();
 
-    assert_contains(
-        &error.to_string(),
-        &["invalid lease", "was the line cut off?"],
-    );
+    assert_contains(&error, &["invalid lease", "was the line cut off?"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,9 +65,8 @@ async fn into_lease_does_not_release() {
     let lease = redsync
         .mutex("name")
         .fail_fast(false)
-        .lock()
+        .held()
         .await
-        .unwrap()
         .into_lease();
 
     assert!(redsync.drain(DEADLINE).await);
@@ -89,7 +80,7 @@ async fn into_lease_does_not_release() {
 async fn a_lease_of_another_lock_is_refused() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     let another = redsync.mutex("another");
 
     let adopted = another.adopt(&guard.lease()).await.unwrap_err();
@@ -98,7 +89,7 @@ async fn a_lease_of_another_lock_is_refused() {
     for error in [adopted, released] {
         assert_eq!(error.kind(), ErrorKind::Invalid);
         assert_contains(
-            &error.to_string(),
+            &error,
             &["invalid lease: it belongs to lock \"name\", not \"another\""],
         );
     }
@@ -123,13 +114,13 @@ async fn an_expired_lease_is_not_adopted() {
 async fn a_lease_is_not_adopted_while_another_client_holds_the_lock() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let lease = redsync.mutex("name").lock().await.unwrap().into_lease();
+    let lease = redsync.mutex("name").held().await.into_lease();
     server.set("name", "5f1c@other:1", Some(60_000));
 
     let error = redsync.adopt(&lease).await.unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::Taken);
-    assert_contains(&error.to_string(), &["held by other:1"]);
+    assert_contains(&error, &["held by other:1"]);
     assert_eq!(server.get("name").as_deref(), Some("5f1c@other:1"));
     assert!(server.pttl("name") > 50_000);
 }
@@ -198,9 +189,8 @@ async fn release_needs_only_the_lease() {
     let lease = here
         .mutex("name")
         .fail_fast(false)
-        .lock()
+        .held()
         .await
-        .unwrap()
         .into_lease();
 
     there
@@ -219,7 +209,7 @@ async fn release_needs_only_the_lease() {
 async fn an_adopted_guard_and_its_origin_are_one_lock() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let origin = redsync.mutex("name").lock().await.unwrap();
+    let origin = redsync.mutex("name").held().await;
     let adopted = redsync.adopt(&origin.lease()).await.unwrap();
 
     adopted.unlock().await.unwrap();
@@ -238,20 +228,13 @@ async fn an_adopted_guard_and_its_origin_are_one_lock() {
 /// proxy holds it back.
 async fn lease_text_during_extension(proxy: &Proxy) -> String {
     let redsync = client_for([proxy.url()]);
-    let guard = redsync
-        .mutex("name")
-        .expiry(MINUTE / 2)
-        .lock()
-        .await
-        .unwrap();
+    let guard = redsync.mutex("name").expiry(MINUTE / 2).held().await;
     // The server loads the script with this request.
     guard.extend().await.unwrap();
     proxy.hold();
-    let extending = guard.extend_by(Duration::from_secs(10));
+    let extending = guard.extend_by(secs(10));
     // Until the request is in flight. The proxy reports nothing.
-    timeout(Duration::from_millis(50), extending)
-        .await
-        .unwrap_err();
+    timeout(ms(50), extending).await.unwrap_err();
     guard.into_lease().to_string()
 }
 
@@ -302,7 +285,7 @@ async fn an_adopted_guard_is_not_valid_for_longer_than_a_pending_extension_allow
         server.pttl("name") < 10_000
     });
     // Asks the server first: until the test reads `remaining`, the server's time can only decrease.
-    let server_time = Duration::from_millis(server.pttl("name").unsigned_abs());
+    let server_time = ms(server.pttl("name").unsigned_abs());
     assert!(guard.remaining() <= server_time, "{guard:?}");
 }
 
@@ -313,9 +296,8 @@ async fn a_written_lease_without_a_pending_extension_names_none() {
         .await
         .mutex("name")
         .token_fn(|| "5f1c".to_owned())
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     guard.extend().await.unwrap();
 
     let lease = guard.into_lease();

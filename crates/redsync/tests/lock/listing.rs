@@ -1,16 +1,14 @@
 //! Lists of held locks, which a majority decides, and `force_unlock`.
 
-use std::time::Duration;
-
 use crate::support::in_flight::counting_node;
 use crate::support::scripted::{Kind, Scripted};
 use redsync::inspect::{Holder, LockState, Search, TimeLeft};
 use redsync::node::{Listed, Node, NodeFault};
 use redsync::{ErrorKind, Fence, LockName, NodeError, Redsync, Token};
-use redsync_testkit::{RedisServer, servers};
+use redsync_testkit::{RedisServer, secs, servers};
 use tokio::time::timeout;
 
-use crate::support::{DEADLINE, client_for, connect};
+use crate::support::{Held, client_for, connect, soon};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn list_returns_held_locks_ordered_by_name() {
@@ -18,15 +16,7 @@ async fn list_returns_held_locks_ordered_by_name() {
     let redsync = connect(&servers).await;
     let mut guards = Vec::new();
     for name in ["orders:2", "orders:1", "report"] {
-        guards.push(
-            redsync
-                .mutex(name)
-                .owner("web-1")
-                .fenced()
-                .lock()
-                .await
-                .unwrap(),
-        );
+        guards.push(redsync.mutex(name).owner("web-1").fenced().held().await);
     }
     let waiter = {
         let mutex = redsync.mutex("orders:1");
@@ -59,7 +49,7 @@ async fn a_hung_minority_hides_no_lock_from_the_list() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     // Waits for all nodes, because both others must have the key.
-    let guard = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
+    let guard = redsync.mutex("name").fail_fast(false).held().await;
     servers[0].pause();
 
     let listing = redsync.list(&Search::everything()).await.unwrap();
@@ -86,7 +76,7 @@ async fn a_lock_is_unknown_when_no_majority_answers_the_list() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     // Waits for all nodes, because the last one must have the key.
-    let _guard = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
+    let _guard = redsync.mutex("name").fail_fast(false).held().await;
     servers[0].kill();
     servers[1].kill();
 
@@ -104,7 +94,7 @@ async fn a_lock_is_unknown_when_no_majority_answers_the_list() {
 fn nodes_with_stale_lists() -> (Redsync, Vec<Scripted>) {
     let nodes: Vec<Scripted> = ["ann", "bob", "cem"]
         .map(|former| {
-            let holder = Holder::new(former, TimeLeft::For(Duration::from_secs(5)));
+            let holder = Holder::new(former, TimeLeft::For(secs(5)));
             let node = Scripted::new();
             node.lists(vec![Listed::new(LockName::new("name").unwrap(), holder, 0)]);
             node
@@ -117,7 +107,7 @@ fn nodes_with_stale_lists() -> (Redsync, Vec<Scripted>) {
 #[tokio::test]
 async fn list_inspects_a_lock_again_whose_holder_changed_meanwhile() {
     let (redsync, _) = nodes_with_stale_lists();
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
 
     let listing = redsync.list(&Search::everything()).await.unwrap();
 
@@ -154,7 +144,7 @@ async fn a_user_with_restricted_keys_lists_them_by_a_pattern() {
         .start();
     let redsync = client_for([format!("redis://redsync:secret@{}", server.address())]);
     server.set("session", "user=42", Some(60_000));
-    let guard = redsync.mutex("lock:a").lock().await.unwrap();
+    let guard = redsync.mutex("lock:a").held().await;
 
     let listing = redsync
         .list(&Search::matching("lock:*").unwrap())
@@ -178,16 +168,15 @@ async fn a_user_with_restricted_keys_lists_them_by_a_pattern() {
 async fn force_unlock_ends_the_former_guard_at_its_next_renewal() {
     let servers = servers(3);
     let (redsync, operator) = (connect(&servers).await, connect(&servers).await);
-    let expiry = Duration::from_secs(6);
+    let expiry = secs(6);
     // Waits for all nodes, because only a node with the lease raises its counter.
     let guard = redsync
         .mutex("name")
         .expiry(expiry)
         .fail_fast(false)
         .fenced()
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     let holder = operator.inspect("name").await.unwrap().holder().unwrap();
     assert_eq!(holder.renews(), Some(true));
     assert!(holder.since().is_some());
@@ -204,13 +193,13 @@ async fn force_unlock_ends_the_former_guard_at_its_next_renewal() {
     assert!(inspection.holder().is_none());
     let counters: Vec<_> = inspection.nodes().iter().map(|node| node.fence).collect();
     assert_eq!(counters, [Some(stale_below); 3]);
-    let next = operator.mutex("name").fenced().lock().await.unwrap();
+    let next = operator.mutex("name").fenced().held().await;
     assert!(
         next.fence() > stale_below,
         "{} after {stale_below}",
         next.fence()
     );
-    let lost = timeout(expiry / 3 + Duration::from_secs(2), guard.lost()).await;
+    let lost = timeout(expiry / 3 + secs(2), guard.lost()).await;
     assert!(lost.is_ok(), "the next renewal must find the lock lost");
     next.unlock().await.unwrap();
 }
@@ -219,7 +208,7 @@ async fn force_unlock_ends_the_former_guard_at_its_next_renewal() {
 async fn force_unlock_ends_only_the_inspected_holder() {
     let redsync = Redsync::connect(["memory:"]).await.unwrap();
     let mutex = redsync.mutex("name");
-    let former = mutex.lock().await.unwrap();
+    let former = mutex.held().await;
     let shown = redsync.inspect("name").await.unwrap().holder().unwrap();
     former.unlock().await.unwrap();
     assert_eq!(
@@ -227,7 +216,7 @@ async fn force_unlock_ends_only_the_inspected_holder() {
         ErrorKind::AlreadyExpired
     );
 
-    let guard = mutex.fenced().lock().await.unwrap();
+    let guard = mutex.fenced().held().await;
     let fence = redsync.inspect("name").await.unwrap().nodes()[0].fence;
     assert_eq!(
         redsync
@@ -252,7 +241,7 @@ async fn force_unlock_ends_only_the_inspected_holder() {
 #[tokio::test]
 async fn force_unlock_works_on_nodes_that_cannot_raise_their_counters() {
     let (redsync, nodes) = nodes_with_stale_lists();
-    let guard = redsync.mutex("name").fenced().lock().await.unwrap();
+    let guard = redsync.mutex("name").fenced().held().await;
     for node in &nodes {
         node.on(&[Kind::Extend], |request, apply| match request.is_fenced {
             false => apply,
@@ -264,9 +253,7 @@ async fn force_unlock_works_on_nodes_that_cannot_raise_their_counters() {
     let holder = redsync.inspect("name").await.unwrap().holder().unwrap();
     redsync.mutex("name").force_unlock(&holder).await.unwrap();
     assert!(redsync.inspect("name").await.unwrap().holder().is_none());
-    timeout(DEADLINE, guard.lost())
-        .await
-        .expect("the next renewal finds the lock lost");
+    soon(guard.lost()).await;
 }
 
 #[tokio::test]

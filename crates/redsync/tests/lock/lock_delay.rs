@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use crate::support::stores::Stores;
-use crate::support::{client_for, connect};
+use crate::support::{Held, assert_matches, client_for, connect};
 use redsync::{Error, Lease, Mutex, Redsync};
-use redsync_testkit::servers;
+use redsync_testkit::{ms, secs, servers};
 
-const EXPIRY: Duration = Duration::from_millis(600);
-const DELAY: Duration = Duration::from_millis(1200);
+const EXPIRY: Duration = ms(600);
+const DELAY: Duration = ms(1200);
 
 fn delayed(redsync: &Redsync) -> Mutex {
     redsync
@@ -25,7 +25,7 @@ async fn a_lost_lock_stays_closed_for_the_delay() {
         .zip([false, true].into_iter().cycle())
     {
         let (first, second) = (stores.client().await, stores.client().await);
-        let guard = delayed(&first).renew(false).lock().await.unwrap();
+        let guard = delayed(&first).renew(false).held().await;
         let waiting = tokio::spawn(async move {
             delayed(&second)
                 .lock()
@@ -38,7 +38,7 @@ async fn a_lost_lock_stays_closed_for_the_delay() {
 
         // Not even the former holder may open the lock.
         match unlocks {
-            true => assert!(matches!(guard.unlock().await, Err(Error::Lost(_)))),
+            true => assert_matches!(guard.unlock().await, Err(Error::Lost(_))),
             false => drop(guard),
         }
 
@@ -57,12 +57,7 @@ async fn a_lost_lock_stays_closed_for_the_delay() {
 async fn a_released_lock_is_free_at_once() {
     for stores in Stores::of_each_kind() {
         let (first, second) = (stores.client().await, stores.client().await);
-        let guard = first
-            .mutex("mail")
-            .lock_delay(Duration::from_secs(600))
-            .lock()
-            .await
-            .unwrap();
+        let guard = first.mutex("mail").lock_delay(secs(600)).held().await;
 
         guard.unlock().await.unwrap();
 
@@ -78,12 +73,12 @@ async fn a_released_lock_is_free_at_once() {
 async fn a_waiter_that_gets_the_lock_by_a_hand_over_has_its_own_delay() {
     let servers = servers(3);
     let (first, second) = (connect(&servers).await, connect(&servers).await);
-    let guard = first.mutex("mail").lock().await.unwrap();
+    let guard = first.mutex("mail").held().await;
     let waiting = tokio::spawn(async move {
         second
             .mutex("mail")
             .renew(false)
-            .lock_delay(Duration::from_secs(600))
+            .lock_delay(secs(600))
             .lock()
             .await
     });
@@ -94,7 +89,7 @@ async fn a_waiter_that_gets_the_lock_by_a_hand_over_has_its_own_delay() {
     guard.unlock().await.unwrap();
     let next = waiting.await.unwrap().unwrap();
 
-    assert!(next.remaining() <= Duration::from_secs(8));
+    assert!(next.remaining() <= secs(8));
     let long = servers
         .iter()
         .filter(|server| server.pttl("mail") > 590_000)
@@ -111,10 +106,9 @@ async fn an_adopted_lease_keeps_its_delay() {
     let (first, second) = (connect(&servers).await, connect(&servers).await);
     let lease = first
         .mutex("mail")
-        .lock_delay(Duration::from_secs(600))
-        .lock()
+        .lock_delay(secs(600))
+        .held()
         .await
-        .unwrap()
         .into_lease();
     let line = lease.to_string();
     assert!(line.starts_with("redsync:8000+600000:mail:"), "{line}");
@@ -122,8 +116,8 @@ async fn an_adopted_lease_keeps_its_delay() {
     let lease: Lease = line.parse().unwrap();
     let guard = second.adopt(&lease).await.unwrap();
 
-    assert_eq!(guard.lease().lock_delay(), Duration::from_secs(600));
-    assert!(guard.remaining() <= Duration::from_secs(8));
+    assert_eq!(guard.lease().lock_delay(), secs(600));
+    assert!(guard.remaining() <= secs(8));
     assert!(
         servers
             .iter()
@@ -138,27 +132,22 @@ async fn the_longest_expiry_includes_the_delay() {
     let builder = Redsync::builder()
         .urls(["memory:"])
         .restart_guard(true)
-        .max_expiry(Duration::from_secs(10));
+        .max_expiry(secs(10));
     let redsync = builder.build().unwrap();
     let mutex = redsync.mutex("mail");
     mutex
         .clone()
-        .lock_delay(Duration::from_secs(2))
-        .lock()
+        .lock_delay(secs(2))
+        .held()
         .await
-        .unwrap()
         .unlock()
         .await
         .unwrap();
 
-    let error = mutex
-        .lock_delay(Duration::from_secs(3))
-        .lock()
-        .await
-        .unwrap_err();
+    let error = mutex.lock_delay(secs(3)).lock().await.unwrap_err();
 
     crate::support::assert_contains(
-        &error.to_string(),
+        &error,
         &["11s with lock_delay is longer than max_expiry (10s)"],
     );
     drop(client_for(["memory:".to_owned()]));

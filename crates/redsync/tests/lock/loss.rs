@@ -10,16 +10,15 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::timing::{RENEWED, await_renewals, lost_on_time};
-use crate::support::{DEADLINE, assert_contains, connect, connect_to, wait_until_empty};
+use crate::support::{
+    DEADLINE, Held, assert_contains, assert_matches, connect, connect_to, soon, wait_until_empty,
+};
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::{Error, ErrorKind, Guard, Lost, NodeError};
-use redsync_testkit::{RedisServer, servers, wait_until};
-use tokio::time::timeout;
-
-const SECOND: Duration = Duration::from_secs(1);
+use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 
 /// Long enough to take a lock on a busy machine, and short enough to wait for its end.
-const SHORT: Duration = Duration::from_millis(300);
+const SHORT: Duration = ms(300);
 
 /// Holds ten locks while the `hung` servers are paused, so that renewals are in every phase at the
 /// end.
@@ -31,9 +30,8 @@ async fn assert_losses_on_time(servers: &[RedisServer], hung: &[RedisServer], ex
             redsync
                 .mutex(number.to_string())
                 .expiry(expiry)
-                .lock()
-                .await
-                .unwrap(),
+                .held()
+                .await,
         );
     }
     hung.iter().for_each(RedisServer::pause);
@@ -50,14 +48,14 @@ async fn assert_losses_on_time(servers: &[RedisServer], hung: &[RedisServer], ex
 async fn a_loss_is_reported_on_time_while_every_server_hangs() {
     let servers = servers(3);
 
-    assert_losses_on_time(&servers, &servers, 2 * SECOND).await;
+    assert_losses_on_time(&servers, &servers, secs(2)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_loss_is_reported_on_time_while_a_majority_hangs() {
     let servers = servers(3);
 
-    assert_losses_on_time(&servers, &servers[..2], SECOND).await;
+    assert_losses_on_time(&servers, &servers[..2], secs(1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,7 +64,7 @@ async fn a_hung_minority_loses_no_lock() {
     let redsync = connect(&servers).await;
     servers[1].pause();
 
-    let guard = redsync.mutex("name").expiry(RENEWED).lock().await.unwrap();
+    let guard = redsync.mutex("name").expiry(RENEWED).held().await;
 
     // Until the first lease is over.
     await_renewals(&guard);
@@ -88,7 +86,7 @@ async fn a_renewed_guard_is_never_valid_for_longer_than_a_majority_of_its_keys()
     };
     let mut guards = Vec::new();
     for number in 0..40 {
-        guards.push(mutex(number).lock().await.unwrap());
+        guards.push(mutex(number).held().await);
     }
     let began = std::time::Instant::now();
     let first_ends: Vec<Instant> = guards.iter().map(Guard::valid_until).collect();
@@ -115,8 +113,7 @@ async fn a_renewed_guard_is_never_valid_for_longer_than_a_majority_of_its_keys()
             if after != before {
                 continue;
             }
-            let majority_time =
-                Duration::from_millis(u64::try_from(server_times[1]).unwrap_or_default());
+            let majority_time = ms(u64::try_from(server_times[1]).unwrap_or_default());
             assert!(
                 guard_time <= majority_time,
                 "{guard_time:?} of {majority_time:?}, {server_times:?}"
@@ -136,22 +133,19 @@ async fn a_guard_is_lost_at_the_next_renewal_after_a_majority_lost_its_keys() {
     // Waits for all answers, so that no key arrives later.
     let guard = redsync
         .mutex("name")
-        .expiry(3 * SECOND)
+        .expiry(secs(3))
         .fail_fast(false)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     let end = guard.valid_until();
     servers[..2].iter().for_each(RedisServer::flushall);
 
-    let lost = timeout(DEADLINE, guard.lost())
-        .await
-        .expect("the loss is reported");
+    let lost = soon(guard.lost()).await;
 
     assert!(!lost.was_released());
     let early = end.saturating_since(SystemClock.now());
     assert!(
-        early > SECOND,
+        early > secs(1),
         "reported {early:?} before the end; the next renewal is after a third of 3 s"
     );
 }
@@ -160,25 +154,18 @@ async fn a_guard_is_lost_at_the_next_renewal_after_a_majority_lost_its_keys() {
 async fn a_guard_is_lost_at_the_next_renewal_after_another_client_took_the_lock() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let guard = redsync
-        .mutex("name")
-        .expiry(3 * SECOND)
-        .lock()
-        .await
-        .unwrap();
+    let guard = redsync.mutex("name").expiry(secs(3)).held().await;
     let end = guard.valid_until();
     servers[..2]
         .iter()
         .for_each(|server| server.set("name", "5f1c@other:1", Some(60_000)));
 
-    let lost = timeout(DEADLINE, guard.lost())
-        .await
-        .expect("the loss is reported");
+    let lost = soon(guard.lost()).await;
 
     assert!(!lost.was_released());
     let early = end.saturating_since(SystemClock.now());
     assert!(
-        early > SECOND,
+        early > secs(1),
         "reported {early:?} before the end; the next renewal is after a third of 3 s"
     );
 }
@@ -190,17 +177,15 @@ async fn texts_after_a_take_over() -> [String; 2] {
     let redsync = connect(&servers).await;
     let called: Arc<Mutex<Option<String>>> = Arc::default();
     let hook = Arc::clone(&called);
-    let mutex = redsync.mutex("name").expiry(2 * SECOND).fail_fast(false);
+    let mutex = redsync.mutex("name").expiry(secs(2)).fail_fast(false);
     let mutex = mutex.on_lost(move |lost| *hook.lock().unwrap() = Some(lost.to_string()));
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     servers[..2]
         .iter()
         .for_each(|server| server.set("name", "5f1c@other:1", Some(60_000)));
     servers[2].pause();
 
-    let lost = timeout(DEADLINE, guard.lost())
-        .await
-        .expect("the loss is reported");
+    let lost = soon(guard.lost()).await;
     wait_until("on_lost is called", DEADLINE, || {
         called.lock().unwrap().is_some()
     });
@@ -230,9 +215,9 @@ async fn each_of_300_concurrent_losses_has_its_cause() {
     let mut guards = Vec::new();
     for number in 0..300 {
         let reported = Arc::clone(&reported);
-        let mutex = redsync.mutex(number.to_string()).expiry(3 * SECOND);
+        let mutex = redsync.mutex(number.to_string()).expiry(secs(3));
         let mutex = mutex.on_lost(move |lost| reported.lock().unwrap().push(lost.to_string()));
-        guards.push(mutex.lock().await.unwrap());
+        guards.push(mutex.held().await);
     }
     for guard in &guards {
         server.set(guard.name().as_str(), "5f1c@other:1", Some(60_000));
@@ -277,7 +262,7 @@ async fn end_after_loss(redsync: &redsync::Redsync, guard: Guard) {
     signal.await;
     assert!(redsync.drain(DEADLINE).await);
     // Gives a second call of `on_lost` time to happen.
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    tokio::time::sleep(ms(100)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -290,7 +275,7 @@ async fn on_lost_is_called_once_when_the_time_runs_out() {
         .expiry(SHORT)
         .renew(false)
         .on_lost(called.hook());
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
 
     called.wait();
     end_after_loss(&redsync, guard).await;
@@ -305,11 +290,10 @@ async fn on_lost_is_called_once_when_another_client_took_the_lock() {
     let called = LostNames::default();
     let guard = redsync
         .mutex("orders:42")
-        .expiry(SECOND)
+        .expiry(secs(1))
         .on_lost(called.hook())
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     servers
         .iter()
         .for_each(|server| server.set("orders:42", "other", Some(60_000)));
@@ -331,10 +315,10 @@ async fn on_lost_is_not_called_for_a_released_lock() {
         .timeout_factor(0.5)
         .on_lost(called.hook());
 
-    mutex.lock().await.unwrap().unlock().await.unwrap();
-    drop(mutex.lock().await.unwrap());
+    mutex.held().await.unlock().await.unwrap();
+    drop(mutex.held().await);
     assert!(redsync.drain(DEADLINE).await);
-    let lease = mutex.lock().await.unwrap().into_lease();
+    let lease = mutex.held().await.into_lease();
 
     // Longer than the expiry of all these locks.
     tokio::time::sleep(4 * SHORT).await;
@@ -351,20 +335,14 @@ async fn a_panic_in_on_lost_affects_no_other_guard() {
     let panicking = |_: &Lost| std::panic::resume_unwind(Box::new("a panic"));
 
     let mutex = |name: &str| redsync.mutex(name).expiry(SHORT).timeout_factor(0.5);
-    let renewing = mutex("renewing").expiry(RENEWED).lock().await.unwrap();
-    let first = mutex("first")
-        .renew(false)
-        .on_lost(panicking)
-        .lock()
-        .await
-        .unwrap();
+    let renewing = mutex("renewing").expiry(RENEWED).held().await;
+    let first = mutex("first").renew(false).on_lost(panicking).held().await;
     let second = mutex("second")
         .expiry(2 * SHORT)
         .renew(false)
         .on_lost(called.hook())
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
 
     first.lost().await;
     second.lost().await;
@@ -390,9 +368,8 @@ async fn run_drops_the_work_before_it_returns_the_loss() {
         .mutex("name")
         .expiry(SHORT)
         .renew(false)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     let dropped = Arc::new(AtomicBool::new(false));
     let work = Dropped(Arc::clone(&dropped));
 
@@ -400,10 +377,7 @@ async fn run_drops_the_work_before_it_returns_the_loss() {
         let _work = work;
         pending::<()>().await;
     });
-    let lost = timeout(DEADLINE, run)
-        .await
-        .expect("the call ends")
-        .unwrap_err();
+    let lost = soon(run).await.unwrap_err();
 
     assert!(dropped.load(Ordering::SeqCst));
     assert!(!lost.was_released());
@@ -413,7 +387,7 @@ async fn run_drops_the_work_before_it_returns_the_loss() {
 async fn run_returns_the_output_of_finished_work() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
 
     let output = guard.run(async { "report" }).await;
 
@@ -429,9 +403,8 @@ async fn run_fails_if_the_work_finishes_after_the_loss() {
         .mutex("name")
         .expiry(SHORT)
         .renew(false)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
 
     // `run` cannot interrupt this work, because it has no await point.
     let run = guard.run(async { thread::sleep(2 * SHORT) }).await;
@@ -447,9 +420,8 @@ async fn run_does_not_poll_work_under_a_lost_guard() {
         .mutex("name")
         .expiry(SHORT)
         .renew(false)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     guard.lost().await;
     let begun = AtomicBool::new(false);
 
@@ -469,29 +441,23 @@ async fn all_clones_of_a_signal_complete() {
         .mutex("name")
         .expiry(SHORT)
         .renew(false)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     let signal = guard.lost();
     let waiting: Vec<_> = (0..20).map(|_| tokio::spawn(signal.clone())).collect();
 
     for waiting in waiting {
-        timeout(DEADLINE, waiting)
-            .await
-            .expect("the signal completes")
-            .unwrap();
+        soon(waiting).await.unwrap();
     }
 
-    timeout(DEADLINE, signal.clone())
-        .await
-        .expect("a new clone of the signal completes");
+    soon(signal.clone()).await;
 }
 
 /// Returns the output of the signal when `ends` ends the guard.
 async fn signal_when(ends: impl AsyncFnOnce(Guard)) -> Lost {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     let waits = Arc::new(AtomicBool::new(false));
     let reported = tokio::spawn({
         let (mut signal, waits) = (guard.lost(), Arc::clone(&waits));
@@ -505,10 +471,7 @@ async fn signal_when(ends: impl AsyncFnOnce(Guard)) -> Lost {
 
     ends(guard).await;
 
-    timeout(DEADLINE, reported)
-        .await
-        .expect("the signal completes")
-        .unwrap()
+    soon(reported).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -537,12 +500,12 @@ async fn into_lease_completes_the_signal_as_released() {
 async fn a_signal_that_is_not_awaited_does_not_keep_the_lock() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     let _signal = guard.lost();
 
     drop(guard);
 
-    wait_until_empty(&servers, 3 * SECOND);
+    wait_until_empty(&servers, secs(3));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -552,25 +515,16 @@ async fn extending_and_unlocking_a_lost_guard_fail_at_once_while_all_servers_han
         .await
         .mutex("name")
         .expiry(RENEWED)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     servers.iter().for_each(RedisServer::pause);
-    timeout(DEADLINE, guard.lost())
-        .await
-        .expect("the guard is lost");
+    soon(guard.lost()).await;
     let mut context = Context::from_waker(Waker::noop());
 
     let extended = pin!(guard.extend()).poll(&mut context);
-    assert!(
-        matches!(extended, Poll::Ready(Err(Error::Lost(_)))),
-        "{extended:?}"
-    );
+    assert_matches!(extended, Poll::Ready(Err(Error::Lost(_))));
     let unlocked = pin!(guard.unlock()).poll(&mut context);
-    assert!(
-        matches!(&unlocked, Poll::Ready(Err(Error::Lost(lost))) if !lost.was_released()),
-        "{unlocked:?}"
-    );
+    assert_matches!(&unlocked, Poll::Ready(Err(Error::Lost(lost))) if !lost.was_released());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -582,14 +536,11 @@ async fn the_cause_of_a_loss_names_the_nodes_that_did_not_answer() {
         .mutex("name")
         .expiry(5 * SHORT)
         .timeout_factor(0.2)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     servers[1..].iter().for_each(RedisServer::pause);
 
-    let lost = timeout(DEADLINE, guard.lost())
-        .await
-        .expect("the guard is lost");
+    let lost = soon(guard.lost()).await;
 
     let cause = lost.cause().expect("renewals failed");
     assert_eq!(cause.kind(), ErrorKind::NoQuorum);
@@ -606,9 +557,8 @@ async fn a_loss_without_a_renewal_has_no_cause() {
         .mutex("name")
         .expiry(SHORT)
         .renew(false)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
 
     let lost = guard.lost().await;
 
@@ -624,12 +574,10 @@ async fn the_client_releases_the_keys_of_a_lost_lock_after_the_servers_resume() 
     let servers = servers(3);
     let redsync = connect(&servers).await;
     // With this drift factor, the guard is valid for 1.2 s of the 40 s.
-    let mutex = redsync.mutex("name").expiry(40 * SECOND).drift_factor(0.97);
-    let guard = mutex.lock().await.unwrap();
+    let mutex = redsync.mutex("name").expiry(secs(40)).drift_factor(0.97);
+    let guard = mutex.held().await;
     servers.iter().for_each(RedisServer::pause);
-    timeout(DEADLINE, guard.lost())
-        .await
-        .expect("the guard is lost");
+    soon(guard.lost()).await;
     drop(guard);
 
     servers.iter().for_each(RedisServer::resume);
@@ -641,16 +589,14 @@ async fn the_client_releases_the_keys_of_a_lost_lock_after_the_servers_resume() 
 async fn a_lost_lock_stays_lost_after_the_servers_resume() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let mutex = redsync.mutex("name").expiry(40 * SECOND).drift_factor(0.97);
-    let guard = mutex.lock().await.unwrap();
+    let mutex = redsync.mutex("name").expiry(secs(40)).drift_factor(0.97);
+    let guard = mutex.held().await;
     servers.iter().for_each(RedisServer::pause);
-    timeout(DEADLINE, guard.lost())
-        .await
-        .expect("the guard is lost");
+    soon(guard.lost()).await;
 
     servers.iter().for_each(RedisServer::resume);
     // The servers answer a renewal that was in flight.
-    tokio::time::sleep(SECOND / 2).await;
+    tokio::time::sleep(secs(1) / 2).await;
 
     assert!(!guard.is_valid());
     assert_eq!(

@@ -6,18 +6,19 @@ use std::sync::{Arc, Mutex as StdMutex};
 use std::time::Duration;
 
 use crate::support::{
-    DEADLINE, assert_contains, both_ways, connect, connect_to, timed_both_ways, wait_until_empty,
+    DEADLINE, Held, assert_contains, assert_matches, both_ways, connect, connect_to,
+    timed_both_ways, wait_until_empty,
 };
 use redsync::{Error, ErrorKind, LockOptions, Mutex, NodeError, Redsync, Wait};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = secs(60);
 
 /// The pause between two tries of a polling caller.
-const PAUSE: Duration = Duration::from_millis(20);
+const PAUSE: Duration = ms(20);
 
 /// What a busy machine may add to a measured time.
-const SLACK: Duration = Duration::from_millis(1500);
+const SLACK: Duration = ms(1500);
 
 async fn blocked_server() -> (RedisServer, Redsync) {
     let server = RedisServer::start();
@@ -41,11 +42,11 @@ async fn invalid_options_are_refused_before_any_request() {
             "invalid expiry: 999µs is less than the 1ms",
         ),
         (
-            |m| m.expiry(Duration::from_millis(2)),
+            |m| m.expiry(ms(2)),
             "invalid expiry: 2ms leaves no time to hold",
         ),
         (
-            |m| m.expiry(Duration::from_millis((1 << 53) + 1)),
+            |m| m.expiry(ms((1 << 53) + 1)),
             "more than the longest expiry, 2^53 ms",
         ),
         (
@@ -93,7 +94,7 @@ async fn invalid_options_are_refused_before_any_request() {
             "invalid retry_delay: it is zero",
         ),
         (
-            |m| m.wait(Wait::tries(32).retry_delay(Duration::from_secs(3601))),
+            |m| m.wait(Wait::tries(32).retry_delay(secs(3601))),
             "is longer than an hour",
         ),
         (|m| m.owner(""), "invalid owner: it is empty"),
@@ -114,7 +115,7 @@ async fn invalid_options_are_refused_before_any_request() {
 
         for error in [locked.unwrap_err(), tried.unwrap_err()] {
             assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
-            assert_contains(&error.to_string(), &[reason]);
+            assert_contains(&error, &[reason]);
         }
     }
     assert_eq!(server.command_count("set"), 0);
@@ -144,8 +145,8 @@ async fn a_lock_can_have_the_longest_expiry() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
 
-    let longest = redsync.mutex("name").expiry(Duration::from_millis(1 << 53));
-    let guard = longest.lock().await.unwrap();
+    let longest = redsync.mutex("name").expiry(ms(1 << 53));
+    let guard = longest.held().await;
 
     assert!(guard.remaining() > MINUTE);
     guard.extend().await.unwrap();
@@ -154,16 +155,11 @@ async fn a_lock_can_have_the_longest_expiry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_can_have_an_expiry_of_a_century() {
-    const DAY: Duration = Duration::from_secs(24 * 3600);
+    const DAY: Duration = secs(24 * 3600);
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
 
-    let guard = redsync
-        .mutex("name")
-        .expiry(36_500 * DAY)
-        .lock()
-        .await
-        .unwrap();
+    let guard = redsync.mutex("name").expiry(36_500 * DAY).held().await;
 
     assert!(guard.remaining() > 36_000 * DAY);
     guard.unlock().await.unwrap();
@@ -180,7 +176,7 @@ async fn options_can_be_reused() {
         .lock()
         .await
         .unwrap_err();
-    let guard = redsync.mutex("another").with(once).lock().await.unwrap();
+    let guard = redsync.mutex("another").with(once).held().await;
 
     assert_eq!(error.kind(), ErrorKind::Taken);
     assert_eq!(guard.token().owner(), Some("kept"));
@@ -195,7 +191,7 @@ async fn a_caller_with_three_tries_sends_three_requests() {
 
     let mutex = redsync
         .mutex("name")
-        .wait(Wait::tries(3).retry_delay(Duration::from_millis(1)));
+        .wait(Wait::tries(3).retry_delay(ms(1)));
     mutex.lock().await.unwrap_err();
 
     assert_eq!(server.command_count("set") - before, 3);
@@ -207,7 +203,7 @@ async fn a_polling_caller_retries_until_the_lock_is_free() {
     let before = server.command_count("set");
     let mutex = redsync
         .mutex("name")
-        .wait(Wait::up_to(MINUTE).retry_delay(Duration::from_millis(5)));
+        .wait(Wait::up_to(MINUTE).retry_delay(ms(5)));
     let waiting = tokio::spawn(async move { mutex.lock().await });
     wait_until("the caller has tried twice", DEADLINE, || {
         server.command_count("set") - before >= 2
@@ -227,7 +223,7 @@ async fn the_delay_function_receives_the_number_of_tries() {
         .mutex("name")
         .wait(Wait::tries(5).retry_delay_fn(move |tries| {
             recording.lock().unwrap().push(tries);
-            Duration::from_millis(1)
+            ms(1)
         }));
 
     mutex.lock().await.unwrap_err();
@@ -238,7 +234,7 @@ async fn the_delay_function_receives_the_number_of_tries() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_polling_caller_pauses_between_tries() {
     let (_server, redsync) = blocked_server().await;
-    let delay = Duration::from_millis(150);
+    let delay = ms(150);
 
     let mutex = redsync
         .mutex("name")
@@ -259,14 +255,14 @@ async fn the_token_function_is_called_once_for_each_try() {
     let calling = Arc::clone(&calls);
     let mutex = redsync
         .mutex("name")
-        .wait(Wait::tries(32).retry_delay(Duration::from_millis(1)))
+        .wait(Wait::tries(32).retry_delay(ms(1)))
         .token_fn(move || format!("token {}", calling.fetch_add(1, Ordering::SeqCst) + 1));
 
     mutex.clone().wait(Wait::tries(3)).lock().await.unwrap_err();
     assert_eq!(calls.load(Ordering::SeqCst), 3);
 
     server.flushall();
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     assert_eq!(guard.token().as_str(), "token 4");
     assert_eq!(server.get("name").as_deref(), Some("token 4"));
 }
@@ -278,7 +274,7 @@ async fn every_lock_has_a_new_token() {
     let mutex = redsync.mutex("name");
     let mut tokens = std::collections::HashSet::new();
     for _ in 0..100 {
-        let guard = mutex.lock().await.unwrap();
+        let guard = mutex.held().await;
         assert!(tokens.insert(guard.token().to_string()));
         guard.unlock().await.unwrap();
     }
@@ -287,13 +283,13 @@ async fn every_lock_has_a_new_token() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wait_ends_at_its_limit_and_names_the_holder() {
     let (_server, redsync) = blocked_server().await;
-    let most = Duration::from_millis(500);
+    let most = ms(500);
     for mutex in both_ways(&redsync.mutex("name"), Wait::up_to(most), PAUSE) {
         let (took, locked) = timed_both_ways(mutex.lock()).await;
 
         let error = locked.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Taken);
-        assert_contains(&error.to_string(), &["held by other:1"]);
+        assert_contains(&error, &["held by other:1"]);
         assert!(took.real >= most && took.net < most + SLACK, "{took:?}");
     }
 }
@@ -301,7 +297,7 @@ async fn a_wait_ends_at_its_limit_and_names_the_holder() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_delay_does_not_prolong_the_wait() {
     let (_server, redsync) = blocked_server().await;
-    let most = Duration::from_millis(300);
+    let most = ms(300);
 
     let mutex = redsync
         .mutex("name")
@@ -318,10 +314,10 @@ async fn hung_nodes_prolong_a_wait_only_to_the_length_of_a_try() {
     let redsync = connect(&servers).await;
     servers[0].pause();
     servers[1].pause();
-    let most = Duration::from_millis(2_500);
+    let most = ms(2_500);
 
     // At this expiry, each node may take 2 s to answer. The limit cuts the second request short.
-    let mutex = redsync.mutex("name").expiry(Duration::from_secs(3600));
+    let mutex = redsync.mutex("name").expiry(secs(3600));
     for mutex in both_ways(&mutex, Wait::up_to(most), PAUSE) {
         let (took, locked) = timed_both_ways(mutex.lock()).await;
 
@@ -339,8 +335,8 @@ async fn the_error_of_a_wait_names_only_the_hung_nodes() {
     hung.sort_unstable();
 
     // At this expiry, each node may take 2 s to answer.
-    let mutex = redsync.mutex("name").expiry(Duration::from_secs(3600));
-    for mutex in both_ways(&mutex, Wait::up_to(Duration::from_millis(300)), PAUSE) {
+    let mutex = redsync.mutex("name").expiry(secs(3600));
+    for mutex in both_ways(&mutex, Wait::up_to(ms(300)), PAUSE) {
         let error = mutex.lock().await.unwrap_err();
 
         let mut named: Vec<&str> = error.nodes().iter().map(NodeError::node).collect();
@@ -354,7 +350,7 @@ async fn a_wait_without_a_limit_ends_after_an_expiry_without_a_quorum() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     server.kill();
-    let expiry = Duration::from_millis(500);
+    let expiry = ms(500);
 
     let [_, polling] = both_ways(
         &redsync.mutex("name").expiry(expiry),
@@ -374,14 +370,11 @@ async fn a_cancelled_wait_returns_cancelled_and_leaves_only_the_holders_key() {
     let (server, redsync) = blocked_server().await;
     for mutex in both_ways(&redsync.mutex("name"), Wait::forever(), PAUSE) {
         let error = mutex
-            .lock_unless(tokio::time::sleep(Duration::from_millis(100)))
+            .lock_unless(tokio::time::sleep(ms(100)))
             .await
             .unwrap_err();
 
-        assert!(
-            matches!(&error, Error::Cancelled { name, .. } if name.as_str() == "name"),
-            "{error:?}"
-        );
+        assert_matches!(&error, Error::Cancelled { name, .. } if name.as_str() == "name");
         assert_eq!(error.to_string(), "waiting for lock \"name\" was cancelled");
         wait_until("only the holder's key is left", DEADLINE, || {
             server.keys() == ["name"]
@@ -405,7 +398,7 @@ async fn an_attempt_cancelled_at_once_leaves_no_key() {
 
     assert_eq!(error.kind(), ErrorKind::Cancelled);
     // Requests in flight arrive during this pause.
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    tokio::time::sleep(ms(100)).await;
     wait_until_empty(&servers, DEADLINE);
 }
 
@@ -471,7 +464,7 @@ async fn a_shuffled_lock_asks_all_nodes() {
     let redsync = connect(&servers).await;
     let mutex = redsync.mutex("name").shuffle_nodes(true).fail_fast(false);
     for _ in 0..10 {
-        let guard = mutex.lock().await.unwrap();
+        let guard = mutex.held().await;
         assert!(servers.iter().all(|server| server.get("name").is_some()));
         guard.extend().await.unwrap();
         guard.unlock().await.unwrap();
@@ -481,10 +474,7 @@ async fn a_shuffled_lock_asks_all_nodes() {
 
 #[tokio::test(start_paused = true)]
 async fn each_kind_of_lock_starts_with_the_options_of_the_builder() {
-    let (minute, options) = (
-        Duration::from_secs(60),
-        redsync::LockOptions::new().payload("shared"),
-    );
+    let (minute, options) = (secs(60), redsync::LockOptions::new().payload("shared"));
     let builder = redsync::Redsync::builder()
         .urls("memory:")
         .expiry(minute)
@@ -494,25 +484,21 @@ async fn each_kind_of_lock_starts_with_the_options_of_the_builder() {
         guard.lease().expiry() == minute && guard.token().as_str().contains("shared")
     };
 
-    assert!(has_defaults(&redsync.mutex("a").lock().await.unwrap()));
-    assert!(has_defaults(
-        &redsync.rw_mutex("b").read().lock().await.unwrap()
-    ));
+    assert!(has_defaults(&redsync.mutex("a").held().await));
+    assert!(has_defaults(&redsync.rw_mutex("b").read().held().await));
     assert!(
         redsync
             .lock_all(["c", "d"])
-            .lock()
+            .held()
             .await
-            .unwrap()
             .iter()
             .all(has_defaults)
     );
     assert!(
         redsync
             .semaphore("e", 2)
-            .acquire()
+            .held()
             .await
-            .unwrap()
             .guards()
             .iter()
             .all(has_defaults)

@@ -1,13 +1,10 @@
 //! A client's prefix is part of every key, and of no name. Permissions for keys fit it.
 
-use std::time::Duration;
-
 use redsync::inspect::Search;
 use redsync::{ErrorKind, Redsync};
-use redsync_testkit::RedisServer;
-use tokio::time::timeout;
+use redsync_testkit::{RedisServer, secs};
 
-use crate::support::DEADLINE;
+use crate::support::{DEADLINE, Held, assert_contains, assert_free, assert_taken, soon};
 
 fn client(url: &str, prefix: &str) -> Redsync {
     Redsync::builder()
@@ -35,30 +32,22 @@ async fn the_key_is_prefix_and_name() {
     let [staging, live, plain] =
         ["staging:", "live:", ""].map(|prefix| client(&server.url(), prefix));
 
-    let guard = staging.mutex("a").lock().await.unwrap();
+    let guard = staging.mutex("a").held().await;
 
     assert_eq!(
         server.get("staging:a").as_deref(),
         Some(guard.token().as_str())
     );
-    assert!(plain.mutex("staging:a").try_lock().await.unwrap().is_none());
-    assert!(live.mutex("a").try_lock().await.unwrap().is_some());
-    assert!(
-        staging
-            .mutex("staging:a")
-            .try_lock()
-            .await
-            .unwrap()
-            .is_some(),
-        "that is another name"
-    );
+    assert_taken(&plain.mutex("staging:a")).await;
+    assert_free(&live.mutex("a")).await;
+    assert_free(&staging.mutex("staging:a")).await;
 }
 
 #[tokio::test]
 async fn a_lease_is_adopted_under_its_own_prefix_only() {
     let server = RedisServer::start();
     let [one, same, other] = ["p:", "p:", "q:"].map(|prefix| client(&server.url(), prefix));
-    let lease = one.mutex("a").lock().await.unwrap().into_lease();
+    let lease = one.mutex("a").held().await.into_lease();
 
     assert!(other.adopt(&lease).await.is_err());
     let guard = same.adopt(&lease).await.unwrap();
@@ -76,7 +65,7 @@ async fn a_waiter_with_a_prefix_hears_of_the_hand_over() {
         format!("sqlite://{}", directory.path().join("locks.db").display()),
     ] {
         let (first, second) = (client(&url, "p:"), client(&url, "p:"));
-        let holder = first.mutex("a").expiry(DEADLINE * 10).lock().await.unwrap();
+        let holder = first.mutex("a").expiry(DEADLINE * 10).held().await;
         let mutex = second.mutex("a").expiry(DEADLINE * 10);
         let waiter = tokio::spawn(async move { mutex.lock().await });
         while first.inspect("a").await.unwrap().waiting() == 0 {
@@ -85,14 +74,7 @@ async fn a_waiter_with_a_prefix_hears_of_the_hand_over() {
 
         holder.unlock().await.unwrap();
 
-        timeout(DEADLINE, waiter)
-            .await
-            .unwrap()
-            .unwrap()
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        soon(waiter).await.unwrap().unwrap().unlock().await.unwrap();
     }
 }
 
@@ -102,12 +84,12 @@ async fn semaphores_and_listings_stay_within_the_prefix() {
         let server = RedisServer::start();
         let (own, plain) = (client(&server.url(), prefix), client(&server.url(), ""));
         let _outside = (
-            plain.mutex("xpy").lock().await.unwrap(),
-            plain.semaphore("s", 1).acquire().await.unwrap(),
+            plain.mutex("xpy").held().await,
+            plain.semaphore("s", 1).held().await,
         );
         let _inside = (
-            own.mutex("a").lock().await.unwrap(),
-            own.semaphore("s", 1).acquire().await.unwrap(),
+            own.mutex("a").held().await,
+            own.semaphore("s", 1).held().await,
         );
 
         assert!(
@@ -137,19 +119,14 @@ async fn two_key_patterns_suffice_for_every_kind_of_lock() {
     let server = RedisServer::builder().user("ann", "secret", rules).start();
     let redsync = client(&format!("redis://ann:secret@{}", server.address()), "app:");
 
-    let guards = redsync
-        .lock_all(["a", "{b}c"])
-        .fenced()
-        .lock()
-        .await
-        .unwrap();
-    let _reader = redsync.rw_mutex("r").read().lock().await.unwrap();
+    let guards = redsync.lock_all(["a", "{b}c"]).fenced().held().await;
+    let _reader = redsync.rw_mutex("r").read().held().await;
     let _permits = (
-        redsync.semaphore("s", 2).acquire().await.unwrap(),
-        redsync.semaphore("{t}", 2).acquire().await.unwrap(),
+        redsync.semaphore("s", 2).held().await,
+        redsync.semaphore("{t}", 2).held().await,
     );
     let _leadership = redsync.election("e").campaign().await.unwrap();
-    let job = redsync.once("job", Duration::from_secs(86_400));
+    let job = redsync.once("job", secs(86_400));
     assert!(job.run(async { Ok::<_, std::io::Error>(()) }).await.is_ok());
 
     assert!(job.is_done().await.unwrap());
@@ -164,9 +141,7 @@ async fn two_key_patterns_suffice_for_every_kind_of_lock() {
             .await
             .unwrap()
     );
-    timeout(DEADLINE, guards.get("a").unwrap().release_requested())
-        .await
-        .unwrap();
+    soon(guards.get("a").unwrap().release_requested()).await;
     redsync.mutex("a").force_unlock(&holder).await.unwrap();
     assert_eq!(server.get("app:a"), None);
 }
@@ -179,7 +154,7 @@ async fn a_prefix_or_name_that_makes_no_key_is_invalid() {
             .prefix(prefix)
             .build()
             .unwrap_err();
-        assert!(error.to_string().contains("invalid prefix"), "{error}");
+        assert_contains(&error, &["invalid prefix"]);
     }
     let redsync = client("memory:", "{p}:");
     for name in [

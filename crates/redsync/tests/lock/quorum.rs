@@ -5,15 +5,15 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::support::scripted::{Kind, Scripted};
-use crate::support::{DEADLINE, connect, keys_on, timed};
+use crate::support::{DEADLINE, Held, assert_matches, connect, keys_on, timed};
 use redsync::clock::SystemClock;
 use redsync::node::Node;
 use redsync::redis::RedisNode;
 use redsync::{Error, Guard, Mutex, NodeError, Redsync, Wait};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, secs, servers, wait_until};
 use tokio::sync::Barrier;
 
 const OTHER_HOLDER: &str = "another-holder";
@@ -218,7 +218,7 @@ async fn a_key_of_another_holder_without_an_expiry_gets_none() {
     let redsync = connect(&servers).await;
     servers[1].set("name", OTHER_HOLDER, None);
 
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     guard.extend().await.unwrap();
     guard.unlock().await.unwrap();
 
@@ -235,9 +235,9 @@ async fn a_lock_with_one_of_two_nodes_blocked_is_taken_at_once() {
     let (took, locked) = timed(redsync.mutex("name").wait(Wait::tries(1)).lock()).await;
 
     let error = locked.unwrap_err();
-    assert!(matches!(error, Error::Taken { .. }), "{error}");
+    assert_matches!(error, Error::Taken { .. });
     // Far below the 8 s of a lease, and far above the time of two answers.
-    assert!(took < Duration::from_secs(2), "{took:?}");
+    assert!(took < secs(2), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -261,7 +261,7 @@ async fn two_rivals_with_one_of_two_nodes_each_settle_who_wins() {
     let winners: Vec<_> = [ann.unwrap(), bob.unwrap()].into_iter().flatten().collect();
     assert_eq!(winners.len(), 1);
     drop(winners);
-    assert!(took < Duration::from_secs(2), "{took:?}");
+    assert!(took < secs(2), "{took:?}");
     wait_until("both clients have released their leases", DEADLINE, || {
         keys_on(&servers).is_empty()
     });
@@ -280,7 +280,7 @@ async fn two_rivals_for_two_nodes_get_the_lock_in_turn() {
             } else {
                 mutex.wait(Wait::tries(32))
             };
-            mutex.lock().await.unwrap().unlock().await.unwrap();
+            mutex.held().await.unlock().await.unwrap();
         };
 
         let (took, _) = timed(async { tokio::join!(turn(&ann), turn(&bob)) }).await;

@@ -1,15 +1,16 @@
 //! A client asks the holder of a lock to release it, and a holder tells others about its work.
 
-use crate::support::DEADLINE;
 use crate::support::stores::Stores;
+use crate::support::{Held, assert_contains, soon};
 use redsync::Redsync;
+use redsync_testkit::ms;
 use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_reaches_the_present_holder_and_no_later_one() {
     for stores in Stores::of_each_kind() {
         let (first, second) = (stores.client().await, stores.client().await);
-        let guard = first.mutex("index").lock().await.unwrap();
+        let guard = first.mutex("index").held().await;
         let mutex = second.mutex("index").owner("ops-1:7");
         let holder = second.inspect("index").await.unwrap().holder().unwrap();
 
@@ -20,7 +21,7 @@ async fn a_request_reaches_the_present_holder_and_no_later_one() {
             .unwrap();
         assert!(!is_new, "the nodes keep the first request");
 
-        let request = timeout(DEADLINE, guard.release_requested()).await.unwrap();
+        let request = soon(guard.release_requested()).await;
         assert_eq!(
             (&*request.by, request.reason.as_deref()),
             ("ops-1:7", Some("a deploy")),
@@ -28,12 +29,8 @@ async fn a_request_reaches_the_present_holder_and_no_later_one() {
             stores.kind
         );
         guard.unlock().await.unwrap();
-        let next = first.mutex("index").lock().await.unwrap();
-        let heard = timeout(
-            std::time::Duration::from_millis(1_500),
-            next.release_requested(),
-        )
-        .await;
+        let next = first.mutex("index").held().await;
+        let heard = timeout(ms(1_500), next.release_requested()).await;
         assert!(heard.is_err(), "the next holder heard {heard:?}");
         next.unlock().await.unwrap();
     }
@@ -43,10 +40,7 @@ async fn a_request_reaches_the_present_holder_and_no_later_one() {
 async fn a_request_reaches_all_readers() {
     let redsync = Redsync::connect(["memory:"]).await.unwrap();
     let lock = redsync.rw_mutex("prices");
-    let (first, second) = (
-        lock.read().lock().await.unwrap(),
-        lock.read().lock().await.unwrap(),
-    );
+    let (first, second) = (lock.read().held().await, lock.read().held().await);
     let holder = redsync.inspect("prices").await.unwrap().holder().unwrap();
 
     lock.write()
@@ -54,17 +48,13 @@ async fn a_request_reaches_all_readers() {
         .await
         .unwrap();
 
-    let later = lock.read().lock().await.unwrap();
+    let later = lock.read().held().await;
     for guard in [first, second] {
-        let request = timeout(DEADLINE, guard.release_requested()).await.unwrap();
+        let request = soon(guard.release_requested()).await;
         assert_eq!(request.reason.as_deref(), Some("new prices"));
         guard.unlock().await.unwrap();
     }
-    let heard = timeout(
-        std::time::Duration::from_millis(1_500),
-        later.release_requested(),
-    )
-    .await;
+    let heard = timeout(ms(1_500), later.release_requested()).await;
     assert!(heard.is_err(), "a later reader heard {heard:?}");
 }
 
@@ -76,9 +66,8 @@ async fn others_see_a_holders_payload() {
             .mutex("name")
             .owner("db-3")
             .payload("nightly backup: 3 of 8")
-            .lock()
-            .await
-            .unwrap();
+            .held()
+            .await;
 
         let holder = redsync.inspect("name").await.unwrap().holder().unwrap();
         assert_eq!(
@@ -108,13 +97,13 @@ async fn a_wrong_payload_or_reason_is_refused_in_words() {
             .unwrap_err();
         assert!(error.to_string().contains(why), "{error}");
     }
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     let holder = redsync.inspect("name").await.unwrap().holder().unwrap();
     let error = redsync
         .mutex("name")
         .request_release(&holder, "a\tb")
         .await
         .unwrap_err();
-    assert!(error.to_string().contains("control characters"), "{error}");
+    assert_contains(&error, &["control characters"]);
     guard.unlock().await.unwrap();
 }

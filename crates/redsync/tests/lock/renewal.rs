@@ -6,22 +6,21 @@ use std::task::Poll;
 use std::time::Duration;
 
 use crate::support::scripted::{Kind, Scripted};
-use crate::support::{DEADLINE, assert_contains, both_ways};
+use crate::support::{DEADLINE, Held, assert_contains, assert_matches, both_ways, client_on};
 use redsync::clock::{Clock, DrivenClock, Instant};
 use redsync::{Error, ErrorKind, Guard, Redsync, Wait};
+use redsync_testkit::{ms, secs};
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::timeout;
 
 const NANOSECOND: Duration = Duration::from_nanos(1);
-const MILLIS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3600);
+const MINUTE: Duration = secs(60);
+const HOUR: Duration = secs(3600);
 
 /// The drift allowance of the default expiry: 1 % of 8 s, and 2 ms.
-const DRIFT: Duration = Duration::from_millis(82);
-const EXPIRY: Duration = Duration::from_secs(8);
-const TRUSTED: Duration = Duration::from_millis(8_000 - 82);
+const DRIFT: Duration = ms(82);
+const EXPIRY: Duration = secs(8);
+const TRUSTED: Duration = ms(8_000 - 82);
 
 /// Two clients of the same nodes.
 struct Simulation {
@@ -33,17 +32,11 @@ struct Simulation {
 
 fn simulated(nodes: usize) -> Simulation {
     let clock = DrivenClock::new();
-    clock.advance(SECOND);
+    clock.advance(secs(1));
     let nodes: Vec<Scripted> = (0..nodes)
         .map(|_| Scripted::with_clock(clock.clone()))
         .collect();
-    let client_for = || {
-        Redsync::builder()
-            .clock(clock.clone())
-            .nodes(nodes.clone())
-            .build()
-            .unwrap()
-    };
+    let client_for = || client_on(&clock, nodes.clone());
     let (redsync, rival) = (client_for(), client_for());
     Simulation {
         clock,
@@ -118,18 +111,12 @@ async fn settle() {
 #[tokio::test]
 async fn a_guard_renews_itself_for_a_day() {
     let simulation = simulated(3);
-    let guard = simulation
-        .redsync
-        .mutex("name")
-        .expiry(HOUR)
-        .lock()
-        .await
-        .unwrap();
+    let guard = simulation.redsync.mutex("name").expiry(HOUR).held().await;
     let begun = simulation.clock.now();
 
     while simulation.clock.now() < begun + 24 * HOUR {
         // No multiple of a renewal interval, so that the test meets every phase of a lease.
-        simulation.pass(Duration::from_millis(1_037_037)).await;
+        simulation.pass(ms(1_037_037)).await;
         assert!(
             !simulation.rival_can_lock().await,
             "at {:?}",
@@ -143,7 +130,7 @@ async fn a_guard_renews_itself_for_a_day() {
 /// Returns the pauses between the renewals of one guard.
 async fn pauses(renewals: usize) -> Vec<Duration> {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").lock().await.unwrap();
+    let guard = simulation.redsync.mutex("name").held().await;
     let (mut pauses, mut renewed, mut end) =
         (Vec::new(), simulation.clock.now(), guard.valid_until());
     while pauses.len() < renewals {
@@ -170,13 +157,7 @@ async fn a_guard_renews_itself_after_a_third_of_its_time_less_up_to_a_tenth() {
 #[tokio::test]
 async fn a_guard_with_a_very_short_expiry_pauses_between_renewals() {
     let simulation = simulated(1);
-    let _guard = simulation
-        .redsync
-        .mutex("name")
-        .expiry(10 * MILLIS)
-        .lock()
-        .await
-        .unwrap();
+    let _guard = simulation.redsync.mutex("name").expiry(ms(10)).held().await;
 
     // The clock does not advance meanwhile.
     settle().await;
@@ -195,19 +176,13 @@ async fn renewal_times_are_random() {
     pauses.sort_unstable();
     pauses.dedup();
     assert!(pauses.len() > 50, "{} different pauses", pauses.len());
-    assert!(pauses[pauses.len() - 1] - pauses[0] > 100 * MILLIS);
+    assert!(pauses[pauses.len() - 1] - pauses[0] > ms(100));
 }
 
 #[tokio::test]
 async fn a_guard_without_renewal_is_lost_exactly_at_its_end() {
     let simulation = simulated(3);
-    let guard = simulation
-        .redsync
-        .mutex("name")
-        .renew(false)
-        .lock()
-        .await
-        .unwrap();
+    let guard = simulation.redsync.mutex("name").renew(false).held().await;
     let end = guard.valid_until();
 
     assert_eq!(simulation.loss_of(&guard).await, end);
@@ -216,13 +191,7 @@ async fn a_guard_without_renewal_is_lost_exactly_at_its_end() {
 #[tokio::test]
 async fn the_lost_signal_does_not_complete_a_nanosecond_early() {
     let simulation = simulated(3);
-    let guard = simulation
-        .redsync
-        .mutex("name")
-        .renew(false)
-        .lock()
-        .await
-        .unwrap();
+    let guard = simulation.redsync.mutex("name").renew(false).held().await;
     let waiting = tokio::spawn(guard.lost());
 
     simulation.pass(TRUSTED - NANOSECOND).await;
@@ -235,13 +204,7 @@ async fn the_lost_signal_does_not_complete_a_nanosecond_early() {
 #[tokio::test]
 async fn a_guard_without_renewal_asks_no_node() {
     let simulation = simulated(3);
-    let _guard = simulation
-        .redsync
-        .mutex("name")
-        .renew(false)
-        .lock()
-        .await
-        .unwrap();
+    let _guard = simulation.redsync.mutex("name").renew(false).held().await;
 
     simulation.pass(2 * EXPIRY).await;
 
@@ -252,15 +215,14 @@ async fn a_guard_without_renewal_asks_no_node() {
 async fn a_guard_with_max_hold_is_lost_shortly_before_that_time() {
     for tenths in (80..400).step_by(7) {
         let simulation = simulated(3);
-        let max_hold = tenths * SECOND / 10;
+        let max_hold = tenths * secs(1) / 10;
         let begun = simulation.clock.now();
         let guard = simulation
             .redsync
             .mutex("name")
             .max_hold(max_hold)
-            .lock()
-            .await
-            .unwrap();
+            .held()
+            .await;
 
         let held = simulation.loss_of(&guard).await.saturating_since(begun);
 
@@ -283,12 +245,11 @@ async fn another_client_gets_the_lock_after_max_hold() {
     let _guard = simulation
         .redsync
         .mutex("name")
-        .max_hold(20 * SECOND)
-        .lock()
-        .await
-        .unwrap();
+        .max_hold(secs(20))
+        .held()
+        .await;
 
-    simulation.pass(20 * SECOND - 4 * DRIFT).await;
+    simulation.pass(secs(20) - 4 * DRIFT).await;
     assert!(!simulation.rival_can_lock().await);
     simulation.pass(4 * DRIFT).await;
 
@@ -307,7 +268,7 @@ async fn a_max_hold_shorter_than_the_expiry_is_refused() {
 
     assert_eq!(error.kind(), ErrorKind::Invalid);
     assert_contains(
-        &error.to_string(),
+        &error,
         &[
             "invalid max_hold",
             "7.999999999s is shorter than the expiry",
@@ -322,11 +283,10 @@ async fn extend_ignores_max_hold() {
     let guard = simulation
         .redsync
         .mutex("name")
-        .max_hold(10 * SECOND)
-        .lock()
-        .await
-        .unwrap();
-    simulation.pass(9 * SECOND).await;
+        .max_hold(secs(10))
+        .held()
+        .await;
+    simulation.pass(secs(9)).await;
 
     guard.extend().await.unwrap();
 
@@ -336,17 +296,11 @@ async fn extend_ignores_max_hold() {
 #[tokio::test]
 async fn renewals_keep_the_expiry_of_a_shorter_extension() {
     let simulation = simulated(3);
-    let guard = simulation
-        .redsync
-        .mutex("name")
-        .expiry(HOUR)
-        .lock()
-        .await
-        .unwrap();
+    let guard = simulation.redsync.mutex("name").expiry(HOUR).held().await;
     guard.extend_by(EXPIRY).await.unwrap();
 
     for _ in 0..100 {
-        simulation.pass(SECOND).await;
+        simulation.pass(secs(1)).await;
         assert!(
             guard.is_valid() && guard.remaining() <= TRUSTED,
             "{:?}",
@@ -360,7 +314,7 @@ async fn renewals_keep_the_expiry_of_a_shorter_extension() {
 #[tokio::test]
 async fn renewals_keep_the_expiry_of_a_longer_extension() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").lock().await.unwrap();
+    let guard = simulation.redsync.mutex("name").held().await;
     guard.extend_by(HOUR).await.unwrap();
 
     simulation.pass(24 * HOUR).await;
@@ -371,14 +325,8 @@ async fn renewals_keep_the_expiry_of_a_longer_extension() {
 #[tokio::test]
 async fn renewal_keeps_a_guard_after_a_dropped_shorter_extension() {
     let simulation = simulated(3);
-    let guard = simulation
-        .redsync
-        .mutex("name")
-        .expiry(HOUR)
-        .lock()
-        .await
-        .unwrap();
-    simulation.answer_extensions_after(10 * MILLIS);
+    let guard = simulation.redsync.mutex("name").expiry(HOUR).held().await;
+    simulation.answer_extensions_after(ms(10));
     {
         let mut extending = pin!(guard.extend_by(EXPIRY));
         let polled = poll_fn(|context| Poll::Ready(extending.as_mut().poll(context))).await;
@@ -395,14 +343,14 @@ async fn renewal_keeps_a_guard_after_a_dropped_shorter_extension() {
 #[tokio::test]
 async fn failed_renewals_are_retried_until_the_end() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").lock().await.unwrap();
+    let guard = simulation.redsync.mutex("name").held().await;
     let first_end = guard.valid_until();
     simulation.fail_extensions();
-    simulation.pass(TRUSTED - 50 * MILLIS).await;
+    simulation.pass(TRUSTED - ms(50)).await;
     assert_eq!(guard.valid_until(), first_end);
 
     simulation.answer_extensions_after(Duration::ZERO);
-    simulation.pass(50 * MILLIS).await;
+    simulation.pass(ms(50)).await;
 
     assert!(
         guard.valid_until() > first_end + TRUSTED / 2,
@@ -414,7 +362,7 @@ async fn failed_renewals_are_retried_until_the_end() {
 #[tokio::test]
 async fn a_guard_whose_renewals_all_fail_is_lost_exactly_at_its_end() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").lock().await.unwrap();
+    let guard = simulation.redsync.mutex("name").held().await;
     let end = guard.valid_until();
     simulation.fail_extensions();
 
@@ -424,7 +372,7 @@ async fn a_guard_whose_renewals_all_fail_is_lost_exactly_at_its_end() {
 #[tokio::test]
 async fn failed_renewals_are_retried_with_pauses() {
     let simulation = simulated(1);
-    let guard = simulation.redsync.mutex("name").lock().await.unwrap();
+    let guard = simulation.redsync.mutex("name").held().await;
     simulation.fail_extensions();
 
     simulation.loss_of(&guard).await;
@@ -436,7 +384,7 @@ async fn failed_renewals_are_retried_with_pauses() {
 #[tokio::test]
 async fn a_guard_renews_itself_with_a_failing_minority() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").lock().await.unwrap();
+    let guard = simulation.redsync.mutex("name").held().await;
     simulation.nodes[1].refuses_connection(&[Kind::Extend]);
 
     simulation.pass(5 * MINUTE).await;
@@ -447,13 +395,7 @@ async fn a_guard_renews_itself_with_a_failing_minority() {
 #[tokio::test]
 async fn a_lock_converted_to_a_lease_is_not_renewed_and_expires() {
     let simulation = simulated(3);
-    let _lease = simulation
-        .redsync
-        .mutex("name")
-        .lock()
-        .await
-        .unwrap()
-        .into_lease();
+    let _lease = simulation.redsync.mutex("name").held().await.into_lease();
 
     simulation.pass(EXPIRY - NANOSECOND).await;
     assert!(!simulation.rival_can_lock().await);
@@ -466,13 +408,7 @@ async fn a_lock_converted_to_a_lease_is_not_renewed_and_expires() {
 #[tokio::test]
 async fn an_adopted_guard_renews_itself() {
     let simulation = simulated(3);
-    let lease = simulation
-        .redsync
-        .mutex("name")
-        .lock()
-        .await
-        .unwrap()
-        .into_lease();
+    let lease = simulation.redsync.mutex("name").held().await.into_lease();
     let guard = simulation.rival.adopt(&lease).await.unwrap();
 
     simulation.pass(5 * MINUTE).await;
@@ -485,14 +421,7 @@ async fn ten_thousand_guards_with_the_same_expiry_renew_themselves() {
     let simulation = simulated(1);
     let mut guards = Vec::new();
     for number in 0..10_000 {
-        guards.push(
-            simulation
-                .redsync
-                .mutex(number.to_string())
-                .lock()
-                .await
-                .unwrap(),
-        );
+        guards.push(simulation.redsync.mutex(number.to_string()).held().await);
     }
 
     simulation.pass(2 * EXPIRY).await;
@@ -506,7 +435,7 @@ async fn ten_thousand_guards_with_the_same_expiry_renew_themselves() {
 #[tokio::test]
 async fn a_dropped_guard_is_not_renewed() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").lock().await.unwrap();
+    let guard = simulation.redsync.mutex("name").held().await;
     simulation.pass(EXPIRY).await;
     drop(guard);
     settle().await;
@@ -526,14 +455,14 @@ async fn a_dropped_guard_is_not_renewed() {
 #[tokio::test]
 async fn a_guard_dropped_during_its_renewal_is_released() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").lock().await.unwrap();
-    simulation.answer_extensions_after(10 * MILLIS);
+    let guard = simulation.redsync.mutex("name").held().await;
+    simulation.answer_extensions_after(ms(10));
     while simulation.extensions() == 0 {
         simulation.step(simulation.clock.now() + HOUR).await;
     }
 
     drop(guard);
-    simulation.pass(SECOND).await;
+    simulation.pass(secs(1)).await;
 
     assert!(simulation.rival_can_lock().await);
 }
@@ -545,17 +474,16 @@ async fn a_renewal_answered_after_the_end_does_not_revive_the_guard() {
         .redsync
         .mutex("name")
         .timeout_factor(0.9)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     let end = guard.valid_until();
     simulation.fail_extensions();
-    simulation.pass(TRUSTED - 100 * MILLIS).await;
+    simulation.pass(TRUSTED - ms(100)).await;
     // From here on, the nodes extend at once but answer after the guard's end.
-    simulation.answer_extensions_after(200 * MILLIS);
+    simulation.answer_extensions_after(ms(200));
 
     assert_eq!(simulation.loss_of(&guard).await, end);
-    simulation.pass(SECOND).await;
+    simulation.pass(secs(1)).await;
 
     assert!(!guard.is_valid());
     assert!(simulation.extensions() > 0);
@@ -567,32 +495,28 @@ async fn after_a_shutdown_locking_fails() {
     let lease = simulation
         .redsync
         .mutex("handed on")
-        .lock()
+        .held()
         .await
-        .unwrap()
         .into_lease();
     simulation.redsync.shutdown().await;
 
-    assert!(matches!(
+    assert_matches!(
         simulation.redsync.mutex("name").lock().await,
         Err(Error::ShutDown)
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         simulation.redsync.mutex("name").try_lock().await,
         Err(Error::ShutDown)
-    ));
-    assert!(matches!(
-        simulation.redsync.adopt(&lease).await,
-        Err(Error::ShutDown)
-    ));
+    );
+    assert_matches!(simulation.redsync.adopt(&lease).await, Err(Error::ShutDown));
 }
 
 #[tokio::test]
 async fn a_shutdown_ends_waits() {
     let simulation = simulated(3);
-    let _held = simulation.rival.mutex("name").lock().await.unwrap();
+    let _held = simulation.rival.mutex("name").held().await;
     let mutex = simulation.redsync.mutex("name");
-    let waiting = both_ways(&mutex, Wait::forever(), 100 * MILLIS)
+    let waiting = both_ways(&mutex, Wait::forever(), ms(100))
         .map(|mutex| tokio::spawn(async move { mutex.lock().await }));
     settle().await;
 
@@ -600,14 +524,14 @@ async fn a_shutdown_ends_waits() {
 
     for waiting in waiting {
         let waited = simulation.until_ended(waiting).await;
-        assert!(matches!(waited, Err(Error::ShutDown)), "{waited:?}");
+        assert_matches!(waited, Err(Error::ShutDown));
     }
 }
 
 #[tokio::test]
 async fn after_a_shutdown_a_guard_is_not_renewed() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").lock().await.unwrap();
+    let guard = simulation.redsync.mutex("name").held().await;
     let end = guard.valid_until();
     simulation.redsync.shutdown().await;
 
@@ -620,7 +544,7 @@ async fn after_a_shutdown_a_guard_is_not_renewed() {
 #[tokio::test]
 async fn after_a_shutdown_a_guard_stays_valid_until_its_end() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").lock().await.unwrap();
+    let guard = simulation.redsync.mutex("name").held().await;
     simulation.redsync.shutdown().await;
 
     simulation.pass(TRUSTED - NANOSECOND).await;
@@ -632,9 +556,9 @@ async fn after_a_shutdown_a_guard_stays_valid_until_its_end() {
 #[tokio::test]
 async fn after_a_shutdown_extend_still_works() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").lock().await.unwrap();
+    let guard = simulation.redsync.mutex("name").held().await;
     simulation.redsync.shutdown().await;
-    simulation.pass(SECOND).await;
+    simulation.pass(secs(1)).await;
 
     guard.extend().await.unwrap();
 
@@ -647,9 +571,8 @@ async fn an_idle_redsync_shuts_down_at_once() {
     simulation
         .redsync
         .mutex("name")
-        .lock()
+        .held()
         .await
-        .unwrap()
         .unlock()
         .await
         .unwrap();
@@ -662,7 +585,7 @@ async fn an_idle_redsync_shuts_down_at_once() {
 #[tokio::test]
 async fn a_shutdown_waits_for_the_releases_of_dropped_guards() {
     let simulation = simulated(3);
-    drop(simulation.redsync.mutex("name").lock().await.unwrap());
+    drop(simulation.redsync.mutex("name").held().await);
 
     assert!(simulation.redsync.shutdown().await);
 
@@ -672,8 +595,8 @@ async fn a_shutdown_waits_for_the_releases_of_dropped_guards() {
 #[tokio::test]
 async fn a_shutdown_waits_for_pending_renewals() {
     let simulation = simulated(3);
-    let guard = simulation.redsync.mutex("name").lock().await.unwrap();
-    simulation.answer_extensions_after(10 * MILLIS);
+    let guard = simulation.redsync.mutex("name").held().await;
+    simulation.answer_extensions_after(ms(10));
     while simulation.extensions() == 0 {
         simulation.step(simulation.clock.now() + HOUR).await;
     }
@@ -683,7 +606,7 @@ async fn a_shutdown_waits_for_pending_renewals() {
     settle().await;
     assert!(!shutdown.is_finished());
 
-    simulation.pass(20 * MILLIS).await;
+    simulation.pass(ms(20)).await;
     assert!(!shutdown.await.unwrap(), "the guard is alive");
     assert!(guard.valid_until() > before);
 }

@@ -6,13 +6,13 @@ use std::thread;
 use std::time::Duration;
 
 use redsync::{ErrorKind, Redsync, blocking};
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, ms, secs};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::support::{DEADLINE, connect_to};
+use crate::support::{DEADLINE, Held, connect_to, soon};
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = secs(3600);
 
 async fn in_memory() -> Redsync {
     Redsync::connect(["memory:"]).await.unwrap()
@@ -54,19 +54,11 @@ async fn a_try_skips_its_work_or_fails_while_the_lock_is_taken() {
         None
     );
     assert_eq!(
-        timeout(DEADLINE, mutex.lock_now())
-            .await
-            .unwrap()
-            .unwrap_err()
-            .kind(),
+        soon(mutex.lock_now()).await.unwrap_err().kind(),
         ErrorKind::Taken
     );
     assert_eq!(
-        timeout(DEADLINE, all.lock_now())
-            .await
-            .unwrap()
-            .unwrap_err()
-            .kind(),
+        soon(all.lock_now()).await.unwrap_err().kind(),
         ErrorKind::Taken
     );
     assert_eq!(
@@ -134,8 +126,8 @@ async fn fenced_work_gets_growing_fences() {
 
 #[tokio::test]
 async fn blocking_work_does_not_begin_while_the_lock_is_taken() {
-    let mutex = in_memory().await.mutex("a").wait(Duration::from_millis(50));
-    let _held = mutex.lock().await.unwrap();
+    let mutex = in_memory().await.mutex("a").wait(ms(50));
+    let _held = mutex.held().await;
     let (began, has_begun) = mpsc::channel();
 
     let error = mutex
@@ -167,33 +159,19 @@ async fn a_dropped_call_keeps_the_lock_until_its_blocking_work_returns() {
 
         // The same task may wait for the lock: the thread releases it.
         let mut next = Box::pin(all.lock());
-        assert!(
-            timeout(Duration::from_millis(200), &mut next)
-                .await
-                .is_err()
-        );
+        assert!(timeout(ms(200), &mut next).await.is_err());
         drop(end);
-        timeout(DEADLINE, next)
-            .await
-            .unwrap()
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        soon(next).await.unwrap().unlock().await.unwrap();
     }
 }
 
 #[tokio::test]
 async fn blocking_work_sees_the_loss_of_its_lock() {
-    let mutex = in_memory()
-        .await
-        .mutex("a")
-        .expiry(Duration::from_millis(300))
-        .renew(false);
+    let mutex = in_memory().await.mutex("a").expiry(ms(300)).renew(false);
 
     let ended = mutex.run_blocking(|lost| {
         while lost.is_valid() {
-            thread::sleep(Duration::from_millis(10));
+            thread::sleep(ms(10));
         }
     });
 
@@ -209,7 +187,7 @@ async fn a_panic_of_blocking_work_reaches_the_caller_and_releases_the_lock() {
         tokio::spawn(async move { own.run_blocking::<()>(|_| panic!("on purpose")).await }).await;
 
     assert!(ended.unwrap_err().is_panic());
-    drop(mutex.wait(DEADLINE).lock().await.unwrap());
+    drop(mutex.wait(DEADLINE).held().await);
 }
 
 #[tokio::test]
@@ -331,16 +309,13 @@ fn a_thread_that_would_wait_for_its_own_leadership_or_turn_gets_an_error() {
 #[test]
 fn a_blocking_leader_campaigns_again_after_a_loss() {
     let redsync = blocking::Redsync::connect(["memory:"]).unwrap();
-    let election = redsync
-        .election("a")
-        .expiry(Duration::from_secs(1))
-        .renew(false);
+    let election = redsync.election("a").expiry(secs(1)).renew(false);
     let mut terms = Vec::new();
 
     let led = election.lead(|leadership, lost| {
         terms.push(leadership.term());
         while terms.len() == 1 && lost.is_valid() {
-            thread::sleep(Duration::from_millis(10));
+            thread::sleep(ms(10));
         }
         terms.len()
     });
@@ -352,10 +327,7 @@ fn a_blocking_leader_campaigns_again_after_a_loss() {
 fn a_blocking_holder_hears_a_request_to_release() {
     let redsync = blocking::Redsync::connect(["memory:"]).unwrap();
     let guard = redsync.mutex("a").lock().unwrap();
-    assert_eq!(
-        guard.release_requested(Duration::from_millis(20)).unwrap(),
-        None
-    );
+    assert_eq!(guard.release_requested(ms(20)).unwrap(), None);
 
     let holder = redsync.inspect("a").unwrap().holder().unwrap();
     redsync

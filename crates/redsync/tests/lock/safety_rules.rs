@@ -7,31 +7,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::support::assert_contains;
 use crate::support::delayed_node::settle;
 use crate::support::scripted::{Kind, Scripted};
+use crate::support::{Held, assert_contains, assert_free, assert_matches, assert_taken, client_on};
 use redsync::clock::{Clock, DrivenClock, SystemClock};
 use redsync::node::{Succession, Uptime};
 use redsync::{Error, ErrorKind, Guard, LockName, NodeError, Redsync, Wait};
-use redsync_testkit::child_test;
+use redsync_testkit::{child_test, ms, secs};
 use tokio::sync::Semaphore;
 
 const NANOSECOND: Duration = Duration::from_nanos(1);
-const MILLIS: Duration = Duration::from_millis(1);
-const EXPIRY: Duration = Duration::from_secs(8);
-const DRIFT: Duration = Duration::from_millis(82);
+const EXPIRY: Duration = secs(8);
+const DRIFT: Duration = ms(82);
 
 fn client_for(nodes: usize) -> (DrivenClock, Vec<Scripted>, Redsync) {
     let clock = DrivenClock::new();
-    clock.advance(1000 * MILLIS);
+    clock.advance(ms(1000));
     let nodes: Vec<Scripted> = (0..nodes)
         .map(|_| Scripted::with_clock(clock.clone()))
         .collect();
-    let redsync = Redsync::builder()
-        .clock(clock.clone())
-        .nodes(nodes.clone())
-        .build()
-        .unwrap();
+    let redsync = client_on(&clock, nodes.clone());
     (clock, nodes, redsync)
 }
 
@@ -110,11 +105,11 @@ fn the_clock_counts_suspended_time() {
 async fn validity_counts_from_before_the_first_byte() {
     let (clock, nodes, redsync) = client_for(1);
     let sent = clock.now();
-    delay(&nodes[0], &clock, 30 * MILLIS, 50 * MILLIS);
+    delay(&nodes[0], &clock, ms(30), ms(50));
 
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
 
-    assert_eq!(clock.now(), sent + 80 * MILLIS);
+    assert_eq!(clock.now(), sent + ms(80));
     assert_eq!(guard.valid_until(), sent + EXPIRY - DRIFT);
 
     let sent = clock.now();
@@ -129,16 +124,13 @@ async fn validity_counts_from_before_the_first_byte() {
 #[tokio::test]
 async fn the_client_releases_a_majority_that_granted_too_late() {
     let (clock, nodes, redsync) = client_for(1);
-    let mutex = redsync
-        .mutex("name")
-        .expiry(100 * MILLIS)
-        .wait(Wait::tries(1));
-    delay(&nodes[0], &clock, Duration::ZERO, 98 * MILLIS);
+    let mutex = redsync.mutex("name").expiry(ms(100)).wait(Wait::tries(1));
+    delay(&nodes[0], &clock, Duration::ZERO, ms(98));
 
     let error = mutex.lock().await.unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::ValidityExhausted);
-    assert!(error.to_string().contains("granted too late"), "{error}");
+    assert_contains(&error, &["granted too late"]);
 }
 
 // Protocol §3.
@@ -160,11 +152,11 @@ async fn a_lock_needs_a_majority_of_leases() {
 #[tokio::test]
 async fn valid_until_is_the_mth_largest_lease_end() {
     let (clock, nodes, redsync) = client_for(3);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     let first = guard.valid_until();
 
     // Two nodes fail to extend, so two of three leases keep their end.
-    clock.advance(1000 * MILLIS);
+    clock.advance(ms(1000));
     nodes[0].disconnects(Kind::ALL);
     nodes[1].disconnects(Kind::ALL);
     assert_eq!(
@@ -184,9 +176,9 @@ async fn valid_until_is_the_mth_largest_lease_end() {
 async fn a_node_that_answered_taken_receives_no_release() {
     let (_, nodes, redsync) = client_for(3);
     let other = Redsync::new(nodes[0].direct.clone()).unwrap();
-    let lease = other.mutex("name").lock().await.unwrap().into_lease();
+    let lease = other.mutex("name").held().await.into_lease();
 
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     settle().await;
     guard.unlock().await.unwrap();
     settle().await;
@@ -203,13 +195,13 @@ async fn a_node_that_answered_taken_receives_no_release() {
 #[tokio::test]
 async fn a_node_that_confirmed_a_release_receives_no_other() {
     let (clock, nodes, redsync) = client_for(3);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     settle().await;
 
     guard.unlock().await.unwrap();
 
     for _ in 0..20 {
-        clock.advance(100 * MILLIS);
+        clock.advance(ms(100));
         settle().await;
     }
     let releases: Vec<usize> = nodes.iter().map(|node| node.count(Kind::Release)).collect();
@@ -221,10 +213,10 @@ async fn a_refused_attempt_releases_every_lease() {
     let (_, nodes, redsync) = client_for(3);
     for node in &nodes[..2] {
         let other = Redsync::new(node.direct.clone()).unwrap();
-        let _lease = other.mutex("name").lock().await.unwrap().into_lease();
+        let _lease = other.mutex("name").held().await.into_lease();
     }
 
-    assert!(redsync.mutex("name").try_lock().await.unwrap().is_none());
+    assert_taken(&redsync.mutex("name")).await;
     settle().await;
 
     assert!(
@@ -238,9 +230,9 @@ async fn the_client_releases_a_lease_granted_after_the_release() {
     let (clock, nodes, redsync) = client_for(3);
     let slow = &nodes[2];
     let gate = gate(slow);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     guard.unlock().await.unwrap();
-    clock.advance(5 * MILLIS);
+    clock.advance(ms(5));
     settle().await;
     assert_eq!(
         slow.count(Kind::Release),
@@ -260,7 +252,7 @@ async fn the_client_releases_a_lease_granted_after_the_release() {
 #[tokio::test]
 async fn a_failed_extension_releases_nothing() {
     let (_, nodes, redsync) = client_for(3);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     for node in &nodes[..2] {
         node.disconnects(Kind::ALL);
     }
@@ -282,12 +274,12 @@ async fn a_failed_extension_releases_nothing() {
 #[tokio::test]
 async fn every_try_draws_a_new_token() {
     let (clock, nodes, redsync) = client_for(1);
-    let held = redsync.mutex("name").lock().await.unwrap();
+    let held = redsync.mutex("name").held().await;
     let rival = redsync.mutex("name").wait(Wait::tries(3));
     let trying = tokio::spawn(async move { rival.lock().await });
     while !trying.is_finished() {
         settle().await;
-        clock.advance(300 * MILLIS);
+        clock.advance(ms(300));
     }
 
     assert!(trying.await.unwrap().is_err());
@@ -308,10 +300,10 @@ async fn every_try_draws_a_new_token() {
 #[tokio::test]
 async fn an_extension_answered_after_the_end_does_not_revive_the_guard() {
     let (clock, nodes, redsync) = client_for(1);
-    let guard = redsync.mutex("name").lock().await.unwrap();
-    clock.advance(EXPIRY - DRIFT - MILLIS);
+    let guard = redsync.mutex("name").held().await;
+    clock.advance(EXPIRY - DRIFT - ms(1));
     // The guard is valid when the request is sent, and expired when the answer arrives.
-    delay(&nodes[0], &clock, Duration::ZERO, 2 * MILLIS);
+    delay(&nodes[0], &clock, Duration::ZERO, ms(2));
 
     assert_eq!(guard.extend().await.unwrap_err().kind(), ErrorKind::Lost);
 
@@ -322,14 +314,12 @@ async fn an_extension_answered_after_the_end_does_not_revive_the_guard() {
 #[tokio::test]
 async fn the_clock_reports_a_loss_while_no_node_answers() {
     let (clock, nodes, redsync) = client_for(3);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     nodes.iter().for_each(|node| node.hangs(Kind::ALL));
     let lost = tokio::spawn(guard.lost());
     // In steps, so that renewals start and hang.
-    while guard.remaining() > MILLIS {
-        clock.advance(
-            MILLIS * 100.min(guard.remaining().as_millis().saturating_sub(1).max(1) as u32),
-        );
+    while guard.remaining() > ms(1) {
+        clock.advance(ms(100).min(guard.remaining().as_millis().saturating_sub(1).max(1) as u32));
         settle().await;
     }
     assert!(!lost.is_finished(), "the signal completed early");
@@ -348,7 +338,7 @@ async fn the_clock_reports_a_loss_while_no_node_answers() {
 #[tokio::test]
 async fn a_lost_guard_stays_lost_when_the_nodes_answer_again() {
     let (clock, nodes, redsync) = client_for(3);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     nodes.iter().for_each(|node| node.disconnects(Kind::ALL));
     clock.advance(EXPIRY - DRIFT);
     settle().await;
@@ -367,7 +357,7 @@ async fn a_lost_guard_stays_lost_when_the_nodes_answer_again() {
 #[tokio::test]
 async fn a_guard_that_expired_during_a_suspend_is_not_renewed() {
     let (clock, nodes, redsync) = client_for(3);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     let lost = tokio::spawn(guard.lost());
     settle().await;
     // Renewal and loss are due at the same moment, as after a suspend.
@@ -382,7 +372,7 @@ async fn a_guard_that_expired_during_a_suspend_is_not_renewed() {
 #[tokio::test]
 async fn run_does_not_poll_work_after_the_loss() {
     let (clock, _, redsync) = client_for(1);
-    let guard = redsync.mutex("name").renew(false).lock().await.unwrap();
+    let guard = redsync.mutex("name").renew(false).held().await;
     let polls = Arc::new(AtomicUsize::new(0));
     let ours = Arc::clone(&polls);
     let work = std::future::poll_fn(move |_| {
@@ -397,7 +387,7 @@ async fn run_does_not_poll_work_after_the_loss() {
     clock.advance(EXPIRY);
 
     let ended = running.as_mut().poll(&mut context);
-    assert!(matches!(ended, std::task::Poll::Ready(Err(_))), "{ended:?}");
+    assert_matches!(ended, std::task::Poll::Ready(Err(_)));
     assert_eq!(
         polls.load(Ordering::SeqCst),
         1,
@@ -408,7 +398,7 @@ async fn run_does_not_poll_work_after_the_loss() {
 #[tokio::test]
 async fn run_rejects_the_output_of_work_that_ends_after_the_loss() {
     let (clock, _, redsync) = client_for(1);
-    let guard = redsync.mutex("name").renew(false).lock().await.unwrap();
+    let guard = redsync.mutex("name").renew(false).held().await;
 
     // `run` cannot interrupt work without an await point. Its output comes too late.
     let done = guard.run(async { clock.advance(EXPIRY) }).await;
@@ -419,7 +409,7 @@ async fn run_rejects_the_output_of_work_that_ends_after_the_loss() {
 #[tokio::test]
 async fn a_guard_is_lost_when_a_majority_lost_its_leases() {
     let (_, nodes, redsync) = client_for(3);
-    let guard = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
+    let guard = redsync.mutex("name").fail_fast(false).held().await;
     for node in &nodes[..2] {
         node.direct
             .release(guard.name(), guard.token(), Succession::HandOver)
@@ -446,7 +436,7 @@ async fn a_guard_is_lost_when_a_majority_lost_its_leases() {
 #[tokio::test]
 async fn a_guard_retakes_a_lease_while_a_majority_is_valid() {
     let (_, nodes, redsync) = client_for(3);
-    let guard = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
+    let guard = redsync.mutex("name").fail_fast(false).held().await;
     nodes[2]
         .direct
         .release(guard.name(), guard.token(), Succession::HandOver)
@@ -489,7 +479,7 @@ async fn calls_of_on_lost(ends: impl AsyncFnOnce(Guard)) -> usize {
     let mutex = redsync
         .mutex("name")
         .on_lost(move |_| _ = ours.fetch_add(1, Ordering::SeqCst));
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     settle().await;
 
     clock.advance(EXPIRY);
@@ -502,7 +492,7 @@ async fn calls_of_on_lost(ends: impl AsyncFnOnce(Guard)) -> usize {
 #[tokio::test]
 async fn unlocking_fails_if_the_guard_expired_while_no_task_ran() {
     let (clock, _, redsync) = client_for(1);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     clock.advance(EXPIRY);
     assert_eq!(guard.unlock().await.unwrap_err().kind(), ErrorKind::Lost);
 }
@@ -510,7 +500,7 @@ async fn unlocking_fails_if_the_guard_expired_while_no_task_ran() {
 #[tokio::test]
 async fn the_signal_of_a_guard_converted_in_time_reports_a_release_even_if_polled_late() {
     let (clock, _, redsync) = client_for(1);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     let signal = guard.lost();
     let _lease = guard.into_lease();
 
@@ -588,11 +578,11 @@ async fn a_restarted_node_votes_after_expiry_plus_drift() {
 
 #[tokio::test]
 async fn the_quarantine_depends_on_the_locks_own_expiry_and_drift() {
-    let (_, _, redsync) = restarted(Uptime::AtLeast(1_000 * MILLIS));
+    let (_, _, redsync) = restarted(Uptime::AtLeast(ms(1_000)));
 
     let error = redsync
         .mutex("name")
-        .expiry(10_000 * MILLIS)
+        .expiry(ms(10_000))
         .drift_factor(0.5)
         .try_lock()
         .await
@@ -600,7 +590,7 @@ async fn the_quarantine_depends_on_the_locks_own_expiry_and_drift() {
 
     assert_eq!(
         withheld(&error),
-        [Some((10_000 + 5_000 + 2 - 1_000) * MILLIS); 2],
+        [Some((10_000 + 5_000 + 2 - 1_000) * ms(1)); 2],
         "{error}"
     );
 }
@@ -613,16 +603,8 @@ async fn a_node_without_an_uptime_does_not_vote() {
     let error = redsync.mutex("name").try_lock().await.unwrap_err();
 
     assert_eq!(withheld(&error), [None; 2], "{error}");
-    assert_contains(&error.to_string(), &["does not report its uptime"]);
-    assert!(
-        redsync
-            .mutex("name")
-            .restart_guard(false)
-            .try_lock()
-            .await
-            .unwrap()
-            .is_some()
-    );
+    assert_contains(&error, &["does not report its uptime"]);
+    assert_free(&redsync.mutex("name").restart_guard(false)).await;
 }
 
 #[tokio::test]
@@ -631,7 +613,7 @@ async fn an_attempt_from_the_quarantine_does_not_count_the_vote() {
     nodes[0].restart();
     // The quarantine is over when the answer arrives, but not when the request is sent.
     clock.advance(EXPIRY + DRIFT - NANOSECOND);
-    delay(&nodes[0], &clock, Duration::ZERO, 20 * MILLIS);
+    delay(&nodes[0], &clock, Duration::ZERO, ms(20));
 
     let error = redsync
         .mutex("name")
@@ -658,7 +640,7 @@ async fn the_client_releases_the_lease_of_a_withheld_vote() {
 #[tokio::test]
 async fn restarted_nodes_extend_a_valid_guard() {
     let (_, nodes, redsync) = client_for(3);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     nodes
         .iter()
         .for_each(|node| node.reports_uptime(move || ready(Ok(Uptime::AtLeast(Duration::ZERO)))));
@@ -682,8 +664,5 @@ async fn a_polling_caller_gives_up_on_nodes_that_never_vote() {
 
     assert!(locking.is_finished(), "the wait never ends");
     let error = locking.await.unwrap().unwrap_err();
-    assert!(
-        matches!(error.nodes(), [NodeError::Withheld { .. }, ..]),
-        "{error}"
-    );
+    assert_matches!(error.nodes(), [NodeError::Withheld { .. }, ..]);
 }

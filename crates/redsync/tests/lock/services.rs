@@ -2,14 +2,13 @@
 //! do not depend on the background.
 
 use std::future::pending;
-use std::time::Duration;
 
 use redsync::clock::DrivenClock;
 use redsync::{ErrorKind, Redsync};
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, ms, secs};
 use tokio::time::timeout;
 
-use crate::support::{client_for, connect_to};
+use crate::support::{Held, client_for, connect_to};
 
 #[tokio::test]
 async fn run_holds_the_lock_during_the_work_and_releases_it() {
@@ -77,7 +76,7 @@ async fn run_stops_the_work_when_the_lock_is_lost() {
         .unwrap()
         .mutex("name");
     let work = async {
-        clock.advance(Duration::from_secs(9));
+        clock.advance(secs(9));
         pending::<()>().await;
     };
     assert_eq!(mutex.run(work).await.unwrap_err().kind(), ErrorKind::Lost);
@@ -87,7 +86,7 @@ async fn run_stops_the_work_when_the_lock_is_lost() {
 async fn a_shutdown_releases_the_lock_of_an_aborted_task() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     tokio::spawn(async move { guard.run(pending::<()>()).await }).abort();
     assert!(redsync.shutdown().await);
     assert_eq!(server.get("name"), None);
@@ -96,7 +95,7 @@ async fn a_shutdown_releases_the_lock_of_an_aborted_task() {
 #[tokio::test]
 async fn a_shutdown_returns_false_while_a_guard_is_alive() {
     let redsync = client_for(["memory:".to_owned()]);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     assert!(!redsync.shutdown().await);
     drop(guard);
     assert!(redsync.shutdown().await);
@@ -113,11 +112,7 @@ async fn a_lock_is_free_right_after_a_cancelled_wait_or_a_dropped_guard() {
             .await
             .unwrap()
             .expect("the guard was dropped");
-        assert!(
-            timeout(Duration::from_millis(1), mutex.lock())
-                .await
-                .is_err()
-        );
+        assert!(timeout(ms(1), mutex.lock()).await.is_err());
         held.unlock().await.unwrap();
         drop(
             mutex
@@ -137,10 +132,9 @@ async fn a_loss_is_not_its_own_cause() {
         .clock(clock.clone())
         .build()
         .unwrap();
-    let guard = redsync.mutex("b").renew(false).lock().await.unwrap();
-    clock.advance(Duration::from_millis(7_900));
-    let (late, ()) =
-        tokio::join!(biased; guard.extend(), async { clock.advance(Duration::from_millis(100)) });
+    let guard = redsync.mutex("b").renew(false).held().await;
+    clock.advance(ms(7_900));
+    let (late, ()) = tokio::join!(biased; guard.extend(), async { clock.advance(ms(100)) });
     for error in [late.unwrap_err(), guard.extend().await.unwrap_err()] {
         assert_eq!(
             error.to_string(),
@@ -153,26 +147,17 @@ async fn a_loss_is_not_its_own_cause() {
 async fn a_shutdown_waits_for_a_release_that_is_under_way() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync
-        .mutex("name")
-        .timeout_factor(0.5)
-        .lock()
-        .await
-        .unwrap();
+    let guard = redsync.mutex("name").timeout_factor(0.5).held().await;
     server.pause();
     tokio::spawn(guard.unlock());
-    assert!(
-        timeout(Duration::from_millis(100), redsync.shutdown())
-            .await
-            .is_err()
-    );
+    assert!(timeout(ms(100), redsync.shutdown()).await.is_err());
     server.resume();
     assert!(redsync.shutdown().await);
 }
 
 #[tokio::test]
 async fn run_records_a_job_only_if_it_succeeds() {
-    let job = client_for(["memory:".to_owned()]).once("report", Duration::from_secs(3_600));
+    let job = client_for(["memory:".to_owned()]).once("report", secs(3_600));
     for (work, expected) in [(Err(1), Some(Err(1))), (Ok(2), Some(Ok(2))), (Ok(3), None)] {
         assert_eq!(job.run(async { work }).await.unwrap(), expected);
     }

@@ -2,30 +2,26 @@
 
 use std::time::Duration;
 
-use crate::support::{DEADLINE, both_ways};
+use crate::support::{DEADLINE, Held, assert_free, assert_taken, both_ways, client_on};
 use redsync::clock::{Clock, DrivenClock, Instant};
 use redsync::inspect::{LockState, TimeLeft};
 use redsync::node::MemoryNode;
 use redsync::{ErrorKind, Guard, Redsync, Wait};
+use redsync_testkit::{ms, secs};
 use tokio::task::{JoinHandle, yield_now};
 
 const NANOSECOND: Duration = Duration::from_nanos(1);
-const SECOND: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = secs(3600);
 
 /// An expiry of 8 s, less 1 % and 2 ms.
-const TRUSTED: Duration = Duration::from_millis(8_000 - 80 - 2);
+const TRUSTED: Duration = ms(8_000 - 80 - 2);
 
 fn simulated(nodes: usize) -> (DrivenClock, Redsync) {
     let clock = DrivenClock::new();
     let nodes: Vec<_> = (0..nodes)
         .map(|_| MemoryNode::with_clock(clock.clone()))
         .collect();
-    let redsync = Redsync::builder()
-        .clock(clock.clone())
-        .nodes(nodes)
-        .build()
-        .unwrap();
+    let redsync = client_on(&clock, nodes);
     (clock, redsync)
 }
 
@@ -55,7 +51,7 @@ async fn run_to_end<T>(clock: &DrivenClock, task: JoinHandle<T>) -> T {
 }
 
 async fn held(redsync: &Redsync, expiry: Duration) -> Guard {
-    redsync.mutex("name").expiry(expiry).lock().await.unwrap()
+    redsync.mutex("name").expiry(expiry).held().await
 }
 
 #[tokio::test]
@@ -65,7 +61,7 @@ async fn valid_until_is_the_send_time_plus_expiry_less_drift() {
         clock.advance(Duration::from_nanos(123_456_789));
         let sent = clock.now();
 
-        let guard = redsync.mutex("name").lock().await.unwrap();
+        let guard = redsync.mutex("name").held().await;
 
         assert_eq!(guard.valid_until(), sent + TRUSTED);
         assert_eq!(guard.remaining(), TRUSTED);
@@ -75,18 +71,18 @@ async fn valid_until_is_the_send_time_plus_expiry_less_drift() {
 #[tokio::test]
 async fn the_drift_factor_is_a_share_of_the_expiry() {
     let (clock, redsync) = simulated(3);
-    let mutex = redsync.mutex("name").expiry(10 * SECOND).drift_factor(0.25);
+    let mutex = redsync.mutex("name").expiry(secs(10)).drift_factor(0.25);
 
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
 
-    let trusted = 10 * SECOND - Duration::from_millis(2_500 + 2);
+    let trusted = secs(10) - ms(2_500 + 2);
     assert_eq!(guard.valid_until(), clock.now() + trusted);
 }
 
 #[tokio::test]
 async fn a_guard_is_valid_until_the_exact_nanosecond() {
     let (clock, redsync) = simulated(3);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
 
     clock.advance(TRUSTED - NANOSECOND);
     assert!(guard.is_valid());
@@ -100,7 +96,7 @@ async fn a_guard_is_valid_until_the_exact_nanosecond() {
 #[tokio::test]
 async fn extending_succeeds_until_the_last_nanosecond() {
     let (clock, redsync) = simulated(3);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
 
     clock.advance(TRUSTED - NANOSECOND);
     guard.extend().await.unwrap();
@@ -114,14 +110,14 @@ async fn extending_succeeds_until_the_last_nanosecond() {
 #[tokio::test]
 async fn a_guard_ends_before_its_leases() {
     let (clock, redsync) = simulated(3);
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
 
     clock.advance(TRUSTED);
 
     assert!(!guard.is_valid());
-    assert!(redsync.mutex("name").try_lock().await.unwrap().is_none());
-    clock.advance(8 * SECOND - TRUSTED);
-    assert!(redsync.mutex("name").try_lock().await.unwrap().is_some());
+    assert_taken(&redsync.mutex("name")).await;
+    clock.advance(secs(8) - TRUSTED);
+    assert_free(&redsync.mutex("name")).await;
 }
 
 #[tokio::test]
@@ -146,7 +142,7 @@ async fn a_guard_can_be_extended_for_a_day() {
     while clock.now() < begun + 24 * HOUR {
         clock.advance(HOUR * 5 / 8);
         guard.extend().await.unwrap();
-        assert!(redsync.mutex("name").try_lock().await.unwrap().is_none());
+        assert_taken(&redsync.mutex("name")).await;
     }
     guard.unlock().await.unwrap();
 }
@@ -154,13 +150,13 @@ async fn a_guard_can_be_extended_for_a_day() {
 #[tokio::test]
 async fn a_waiter_gets_the_lock_when_the_lease_ends() {
     // A waiter asks shortly after the end of the lease, a polling caller at its next try.
-    for (polls, late) in [(false, SECOND / 100), (true, SECOND)] {
+    for (polls, late) in [(false, secs(1) / 100), (true, secs(1))] {
         let (clock, redsync) = simulated(3);
-        let abandoned = held(&redsync, 100 * SECOND).await;
-        let end = clock.now() + 100 * SECOND;
+        let abandoned = held(&redsync, secs(100)).await;
+        let end = clock.now() + secs(100);
         abandoned.into_lease();
         let wait = if polls {
-            Wait::forever().retry_delay(SECOND)
+            Wait::forever().retry_delay(secs(1))
         } else {
             Wait::forever()
         };
@@ -200,10 +196,10 @@ async fn a_polling_caller_gets_the_lock_at_its_next_try_after_an_unlock() {
     let guard = held(&redsync, HOUR).await;
     let mutex = redsync
         .mutex("name")
-        .wait(Wait::forever().retry_delay(SECOND));
+        .wait(Wait::forever().retry_delay(secs(1)));
     let waiting = tokio::spawn(async move { mutex.lock().await });
     settle().await;
-    let next_try = clock.now() + SECOND;
+    let next_try = clock.now() + secs(1);
 
     guard.unlock().await.unwrap();
 
@@ -215,11 +211,7 @@ async fn a_polling_caller_gets_the_lock_at_its_next_try_after_an_unlock() {
 async fn a_wait_ends_exactly_at_its_limit() {
     let (clock, redsync) = simulated(3);
     let _held = held(&redsync, 10 * HOUR).await;
-    for mutex in both_ways(
-        &redsync.mutex("name"),
-        Wait::up_to(300 * SECOND),
-        7 * SECOND,
-    ) {
+    for mutex in both_ways(&redsync.mutex("name"), Wait::up_to(secs(300)), secs(7)) {
         let begun = clock.now();
 
         let error = run_to_end(&clock, tokio::spawn(async move { mutex.lock().await }))
@@ -227,7 +219,7 @@ async fn a_wait_ends_exactly_at_its_limit() {
             .unwrap_err();
 
         assert_eq!(error.kind(), ErrorKind::Taken);
-        assert_eq!(clock.now(), begun + 300 * SECOND);
+        assert_eq!(clock.now(), begun + secs(300));
     }
 }
 
@@ -235,12 +227,12 @@ async fn a_wait_ends_exactly_at_its_limit() {
 async fn a_wait_has_no_limit_by_default() {
     let (clock, redsync) = simulated(3);
     let guard = held(&redsync, 10 * HOUR).await;
-    let mutex = redsync.mutex("name").expiry(160 * SECOND);
+    let mutex = redsync.mutex("name").expiry(secs(160));
     let waiting = tokio::spawn(async move { mutex.lock().await });
     let begun = clock.now();
     settle().await;
     while clock.now() < begun + HOUR {
-        clock.advance(20 * SECOND);
+        clock.advance(secs(20));
         settle().await;
     }
     assert!(!waiting.is_finished());
@@ -257,14 +249,14 @@ async fn polling_gives_up_after_32_tries_and_31_pauses() {
     let begun = clock.now();
     let mutex = redsync
         .mutex("name")
-        .wait(Wait::tries(32).retry_delay(SECOND));
+        .wait(Wait::tries(32).retry_delay(secs(1)));
 
     let error = run_to_end(&clock, tokio::spawn(async move { mutex.lock().await }))
         .await
         .unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::Taken);
-    assert_eq!(clock.now(), begun + 31 * SECOND);
+    assert_eq!(clock.now(), begun + secs(31));
 }
 
 #[tokio::test]
@@ -280,7 +272,7 @@ async fn polling_pauses_for_50_to_250_ms_by_default() {
 
     assert_eq!(error.kind(), ErrorKind::Taken);
     let took = clock.now().saturating_since(begun);
-    let (least, most) = (Duration::from_millis(50), Duration::from_millis(250));
+    let (least, most) = (ms(50), ms(250));
     assert!(took >= 31 * least && took <= 31 * most, "{took:?}");
 }
 
@@ -289,7 +281,7 @@ async fn a_shorter_extension_shortens_the_guard() {
     let (clock, redsync) = simulated(3);
     let guard = held(&redsync, HOUR).await;
 
-    guard.extend_by(8 * SECOND).await.unwrap();
+    guard.extend_by(secs(8)).await.unwrap();
 
     assert_eq!(guard.valid_until(), clock.now() + TRUSTED);
 }
@@ -297,8 +289,8 @@ async fn a_shorter_extension_shortens_the_guard() {
 #[tokio::test]
 async fn the_time_of_an_adopted_guard_starts_at_the_adoption() {
     let (clock, redsync) = simulated(3);
-    let lease = redsync.mutex("name").lock().await.unwrap().into_lease();
-    clock.advance(7 * SECOND);
+    let lease = redsync.mutex("name").held().await.into_lease();
+    clock.advance(secs(7));
 
     let guard = redsync.adopt(&lease).await.unwrap();
 
@@ -309,17 +301,14 @@ async fn the_time_of_an_adopted_guard_starts_at_the_adoption() {
 async fn inspect_reports_the_exact_remaining_time() {
     let (clock, redsync) = simulated(3);
     let guard = held(&redsync, HOUR).await;
-    clock.advance(Duration::from_millis(1234));
+    clock.advance(ms(1234));
 
     let state = redsync.inspect("name").await.unwrap().state();
 
     let LockState::Held(holder) = state else {
         panic!("{state:?}");
     };
-    assert_eq!(
-        holder.time_left(),
-        TimeLeft::For(HOUR - Duration::from_millis(1234))
-    );
+    assert_eq!(holder.time_left(), TimeLeft::For(HOUR - ms(1234)));
     guard.unlock().await.unwrap();
 }
 
@@ -330,10 +319,10 @@ async fn no_two_guards_are_valid_at_the_same_time() {
     let mut taken_over = 0;
     // No divisor of the expiry, so that the test meets every phase of a lease.
     for _ in 0..2_000 {
-        clock.advance(Duration::from_millis(37));
+        clock.advance(ms(37));
         if let Some(guard) = redsync
             .mutex("name")
-            .expiry(SECOND)
+            .expiry(secs(1))
             .try_lock()
             .await
             .unwrap()
@@ -351,7 +340,7 @@ async fn no_two_guards_are_valid_at_the_same_time() {
 async fn a_driven_clock_starts_at_zero() {
     let (clock, redsync) = simulated(1);
 
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
 
     assert_eq!(clock.now(), Instant::default());
     assert_eq!(guard.valid_until(), Instant::default() + TRUSTED);

@@ -11,10 +11,12 @@ use redsync::clock::DrivenClock;
 use redsync::node::MemoryNode;
 use redsync::{ErrorKind, Guard, Redsync};
 use redsync_simulation::{Connection, Millis, Route, Server, SimulatedClock, simulate};
+use redsync_testkit::secs;
 use tokio::time::{sleep, timeout};
 
-const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
+use crate::support::{Held, assert_taken, client_on};
+
+const MINUTE: Duration = secs(60);
 
 /// Returns a client of `servers`. `delay` gets the index of a server, and the time of a message.
 fn client(
@@ -33,17 +35,13 @@ fn client(
         )
     };
     let nodes: Vec<_> = servers.iter().enumerate().map(connect).collect();
-    Redsync::builder()
-        .nodes(nodes)
-        .clock(clock)
-        .build()
-        .unwrap()
+    client_on(&clock, nodes)
 }
 
 /// Returns a guard without renewal, whose caller has waited for two seconds.
 async fn guard_after_a_wait(redsync: &Redsync) -> Guard {
     let mutex = redsync.mutex("report");
-    let holding = mutex.run(sleep(2 * SECOND));
+    let holding = mutex.run(sleep(secs(2)));
     let (held, guard) = tokio::join!(biased; holding, mutex.clone().renew(false).lock());
     held.unwrap();
     guard.unwrap()
@@ -52,7 +50,7 @@ async fn guard_after_a_wait(redsync: &Redsync) -> Guard {
 #[test]
 fn an_extension_right_after_a_wait_has_its_whole_expiry() {
     // The background extension has not begun, or is in flight.
-    for pause in [None, Some(SECOND / 1_000)] {
+    for pause in [None, Some(secs(1) / 1_000)] {
         simulate(async |clock| {
             let redsync = client(&Server::start(1, clock), clock, |_, _| 2);
             let guard = guard_after_a_wait(&redsync).await;
@@ -62,11 +60,11 @@ fn an_extension_right_after_a_wait_has_its_whole_expiry() {
 
             guard.extend_by(MINUTE).await.unwrap();
 
-            assert!(guard.remaining() > 59 * SECOND, "{guard:?}");
-            sleep(58 * SECOND).await;
+            assert!(guard.remaining() > secs(59), "{guard:?}");
+            sleep(secs(58)).await;
             assert!(guard.is_valid());
-            assert!(redsync.mutex("report").try_lock().await.unwrap().is_none());
-            sleep(2 * SECOND).await;
+            assert_taken(&redsync.mutex("report")).await;
+            sleep(secs(2)).await;
             assert!(!guard.is_valid());
         });
     }
@@ -85,7 +83,7 @@ fn a_lease_that_is_handed_on_right_after_a_wait_can_be_adopted_for_longer() {
             .await
             .unwrap();
 
-        assert!(guard.remaining() > 59 * SECOND, "{guard:?}");
+        assert!(guard.remaining() > secs(59), "{guard:?}");
         guard.unlock().await.unwrap();
     });
 }
@@ -94,7 +92,7 @@ fn a_lease_that_is_handed_on_right_after_a_wait_can_be_adopted_for_longer() {
 fn an_extension_after_a_cancelled_one_lasts_as_long_as_it_has_promised() {
     simulate(async |clock| {
         let redsync = client(&Server::start(3, clock), clock, |_, _| 1);
-        let guard = redsync.mutex("report").renew(false).lock().await.unwrap();
+        let guard = redsync.mutex("report").renew(false).held().await;
         assert!(timeout(Duration::ZERO, guard.extend()).await.is_err());
 
         guard.extend_by(MINUTE).await.unwrap();
@@ -111,9 +109,9 @@ fn a_cancelled_extension_right_after_a_wait_leaves_the_guard_its_whole_expiry() 
         let guard = guard_after_a_wait(&redsync).await;
         assert!(guard.extend_by(MINUTE).now_or_never().is_none());
 
-        sleep(7 * SECOND).await;
+        sleep(secs(7)).await;
         assert!(guard.is_valid());
-        sleep(SECOND).await;
+        sleep(secs(1)).await;
         assert!(!guard.is_valid());
     });
 }
@@ -122,13 +120,13 @@ fn a_cancelled_extension_right_after_a_wait_leaves_the_guard_its_whole_expiry() 
 fn cancelled_extensions_promise_nothing() {
     simulate(async |clock| {
         let redsync = client(&Server::start(3, clock), clock, |_, _| 1);
-        let guard = redsync.mutex("report").renew(false).lock().await.unwrap();
+        let guard = redsync.mutex("report").renew(false).held().await;
 
         let extending =
             async { tokio::join!(guard.extend_by(MINUTE), guard.extend_by(2 * MINUTE)) };
         assert!(timeout(Duration::ZERO, extending).await.is_err());
 
-        assert!(timeout(8 * SECOND, guard.lost()).await.is_ok());
+        assert!(timeout(secs(8), guard.lost()).await.is_ok());
     });
 }
 
@@ -137,10 +135,10 @@ fn a_short_wait_on_a_frozen_server_is_no_quorum() {
     simulate(async |clock| {
         let frozen_later = |_, now| if now < 1_000 { 1 } else { 5_000 };
         let mutex = client(&Server::start(1, clock), clock, frozen_later).mutex("report");
-        mutex.run(sleep(SECOND / 2)).await.unwrap();
-        sleep(SECOND).await;
+        mutex.run(sleep(secs(1) / 2)).await.unwrap();
+        sleep(secs(1)).await;
 
-        let error = mutex.wait(SECOND / 50).lock().await.unwrap_err();
+        let error = mutex.wait(secs(1) / 50).lock().await.unwrap_err();
 
         assert_eq!(error.kind(), ErrorKind::NoQuorum);
         sleep(MINUTE).await;
@@ -154,14 +152,13 @@ fn a_leftover_lease_costs_a_permit_two_round_trips_of_a_slow_node() {
         let pool = client(&servers, clock, |index, _| [1, 1, 50][index]).semaphore("pool", 2);
         for _ in 0..6 {
             drop(pool.acquire_many(2).await.unwrap());
-            sleep(SECOND).await;
+            sleep(secs(1)).await;
         }
         let near = client(&servers[..1], clock, |_, _| 0);
         _ = near
             .mutex("{pool}:redsync:slot:0")
-            .lock()
+            .held()
             .await
-            .unwrap()
             .into_lease();
         let began = clock.millis();
 
@@ -178,13 +175,13 @@ fn a_waiter_that_was_overtaken_gets_a_larger_fence_after_a_loss_of_data() {
     simulate(async |clock| {
         let servers = Server::start(1, clock);
         let mutex = client(&servers, clock, |_, _| 1).mutex("report");
-        let mutex = mutex.expiry(SECOND).barging(true).fenced();
-        let first = mutex.lock().await.unwrap();
+        let mutex = mutex.expiry(secs(1)).barging(true).fenced();
+        let first = mutex.held().await;
         let waiter = tokio::spawn(mutex.lock());
-        sleep(SECOND / 10).await;
+        sleep(secs(1) / 10).await;
         let (released, overtaker) = tokio::join!(biased; first.unlock(), mutex.lock_now());
         let overtaker = released.and(overtaker).unwrap();
-        sleep(SECOND / 10).await;
+        sleep(secs(1) / 10).await;
 
         servers[0].flush();
 
@@ -205,15 +202,15 @@ fn a_call_that_is_polled_too_late_for_an_extension_gets_no_lost_guard() {
             }
         };
         let mutex = client(&Server::start(1, clock), clock, slow_later).mutex("report");
-        let holder = mutex.lock().await.unwrap();
+        let holder = mutex.held().await;
         let mut call = Box::pin(mutex.lock());
-        assert!(timeout(SECOND / 100, &mut call).await.is_err());
+        assert!(timeout(secs(1) / 100, &mut call).await.is_err());
         holder.unlock().await.unwrap();
         clock.until(7_800).await;
 
         let guard = call.await.unwrap();
 
-        assert!(guard.remaining() > SECOND, "{guard:?}");
+        assert!(guard.remaining() > secs(1), "{guard:?}");
         drop(guard);
         sleep(MINUTE).await;
     });
@@ -231,13 +228,13 @@ fn an_outage_that_has_ended_does_not_end_a_later_wait() {
         let holder = guard_after_a_wait(&ours).await;
         holder.extend_by(MINUTE).await.unwrap();
         servers[0].set_down(true);
-        assert!(ours.mutex("report").wait(SECOND).lock().await.is_err());
+        assert!(ours.mutex("report").wait(secs(1)).lock().await.is_err());
         servers[0].set_down(false);
-        let first = tokio::spawn(theirs.mutex("first").run(sleep(20 * SECOND)));
-        sleep(SECOND).await;
+        let first = tokio::spawn(theirs.mutex("first").run(sleep(secs(20))));
+        sleep(secs(1)).await;
 
         let both = tokio::spawn(ours.lock_all(["first", "report"]).run(async {}));
-        sleep(30 * SECOND).await;
+        sleep(secs(30)).await;
         holder.unlock().await.unwrap();
 
         first.await.unwrap().unwrap();
@@ -253,9 +250,8 @@ fn the_repair_after_an_extension_does_not_limit_a_later_one() {
         servers[2].set_down(true);
         let guard = client(&servers, clock, |_, _| 1)
             .mutex("report")
-            .lock()
-            .await
-            .unwrap();
+            .held()
+            .await;
         servers[2].set_down(false);
         guard.extend().await.unwrap();
         let began = clock.millis();
@@ -263,7 +259,7 @@ fn the_repair_after_an_extension_does_not_limit_a_later_one() {
         guard.extend_by(MINUTE).await.unwrap();
 
         assert_eq!(clock.millis() - began, 2, "one round trip");
-        assert!(guard.remaining() > 59 * SECOND);
+        assert!(guard.remaining() > secs(59));
         guard.unlock().await.unwrap();
         sleep(MINUTE).await;
     });
@@ -283,8 +279,7 @@ fn a_signal_follows_a_shortened_lease_although_the_runtime_stands_still() {
         .build()
         .unwrap();
     let clock = DrivenClock::new();
-    let builder = Redsync::builder().nodes(MemoryNode::with_clock(clock.clone()));
-    let redsync = builder.clock(clock.clone()).build().unwrap();
+    let redsync = client_on(&clock, MemoryNode::with_clock(clock.clone()));
     let guard = runtime
         .block_on(redsync.mutex("report").renew(false).lock())
         .unwrap();
@@ -292,11 +287,11 @@ fn a_signal_follows_a_shortened_lease_although_the_runtime_stands_still() {
     let waker = Waker::from(Arc::clone(&is_woken));
     let mut poll = || lost.as_mut().poll(&mut Context::from_waker(&waker));
     assert!(poll().is_pending());
-    runtime.block_on(guard.extend_by(SECOND)).unwrap();
+    runtime.block_on(guard.extend_by(secs(1))).unwrap();
     assert!(poll().is_pending());
     is_woken.0.store(false, Ordering::SeqCst);
 
-    clock.advance(SECOND);
+    clock.advance(secs(1));
 
     assert!(is_woken.0.load(Ordering::SeqCst) && poll().is_ready());
 }
@@ -305,11 +300,11 @@ fn a_signal_follows_a_shortened_lease_although_the_runtime_stands_still() {
 fn the_warning_of_a_risk_follows_a_shortened_lease() {
     simulate(async |clock| {
         let redsync = client(&Server::start(1, clock), clock, |_, _| 1);
-        let guard = redsync.mutex("report").renew(false).lock().await.unwrap();
+        let guard = redsync.mutex("report").renew(false).held().await;
 
-        let ((), shortened) = tokio::join!(biased; guard.at_risk(), guard.extend_by(2 * SECOND));
+        let ((), shortened) = tokio::join!(biased; guard.at_risk(), guard.extend_by(secs(2)));
 
         shortened.unwrap();
-        assert!(guard.remaining() > SECOND / 2, "{guard:?}");
+        assert!(guard.remaining() > secs(1) / 2, "{guard:?}");
     });
 }

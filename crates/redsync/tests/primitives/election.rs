@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::support::stores::Stores;
-use crate::support::{DEADLINE, connect, connect_to};
+use crate::support::{DEADLINE, Held, assert_matches, connect, connect_to, soon};
 use redsync::inspect::{LeaderState, Observer};
 use redsync::{Election, ErrorKind, Fence, Leadership, Wait};
-use redsync_testkit::{RedisServer, servers};
+use redsync_testkit::{RedisServer, ms, secs, servers};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_candidate_leads_at_a_time_and_terms_grow() {
@@ -38,7 +38,7 @@ async fn one_candidate_leads_at_a_time_and_terms_grow() {
                         );
                         terms.lock().unwrap().push(leadership.term());
                         // Time for another candidate to break the rule.
-                        sleep(Duration::from_millis(5)).await;
+                        sleep(ms(5)).await;
                         leaders.fetch_sub(1, Ordering::SeqCst);
                     }
                 });
@@ -82,7 +82,7 @@ async fn the_work_of_a_lost_leader_ends_before_another_leads_and_starts_anew() {
             .client()
             .await
             .election("scheduler")
-            .expiry(Duration::from_secs(2))
+            .expiry(secs(2))
             .drift_factor(0.25)
             .timeout_factor(0.5)
             .renew(false);
@@ -118,7 +118,7 @@ async fn the_work_of_a_lost_leader_ends_before_another_leads_and_starts_anew() {
         });
         started.notified().await;
 
-        let leadership = timeout(DEADLINE, second.campaign()).await.unwrap().unwrap();
+        let leadership = soon(second.campaign()).await.unwrap();
 
         assert_eq!(
             ended.lock().unwrap().len(),
@@ -128,7 +128,7 @@ async fn the_work_of_a_lost_leader_ends_before_another_leads_and_starts_anew() {
         );
         assert_eq!(starts.load(Ordering::SeqCst), 1);
         leadership.resign().await.unwrap();
-        timeout(DEADLINE, leading).await.unwrap().unwrap().unwrap();
+        soon(leading).await.unwrap().unwrap();
         let ended = ended.lock().unwrap();
         assert!(
             starts.load(Ordering::SeqCst) == 2 && ended[0].0 < ended[1].0,
@@ -157,7 +157,7 @@ async fn a_cancelled_leader_ends_its_work_before_it_releases_the_lock() {
         let has_started = async {
             while !leads.load(Ordering::SeqCst) {
                 // Polls, because the work has no other way to tell.
-                sleep(Duration::from_millis(1)).await;
+                sleep(ms(1)).await;
             }
         };
 
@@ -171,10 +171,7 @@ async fn a_cancelled_leader_ends_its_work_before_it_releases_the_lock() {
             "{}: {ended:?}",
             stores.kind
         );
-        let leadership = timeout(DEADLINE, second.election("scheduler").campaign())
-            .await
-            .unwrap()
-            .unwrap();
+        let leadership = soon(second.election("scheduler").campaign()).await.unwrap();
         assert!(leadership.guard().is_valid());
     }
 }
@@ -197,7 +194,7 @@ async fn a_leader_that_resigns_hands_over_to_the_next_candidate() {
         leadership.resign().await.unwrap();
 
         // The expiry is far longer than the deadline.
-        let next = timeout(DEADLINE, waiting).await.unwrap().unwrap().unwrap();
+        let next = soon(waiting).await.unwrap().unwrap();
         assert!(term < next.term(), "{}", stores.kind);
         next.resign().await.unwrap();
     }
@@ -209,7 +206,7 @@ async fn an_outage_does_not_end_a_candidate() {
     let redsync = connect_to(&server).await;
     let election = redsync
         .election("scheduler")
-        .expiry(Duration::from_millis(200))
+        .expiry(ms(200))
         .timeout_factor(0.5);
     server.pause();
     assert_eq!(
@@ -218,15 +215,12 @@ async fn an_outage_does_not_end_a_candidate() {
     );
     let leading = tokio::spawn(async move { election.lead(async |_| "led").await });
     // Longer than a campaign lasts without an answer.
-    sleep(Duration::from_millis(600)).await;
+    sleep(ms(600)).await;
     assert!(!leading.is_finished());
 
     server.resume();
 
-    assert_eq!(
-        timeout(DEADLINE, leading).await.unwrap().unwrap().unwrap(),
-        "led"
-    );
+    assert_eq!(soon(leading).await.unwrap().unwrap(), "led");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -252,11 +246,11 @@ async fn next_known(observer: &mut Observer) -> LeaderState {
             }
         }
     };
-    timeout(DEADLINE, known).await.expect("an answer arrives")
+    soon(known).await
 }
 
 fn observe(election: &Election) -> Observer {
-    election.observe().every(Duration::from_millis(10))
+    election.observe().every(ms(10))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -304,10 +298,7 @@ async fn an_observer_sees_terms_only_grow() {
                     || (!has_seen_enough.load(Ordering::SeqCst) && began.elapsed() < DEADLINE)
                 {
                     // Long enough for a look.
-                    election
-                        .lead(|_| sleep(Duration::from_millis(15)))
-                        .await
-                        .unwrap();
+                    election.lead(|_| sleep(ms(15))).await.unwrap();
                     led += 1;
                 }
             });
@@ -340,18 +331,12 @@ async fn the_leader_is_unknown_while_no_majority_answers() {
     let redsync = connect(&servers).await;
     let leadership = redsync.election("scheduler").campaign().await.unwrap();
     let mut observer = observe(&redsync.election("scheduler"));
-    assert!(matches!(
-        next_known(&mut observer).await,
-        LeaderState::Led(_)
-    ));
+    assert_matches!(next_known(&mut observer).await, LeaderState::Led(_));
 
     servers[0].pause();
     servers[1].pause();
 
-    assert_eq!(
-        timeout(DEADLINE, observer.next()).await.unwrap().unwrap(),
-        LeaderState::Unknown
-    );
+    assert_eq!(soon(observer.next()).await.unwrap(), LeaderState::Unknown);
     servers[0].resume();
     servers[1].resume();
     let LeaderState::Led(leader) = next_known(&mut observer).await else {
@@ -375,13 +360,10 @@ async fn a_holder_without_a_fence_is_no_leader() {
         .unwrap();
     assert_eq!(observer.next().await.unwrap(), LeaderState::Vacant);
     let leadership = redsync.election("scheduler").campaign().await.unwrap();
-    assert!(matches!(
-        next_known(&mut observer).await,
-        LeaderState::Led(_)
-    ));
+    assert_matches!(next_known(&mut observer).await, LeaderState::Led(_));
     leadership.resign().await.unwrap();
 
-    let guard = redsync.mutex("scheduler").lock().await.unwrap();
+    let guard = redsync.mutex("scheduler").held().await;
 
     assert_eq!(observer.next().await.unwrap(), LeaderState::Unknown);
     guard.unlock().await.unwrap();
@@ -392,7 +374,7 @@ fn a_program_without_async_leads_and_observes() {
     let server = RedisServer::start();
     let redsync = redsync::blocking::Redsync::connect([server.url()]).unwrap();
     let election = redsync.election("scheduler").owner("web-1");
-    let mut observer = election.observe().every(Duration::from_millis(10));
+    let mut observer = election.observe().every(ms(10));
     assert_eq!(observer.next().unwrap(), LeaderState::Vacant);
 
     let leadership = election.campaign().unwrap();
@@ -419,10 +401,10 @@ async fn a_stop_ends_a_campaign_at_once_and_lets_the_leader_finish_under_its_loc
     let redsync = redsync::Redsync::connect("memory:").await.unwrap();
     let (election, began) = (redsync.election("scheduler"), tokio::time::Instant::now());
     let candidate = async || {
-        let led = election.lead_until(sleep(Duration::from_secs(60)), |leadership| async move {
+        let led = election.lead_until(sleep(secs(60)), |leadership| async move {
             leadership.stop_requested().await;
             // The last step outlasts the expiry.
-            sleep(Duration::from_secs(30)).await;
+            sleep(secs(30)).await;
             "finished"
         });
         (led.await.unwrap(), began.elapsed().as_secs())
@@ -449,9 +431,7 @@ async fn a_stop_ends_a_campaign_during_an_outage() {
         .election("scheduler");
     node.set_down(true);
 
-    let led = election
-        .lead_until(sleep(Duration::from_secs(60)), |_| async {})
-        .await;
+    let led = election.lead_until(sleep(secs(60)), |_| async {}).await;
 
     assert_eq!(led.unwrap(), None);
 }

@@ -5,15 +5,17 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Kind, Scripted};
-use crate::support::{DEADLINE, assert_contains, connect, connect_to, keys_on, wait_until_empty};
+use crate::support::{
+    DEADLINE, Held, assert_contains, connect, connect_to, keys_on, wait_until_empty,
+};
 use redsync::clock::{Clock, DrivenClock};
 use redsync::node::MemoryNode;
 use redsync::{ErrorKind, Guards, LockAll, LockOptions, Redsync, Wait};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 use tokio::task::yield_now;
 
 /// A wait that outlasts a stall of the machine, in which nodes would seem to fail.
-const SHORT_WAIT: Duration = Duration::from_millis(400);
+const SHORT_WAIT: Duration = ms(400);
 
 #[tokio::test]
 async fn free_locks_take_one_round_trip() {
@@ -63,12 +65,12 @@ async fn locks_without_renewal_last_while_the_caller_waits_for_others() {
     let options = LockOptions::new();
     for (options, least) in [
         (options.clone().renew(false), 7_500),
-        (options.max_hold(Duration::from_secs(8)), 5_000),
+        (options.max_hold(secs(8)), 5_000),
     ] {
         let far = DistantNodes::new(1);
         let taken = far.run_to_end(all(far.redsync.lock_all(["b"]))).await;
         let waiting = tokio::spawn(all(far.redsync.lock_all(["a", "b"]).with(options)));
-        let end = far.clock.now() + Duration::from_secs(60);
+        let end = far.clock.now() + secs(60);
         while far.clock.now() < end {
             far.step().await;
         }
@@ -85,11 +87,7 @@ async fn locks_without_renewal_last_while_the_caller_waits_for_others() {
         far.settle().await;
         far.clock.advance(ROUND_TRIP);
         far.settle().await;
-        assert!(
-            guards.remaining() >= Duration::from_millis(least),
-            "{:?}",
-            guards.remaining()
-        );
+        assert!(guards.remaining() >= ms(least), "{:?}", guards.remaining());
     }
 }
 
@@ -98,7 +96,7 @@ async fn a_waiting_caller_keeps_only_the_locks_before_the_taken_one() {
     for servers in [servers(1), servers(3)] {
         let (ann, bob) = (connect(&servers).await, connect(&servers).await);
         // A node that a holder misses would grant the caller a lease, and no place.
-        let taken = ann.mutex("b").fail_fast(false).lock().await.unwrap();
+        let taken = ann.mutex("b").fail_fast(false).held().await;
 
         let waiting = tokio::spawn(all(bob.lock_all(["a", "b", "c"])));
         wait_until("the caller waits", DEADLINE, || {
@@ -109,13 +107,7 @@ async fn a_waiting_caller_keeps_only_the_locks_before_the_taken_one() {
         wait_until("the later lock is free", DEADLINE, || {
             servers.iter().all(|it| it.get("c").is_none())
         });
-        let later = ann
-            .mutex("c")
-            .fail_fast(false)
-            .wait(DEADLINE)
-            .lock()
-            .await
-            .unwrap();
+        let later = ann.mutex("c").fail_fast(false).wait(DEADLINE).held().await;
         taken.unlock().await.unwrap();
         wait_until("the caller waits", DEADLINE, || {
             servers.iter().all(|server| server.waiting("c") == 1)
@@ -136,10 +128,7 @@ async fn a_caller_comes_before_later_ones_in_each_queue() {
         connect_to(&server).await,
         connect_to(&server).await,
     );
-    let (a, b) = (
-        ann.mutex("a").lock().await.unwrap(),
-        ann.mutex("b").lock().await.unwrap(),
-    );
+    let (a, b) = (ann.mutex("a").held().await, ann.mutex("b").held().await);
     let first = tokio::spawn(all(bob.lock_all(["a", "b"])));
     wait_until("the first caller waits", DEADLINE, || {
         server.waiting("a") == 1
@@ -165,13 +154,10 @@ async fn a_caller_comes_before_later_ones_in_each_queue() {
 async fn a_lock_that_is_lost_during_the_wait_is_acquired_again() {
     let server = RedisServer::start();
     let (ann, bob) = (connect_to(&server).await, connect_to(&server).await);
-    let taken = ann.mutex("b").lock().await.unwrap();
+    let taken = ann.mutex("b").held().await;
     let reports = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&reports);
-    let locks = bob
-        .lock_all(["a", "b"])
-        .expiry(Duration::from_secs(1))
-        .timeout_factor(0.25);
+    let locks = bob.lock_all(["a", "b"]).expiry(secs(1));
     let waiting = tokio::spawn(all(
         locks.on_lost(move |_| _ = counted.fetch_add(1, Ordering::SeqCst))
     ));
@@ -209,13 +195,12 @@ async fn the_loss_of_one_lock_is_reported_once_and_named() {
     let told = Arc::clone(&reports);
     let locks = redsync
         .lock_all(["a", "b", "c"])
-        .expiry(Duration::from_secs(1))
+        .expiry(secs(1))
         .timeout_factor(0.5);
     let guards = locks
         .on_lost(move |lost| told.lock().unwrap().push(lost.name().to_string()))
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
 
     server.command(&["DEL", "b"]);
     let lost = guards.run(std::future::pending::<()>()).await.unwrap_err();
@@ -229,7 +214,7 @@ async fn the_loss_of_one_lock_is_reported_once_and_named() {
         !guards.get("c").unwrap().is_valid()
     });
     let error = guards.unlock().await.unwrap_err();
-    assert_contains(&error.to_string(), &["lock \"b\" was lost"]);
+    assert_contains(&error, &["lock \"b\" was lost"]);
     wait_until_empty(&[server], DEADLINE);
     wait_until("the loss is reported", DEADLINE, || {
         !reports.lock().unwrap().is_empty()
@@ -241,11 +226,11 @@ async fn the_loss_of_one_lock_is_reported_once_and_named() {
 async fn a_call_that_fails_or_is_cancelled_leaves_nothing() {
     let servers = servers(3);
     let (ann, bob) = (connect(&servers).await, connect(&servers).await);
-    let taken = ann.mutex("b").lock().await.unwrap();
+    let taken = ann.mutex("b").held().await;
     let three = || bob.lock_all(["a", "b", "c"]);
     let is_left = || keys_on(&servers).iter().any(|(_, key)| key != "b");
     // Less than the expiry, so that only a release ends a lease.
-    let soon = Duration::from_secs(5);
+    let soon = secs(5);
     wait_until("all nodes have the key", DEADLINE, || {
         keys_on(&servers).len() == 3
     });
@@ -294,10 +279,10 @@ async fn a_caller_that_would_wait_for_itself_gets_an_error() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     let nested = async |redsync: Redsync| {
-        let held = redsync.mutex("b").lock().await.unwrap();
+        let held = redsync.mutex("b").held().await;
         let error = redsync.lock_all(["a", "b", "c"]).lock().await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::WouldDeadlock);
-        assert_contains(&error.to_string(), &["lock \"b\"", "would deadlock"]);
+        assert_contains(&error, &["lock \"b\"", "would deadlock"]);
         let limited = redsync.lock_all(["a", "b"]).wait(SHORT_WAIT).lock().await;
         assert_eq!(
             limited.unwrap_err().kind(),
@@ -313,7 +298,7 @@ async fn a_caller_that_would_wait_for_itself_gets_an_error() {
         .unwrap();
 
     // Another task may have the lock.
-    let held = redsync.lock_all(["b"]).lock().await.unwrap();
+    let held = redsync.lock_all(["b"]).held().await;
     let waiting = tokio::spawn(all(redsync.lock_all(["a", "b"])));
     wait_until("the other task waits", DEADLINE, || {
         server.waiting("b") == 1
@@ -326,11 +311,11 @@ async fn a_caller_that_would_wait_for_itself_gets_an_error() {
 async fn each_lock_has_its_own_fence() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let earlier = redsync.mutex("a").fenced().lock().await.unwrap();
+    let earlier = redsync.mutex("a").fenced().held().await;
     let fence = earlier.fence();
     earlier.unlock().await.unwrap();
 
-    let guards = redsync.lock_all(["b", "a"]).fenced().lock().await.unwrap();
+    let guards = redsync.lock_all(["b", "a"]).fenced().held().await;
 
     assert!(guards.get("a").unwrap().fence() > fence);
     assert!(guards.get("b").is_some() && guards.get("c").is_none());
@@ -341,7 +326,7 @@ async fn wrong_names_are_errors_at_the_first_use() {
     let redsync = Redsync::new(MemoryNode::new()).unwrap();
     let none = redsync.lock_all([""; 0]).lock().await.unwrap_err();
     assert_contains(
-        &none.to_string(),
+        &none,
         &["invalid names: the list is empty; name at least one lock"],
     );
     let empty = redsync.lock_all(["a", ""]).try_lock().await.unwrap_err();
@@ -350,11 +335,11 @@ async fn wrong_names_are_errors_at_the_first_use() {
 
 /// Acquires all locks, in a task of its own.
 async fn all(locks: LockAll) -> Guards {
-    locks.lock().await.unwrap()
+    locks.held().await
 }
 
 /// How long each request to a distant node takes, on the driven clock.
-const ROUND_TRIP: Duration = Duration::from_millis(10);
+const ROUND_TRIP: Duration = ms(10);
 
 /// Distant nodes on a driven clock.
 struct DistantNodes {

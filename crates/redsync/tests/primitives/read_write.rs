@@ -6,11 +6,14 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::support::seed::seed;
-use crate::support::{DEADLINE, assert_contains, cluster, connect, connect_to, wait_until_empty};
+use crate::support::{
+    DEADLINE, Held as _, assert_contains, assert_free, assert_matches, assert_taken, cluster,
+    connect, connect_to, soon, wait_until_empty,
+};
 use rand::RngExt;
 use redsync::node::{MemoryNode, SqliteNode};
 use redsync::{Error, Fence, Guard, Redsync};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -22,13 +25,7 @@ async fn one_release_lets_all_waiting_readers_in() {
         let servers = servers(nodes);
         let (ours, theirs) = (connect(&servers).await, connect(&servers).await);
         // A node that the writer misses would grant the readers leases, and no places.
-        let writer = ours
-            .rw_mutex("name")
-            .write()
-            .fail_fast(false)
-            .lock()
-            .await
-            .unwrap();
+        let writer = ours.rw_mutex("name").write().fail_fast(false).held().await;
         let (all, mut readers) = (Arc::new(Barrier::new(READERS)), JoinSet::new());
         for number in 0..READERS {
             let mutex = if number % 2 == 0 { &ours } else { &theirs }
@@ -36,7 +33,7 @@ async fn one_release_lets_all_waiting_readers_in() {
                 .read();
             let all = Arc::clone(&all);
             readers.spawn(async move {
-                let guard = mutex.lock().await.unwrap();
+                let guard = mutex.held().await;
                 // Passes only if all hold the lock at once.
                 all.wait().await;
                 guard.unlock().await.unwrap();
@@ -50,20 +47,10 @@ async fn one_release_lets_all_waiting_readers_in() {
 
         writer.unlock().await.unwrap();
 
-        timeout(DEADLINE, readers.join_all())
-            .await
-            .expect("all readers hold the lock at once");
+        soon(readers.join_all()).await;
         // Each release returns at a majority, and not all at the same one.
         assert!(ours.drain(DEADLINE).await && theirs.drain(DEADLINE).await);
-        assert!(
-            ours.rw_mutex("name")
-                .write()
-                .try_lock()
-                .await
-                .unwrap()
-                .is_some(),
-            "no reader is left"
-        );
+        assert_free(&ours.rw_mutex("name").write()).await;
     }
 }
 
@@ -72,7 +59,7 @@ async fn one_release_lets_all_waiting_readers_in() {
 async fn readers_of_later_versions_hold_a_lock_together() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let writer = redsync.rw_mutex("name").write().lock().await.unwrap();
+    let writer = redsync.rw_mutex("name").write().held().await;
     let (both, mut readers) = (Arc::new(Barrier::new(2)), JoinSet::new());
     for letters in ["rsx", "Qs"] {
         let token = move || {
@@ -86,7 +73,7 @@ async fn readers_of_later_versions_hold_a_lock_together() {
             Arc::clone(&both),
         );
         readers.spawn(async move {
-            let guard = mutex.lock().await.unwrap();
+            let guard = mutex.held().await;
             both.wait().await;
             guard.unlock().await.unwrap();
         });
@@ -97,9 +84,7 @@ async fn readers_of_later_versions_hold_a_lock_together() {
 
     writer.unlock().await.unwrap();
 
-    timeout(DEADLINE, readers.join_all())
-        .await
-        .expect("both readers hold the lock at once");
+    soon(readers.join_all()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -109,19 +94,16 @@ async fn a_cluster_hands_a_lock_over_to_readers() {
     // A name with its own hash tag has other keys.
     for name in ["name", "{tag}name"] {
         let lock = redsync.rw_mutex(name);
-        let writer = lock.write().fenced().lock().await.unwrap();
+        let writer = lock.write().fenced().held().await;
         let mutex = lock.read().fenced();
-        let reader = tokio::spawn(async move { mutex.lock().await.unwrap() });
+        let reader = tokio::spawn(async move { mutex.held().await });
         let end = Instant::now() + DEADLINE;
         while redsync.inspect(name).await.unwrap().waiting() == 0 {
             assert!(Instant::now() < end, "the reader waits");
         }
         writer.unlock().await.unwrap();
-        let reader = timeout(DEADLINE, reader)
-            .await
-            .expect("the reader is next")
-            .unwrap();
-        let other = lock.read().lock().await.unwrap();
+        let reader = soon(reader).await.unwrap();
+        let other = lock.read().held().await;
         reader.extend().await.unwrap();
         reader.unlock().await.unwrap();
         other.unlock().await.unwrap();
@@ -137,39 +119,27 @@ async fn a_writer_waits_only_for_the_readers_before_it() {
         let servers = servers(nodes);
         let redsync = connect(&servers).await;
         let lock = redsync.rw_mutex("name");
-        let first = lock.read().lock().await.unwrap();
+        let first = lock.read().held().await;
         wait_until("all nodes have the reader", DEADLINE, || {
             servers.iter().all(|it| it.get("name").is_some())
         });
         let (write, read) = (lock.write(), lock.read());
-        let writer = tokio::spawn(async move { write.lock().await.unwrap() });
+        let writer = tokio::spawn(async move { write.held().await });
         wait_until("the writer waits", DEADLINE, || {
             servers.iter().all(|it| it.waiting("name") == 1)
         });
 
-        assert!(
-            lock.read().try_lock().await.unwrap().is_none(),
-            "a reader passed a waiting writer"
-        );
-        let late = tokio::spawn(async move { read.lock().await.unwrap() });
+        assert_taken(&lock.read()).await;
+        let late = tokio::spawn(async move { read.held().await });
         wait_until("a reader waits", DEADLINE, || {
             servers.iter().all(|it| it.waiting("name") == 2)
         });
         first.unlock().await.unwrap();
 
-        let writer = timeout(DEADLINE, writer)
-            .await
-            .expect("the writer is next")
-            .unwrap();
+        let writer = soon(writer).await.unwrap();
         assert!(!late.is_finished(), "the reader is beside the writer");
         writer.unlock().await.unwrap();
-        timeout(DEADLINE, late)
-            .await
-            .expect("the reader is next")
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        soon(late).await.unwrap().unlock().await.unwrap();
     }
 }
 
@@ -182,10 +152,10 @@ async fn a_writer_among_a_stream_of_readers_gets_the_lock() {
         let mutex = redsync.rw_mutex("name").read();
         readers.spawn(async move {
             // They begin one after the other, so that the lock is never free of readers.
-            sleep(Duration::from_millis(number * 10)).await;
+            sleep(ms(number * 10)).await;
             loop {
-                let guard = mutex.lock().await.unwrap();
-                sleep(Duration::from_millis(40)).await;
+                let guard = mutex.held().await;
+                sleep(ms(40)).await;
                 guard.unlock().await.unwrap();
             }
         });
@@ -204,7 +174,7 @@ async fn a_writer_among_a_stream_of_readers_gets_the_lock() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_reader_costs_its_own_expiry() {
-    const EXPIRY: Duration = Duration::from_secs(2);
+    const EXPIRY: Duration = secs(2);
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     let lock = redsync.rw_mutex("name");
@@ -212,29 +182,19 @@ async fn a_dead_reader_costs_its_own_expiry() {
     // Nobody renews or releases it.
     lock.read()
         .expiry(EXPIRY)
-        .timeout_factor(0.25)
         .renew(false)
-        .lock()
+        .held()
         .await
-        .unwrap()
         .into_lease();
-    let other = lock
-        .read()
-        .expiry(Duration::from_secs(3_600))
-        .lock()
-        .await
-        .unwrap();
+    let other = lock.read().expiry(secs(3_600)).held().await;
     // It renews its place too rarely to see by itself that the lease got shorter.
-    let write = lock.write().expiry(Duration::from_secs(3_600));
-    let writer = tokio::spawn(async move { (write.lock().await.unwrap(), Instant::now()) });
+    let write = lock.write().expiry(secs(3_600));
+    let writer = tokio::spawn(async move { (write.held().await, Instant::now()) });
     wait_until("the writer waits", DEADLINE, || server.waiting("name") == 1);
 
     other.unlock().await.unwrap();
 
-    let (_writer, held) = timeout(DEADLINE, writer)
-        .await
-        .expect("the dead reader's lease ends")
-        .unwrap();
+    let (_writer, held) = soon(writer).await.unwrap();
     assert!(
         held - died >= EXPIRY,
         "the writer held beside a reader after {:?}",
@@ -249,7 +209,7 @@ async fn a_reader_has_a_larger_fence_than_writers_before_and_a_smaller_one_than_
         let (ours, theirs) = (connect(&servers).await, connect(&servers).await);
         let mut last = Fence::MIN;
         for _ in 0..5 {
-            let writer = ours.rw_mutex("name").write().fenced().lock().await.unwrap();
+            let writer = ours.rw_mutex("name").write().fenced().held().await;
             assert!(
                 last < writer.fence(),
                 "the writer's {} is not above {last}",
@@ -258,16 +218,10 @@ async fn a_reader_has_a_larger_fence_than_writers_before_and_a_smaller_one_than_
             last = writer.fence();
             writer.unlock().await.unwrap();
             // A reader without a fence leaves the former writer's counter as it is.
-            let unfenced = theirs.rw_mutex("name").read().lock().await.unwrap();
+            let unfenced = theirs.rw_mutex("name").read().held().await;
             let mut readers = Vec::new();
             for redsync in [&ours, &theirs] {
-                let reader = redsync
-                    .rw_mutex("name")
-                    .read()
-                    .fenced()
-                    .lock()
-                    .await
-                    .unwrap();
+                let reader = redsync.rw_mutex("name").read().fenced().held().await;
                 assert!(
                     last < reader.fence(),
                     "the reader's {} is not above {last}",
@@ -294,10 +248,7 @@ async fn readers_exclude_programs_that_use_other_libraries_and_are_excluded_by_t
             .command(&["SET", "name", "foreign", "NX", "PX", "60000"])
             .is_nil()
     };
-    let (one, other) = (
-        lock.read().lock().await.unwrap(),
-        lock.read().lock().await.unwrap(),
-    );
+    let (one, other) = (lock.read().held().await, lock.read().held().await);
     assert!(!takes(), "two read");
     one.unlock().await.unwrap();
     assert!(!takes(), "one reads");
@@ -306,7 +257,7 @@ async fn readers_exclude_programs_that_use_other_libraries_and_are_excluded_by_t
 
     assert!(takes(), "nobody reads");
 
-    assert!(lock.read().try_lock().await.unwrap().is_none());
+    assert_taken(&lock.read()).await;
     assert_eq!(server.get("name").as_deref(), Some("foreign"));
 }
 
@@ -315,26 +266,21 @@ async fn an_operator_ends_the_leases_of_all_readers() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     let lock = redsync.rw_mutex("name");
-    let mutex = lock
-        .read()
-        .expiry(Duration::from_secs(2))
-        .timeout_factor(0.25);
+    let mutex = lock.read().expiry(secs(2));
     let readers = [
-        mutex.fenced().lock().await.unwrap().into(),
-        mutex_of(&redsync).lock().await.unwrap(),
+        mutex.fenced().held().await.into(),
+        mutex_of(&redsync).held().await,
     ];
     let holder = redsync.inspect("name").await.unwrap().holder().unwrap();
     assert_eq!(holder.to_string(), "readers");
 
     let stale = lock.write().force_unlock(&holder).await.unwrap();
 
-    let writer = lock.write().fenced().lock().await.unwrap();
+    let writer = lock.write().fenced().held().await;
     assert!(Some(writer.fence()) >= stale);
     for reader in readers {
         let reader: Guard = reader;
-        timeout(DEADLINE, reader.lost())
-            .await
-            .expect("its next renewal fails");
+        soon(reader.lost()).await;
     }
     assert!(writer.is_valid());
 }
@@ -343,7 +289,7 @@ fn mutex_of(redsync: &Redsync) -> redsync::Mutex {
     redsync
         .rw_mutex("name")
         .read()
-        .expiry(Duration::from_secs(2))
+        .expiry(secs(2))
         .timeout_factor(0.25)
 }
 
@@ -351,24 +297,24 @@ fn mutex_of(redsync: &Redsync) -> redsync::Mutex {
 async fn a_lease_and_its_mutex_must_both_share_or_neither() {
     let redsync = Redsync::new(MemoryNode::new()).unwrap();
     let lock = redsync.rw_mutex("name");
-    let lease = lock.read().lock().await.unwrap().into_lease();
+    let lease = lock.read().held().await.into_lease();
     let refused = lock.write().adopt(&lease).await.unwrap_err();
-    assert_contains(&refused.to_string(), &["it belongs to a reader"]);
-    let other = lock.read().lock().await.unwrap();
+    assert_contains(&refused, &["it belongs to a reader"]);
+    let other = lock.read().held().await;
     redsync.adopt(&lease).await.unwrap().unlock().await.unwrap();
     other.unlock().await.unwrap();
 
     let text = lease.token().to_string();
     let token_fn = move || text.clone();
     let refused = lock.write().token_fn(token_fn).lock().await.unwrap_err();
-    assert!(matches!(refused, Error::InvalidOption(_)), "{refused}");
+    assert_matches!(refused, Error::InvalidOption(_));
     let refused = lock
         .read()
         .token_fn(|| "mine".into())
         .lock()
         .await
         .unwrap_err();
-    assert!(matches!(refused, Error::InvalidOption(_)), "{refused}");
+    assert_matches!(refused, Error::InvalidOption(_));
 
     // What nodes name as the holder is no reader's token.
     let common = redsync::Token::READERS;
@@ -378,9 +324,9 @@ async fn a_lease_and_its_mutex_must_both_share_or_neither() {
         .lock()
         .await
         .unwrap_err();
-    assert_contains(&refused.to_string(), &["all readers"]);
-    let refused = redsync::Lease::from_parts("name", common, Duration::from_secs(8)).unwrap_err();
-    assert_contains(&refused.to_string(), &["all readers"]);
+    assert_contains(&refused, &["all readers"]);
+    let refused = redsync::Lease::from_parts("name", common, secs(8)).unwrap_err();
+    assert_contains(&refused, &["all readers"]);
 }
 
 #[tokio::test]
@@ -388,13 +334,13 @@ async fn processes_of_one_machine_read_together_and_write_alone() {
     let directory = tempfile::tempdir().unwrap();
     let store = || Redsync::new(SqliteNode::new(directory.path().join("locks.db"))).unwrap();
     let (ours, theirs) = (store(), store());
-    let writer = ours.rw_mutex("name").write().lock().await.unwrap();
+    let writer = ours.rw_mutex("name").write().held().await;
     let mut readers = JoinSet::new();
     let both = Arc::new(Barrier::new(2));
     for redsync in [&ours, &theirs] {
         let (mutex, both) = (redsync.rw_mutex("name").read(), Arc::clone(&both));
         readers.spawn(async move {
-            let guard = mutex.lock().await.unwrap();
+            let guard = mutex.held().await;
             both.wait().await;
             guard.unlock().await.unwrap();
         });
@@ -402,23 +348,13 @@ async fn processes_of_one_machine_read_together_and_write_alone() {
     let end = Instant::now() + DEADLINE;
     while ours.inspect("name").await.unwrap().nodes()[0].queue.len() < 2 {
         assert!(Instant::now() < end, "two readers wait");
-        sleep(Duration::from_millis(5)).await;
+        sleep(ms(5)).await;
     }
 
     writer.unlock().await.unwrap();
 
-    timeout(DEADLINE, readers.join_all())
-        .await
-        .expect("both hold the lock at once");
-    assert!(
-        theirs
-            .rw_mutex("name")
-            .write()
-            .try_lock()
-            .await
-            .unwrap()
-            .is_some()
-    );
+    soon(readers.join_all()).await;
+    assert_free(&theirs.rw_mutex("name").write()).await;
 }
 
 /// When a guard was valid.
@@ -435,7 +371,7 @@ struct Held {
 async fn no_writer_holds_beside_anybody() {
     // So few that some find the lock free, and some wait.
     const TASKS: u64 = 9;
-    const EXPIRY: Duration = Duration::from_secs(1);
+    const EXPIRY: Duration = secs(1);
     let seconds = env::var("REDSYNC_HISTORY_SECONDS").map_or(3, |it| it.parse().expect("a number"));
     for nodes in [1, 3] {
         let (seed, _) = seed();
@@ -444,7 +380,7 @@ async fn no_writer_holds_beside_anybody() {
         let redsync: Vec<Redsync> = (0..3).map(|_| guarded(&servers)).collect();
         let (history, end) = (
             Arc::new(Mutex::new(Vec::new())),
-            Instant::now() + Duration::from_secs(seconds),
+            Instant::now() + secs(seconds),
         );
         let (turn, mut tasks) = (Arc::new(AtomicU64::new(seed * 1_000)), JoinSet::new());
         for number in 0..TASKS {
@@ -563,7 +499,7 @@ async fn a_lone_reader_costs_the_server_fifteen_commands() {
         .read();
     server.command(&["CONFIG", "RESETSTAT"]);
 
-    reader.lock().await.unwrap().unlock().await.unwrap();
+    reader.held().await.unlock().await.unwrap();
 
     let statistics = server.info("commandstats");
     let calls = statistics.lines().filter_map(|line| {

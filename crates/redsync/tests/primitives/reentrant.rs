@@ -5,22 +5,20 @@ use std::future::{pending, ready};
 use std::pin::pin;
 use std::sync::mpsc;
 use std::thread;
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use redsync::clock::{DrivenClock, TokioClock};
 use redsync::node::MemoryNode;
 use redsync::{Error, ErrorKind, Redsync, ReentrantMutex, Wait, blocking};
+use redsync_testkit::secs;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{LocalSet, spawn_local, yield_now};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::DEADLINE;
 use crate::support::scripted::{Kind, Scripted};
-
-const SECOND: Duration = Duration::from_secs(1);
+use crate::support::{DEADLINE, assert_matches, client_on};
 
 /// Two clients of one node.
 struct Site {
@@ -34,13 +32,7 @@ impl Site {
     fn new() -> (Self, ReentrantMutex) {
         let clock = TokioClock::new();
         let node = Scripted::with_clock(clock.clone());
-        let client = || {
-            Redsync::builder()
-                .nodes(node.clone())
-                .clock(clock.clone())
-                .build()
-                .unwrap()
-        };
+        let client = || client_on(&clock, node.clone());
         let (locks, rival) = (client(), client());
         let lock = locks.mutex("a").wait(DEADLINE).reentrant();
         (Self { node, locks, rival }, lock)
@@ -74,7 +66,7 @@ async fn a_nested_call_on_a_clone_runs_at_once_and_sends_no_request() {
 
     let work = async { helper.run(helper.try_run(ready(7))).now_or_never() };
 
-    assert!(matches!(lock.run(work).await, Ok(Some(Ok(Ok(Some(7)))))));
+    assert_matches!(lock.run(work).await, Ok(Some(Ok(Ok(Some(7))))));
     let requests = site.node.requests(Kind::ALL);
     assert!(
         requests
@@ -93,7 +85,7 @@ async fn a_call_enters_through_the_work_of_another_name_which_it_acquires() {
         .run(site.locks.mutex("b").reentrant().run(lock.run(rivals_try)))
         .await;
 
-    assert!(matches!(result, Ok(Ok(Ok(Ok(None))))), "{result:?}");
+    assert_matches!(result, Ok(Ok(Ok(Ok(None)))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -115,10 +107,10 @@ async fn another_client_a_plain_mutex_and_another_task_are_not_inside() {
 #[tokio::test(start_paused = true)]
 async fn a_call_beside_the_outermost_one_is_not_inside() {
     let (_site, lock) = Site::new();
-    let beside = sleep(SECOND).then(|()| lock.try_run(ready(())));
+    let beside = sleep(secs(1)).then(|()| lock.try_run(ready(())));
 
     assert_eq!(
-        tokio::try_join!(lock.run(sleep(2 * SECOND)), beside)
+        tokio::try_join!(lock.run(sleep(secs(2))), beside)
             .unwrap()
             .1,
         None
@@ -130,9 +122,9 @@ async fn a_waiting_call_enters_once_it_is_polled_inside() {
     let (site, lock) = Site::new();
     let (sender, receiver) = oneshot::channel();
     let outside = async {
-        sleep(SECOND).await;
+        sleep(secs(1)).await;
         let mut call = Box::pin(lock.run(ready(7)));
-        assert!(timeout(SECOND, &mut call).await.is_err());
+        assert!(timeout(secs(1), &mut call).await.is_err());
         assert!(sender.send(call).is_ok());
     };
 
@@ -166,9 +158,9 @@ async fn a_nested_call_waits_for_its_turn_only_as_long_as_its_limit_says() {
 
         assert_eq!(lock.try_run(ready(())).await.unwrap(), None);
         for (wait, seconds) in [
-            (Wait::up_to(SECOND), 1),
+            (Wait::up_to(secs(1)), 1),
             (Wait::tries(1), 0),
-            (Wait::tries(3).retry_delay(SECOND), 2),
+            (Wait::tries(3).retry_delay(secs(1)), 2),
         ] {
             let began = Instant::now();
             let call = timeout(DEADLINE, lock.clone().wait(wait).run(ready(())));
@@ -207,12 +199,12 @@ async fn neither_the_options_nor_the_end_of_a_nested_call_concern_the_lock() {
     let (site, lock) = Site::new();
     let brief = lock
         .clone()
-        .expiry(SECOND)
+        .expiry(secs(1))
         .renew(false)
         .lock_delay(DEADLINE);
     let work = async {
-        brief.run(sleep(30 * SECOND)).await.unwrap();
-        assert!(timeout(SECOND, brief.run(pending::<()>())).await.is_err());
+        brief.run(sleep(secs(30))).await.unwrap();
+        assert!(timeout(secs(1), brief.run(pending::<()>())).await.is_err());
         assert!(!site.is_free().await);
         lock.try_run(ready(())).await.unwrap()
     };
@@ -226,24 +218,20 @@ async fn a_cancelled_outermost_call_keeps_the_lock_for_its_delay() {
     let (site, lock) = Site::new();
     let call = lock
         .clone()
-        .lock_delay(2 * SECOND)
+        .lock_delay(secs(2))
         .run(lock.run(pending::<()>()));
 
-    assert!(timeout(SECOND, call).await.is_err());
+    assert!(timeout(secs(1), call).await.is_err());
 
     assert!(!site.is_free().await);
-    sleep(3 * SECOND).await;
+    sleep(secs(3)).await;
     assert!(site.is_free().await);
 }
 
 #[tokio::test]
 async fn a_loss_stops_nested_work_even_within_one_poll_of_the_outer_work() {
     let clock = DrivenClock::new();
-    let builder = Redsync::builder().nodes(MemoryNode::with_clock(clock.clone()));
-    let lock = builder
-        .clock(clock.clone())
-        .build()
-        .unwrap()
+    let lock = client_on(&clock, MemoryNode::with_clock(clock.clone()))
         .mutex("a")
         .reentrant();
     let has_worked = Cell::new(false);
@@ -261,7 +249,7 @@ async fn a_loss_stops_nested_work_even_within_one_poll_of_the_outer_work() {
 #[tokio::test(start_paused = true)]
 async fn a_future_that_outlives_the_outermost_call_keeps_no_lock_and_works_no_more() {
     let (site, lock) = Site::new();
-    let work = sleep(SECOND).map(|()| panic!("it works without the lock"));
+    let work = sleep(secs(1)).map(|()| panic!("it works without the lock"));
     let mut nested = pin!(lock.run(lock.run(work)));
 
     lock.run(begin(&mut nested)).await.unwrap();
@@ -282,13 +270,13 @@ async fn the_end_of_a_nested_call_wakes_and_fails_the_futures_that_have_left_it(
             begin(&mut inner).await;
             tasks.push(tokio::spawn(inner));
         }
-        sleep(SECOND).await;
+        sleep(secs(1)).await;
         tasks
     };
     let work = async {
         let tasks = lock.run(middle).await.unwrap();
         assert_eq!(lock.try_run(ready(())).await.unwrap(), Some(()));
-        timeout(SECOND, join_all(tasks)).await.unwrap()
+        timeout(secs(1), join_all(tasks)).await.unwrap()
     };
 
     for result in lock.run(work).await.unwrap() {
@@ -362,11 +350,7 @@ async fn a_closure_that_has_returned_keeps_nothing_although_its_call_is_not_poll
 #[tokio::test]
 async fn a_nested_closure_learns_of_a_loss_from_its_signal() {
     let clock = DrivenClock::new();
-    let builder = Redsync::builder().nodes(MemoryNode::with_clock(clock.clone()));
-    let lock = builder
-        .clock(clock.clone())
-        .build()
-        .unwrap()
+    let lock = client_on(&clock, MemoryNode::with_clock(clock.clone()))
         .mutex("a")
         .reentrant();
     let (sender, seen) = oneshot::channel();
@@ -403,11 +387,11 @@ async fn a_nested_call_fails_only_if_it_needs_more_than_the_outermost_one_has() 
     let read = site.locks.rw_mutex("a").read().reentrant();
     let fenced = site.locks.mutex("a").fenced().reentrant();
 
-    assert!(matches!(read.run(read.run(ready(()))).await, Ok(Ok(()))));
-    assert!(matches!(
+    assert_matches!(read.run(read.run(ready(()))).await, Ok(Ok(())));
+    assert_matches!(
         write.run(read.run(write.run(ready(())))).await,
         Ok(Ok(Ok(())))
-    ));
+    );
     let refusals = [
         kind(read.run(write.run(ready(()))).await.unwrap()),
         kind(read.run(write.try_run(ready(()))).await.unwrap()),
@@ -433,7 +417,7 @@ fn without_async_only_the_closure_s_own_thread_is_inside() {
         thread::scope(|threads| threads.spawn(|| lock.try_run(|_| ())).join().unwrap())
     });
 
-    assert!(matches!(result, Ok(Ok(None))));
+    assert_matches!(result, Ok(Ok(None)));
     assert_eq!(plain.try_run(|_| ()).unwrap(), Some(()));
 }
 

@@ -9,20 +9,19 @@ use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{
-    DEADLINE, assert_contains, client_for, cluster, connect, connect_to, keys_on, timed,
+    DEADLINE, Held, assert_contains, client_for, client_on, cluster, connect, connect_to,
+    default_client, keys_on, soon, timed,
 };
 use rand::RngExt;
 use redsync::clock::TokioClock;
 use redsync::{ErrorKind, LostSignals, Permit, Redsync, Semaphore, Wait};
-use redsync_testkit::{Proxy, RedisServer, Stopwatch, servers, wait_until};
+use redsync_testkit::{Proxy, RedisServer, Stopwatch, ms, secs, servers, wait_until};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-const SECOND: Duration = Duration::from_secs(1);
-
 /// A wait that ends before a request's deadline. It outlasts a stall of the machine, in which nodes
 /// would seem to fail.
-const SHORT_WAIT: Duration = Duration::from_millis(380);
+const SHORT_WAIT: Duration = ms(380);
 
 /// Who works. Fails if more work than there are slots, or two in one slot.
 struct OccupancyCheck {
@@ -93,7 +92,7 @@ async fn never_more_callers_work_than_there_are_slots() {
                 let (room, semaphore) = (Arc::clone(&room), semaphore.clone());
                 callers.spawn(async move {
                     for _ in 0..4 {
-                        room.visit(&semaphore, Duration::from_millis(50)).await;
+                        room.visit(&semaphore, ms(50)).await;
                     }
                 });
             }
@@ -122,17 +121,14 @@ async fn no_slot_lies_idle_while_callers_wait() {
             let semaphore = connect(&servers)
                 .await
                 .semaphore("render", slots)
-                .expiry(60 * SECOND);
+                .expiry(secs(60));
             for semaphore in [semaphore.clone(), semaphore.clone(), semaphore] {
-                callers.spawn(async move { semaphore.acquire().await.unwrap() });
+                callers.spawn(async move { semaphore.held().await });
             }
         }
 
         let mut held: Vec<Permit> = Vec::new();
-        while let Some(permit) = timeout(DEADLINE, callers.join_next())
-            .await
-            .expect("a slot is idle")
-        {
+        while let Some(permit) = soon(callers.join_next()).await {
             held.push(permit.unwrap());
             if held.len() == slots as usize {
                 let any = rand::rng().random_range(0..held.len());
@@ -147,10 +143,7 @@ async fn callers_get_permits_in_the_order_of_arrival() {
     for servers in [servers(1), servers(3)] {
         let (ann, bob) = (connect(&servers).await, connect(&servers).await);
         let held = [0, 1].map(|_| ann.semaphore("render", 2));
-        let mut held = vec![
-            held[0].acquire().await.unwrap(),
-            held[1].acquire().await.unwrap(),
-        ];
+        let mut held = vec![held[0].held().await, held[1].held().await];
         // The holders leave the door and the queues in the background. Their places must not count
         // as a caller's.
         wait_until("the door is free and nobody waits", DEADLINE, || {
@@ -168,7 +161,7 @@ async fn callers_get_permits_in_the_order_of_arrival() {
                 Arc::clone(&order),
             );
             waiting.spawn(async move {
-                let permit = semaphore.acquire().await.unwrap();
+                let permit = semaphore.held().await;
                 order.lock().unwrap().push(number);
                 permit
             });
@@ -228,28 +221,17 @@ fn waits(server: &RedisServer, name: &str) -> usize {
 async fn the_slot_of_a_dead_holder_is_free_after_its_expiry() {
     let servers = servers(3);
     let (ann, bob) = (connect(&servers).await, connect(&servers).await);
-    let semaphore = |redsync: &Redsync| {
-        redsync
-            .semaphore("render", 2)
-            .expiry(SECOND * 2)
-            .timeout_factor(0.25)
-    };
-    let (dead, alive) = (
-        semaphore(&ann).acquire().await.unwrap(),
-        semaphore(&ann).acquire().await.unwrap(),
-    );
+    let semaphore = |redsync: &Redsync| redsync.semaphore("render", 2).expiry(secs(2));
+    let (dead, alive) = (semaphore(&ann).held().await, semaphore(&ann).held().await);
     let slot = dead.slot();
     let began = Instant::now();
     // From here on, nothing renews or releases it.
     drop(dead.into_guards().into_leases());
 
-    let next = timeout(DEADLINE, semaphore(&bob).acquire())
-        .await
-        .unwrap()
-        .unwrap();
+    let next = soon(semaphore(&bob).acquire()).await.unwrap();
 
     assert_eq!(next.slot(), slot);
-    assert!(began.elapsed() > SECOND, "{:?}", began.elapsed());
+    assert!(began.elapsed() > secs(1), "{:?}", began.elapsed());
     assert!(alive.guards().is_valid());
 }
 
@@ -293,7 +275,7 @@ async fn several_permits_are_acquired_all_or_none() {
         );
         two.release().await.unwrap();
 
-        let all = timeout(DEADLINE, waiting).await.unwrap().unwrap();
+        let all = soon(waiting).await.unwrap();
         assert_eq!(all.slots().collect::<Vec<_>>(), [0, 1, 2]);
         all.release().await.unwrap();
         ann.semaphore("render", 3)
@@ -340,7 +322,7 @@ async fn in_a_cluster_all_keys_of_a_semaphore_are_in_one_slot_of_it() {
     for name in ["render", "{render}:42", "a{b}c"] {
         let held = ann.semaphore(name, 2).acquire_many(2).await.unwrap();
         let semaphore = bob.semaphore(name, 2);
-        let waiting = tokio::spawn(async move { semaphore.acquire().await.unwrap() });
+        let waiting = tokio::spawn(async move { semaphore.held().await });
         let slot = held.guards().iter().next().unwrap().name().clone();
         wait_until("the caller waits", DEADLINE, || {
             waits(&server, slot.as_str()) == 1
@@ -352,13 +334,7 @@ async fn in_a_cluster_all_keys_of_a_semaphore_are_in_one_slot_of_it() {
             .collect();
         assert_eq!(slots.len(), 1, "{:?}", server.keys());
         held.release().await.unwrap();
-        timeout(DEADLINE, waiting)
-            .await
-            .unwrap()
-            .unwrap()
-            .release()
-            .await
-            .unwrap();
+        soon(waiting).await.unwrap().release().await.unwrap();
         server.flushall();
     }
 }
@@ -385,7 +361,7 @@ async fn a_caller_that_does_not_wait_gets_each_free_slot() {
             .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Taken);
         assert_contains(
-            &error.to_string(),
+            &error,
             &["semaphore \"render:", "does not have enough free slots"],
         );
     }
@@ -401,7 +377,7 @@ async fn a_hung_node_neither_delays_a_caller_that_does_not_wait_nor_changes_its_
     servers[2].pause();
 
     // A request to the hung node takes 2 s, and a search for free slots 1 s.
-    let (took, tried) = timed(semaphore.clone().timeout_factor(0.25).try_acquire()).await;
+    let (took, tried) = timed(semaphore.clone().try_acquire()).await;
     let error = semaphore
         .clone()
         .wait(SHORT_WAIT)
@@ -409,7 +385,7 @@ async fn a_hung_node_neither_delays_a_caller_that_does_not_wait_nor_changes_its_
         .await
         .unwrap_err();
 
-    assert!(tried.unwrap().is_none() && took < SECOND, "{took:?}");
+    assert!(tried.unwrap().is_none() && took < secs(1), "{took:?}");
     assert_eq!(error.kind(), ErrorKind::Taken, "{error}");
     servers[2].resume();
     held.release().await.unwrap();
@@ -460,18 +436,15 @@ async fn three_callers_that_reach_two_of_three_nodes_each_do_not_get_two_slots()
         });
         let redsync = client_for(urls);
         redsync.check_nodes().await.unwrap();
-        let semaphore = redsync
-            .semaphore("render", 2)
-            .expiry(SECOND * 2)
-            .timeout_factor(0.25);
-        semaphore.acquire().await.unwrap().release().await.unwrap();
+        let semaphore = redsync.semaphore("render", 2).expiry(secs(2));
+        semaphore.held().await.release().await.unwrap();
         // The node still gets the requests, but the caller does not learn of that.
         proxy.drop_replies();
         proxies.push(proxy);
         let room = Arc::clone(&room);
         callers.spawn(async move {
             for _ in 0..20 {
-                room.visit(&semaphore, Duration::from_millis(20)).await;
+                room.visit(&semaphore, ms(20)).await;
             }
         });
     }
@@ -491,12 +464,12 @@ async fn another_number_of_slots_is_refused_until_the_last_permit_has_expired() 
         let semaphore = |redsync: &Redsync, slots| {
             redsync
                 .semaphore("render", slots)
-                .expiry(SECOND)
+                .expiry(secs(1))
                 .timeout_factor(0.5)
         };
-        let permit = semaphore(&ann, 2).acquire().await.unwrap();
+        let permit = semaphore(&ann, 2).held().await;
         // The mark is renewed with the permit.
-        sleep(SECOND * 2).await;
+        sleep(secs(2)).await;
         assert!(permit.guards().is_valid());
 
         let waited = semaphore(&bob, 3).acquire().await.unwrap_err();
@@ -505,7 +478,7 @@ async fn another_number_of_slots_is_refused_until_the_last_permit_has_expired() 
         for error in [waited, tried] {
             assert_eq!(error.kind(), ErrorKind::Invalid);
             assert_contains(
-                &error.to_string(),
+                &error,
                 &["invalid slots: semaphore \"render\" is in use with a slot count of 2, not 3"],
             );
         }
@@ -516,13 +489,7 @@ async fn another_number_of_slots_is_refused_until_the_last_permit_has_expired() 
                 .any(|server| server.get("{render}:redsync:slots").is_some())
         };
         wait_until("the mark expires", DEADLINE, || !mark());
-        semaphore(&bob, 3)
-            .acquire()
-            .await
-            .unwrap()
-            .release()
-            .await
-            .unwrap();
+        semaphore(&bob, 3).held().await.release().await.unwrap();
 
         // An operator need not wait for that.
         let name = "{render}:redsync:slots";
@@ -533,13 +500,7 @@ async fn another_number_of_slots_is_refused_until_the_last_permit_has_expired() 
             .holder()
             .expect("the mark is there");
         bob.mutex(name).force_unlock(&present).await.unwrap();
-        semaphore(&ann, 2)
-            .acquire()
-            .await
-            .unwrap()
-            .release()
-            .await
-            .unwrap();
+        semaphore(&ann, 2).held().await.release().await.unwrap();
     }
 }
 
@@ -550,20 +511,17 @@ async fn a_caller_without_a_majority_learns_of_the_other_number_from_a_single_no
     let other = connect_to(&servers[0])
         .await
         .semaphore("render", 5)
-        .expiry(SECOND * 60);
-    other.acquire().await.unwrap().release().await.unwrap();
+        .expiry(secs(60));
+    other.held().await.release().await.unwrap();
     servers[1].pause();
 
     let semaphore = redsync.semaphore("render", 2);
     let tried = semaphore.try_acquire().await.unwrap_err();
-    let waited = semaphore.wait(SECOND * 2).acquire().await.unwrap_err();
+    let waited = semaphore.wait(secs(2)).acquire().await.unwrap_err();
 
     servers[1].resume();
     for error in [tried, waited] {
-        assert_contains(
-            &error.to_string(),
-            &["is in use with a slot count of 5, not 2"],
-        );
+        assert_contains(&error, &["is in use with a slot count of 5, not 2"]);
     }
 }
 
@@ -574,26 +532,22 @@ async fn another_number_of_slots_is_refused_while_a_released_slot_stays_closed()
         let semaphore = |slots| {
             redsync
                 .semaphore("render", slots)
-                .expiry(SECOND)
+                .expiry(secs(1))
                 .timeout_factor(0.5)
         };
         semaphore(1)
-            .hold_at_least(SECOND * 60)
-            .acquire()
+            .hold_at_least(secs(60))
+            .held()
             .await
-            .unwrap()
             .release()
             .await
             .unwrap();
         // The mark and the slot would have expired by now.
-        sleep(SECOND * 2).await;
+        sleep(secs(2)).await;
 
         let error = semaphore(2).try_acquire().await.unwrap_err();
 
-        assert_contains(
-            &error.to_string(),
-            &["is in use with a slot count of 1, not 2"],
-        );
+        assert_contains(&error, &["is in use with a slot count of 1, not 2"]);
         assert!(semaphore(1).try_acquire().await.unwrap().is_none());
     }
 }
@@ -602,15 +556,10 @@ async fn another_number_of_slots_is_refused_while_a_released_slot_stays_closed()
 async fn a_waiting_caller_keeps_the_mark_and_notices_another_number() {
     let server = RedisServer::start();
     let (ann, bob) = (connect_to(&server).await, connect_to(&server).await);
-    let semaphore = |redsync: &Redsync| {
-        redsync
-            .semaphore("render", 2)
-            .expiry(SECOND)
-            .timeout_factor(0.25)
-    };
+    let semaphore = |redsync: &Redsync| redsync.semaphore("render", 2).expiry(secs(1));
     // Nothing renews these leases or their mark.
     let held = semaphore(&ann)
-        .expiry(SECOND * 60)
+        .expiry(secs(60))
         .acquire_many(2)
         .await
         .unwrap()
@@ -621,41 +570,34 @@ async fn a_waiting_caller_keeps_the_mark_and_notices_another_number() {
     let waiting = tokio::spawn(async move { semaphore(&bob).acquire().await });
 
     // Longer than the mark would last by itself.
-    sleep(SECOND * 3).await;
+    sleep(secs(3)).await;
     let present = server
         .get(mark)
         .expect("the waiting caller renews the mark");
     server.command(&["SET", mark, &present.replace("2-slots", "5-slots")]);
 
-    let error = timeout(DEADLINE, waiting)
-        .await
-        .unwrap()
-        .unwrap()
-        .unwrap_err();
-    assert_contains(
-        &error.to_string(),
-        &["is in use with a slot count of 5, not 2"],
-    );
+    let error = soon(waiting).await.unwrap().unwrap_err();
+    assert_contains(&error, &["is in use with a slot count of 5, not 2"]);
     assert_eq!(held.len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_free_slot_takes_one_round_trip() {
-    const LATENCY: Duration = SECOND;
+    const LATENCY: Duration = secs(1);
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
     // With this expiry, the node may take two seconds.
     let semaphore = client_for([proxy.url()])
         .semaphore("render", 1)
-        .expiry(SECOND * 40);
+        .expiry(secs(40));
     // The first call also connects. The second one finds the mark.
-    semaphore.acquire().await.unwrap().release().await.unwrap();
+    semaphore.held().await.release().await.unwrap();
     let free = || server.get("render").is_none() && server.get("{render}:redsync:slot:0").is_none();
     wait_until("the door and the slot are free", DEADLINE, free);
     proxy.delay(LATENCY);
 
     let began = Stopwatch::start();
-    let _permit = semaphore.acquire().await.unwrap();
+    let _permit = semaphore.held().await;
 
     assert!(began.net() < LATENCY * 3 / 2, "{:?}", began.elapsed());
 }
@@ -731,7 +673,7 @@ async fn wrong_numbers_and_polling_are_refused() {
         ),
     ] {
         let error = semaphore.acquire_many(permits).await.unwrap_err();
-        assert_contains(&error.to_string(), &[reason]);
+        assert_contains(&error, &[reason]);
     }
     assert!(server.keys().is_empty());
 }
@@ -762,18 +704,15 @@ async fn restarts_of_a_node_let_no_more_callers_in() {
     let mut callers = JoinSet::new();
     for _ in 0..5 {
         // With the restart guard, a node that has lost its leases does not vote.
-        let builder = Redsync::builder().urls(servers.iter().map(RedisServer::url));
-        let semaphore = builder
-            .build()
-            .unwrap()
+        let semaphore = default_client(servers.iter().map(RedisServer::url))
             .semaphore("render", 2)
-            .expiry(SECOND * 2)
+            .expiry(secs(2))
             .timeout_factor(0.25);
         let (room, is_over) = (Arc::clone(&room), Arc::clone(&is_over));
         callers.spawn(async move {
             while !is_over.load(Ordering::Relaxed) {
-                if let Ok(permit) = semaphore.clone().wait(SECOND * 5).acquire().await {
-                    let length = Duration::from_millis(rand::rng().random_range(0..50));
+                if let Ok(permit) = semaphore.clone().wait(secs(5)).acquire().await {
+                    let length = ms(rand::rng().random_range(0..50));
                     room.work(permit, length).await;
                 }
             }
@@ -784,16 +723,16 @@ async fn restarts_of_a_node_let_no_more_callers_in() {
 
     let began = Instant::now();
     for server in servers.iter().cycle() {
-        if began.elapsed() > Duration::from_secs(length) {
+        if began.elapsed() > secs(length) {
             break;
         }
         server.kill();
         // While it is down, the other two decide.
-        sleep(SECOND / 5).await;
+        sleep(secs(1) / 5).await;
         server.restart();
         let before = room.entered();
         // Its vote counts again after the expiry. Until then, no other may restart.
-        sleep(SECOND * 5 / 2).await;
+        sleep(secs(5) / 2).await;
         assert!(
             room.entered() > before,
             "nobody gets a permit after the restart of a node"
@@ -814,7 +753,7 @@ async fn the_count_of_taken_permits_follows_the_permits_of_other_clients() {
     assert_eq!(observer.taken_permits().await.unwrap(), 0);
     assert!(server.keys().is_empty(), "counting writes nothing");
 
-    let one = semaphore.acquire().await.unwrap();
+    let one = semaphore.held().await;
     let two = semaphore.acquire_many(2).await.unwrap();
     assert_eq!(observer.taken_permits().await.unwrap(), 3);
 
@@ -831,7 +770,7 @@ async fn taken_permits_are_counted_by_the_number_of_slots_that_is_in_use() {
     let redsync = connect_to(&server).await;
     let _permit = redsync
         .semaphore("pool", 3)
-        .expiry(600 * SECOND)
+        .expiry(secs(600))
         .acquire_many(3)
         .await
         .unwrap();
@@ -861,9 +800,9 @@ async fn taken_permits_are_counted_by_the_number_of_slots_that_is_in_use() {
 async fn counting_taken_permits_needs_a_majority() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let semaphore = redsync.semaphore("pool", 2).expiry(600 * SECOND);
+    let semaphore = redsync.semaphore("pool", 2).expiry(secs(600));
     servers[0].kill();
-    let _permit = semaphore.acquire().await.unwrap();
+    let _permit = semaphore.held().await;
     assert_eq!(semaphore.taken_permits().await.unwrap(), 1);
 
     servers[1].kill();
@@ -871,7 +810,7 @@ async fn counting_taken_permits_needs_a_majority() {
     let error = semaphore.taken_permits().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
     assert_contains(
-        &error.to_string(),
+        &error,
         &["no quorum to inspect lock \"pool\": 2 of 3 nodes failed"],
     );
 }
@@ -890,9 +829,8 @@ async fn inspecting_a_semaphore_shows_the_holder_of_each_slot() {
         .semaphore("pool", 3)
         .timeout_factor(0.25)
         .owner("ann")
-        .acquire()
-        .await
-        .unwrap();
+        .held()
+        .await;
 
     let inspection = redsync
         .inspect_semaphore("pool")
@@ -915,11 +853,7 @@ async fn inspecting_a_semaphore_shows_the_holder_of_each_slot() {
 async fn a_caller_of_several_permits_finds_free_slots_without_entering_their_queues() {
     let clock = TokioClock::new();
     let node = Scripted::with_clock(clock.clone());
-    let redsync = Redsync::builder()
-        .nodes(node.clone())
-        .clock(clock)
-        .build()
-        .unwrap();
+    let redsync = client_on(&clock, node.clone());
     let pool = redsync.semaphore("pool", 16);
     let _held = pool.acquire_many(8).await.unwrap();
 

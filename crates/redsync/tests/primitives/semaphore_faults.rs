@@ -9,10 +9,11 @@ use redsync::{ErrorKind, Permit, Redsync, Semaphore};
 use redsync_simulation::{
     Connection, Millis, Route, Server, SimulatedClock, simulate, simulate_with_seed,
 };
+use redsync_testkit::{ms, secs};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-const SECOND: Duration = Duration::from_secs(1);
+use crate::support::{Held, client_on};
 
 /// Three servers, of which the first becomes the dispatcher.
 struct Fleet {
@@ -44,11 +45,7 @@ impl Fleet {
     fn client(&self, later: Millis) -> Redsync {
         let dispatcher = self.connect(0, move |now| if now < 1_000 { 2 } else { later });
         let nodes = [dispatcher, self.connect(1, |_| 3), self.connect(2, |_| 3)];
-        Redsync::builder()
-            .nodes(nodes)
-            .clock(self.clock)
-            .build()
-            .unwrap()
+        client_on(&self.clock, nodes)
     }
 
     fn semaphore(&self, slots: u32) -> Semaphore {
@@ -59,9 +56,9 @@ impl Fleet {
 async fn fill(semaphore: &Semaphore, slots: u32) -> Vec<Permit> {
     let mut held = Vec::new();
     for _ in 0..slots {
-        held.push(semaphore.acquire().await.unwrap());
+        held.push(semaphore.held().await);
     }
-    sleep(SECOND / 10).await;
+    sleep(secs(1) / 10).await;
     held
 }
 
@@ -77,7 +74,7 @@ fn serve(later: Millis, slots: u32, workers: u64, limit: Duration) -> (usize, us
             async move {
                 let mut results = Vec::new();
                 while clock.millis() < 3_000 {
-                    let work = async { sleep(Duration::from_millis(70 + number)).await };
+                    let work = async { sleep(ms(70 + number)).await };
                     let is_ok = semaphore.run(work).await.is_ok();
                     results.extend((2_000..3_000).contains(&clock.millis()).then_some(is_ok));
                 }
@@ -89,7 +86,7 @@ fn serve(later: Millis, slots: u32, workers: u64, limit: Duration) -> (usize, us
             .join_all()
             .await
             .concat();
-        sleep(20 * SECOND).await;
+        sleep(secs(20)).await;
         let served = results.iter().filter(|is_ok| **is_ok).count();
         (served, results.len() - served)
     })
@@ -97,9 +94,9 @@ fn serve(later: Millis, slots: u32, workers: u64, limit: Duration) -> (usize, us
 
 #[test]
 fn a_slow_dispatcher_costs_under_a_tenth_of_the_permits() {
-    let (usual, _) = serve(2, 8, 16, 60 * SECOND);
+    let (usual, _) = serve(2, 8, 16, secs(60));
     for later in [15, 100, 300] {
-        let (served, _) = serve(later, 8, 16, 60 * SECOND);
+        let (served, _) = serve(later, 8, 16, secs(60));
         assert!(
             served * 10 >= usual * 9,
             "{served} of {usual} at {later} ms"
@@ -109,7 +106,7 @@ fn a_slow_dispatcher_costs_under_a_tenth_of_the_permits() {
 
 #[test]
 fn short_waits_get_free_slots_beside_a_slow_node() {
-    let (served, failed) = serve(100, 24, 12, SECOND * 15 / 100);
+    let (served, failed) = serve(100, 24, 12, secs(15) / 100);
     assert!(
         failed * 20 <= served,
         "{failed} fail, and {served} are served"
@@ -124,18 +121,14 @@ fn error_of_a_short_wait(stall: Millis) -> ErrorKind {
         let stalled_from = clock.millis() + 1_000 + stall;
         let delay = move |now| if now < stalled_from { 1 } else { 150 };
         let nodes = [0, 1, 2].map(|index| fleet.connect(index, delay));
-        let client = Redsync::builder()
-            .nodes(nodes)
-            .clock(clock)
-            .build()
-            .unwrap();
-        let (result, ()) = tokio::join!(client.mutex("other").run(async {}), sleep(SECOND));
+        let client = client_on(&clock, nodes);
+        let (result, ()) = tokio::join!(client.mutex("other").run(async {}), sleep(secs(1)));
         result.unwrap();
 
-        let call = client.semaphore("pool", 2).wait(SECOND / 10).acquire();
+        let call = client.semaphore("pool", 2).wait(secs(1) / 10).acquire();
         let kind = call.await.unwrap_err().kind();
         drop(held);
-        sleep(20 * SECOND).await;
+        sleep(secs(20)).await;
         kind
     })
 }
@@ -154,27 +147,25 @@ fn a_very_short_wait_lets_a_slow_node_settle_a_split_vote() {
         let fleet = Fleet::new(clock);
         let client = fleet.client(50);
         while clock.millis() < 3_000 {
-            client.mutex("other").run(sleep(SECOND / 10)).await.unwrap();
+            client
+                .mutex("other")
+                .run(sleep(secs(1) / 10))
+                .await
+                .unwrap();
         }
-        let minority = Redsync::builder()
-            .nodes([fleet.connect(1, |_| 0)])
-            .clock(clock);
-        let stale = minority
-            .build()
-            .unwrap()
+        let stale = client_on(&clock, [fleet.connect(1, |_| 0)])
             .mutex("pool")
-            .lock()
-            .await
-            .unwrap();
+            .held()
+            .await;
 
-        let limit = Duration::from_millis(2);
+        let limit = ms(2);
         client
             .mutex("pool")
             .wait(limit)
             .run(async {})
             .await
             .unwrap();
-        sleep(SECOND).await;
+        sleep(secs(1)).await;
         client
             .lock_all(["pool"])
             .wait(limit)
@@ -182,7 +173,7 @@ fn a_very_short_wait_lets_a_slow_node_settle_a_split_vote() {
             .await
             .unwrap();
         drop(stale);
-        sleep(SECOND).await;
+        sleep(secs(1)).await;
     });
 }
 
@@ -195,7 +186,7 @@ fn a_hung_dispatcher_delays_one_handover_of_a_small_semaphore_briefly() {
         let mut callers = JoinSet::new();
         for _ in 0..4 {
             let semaphore = semaphore.clone();
-            callers.spawn(async move { semaphore.acquire().await.unwrap() });
+            callers.spawn(async move { semaphore.held().await });
         }
         clock.until(1_000).await;
 
@@ -206,7 +197,7 @@ fn a_hung_dispatcher_delays_one_handover_of_a_small_semaphore_briefly() {
 
         assert!(clock.millis() < 1_250, "{} ms", clock.millis());
         drop((held, callers));
-        sleep(40 * SECOND).await;
+        sleep(secs(40)).await;
     });
 }
 
@@ -214,13 +205,7 @@ fn a_hung_dispatcher_delays_one_handover_of_a_small_semaphore_briefly() {
 fn a_try_uses_the_slots_that_a_node_has_read_in_time() {
     simulate(async |clock| {
         let fleet = Fleet::new(clock);
-        let client = |node| {
-            Redsync::builder()
-                .nodes([node])
-                .clock(clock)
-                .build()
-                .unwrap()
-        };
+        let client = |node| client_on(&clock, [node]);
         let pool = client(fleet.connect(0, |_| 0)).semaphore("pool", 100);
         let held = pool.acquire_many(70).await.unwrap();
         // Each message takes 3 ms after the one before, so a scan gets only a third of its replies.
@@ -233,7 +218,7 @@ fn a_try_uses_the_slots_that_a_node_has_read_in_time() {
 
         for _ in 0..10 {
             pool.acquire_now().await.unwrap().release().await.unwrap();
-            sleep(SECOND).await;
+            sleep(secs(1)).await;
         }
         held.release().await.unwrap();
     });
@@ -244,7 +229,7 @@ fn callers_that_lose_their_reservations_do_not_all_enter_all_queues() {
     simulate(async |clock| {
         let fleet = Fleet::new(clock);
         let (client, dispatcher) = (fleet.client(2), fleet.connect(0, |_| 0));
-        let semaphore = client.semaphore("pool", 16).expiry(600 * SECOND);
+        let semaphore = client.semaphore("pool", 16).expiry(secs(600));
         let mut held = fill(&semaphore, 16).await;
         for guard in held[..8].iter().flat_map(|permit| permit.guards()) {
             dispatcher
@@ -256,27 +241,27 @@ fn callers_that_lose_their_reservations_do_not_all_enter_all_queues() {
         let mut callers = JoinSet::new();
         for number in 0..8 {
             let semaphore = semaphore.clone();
-            callers.spawn(async move { (number, semaphore.acquire().await.unwrap()) });
+            callers.spawn(async move { (number, semaphore.held().await) });
             tokio::task::yield_now().await;
         }
-        sleep(SECOND).await;
+        sleep(secs(1)).await;
 
         let last = held[15].guards().iter().next().unwrap().name().clone();
         // One of them, and at most the door's holder.
         assert!(client.inspect(last).await.unwrap().waiting() <= 2);
         for number in 0..8 {
             held.pop().unwrap().release().await.unwrap();
-            let (served, permit) = timeout(SECOND, callers.join_next())
+            let (served, permit) = timeout(secs(1), callers.join_next())
                 .await
                 .unwrap()
                 .unwrap()
                 .unwrap();
             assert_eq!(served, number);
             held.insert(0, permit);
-            sleep(SECOND / 10).await;
+            sleep(secs(1) / 10).await;
         }
         drop(held);
-        sleep(SECOND).await;
+        sleep(secs(1)).await;
     });
 }
 
@@ -287,16 +272,16 @@ fn a_permit_that_came_in_time_is_returned_however_late_the_call_is_polled() {
         simulate(async |clock| {
             let fleet = Fleet::new(clock);
             let mut held = fill(&fleet.semaphore(slots), slots).await;
-            let semaphore = fleet.semaphore(slots).wait(5 * SECOND);
+            let semaphore = fleet.semaphore(slots).wait(secs(5));
             let mut call = Box::pin(semaphore.acquire());
-            timeout(SECOND / 5, &mut call).await.unwrap_err();
+            timeout(secs(1) / 5, &mut call).await.unwrap_err();
 
             held.pop().unwrap().release().await.unwrap();
-            sleep(6 * SECOND).await;
+            sleep(secs(6)).await;
 
             assert!(call.await.unwrap().guards().is_valid(), "{slots} slots");
             drop(held);
-            sleep(SECOND).await;
+            sleep(secs(1)).await;
         });
     }
 }
@@ -308,20 +293,13 @@ fn a_reserved_slot_lapses_if_its_call_is_never_polled_again() {
         let mut held = fill(&fleet.semaphore(100), 100).await;
         let semaphore = fleet.semaphore(100);
         let mut call = Box::pin(semaphore.acquire());
-        timeout(SECOND / 5, &mut call).await.unwrap_err();
+        timeout(secs(1) / 5, &mut call).await.unwrap_err();
 
         held.pop().unwrap().release().await.unwrap();
 
-        held.push(
-            fleet
-                .semaphore(100)
-                .wait(16 * SECOND)
-                .acquire()
-                .await
-                .unwrap(),
-        );
+        held.push(fleet.semaphore(100).wait(secs(16)).held().await);
         drop((held, call));
-        sleep(SECOND).await;
+        sleep(secs(1)).await;
     });
 }
 
@@ -329,19 +307,19 @@ fn a_reserved_slot_lapses_if_its_call_is_never_polled_again() {
 fn the_number_of_slots_stays_fixed_while_a_permit_is_valid() {
     simulate(async |clock| {
         let fleet = Fleet::new(clock);
-        let held = fleet.semaphore(1).renew(false).acquire().await.unwrap();
+        let held = fleet.semaphore(1).renew(false).held().await;
         let waiter = fleet.semaphore(1).renew(false);
         let (permit, _) = tokio::join!(waiter.acquire(), async {
-            sleep(SECOND * 5).await;
+            sleep(secs(5)).await;
             held.release().await
         });
         let permit = permit.unwrap();
 
-        sleep(permit.guards().remaining() - SECOND / 20).await;
+        sleep(permit.guards().remaining() - secs(1) / 20).await;
 
         let refusal = fleet.semaphore(2).try_acquire().await.unwrap_err();
         assert_eq!(refusal.kind(), ErrorKind::Invalid);
-        sleep(SECOND).await;
+        sleep(secs(1)).await;
     });
 }
 
@@ -350,17 +328,17 @@ fn a_wait_that_ends_while_a_majority_is_down_reports_no_quorum() {
     simulate(async |clock| {
         let fleet = Fleet::new(clock);
         let _held = fill(&fleet.semaphore(1), 1).await;
-        let waiter = fleet.semaphore(1).wait(SECOND / 4);
+        let waiter = fleet.semaphore(1).wait(secs(1) / 4);
 
         let (refusal, ()) = tokio::join!(waiter.acquire(), async {
-            sleep(SECOND / 10).await;
+            sleep(secs(1) / 10).await;
             fleet.servers[..2]
                 .iter()
                 .for_each(|server| server.set_down(true));
         });
 
         assert_eq!(refusal.unwrap_err().kind(), ErrorKind::NoQuorum);
-        sleep(20 * SECOND).await;
+        sleep(secs(20)).await;
     });
 }
 
@@ -370,15 +348,15 @@ fn the_number_of_slots_stays_fixed_when_a_waiter_takes_an_expired_slot() {
     for seconds in 1..=8 {
         simulate(async |clock| {
             let fleet = Fleet::new(clock);
-            let holder = fleet.semaphore(1).expiry(seconds * SECOND).renew(false);
-            let _held = holder.acquire().await.unwrap();
-            let permit = fleet.semaphore(1).renew(false).acquire().await.unwrap();
+            let holder = fleet.semaphore(1).expiry(seconds * secs(1)).renew(false);
+            let _held = holder.held().await;
+            let permit = fleet.semaphore(1).renew(false).held().await;
 
-            sleep(permit.guards().remaining() - SECOND / 20).await;
+            sleep(permit.guards().remaining() - secs(1) / 20).await;
 
             let refusal = fleet.semaphore(2).try_acquire().await.unwrap_err();
             assert_eq!(refusal.kind(), ErrorKind::Invalid, "after {seconds} s");
-            sleep(SECOND).await;
+            sleep(secs(1)).await;
         });
     }
 }
@@ -392,27 +370,27 @@ fn the_number_of_slots_stays_fixed_for_a_permit_that_is_granted_during_a_heartbe
             let fleet = Fleet::new(clock);
             let semaphore = |slots, later| {
                 let node = fleet.connect(0, move |now| if now < 1_000 { 1 } else { later });
-                let client = Redsync::builder().nodes(node).clock(clock).build().unwrap();
-                client.semaphore("pool", slots).max_hold(8 * SECOND)
+                let client = client_on(&clock, node);
+                client.semaphore("pool", slots).max_hold(secs(8))
             };
-            let held = semaphore(1, 1).acquire().await.unwrap();
+            let held = semaphore(1, 1).held().await;
 
             // The first heartbeat is sent after 2.4 to 2.67 s, so it usually crosses the grant.
             let waiter = semaphore(1, 150);
             let (permit, ()) = tokio::join!(waiter.acquire(), async {
-                sleep(SECOND * 5 / 2).await;
+                sleep(secs(5) / 2).await;
                 drop(held);
             });
             let permit = permit.unwrap();
             let first_end = permit.guards().valid_until();
-            sleep(SECOND).await;
+            sleep(secs(1)).await;
             was_prolonged |= permit.guards().valid_until() > first_end;
 
-            sleep(permit.guards().remaining() - SECOND / 20).await;
+            sleep(permit.guards().remaining() - secs(1) / 20).await;
 
             let refusal = semaphore(2, 1).try_acquire().await.unwrap_err();
             assert_eq!(refusal.kind(), ErrorKind::Invalid, "seed {seed}");
-            sleep(SECOND).await;
+            sleep(secs(1)).await;
         });
     }
     assert!(was_prolonged, "no heartbeat has crossed the grant");

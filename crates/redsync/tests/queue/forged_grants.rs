@@ -1,11 +1,9 @@
 //! Forged grants. Another user of the server may read the queue and publish, but may not write.
 
-use std::time::Duration;
-
-use crate::support::{DEADLINE, client_for};
+use crate::support::{DEADLINE, Held, client_for, soon};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Fence, Guard, Redsync};
-use redsync_testkit::{RedisServer, wait_until};
+use redsync_testkit::{RedisServer, ms, secs, wait_until};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -46,7 +44,7 @@ fn start_waiter(
     confirms: bool,
 ) -> JoinHandle<Guard<Fence>> {
     let mutex = redsync.mutex("name").confirm_grants(confirms).fenced();
-    let waiter = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    let waiter = tokio::spawn(async move { mutex.held().await });
     wait_until("the waiter is in the queue", DEADLINE, || {
         servers.iter().all(|server| server.waiting("name") == 1)
     });
@@ -58,13 +56,7 @@ async fn accepts_forged_grant(nodes: usize, ahead: u64, confirms: bool) -> bool 
     let servers: Vec<RedisServer> = (0..nodes).map(|_| server()).collect();
     let urls = || servers.iter().map(RedisServer::url);
     let (first, second) = (client_for(urls()), client_for(urls()));
-    let holder = first
-        .mutex("name")
-        .fenced()
-        .fail_fast(false)
-        .lock()
-        .await
-        .unwrap();
+    let holder = first.mutex("name").fenced().fail_fast(false).held().await;
     let waiter = start_waiter(&second, &servers, confirms);
     let asked = |server: &RedisServer| {
         server
@@ -91,17 +83,14 @@ async fn accepts_forged_grant(nodes: usize, ahead: u64, confirms: bool) -> bool 
         || waiter.is_finished() || (must_confirm && has_asked()),
     );
     // The confirmations may still be in flight.
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    tokio::time::sleep(ms(100)).await;
     if waiter.is_finished() {
         return true;
     }
     assert!(holder.is_valid());
     let former = holder.fence();
     holder.unlock().await.unwrap();
-    let guard = timeout(DEADLINE, waiter)
-        .await
-        .expect("the waiter gets the lock")
-        .unwrap();
+    let guard = soon(waiter).await.unwrap();
     assert!(guard.is_valid() && guard.fence() > former);
     assert!(
         guard.fence().as_u64() < fence || ahead < 1_000_000,
@@ -151,7 +140,7 @@ async fn a_forged_grant_for_an_unknown_round_does_not_delay_the_waiter() {
         client_for([servers[0].url()]),
         client_for([servers[0].url()]),
     );
-    let holder = first.mutex("name").fenced().lock().await.unwrap();
+    let holder = first.mutex("name").fenced().held().await;
     let waiter = start_waiter(&second, &servers, false);
     let line = servers[0].command(&["ZRANGE", "{name}:redsync:line", "0", "1"]);
     let members: Vec<String> = line
@@ -168,7 +157,7 @@ async fn a_forged_grant_for_an_unknown_round_does_not_delay_the_waiter() {
 
     holder.unlock().await.unwrap();
 
-    let guard = timeout(Duration::from_secs(2), waiter)
+    let guard = timeout(secs(2), waiter)
         .await
         .expect("the waiter gets the lock at once")
         .unwrap();
@@ -187,16 +176,9 @@ async fn a_confirmed_hand_over_needs_no_second_look() {
         );
         let mut took = Vec::new();
         for _ in 0..20 {
-            let holder = first
-                .mutex("name")
-                .fenced()
-                .fail_fast(false)
-                .lock()
-                .await
-                .unwrap();
+            let holder = first.mutex("name").fenced().fail_fast(false).held().await;
             let mutex = second.mutex("name").fenced();
-            let waiter =
-                tokio::spawn(async move { (mutex.lock().await.unwrap(), SystemClock.now()) });
+            let waiter = tokio::spawn(async move { (mutex.held().await, SystemClock.now()) });
             // A node that got the last release late may have granted the lock to the waiter.
             let holds = |server: &RedisServer| {
                 server.get("name").as_deref() == Some(holder.token().as_str())
@@ -208,22 +190,15 @@ async fn a_confirmed_hand_over_needs_no_second_look() {
             });
             let released = SystemClock.now();
             holder.unlock().await.unwrap();
-            let (guard, acquired_at) = timeout(DEADLINE, waiter)
-                .await
-                .expect("the lock is handed over")
-                .unwrap();
+            let (guard, acquired_at) = soon(waiter).await.unwrap();
             took.push(acquired_at.saturating_since(released));
             // The guard's time counts from the confirmation.
-            assert!(
-                guard.remaining() > Duration::from_secs(7),
-                "{:?}",
-                guard.remaining()
-            );
+            assert!(guard.remaining() > secs(7), "{:?}", guard.remaining());
             guard.unlock().await.unwrap();
         }
         // Without the push, a waiter asks again after a second.
         assert!(
-            took.iter().all(|took| *took < Duration::from_millis(900)),
+            took.iter().all(|took| *took < ms(900)),
             "{nodes} nodes: {took:?}"
         );
     }

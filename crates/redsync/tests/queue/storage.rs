@@ -1,7 +1,6 @@
 //! The queue as a Redis server stores it.
 
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 
 use redsync::inspect::QueueEntry;
 use redsync::node::{
@@ -10,7 +9,9 @@ use redsync::node::{
 };
 use redsync::redis::RedisNode;
 use redsync::{Fence, LockName, Token};
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, secs};
+
+use crate::support::assert_matches;
 
 const QUEUE: &str = "{name}:redsync:line";
 const COUNTER: &str = "{name}:redsync:fence";
@@ -20,13 +21,13 @@ fn claim(token: &str) -> Claim {
         LockName::new("name").unwrap(),
         Token::from_text(token).unwrap(),
     );
-    Claim::new(name, token, Expiry::new(Duration::from_secs(60)).unwrap())
+    Claim::new(name, token, Expiry::new(secs(60)).unwrap())
 }
 
 fn fenced(token: &str) -> Claim {
     let mut claim = claim(token);
     let fence = Fence::new(1_700_000_000_000_000).unwrap();
-    claim.fence = Some(Proposal::new(fence, Duration::from_secs(60)));
+    claim.fence = Some(Proposal::new(fence, secs(60)));
     claim
 }
 
@@ -38,15 +39,12 @@ fn node(server: &RedisServer) -> RedisNode {
 async fn enter(node: &RedisNode, claim: Claim, ticket: u64) {
     let place = Place::new(claim, Ticket::from_micros(ticket), Round::new(1));
     let entered = node.enter(&ClientId::random(), &[place]).await.unwrap();
-    assert!(
-        matches!(entered.places[..], [Placed::Queued(_)]),
-        "{entered:?}"
-    );
+    assert_matches!(entered.places[..], [Placed::Queued(_)]);
 }
 
 async fn take(node: &RedisNode, token: &str) {
     let acquired = node.acquire(&claim(token)).await.unwrap();
-    assert!(matches!(acquired, Acquired::Granted(None)), "{acquired:?}");
+    assert_matches!(acquired, Acquired::Granted(None));
 }
 
 async fn release(node: &RedisNode, token: &str) -> Released {
@@ -224,7 +222,7 @@ async fn a_server_without_free_memory_hands_a_lock_over() {
         .release(&claim.name, &claim.token, Succession::HandOver)
         .await;
 
-    assert!(matches!(released, Ok(Released::Released)), "{released:?}");
+    assert_matches!(released, Ok(Released::Released));
     assert_eq!(server.get("name").as_deref(), Some("waiter"));
 }
 

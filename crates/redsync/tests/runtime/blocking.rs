@@ -6,13 +6,13 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::{DEADLINE, assert_contains, wait_until_empty};
+use crate::support::{DEADLINE, assert_contains, assert_matches, wait_until_empty};
 use redsync::blocking::Redsync;
 use redsync::inspect::LockState;
 use redsync::{Error, ErrorKind, LockOptions, Lost, Wait};
-use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers, wait_until};
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = secs(60);
 
 fn connect_to(server: &RedisServer) -> Redsync {
     Redsync::connect([server.url()]).unwrap()
@@ -34,9 +34,9 @@ fn a_lock_is_taken_extended_and_released() {
         assert_eq!(server.get("name").as_deref(), Some(guard.token().as_str()));
     }
     guard.extend_by(MINUTE).unwrap();
-    assert!(guard.is_valid() && guard.remaining() > Duration::from_secs(50));
+    assert!(guard.is_valid() && guard.remaining() > secs(50));
     guard.extend().unwrap();
-    assert!(guard.remaining() < Duration::from_secs(8));
+    assert!(guard.remaining() < secs(8));
     guard.unlock().unwrap();
 
     wait_until_empty(&servers, DEADLINE);
@@ -111,12 +111,12 @@ fn locking_a_held_lock_fails_and_names_the_holder() {
     let server = RedisServer::start();
     let redsync = connect_to(&server);
     let _held = redsync.mutex("name").owner("web-2:311").lock().unwrap();
-    let twice = LockOptions::new().wait(Wait::tries(2).retry_delay(Duration::from_millis(1)));
+    let twice = LockOptions::new().wait(Wait::tries(2).retry_delay(ms(1)));
 
     let error = redsync.mutex("name").with(twice).lock().unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::Taken);
-    assert_contains(&error.to_string(), &["lock \"name\" is held by web-2:311"]);
+    assert_contains(&error, &["lock \"name\" is held by web-2:311"]);
 }
 
 #[test]
@@ -153,13 +153,10 @@ fn inspect_shows_the_holder() {
 #[test]
 fn errors_are_the_same_as_with_async() {
     let nowhere = Redsync::connect(["redis://127.0.0.1:1"]).unwrap_err();
-    assert_contains(
-        &nowhere.to_string(),
-        &["no quorum to connect", "connection refused"],
-    );
+    assert_contains(&nowhere, &["no quorum to connect", "connection refused"]);
 
     let nonsense = Redsync::connect(["http://127.0.0.1"]).unwrap_err();
-    assert!(matches!(nonsense, Error::InvalidUrl(_)), "{nonsense:?}");
+    assert_matches!(nonsense, Error::InvalidUrl(_));
 
     let server = RedisServer::start();
     let redsync = connect_to(&server);
@@ -220,11 +217,7 @@ async fn dropping_redsync_does_not_block_a_current_thread_runtime_for_long() {
     drop(redsync);
 
     // Half the longest allowed shutdown time, and far more than one release takes.
-    assert!(
-        began.net() < Duration::from_millis(500),
-        "{:?}",
-        began.elapsed()
-    );
+    assert!(began.net() < ms(500), "{:?}", began.elapsed());
 }
 
 #[test]
@@ -279,11 +272,7 @@ fn dropping_redsync_waits_for_a_hung_server_for_2500_ms_at_most() {
     drop(guard);
     drop(redsync);
 
-    assert!(
-        began.net() < Duration::from_millis(2500),
-        "{:?}",
-        began.elapsed()
-    );
+    assert!(began.net() < ms(2500), "{:?}", began.elapsed());
 }
 
 fn random_pause(_: u32) -> Duration {
@@ -342,7 +331,7 @@ fn lock_within_on_lost(redsync: &Redsync) -> Error {
     let ours = redsync.clone();
     let mutex = redsync
         .mutex("lost")
-        .expiry(Duration::from_millis(600))
+        .expiry(ms(600))
         .timeout_factor(0.5)
         .renew(false);
     let mutex = mutex.on_lost(move |_| {
@@ -360,8 +349,8 @@ fn a_blocking_call_within_on_lost_returns_an_error() {
 
     let error = lock_within_on_lost(&connect_to(&server));
 
-    assert!(matches!(error, Error::Runtime { .. }), "{error}");
-    assert_contains(&error.to_string(), &["on_lost"]);
+    assert_matches!(error, Error::Runtime { .. });
+    assert_contains(&error, &["on_lost"]);
 }
 
 #[test]
@@ -399,7 +388,7 @@ fn work_that_checks_the_signal_sees_the_loss_and_run_drops_its_output() {
     let redsync = connect_to(&server);
     let guard = redsync
         .mutex("name")
-        .expiry(Duration::from_secs(1))
+        .expiry(secs(1))
         .timeout_factor(0.5)
         .lock()
         .unwrap();
@@ -416,7 +405,7 @@ fn work_that_checks_the_signal_sees_the_loss_and_run_drops_its_output() {
             }
             steps += 1;
             // Stands for one step of work.
-            thread::sleep(Duration::from_millis(5));
+            thread::sleep(ms(5));
         }
         "half done"
     });
@@ -425,7 +414,7 @@ fn work_that_checks_the_signal_sees_the_loss_and_run_drops_its_output() {
     let lost = lost.unwrap_err();
     assert!(steps > 10 && !lost.was_released(), "{steps} steps: {lost}");
     let loss_seen = loss_seen.expect("the guard was lost before the deadline");
-    assert_contains(&loss_seen.to_string(), &["lock \"name\" was lost"]);
+    assert_contains(&loss_seen, &["lock \"name\" was lost"]);
 }
 
 #[test]
@@ -434,7 +423,7 @@ fn run_does_not_start_work_under_a_lost_guard() {
     let redsync = connect_to(&server);
     let guard = redsync
         .mutex("name")
-        .expiry(Duration::from_millis(600))
+        .expiry(ms(600))
         .timeout_factor(0.5)
         .renew(false)
         .lock()
@@ -443,10 +432,7 @@ fn run_does_not_start_work_under_a_lost_guard() {
 
     let lost = guard.run(|_| panic!("the guard is lost")).unwrap_err();
 
-    assert_contains(
-        &lost.to_string(),
-        &["lock \"name\" was lost", "its time ran out"],
-    );
+    assert_contains(&lost, &["lock \"name\" was lost", "its time ran out"]);
 }
 
 #[test]

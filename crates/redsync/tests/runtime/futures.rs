@@ -6,14 +6,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, secs};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::support::runtimes::{current_thread, in_memory, multi_thread};
-use crate::support::{client_for, connect_to};
+use crate::support::{Held, client_for, connect_to};
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = secs(3600);
 
 /// Awaits `$call`, which starts at a temporary, in each place where that must compile.
 macro_rules! in_every_form {
@@ -137,9 +137,9 @@ async fn a_run_grows_by_at_most_twice_as_much_as_its_work() {
     let (mutex, all) = (locks.mutex("a"), locks.lock_all(["b"]));
     let (pool, election) = (locks.semaphore("c", 2), locks.election("d"));
     let job = locks.once("e", HOUR);
-    let guard = mutex.lock().await.unwrap();
-    let guards = all.lock().await.unwrap();
-    let permit = pool.acquire().await.unwrap();
+    let guard = mutex.held().await;
+    let guards = all.held().await;
+    let permit = pool.held().await;
     let leadership = election.campaign().await.unwrap();
     let turn = job.begin().await.unwrap().unwrap();
 

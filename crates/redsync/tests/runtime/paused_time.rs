@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use crate::support::scripted::Scripted;
+use crate::support::{Held, assert_free, assert_matches, assert_taken};
 use redsync::clock::TokioClock;
 use redsync::node::MemoryNode;
 use redsync::{Error, Redsync};
+use redsync_testkit::secs;
 use tokio::time::{Instant, sleep, timeout};
 
-const SECOND: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = secs(3600);
 
 fn with_node() -> (MemoryNode, Redsync) {
     let node = MemoryNode::new();
@@ -24,7 +25,7 @@ async fn a_lease_in_memory_expires_by_paused_time_by_default() {
         .mutex("name")
         .expiry(HOUR)
         .renew(false);
-    let (first, began) = (mutex.lock().await.unwrap(), Instant::now());
+    let (first, began) = (mutex.held().await, Instant::now());
     let waiting = tokio::spawn(async move { mutex.lock().await });
 
     let _second = timeout(2 * HOUR, waiting).await.unwrap().unwrap().unwrap();
@@ -35,32 +36,20 @@ async fn a_lease_in_memory_expires_by_paused_time_by_default() {
 #[tokio::test(start_paused = true)]
 async fn two_clients_of_a_memory_node_share_the_paused_time() {
     let (node, redsync) = with_node();
-    let _first = redsync
-        .mutex("name")
-        .expiry(HOUR)
-        .renew(false)
-        .lock()
-        .await
-        .unwrap();
+    let _first = redsync.mutex("name").expiry(HOUR).renew(false).held().await;
     sleep(HOUR / 2).await;
     let mutex = Redsync::new(node).unwrap().mutex("name");
-    assert!(mutex.try_lock().await.unwrap().is_none());
+    assert_taken(&mutex).await;
 
     sleep(HOUR).await;
 
-    assert!(mutex.try_lock().await.unwrap().is_some());
+    assert_free(&mutex).await;
 }
 
 #[tokio::test]
 async fn a_memory_node_keeps_the_real_time_of_a_client_that_was_built_before_the_pause() {
     let (node, redsync) = with_node();
-    let first = redsync
-        .mutex("name")
-        .expiry(HOUR)
-        .renew(false)
-        .lock()
-        .await
-        .unwrap();
+    let first = redsync.mutex("name").expiry(HOUR).renew(false).held().await;
     tokio::time::pause();
     let mutex = Redsync::new(node).unwrap().mutex("name");
 
@@ -90,13 +79,7 @@ async fn a_memory_node_keeps_the_real_time_of_a_blocking_client() {
 #[tokio::test(start_paused = true)]
 async fn a_memory_that_others_may_share_keeps_the_real_time() {
     let redsync = Redsync::connect(["memory:paused"]).await.unwrap();
-    let guard = redsync
-        .mutex("name")
-        .expiry(HOUR)
-        .renew(false)
-        .lock()
-        .await
-        .unwrap();
+    let guard = redsync.mutex("name").expiry(HOUR).renew(false).held().await;
 
     sleep(2 * HOUR).await;
 
@@ -106,17 +89,17 @@ async fn a_memory_that_others_may_share_keeps_the_real_time() {
 #[tokio::test(start_paused = true)]
 async fn a_guard_is_renewed_in_paused_time_and_lost_when_its_node_is_down() {
     let (node, redsync) = with_node();
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     sleep(HOUR).await;
     assert!(guard.is_valid());
 
     node.set_down(true);
 
-    timeout(10 * SECOND, guard.lost()).await.unwrap();
-    assert!(matches!(
+    timeout(secs(10), guard.lost()).await.unwrap();
+    assert_matches!(
         redsync.mutex("other").try_lock().await,
         Err(Error::NoQuorum { .. })
-    ));
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -124,16 +107,12 @@ async fn a_waiter_gets_the_lock_when_the_node_is_back() {
     let (node, redsync) = with_node();
     node.set_down(true);
     let waiting = tokio::spawn(async move { redsync.mutex("name").lock().await });
-    sleep(SECOND).await;
+    sleep(secs(1)).await;
     assert!(!waiting.is_finished());
 
     node.set_down(false);
 
-    let _guard = timeout(10 * SECOND, waiting)
-        .await
-        .unwrap()
-        .unwrap()
-        .unwrap();
+    let _guard = timeout(secs(10), waiting).await.unwrap().unwrap().unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -142,15 +121,12 @@ async fn adopting_times_out_if_a_node_does_not_tell_its_uptime() {
     let builder = Redsync::builder()
         .nodes(node.clone())
         .restart_guard(true)
-        .max_expiry(10 * SECOND);
+        .max_expiry(secs(10));
     let redsync = builder.clock(TokioClock::new()).build().unwrap();
-    let lease = redsync.mutex("name").lock().await.unwrap().into_lease();
+    let lease = redsync.mutex("name").held().await.into_lease();
     node.hangs_in_a_failover();
 
-    let adopted = timeout(2 * SECOND, redsync.adopt(&lease)).await.unwrap();
+    let adopted = timeout(secs(2), redsync.adopt(&lease)).await.unwrap();
 
-    assert!(
-        matches!(adopted, Err(Error::NoQuorum { .. })),
-        "{adopted:?}"
-    );
+    assert_matches!(adopted, Err(Error::NoQuorum { .. }));
 }

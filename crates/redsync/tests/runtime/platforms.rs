@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::process::Command;
 
-use redsync::Redsync;
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::node::SqliteNode;
-use redsync_testkit::child_test;
+use redsync_testkit::{child_test, ms};
+
+use crate::support::{Held, assert_taken, default_client};
 
 #[test]
 fn all_processes_read_one_clock() {
@@ -25,16 +26,9 @@ fn all_processes_read_one_clock() {
 
 #[tokio::test]
 async fn another_process_does_not_get_a_held_sqlite_lock() {
-    let client = |url: &str| Redsync::builder().urls([url]).build().unwrap();
+    let client = |url: &str| default_client([url]);
     if let Some(url) = told() {
-        return assert!(
-            client(&url)
-                .mutex("report")
-                .try_lock()
-                .await
-                .unwrap()
-                .is_none()
-        );
+        return assert_taken(&client(&url).mutex("report")).await;
     }
     let directory = tempfile::tempdir().unwrap();
     let url = SqliteNode::new(directory.path().join("locks.db")).to_string();
@@ -43,12 +37,7 @@ async fn another_process_does_not_get_a_held_sqlite_lock() {
     // from before a reboot.
     SystemClock.now();
     tokio::time::sleep(HEAD_START).await;
-    let _guard = holder
-        .mutex("report")
-        .expiry(60 * HEAD_START)
-        .lock()
-        .await
-        .unwrap();
+    let _guard = holder.mutex("report").expiry(60 * HEAD_START).held().await;
 
     tell_another_process("another_process_does_not_get_a_held_sqlite_lock", &url);
 }
@@ -110,4 +99,4 @@ fn told() -> Option<String> {
 
 const TOLD: &str = "TOLD_BY_THE_TEST";
 
-const HEAD_START: std::time::Duration = std::time::Duration::from_millis(500);
+const HEAD_START: std::time::Duration = ms(500);

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::timing::{END_WAIT, RENEWED, assert_done_after, await_renewals};
-use crate::support::{DEADLINE, assert_contains, connect, connect_to, keys_on};
+use crate::support::{DEADLINE, Held, assert_contains, client_on, connect, connect_to, keys_on};
 use redsync::clock::DrivenClock;
 use redsync::node::MemoryNode;
 use redsync::{LostSignal, Redsync};
-use redsync_testkit::{RedisServer, Stopwatch, servers};
+use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = secs(60);
 
 fn runtimes() -> [Runtime; 2] {
     [
@@ -39,9 +39,8 @@ fn a_guard_dropped_at_the_end_of_main_is_released_on_all_nodes() {
                 .await
                 .mutex("name")
                 .fail_fast(false)
-                .lock()
-                .await
-                .unwrap();
+                .held()
+                .await;
         });
 
         assert_done_after(|| drop(runtime), || keys_on(&servers).is_empty());
@@ -52,18 +51,9 @@ fn a_guard_dropped_at_the_end_of_main_is_released_on_all_nodes() {
 fn the_end_of_main_waits_no_longer_than_its_releases_take() {
     let end = |runtime: Runtime| {
         let node = Scripted::new();
-        node.answers_after(&[Kind::Release], || {
-            tokio::time::sleep(Duration::from_millis(20))
-        });
+        node.answers_after(&[Kind::Release], || tokio::time::sleep(ms(20)));
         runtime.block_on(async {
-            drop(
-                Redsync::new(node)
-                    .unwrap()
-                    .mutex("name")
-                    .lock()
-                    .await
-                    .unwrap(),
-            );
+            drop(Redsync::new(node).unwrap().mutex("name").held().await);
         });
         let began = Stopwatch::start();
         drop(runtime);
@@ -89,13 +79,8 @@ fn a_set_and_a_permit_dropped_at_the_end_of_main_are_released() {
 
         runtime.block_on(async {
             let redsync = connect_to(&server).await;
-            let _set = redsync.lock_all(names).lock().await.unwrap();
-            let permits = redsync
-                .semaphore("pool", 2)
-                .acquire()
-                .await
-                .unwrap()
-                .into_guards();
+            let _set = redsync.lock_all(names).held().await;
+            let permits = redsync.semaphore("pool", 2).held().await.into_guards();
             keys.extend(permits.iter().map(|guard| guard.name().to_string()));
         });
 
@@ -116,7 +101,7 @@ fn a_lock_that_must_stay_closed_is_extended_at_the_end_of_main() {
                 .await
                 .mutex("name")
                 .hold_at_least(MINUTE);
-            let _guard = mutex.lock().await.unwrap();
+            let _guard = mutex.held().await;
         });
 
         assert_done_after(|| drop(runtime), || server.pttl("name") > 30_000);
@@ -128,11 +113,12 @@ fn a_minimum_hold_that_fails_just_before_the_end_is_sent_again() {
     let [runtime, _] = runtimes();
     let clock = DrivenClock::new();
     let node = Scripted::with_clock(clock.clone());
-    let redsync = Redsync::builder().clock(clock).nodes(node.clone());
-    let mutex = redsync.build().unwrap().mutex("name").hold_at_least(MINUTE);
+    let mutex = client_on(&clock, node.clone())
+        .mutex("name")
+        .hold_at_least(MINUTE);
 
     runtime.block_on(async {
-        let guard = mutex.lock().await.unwrap();
+        let guard = mutex.held().await;
         node.disconnects(&[Kind::Extend]);
         guard.unlock().await.unwrap_err();
         node.answers(&[Kind::Extend]);
@@ -153,7 +139,7 @@ fn a_release_that_fails_just_before_the_end_is_sent_again() {
 
         runtime.block_on(async {
             node.disconnects(&[Kind::Release]);
-            drop(mutex.lock().await.unwrap());
+            drop(mutex.held().await);
             while node.count(Kind::Release) < 2 {
                 tokio::task::yield_now().await;
             }
@@ -176,20 +162,15 @@ fn a_server_that_hangs_delays_the_end_once_and_briefly() {
                 .await
                 .lock_all(names)
                 .expiry(MINUTE)
-                .lock()
+                .held()
                 .await
-                .unwrap()
         });
         server.pause();
         let began = Stopwatch::start();
 
         drop((runtime, guards));
 
-        assert!(
-            began.net() < Duration::from_secs(2),
-            "{:?}",
-            began.elapsed()
-        );
+        assert!(began.net() < secs(2), "{:?}", began.elapsed());
     }
 }
 
@@ -197,13 +178,10 @@ fn a_server_that_hangs_delays_the_end_once_and_briefly() {
 /// kept its lock.
 fn start_blocking_work(runtime: &Runtime, redsync: &Redsync) -> mpsc::Receiver<Result<(), String>> {
     let ((began, has_begun), (tell, told)) = (mpsc::channel(), mpsc::channel());
-    let mutex = redsync
-        .mutex("name")
-        .expiry(Duration::from_secs(3))
-        .timeout_factor(0.25);
+    let mutex = redsync.mutex("name").expiry(secs(3)).timeout_factor(0.25);
     let work = move |lost: &LostSignal| {
         began.send(()).unwrap();
-        thread::sleep(Duration::from_secs(5));
+        thread::sleep(secs(5));
         tell.send(lost.check().map_err(|lost| lost.to_string()))
             .unwrap();
     };
@@ -226,14 +204,9 @@ fn blocking_work_keeps_its_lock_while_its_runtime_ends() {
 fn blocking_work_keeps_its_lock_while_its_runtime_ends_and_an_earlier_one_is_stalled() {
     let (redsync, [stalled, ending]) = (Redsync::new(MemoryNode::new()).unwrap(), runtimes());
     let _first = stalled.block_on(async {
-        let guard = redsync
-            .mutex("first")
-            .expiry(Duration::from_secs(3))
-            .lock()
-            .await
-            .unwrap();
+        let guard = redsync.mutex("first").expiry(secs(3)).held().await;
         // Long enough for the renewal task to start in this runtime.
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        tokio::time::sleep(ms(20)).await;
         guard
     });
     let second = ending
@@ -274,11 +247,11 @@ fn blocking_work_keeps_its_lock_if_its_runtime_ends_before_the_renewer_has_run()
     let (began, has_begun) = mpsc::channel();
     let (tell, told) = mpsc::channel();
     let redsync = Redsync::new(MemoryNode::new()).unwrap();
-    let mutex = redsync.mutex("name").expiry(Duration::from_secs(3));
+    let mutex = redsync.mutex("name").expiry(secs(3));
     let work = move |lost: &LostSignal| {
         began.send(()).unwrap();
         // Outlasts the first lease.
-        thread::sleep(Duration::from_secs(4));
+        thread::sleep(secs(4));
         tell.send(lost.check().map_err(|lost| lost.to_string()))
             .unwrap();
     };
@@ -318,7 +291,7 @@ async fn blocking_work_keeps_its_lock_through_a_shutdown_and_is_told_to_stop() {
 
     assert!(!redsync.shutdown().await);
     for second in 1..=20 {
-        clock.advance(Duration::from_secs(1));
+        clock.advance(secs(1));
         for _ in 0..20 {
             tokio::task::yield_now().await;
         }

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use crate::support::{DEADLINE, assert_contains, client_for};
+use crate::support::{DEADLINE, Held, assert_contains, client_for};
 use redsync::{Error, Redsync, Remedy};
-use redsync_testkit::{Front, Proxy, Quirk, RedisServer, wait_until};
+use redsync_testkit::{Front, Proxy, Quirk, RedisServer, secs, wait_until};
 
 /// A proxy that answers these commands as unknown.
 fn without(server: &RedisServer, commands: &[&str]) -> Proxy {
@@ -21,7 +21,7 @@ async fn a_proxy_without_resp3_keeps_locks_and_waiters_ask_it() {
     let redsync = client_for([proxy.url()]);
     redsync.check_nodes().await.unwrap();
     let mutex = redsync.mutex("name").fenced();
-    let first = mutex.lock().await.unwrap();
+    let first = mutex.held().await;
     let waiting = tokio::spawn({
         let mutex = mutex.clone();
         async move { mutex.lock().await }
@@ -47,9 +47,9 @@ async fn a_server_without_scripts_grants_nothing_because_it_could_not_release() 
         .await
         .unwrap_err();
     let text = error.to_string();
-    assert!(
-        text.contains("it does not run scripts, which locks need; load its Lua module"),
-        "{text}"
+    assert_contains(
+        &text,
+        &["it does not run scripts, which locks need; load its Lua module"],
     );
     assert_eq!(
         (error.remedy(), server.keys()),
@@ -63,10 +63,7 @@ async fn the_server_s_own_words_are_passed_on_if_it_refuses_the_login() {
     let error: Error = Redsync::connect([format!("{}/5", server.url())])
         .await
         .unwrap_err();
-    assert!(
-        error.to_string().contains("DB index is out of range"),
-        "{error}"
-    );
+    assert_contains(&error, &["DB index is out of range"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,7 +74,7 @@ async fn no_script_grants_or_extends_a_lease_while_replicas_are_missing() {
         .expiry(LONG)
         .build()
         .unwrap();
-    let held = redsync.mutex("held").lock().await.unwrap();
+    let held = redsync.mutex("held").held().await;
     server.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
 
     let errors = [
@@ -97,7 +94,7 @@ async fn no_script_grants_or_extends_a_lease_while_replicas_are_missing() {
     ];
 
     for error in errors {
-        assert_contains(&error.to_string(), &["NOREPLICAS"]);
+        assert_contains(&error, &["NOREPLICAS"]);
     }
 }
 
@@ -111,7 +108,7 @@ async fn a_waiter_gets_no_lock_while_replicas_are_missing() {
         server.command(&["DEL", "name"]).error().is_none()
     });
     let mutex = || client_for([server.url()]).mutex("name").expiry(LONG);
-    let (held, waiter) = (mutex().lock().await.unwrap(), mutex());
+    let (held, waiter) = (mutex().held().await, mutex());
     let mut waiting = tokio::spawn(async move { waiter.lock().await });
     wait_until("the waiter is in the queue", DEADLINE, || {
         server.waiting("name") == 1
@@ -121,11 +118,7 @@ async fn a_waiter_gets_no_lock_while_replicas_are_missing() {
     // An old server runs the release, and pushes the grant.
     _ = held.unlock().await;
 
-    assert!(
-        tokio::time::timeout(Duration::from_secs(1), &mut waiting)
-            .await
-            .is_err()
-    );
+    assert!(tokio::time::timeout(secs(1), &mut waiting).await.is_err());
     waiting.abort();
 }
 
@@ -154,4 +147,4 @@ async fn only_versions_whose_scripts_ignore_missing_replicas_get_a_write_beside_
 }
 
 /// An expiry whose time-outs no stall of the machine reaches.
-const LONG: Duration = Duration::from_secs(600);
+const LONG: Duration = secs(600);

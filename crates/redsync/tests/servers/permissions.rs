@@ -3,11 +3,13 @@
 use std::time::{Duration, Instant};
 
 use redsync::Redsync;
-use redsync_testkit::{Client, RedisServer, Reply};
+use redsync_testkit::{Client, RedisServer, Reply, ms, secs};
 use tokio::time::timeout;
 
 use crate::documentation::files;
-use crate::support::{DEADLINE, assert_contains, client_for, cluster};
+use crate::support::{
+    DEADLINE, Held, assert_contains, assert_free, assert_taken, client_for, cluster, soon,
+};
 
 const SERVERS: &str = include_str!("../../../../docs/servers.md");
 
@@ -55,18 +57,15 @@ fn as_user(server: &RedisServer) -> Redsync {
 
 /// Returns how long a hand-over of this lock from `first` to `second` takes.
 async fn hand_over(first: &Redsync, second: &Redsync, name: &str) -> Duration {
-    let holder = first.mutex(name).lock().await.unwrap();
+    let holder = first.mutex(name).held().await;
     let mutex = second.mutex(name);
-    let waiter = tokio::spawn(async move { (mutex.lock().await.unwrap(), Instant::now()) });
+    let waiter = tokio::spawn(async move { (mutex.held().await, Instant::now()) });
     while first.inspect(name).await.unwrap().waiting() == 0 {
         tokio::task::yield_now().await;
     }
     let released = Instant::now();
     holder.unlock().await.unwrap();
-    let (guard, acquired_at) = timeout(DEADLINE, waiter)
-        .await
-        .expect("the lock is handed over")
-        .unwrap();
+    let (guard, acquired_at) = soon(waiter).await.unwrap();
     guard.unlock().await.unwrap();
     acquired_at.saturating_duration_since(released)
 }
@@ -136,9 +135,9 @@ async fn the_documented_permissions_suffice_for_locks() {
     first.check_nodes().await.unwrap();
     assert!(first.health_warnings().await.unwrap().is_empty());
 
-    let guard = first.mutex("lock:a").lock().await.unwrap();
+    let guard = first.mutex("lock:a").held().await;
     guard.extend().await.unwrap();
-    assert!(second.mutex("lock:a").try_lock().await.unwrap().is_none());
+    assert_taken(&second.mutex("lock:a")).await;
     assert!(second.inspect("lock:a").await.unwrap().holder().is_some());
     let lease = guard.into_lease();
     second.adopt(&lease).await.unwrap().unlock().await.unwrap();
@@ -155,32 +154,21 @@ async fn the_documented_permissions_suffice_for_locks() {
 async fn the_documented_permissions_suffice_for_fenced_locks() {
     let server = server_with(&documented_rules());
     let (first, second) = (as_user(&server), as_user(&server));
-    let guard = first.mutex("lock:a").fenced().lock().await.unwrap();
+    let guard = first.mutex("lock:a").fenced().held().await;
     let fence = guard.fence();
     guard.extend().await.unwrap();
-    assert!(
-        second
-            .mutex("lock:a")
-            .fenced()
-            .try_lock()
-            .await
-            .unwrap()
-            .is_none()
-    );
+    assert_taken(&second.mutex("lock:a").fenced()).await;
     let lease = guard.into_lease();
     let holder = second.mutex("lock:a").fenced().adopt(&lease).await.unwrap();
     assert_eq!(holder.fence(), fence);
 
     let mutex = first.mutex("lock:a").fenced();
-    let waiter = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    let waiter = tokio::spawn(async move { mutex.held().await });
     while second.inspect("lock:a").await.unwrap().waiting() == 0 {
         tokio::task::yield_now().await;
     }
     holder.unlock().await.unwrap();
-    let next = timeout(DEADLINE, waiter)
-        .await
-        .expect("the lock is handed over")
-        .unwrap();
+    let next = soon(waiter).await.unwrap();
     assert!(next.fence() > fence);
     assert_eq!(
         server.command_count("publish"),
@@ -204,14 +192,7 @@ async fn a_user_that_may_not_write_leases_hands_no_lock_over() {
 async fn a_restricted_default_user_hands_no_lock_over() {
     let server = server_with("+@all ~* &*");
     let restricted = client_for([server.url()]);
-    assert!(
-        restricted
-            .mutex("lock:b")
-            .try_lock()
-            .await
-            .unwrap()
-            .is_some()
-    );
+    assert_free(&restricted.mutex("lock:b")).await;
     server.command(&["ACL", "SETUSER", "default", "-set"]);
     hands_no_lock_over(&server, &restricted).await;
 }
@@ -222,9 +203,9 @@ async fn hands_no_lock_over(server: &RedisServer, restricted: &Redsync) {
     server.command(&[
         "ACL", "SETUSER", "all", "on", ">secret", "+@all", "~*", "&*",
     ]);
-    let holder = all.mutex("lock:a").lock().await.unwrap();
+    let holder = all.mutex("lock:a").held().await;
     let mutex = all.mutex("lock:a");
-    let mut waiter = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    let mut waiter = tokio::spawn(async move { mutex.held().await });
     while all.inspect("lock:a").await.unwrap().waiting() == 0 {
         tokio::task::yield_now().await;
     }
@@ -236,44 +217,33 @@ async fn hands_no_lock_over(server: &RedisServer, restricted: &Redsync) {
         .await
         .unwrap_err();
 
-    assert_contains(&error.to_string(), &["+set"]);
+    assert_contains(&error, &["+set"]);
     assert_eq!(
         server.command_count("publish"),
         1,
         "more than the subscription's proof: the waiter was notified"
     );
     assert!(
-        timeout(Duration::from_millis(100), &mut waiter)
-            .await
-            .is_err(),
+        timeout(ms(100), &mut waiter).await.is_err(),
         "two clients hold the lock"
     );
     all.mutex("lock:a").release(&lease).await.unwrap();
-    timeout(DEADLINE, waiter)
-        .await
-        .expect("the waiter kept its place")
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    soon(waiter).await.unwrap().unlock().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_documented_permissions_suffice_for_readers() {
     let server = server_with(&documented_rules());
     let (first, second) = (as_user(&server), as_user(&server));
-    let writer = first.rw_mutex("lock:a").write().lock().await.unwrap();
+    let writer = first.rw_mutex("lock:a").write().held().await;
     let mutex = second.rw_mutex("lock:a").read().fenced();
-    let waiter = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    let waiter = tokio::spawn(async move { mutex.held().await });
     while first.inspect("lock:a").await.unwrap().waiting() == 0 {
         tokio::task::yield_now().await;
     }
     writer.unlock().await.unwrap();
-    let one = timeout(DEADLINE, waiter)
-        .await
-        .expect("the lock is handed over")
-        .unwrap();
-    let other = first.rw_mutex("lock:a").read().lock().await.unwrap();
+    let one = soon(waiter).await.unwrap();
+    let other = first.rw_mutex("lock:a").read().held().await;
     one.extend().await.unwrap();
     one.unlock().await.unwrap();
     other.unlock().await.unwrap();
@@ -284,20 +254,14 @@ async fn the_documented_permissions_suffice_for_readers() {
 async fn the_documented_permissions_suffice_for_barging() {
     let server = server_with(&documented_rules());
     let (first, second) = (as_user(&server), as_user(&server));
-    let holder = first.mutex("lock:a").barging(true).lock().await.unwrap();
+    let holder = first.mutex("lock:a").barging(true).held().await;
     let mutex = second.mutex("lock:a").barging(true);
-    let waiter = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    let waiter = tokio::spawn(async move { mutex.held().await });
     while first.inspect("lock:a").await.unwrap().waiting() == 0 {
         tokio::task::yield_now().await;
     }
     holder.unlock().await.unwrap();
-    timeout(DEADLINE, waiter)
-        .await
-        .expect("the waiter gets the lock")
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    soon(waiter).await.unwrap().unlock().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -306,7 +270,7 @@ async fn the_documented_permissions_suffice_for_semaphores() {
     let (first, second) = (as_user(&server), as_user(&server));
     let both = first.semaphore("lock:a", 2).acquire_many(2).await.unwrap();
     let semaphore = second.semaphore("lock:a", 2).fenced();
-    let waiter = tokio::spawn(async move { semaphore.acquire().await.unwrap() });
+    let waiter = tokio::spawn(async move { semaphore.held().await });
     while first
         .inspect("{lock:a}:redsync:slot:1")
         .await
@@ -317,13 +281,7 @@ async fn the_documented_permissions_suffice_for_semaphores() {
         tokio::task::yield_now().await;
     }
     both.release().await.unwrap();
-    timeout(DEADLINE, waiter)
-        .await
-        .expect("a slot is handed over")
-        .unwrap()
-        .release()
-        .await
-        .unwrap();
+    soon(waiter).await.unwrap().release().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -370,7 +328,7 @@ async fn each_documented_command_is_necessary() {
     for command in commands.iter().filter(|command| !SELDOM.contains(command)) {
         let server = server_with(&format!("{rules} -{command}"));
         let (first, second) = (as_user(&server), as_user(&server));
-        let works = timeout(Duration::from_secs(1), async {
+        let works = timeout(secs(1), async {
             let guard = first
                 .mutex("lock:a")
                 .restart_guard(true)
@@ -385,7 +343,7 @@ async fn each_documented_command_is_necessary() {
             guard.unlock().await.ok()?;
             Some(hand_over(&first, &second, "lock:a").await)
         });
-        let works = matches!(works.await, Ok(Some(took)) if took < Duration::from_millis(40));
+        let works = matches!(works.await, Ok(Some(took)) if took < ms(40));
         let denied = server.command(&["ACL", "LOG", "COUNT", "1"]);
         assert!(
             !works || format!("{denied:?}").contains(command),
@@ -399,7 +357,7 @@ async fn a_waiter_without_the_right_to_subscribe_polls_and_gets_the_lock() {
     let server = server_with(&documented_rules().replace("&redsync:grants:*", ""));
     let (first, second) = (as_user(&server), as_user(&server));
     let took = hand_over(&first, &second, "lock:a").await;
-    assert!(took < Duration::from_secs(1), "{took:?}");
+    assert!(took < secs(1), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -408,7 +366,7 @@ async fn in_a_cluster_the_keys_and_the_channel_of_a_lock_share_its_slot() {
     let (first, second) = (client_for([server.url()]), client_for([server.url()]));
     for name in ["orders", "{orders}:42", "a{b}c", "{", "é"] {
         let took = hand_over(&first, &second, name).await;
-        assert!(took < Duration::from_secs(1), "{name}: {took:?}");
+        assert!(took < secs(1), "{name}: {took:?}");
     }
     // Redis 6 has no sharded channels.
     let pushes = if is_before_7(&server) { 0 } else { 5 };
@@ -422,10 +380,7 @@ async fn a_server_that_another_may_replace_needs_the_documented_key_too() {
     assert_contains(SERVERS, &[&format!("`{RULES}`")]);
     let connect = |server: &RedisServer| {
         let url = format!("redis://redsync:secret@{}?failover=0s", server.address());
-        Redsync::builder()
-            .urls([url])
-            .max_expiry(Duration::from_secs(1))
-            .connect()
+        Redsync::builder().urls([url]).max_expiry(secs(1)).connect()
     };
     let server = server_with(&documented_rules());
     let error = connect(&server).await.unwrap_err().to_string();
@@ -435,11 +390,10 @@ async fn a_server_that_another_may_replace_needs_the_documented_key_too() {
     let redsync = connect(&server).await.unwrap();
     redsync
         .mutex("lock:a")
-        .expiry(Duration::from_secs(1))
+        .expiry(secs(1))
         .timeout_factor(0.5)
-        .lock()
+        .held()
         .await
-        .unwrap()
         .unlock()
         .await
         .unwrap();
@@ -451,11 +405,7 @@ async fn crowd_at_a_semaphore(server: &RedisServer) {
     let visit = |_| {
         let semaphore = semaphore.clone();
         // The work keeps the semaphore full, so that callers have to wait.
-        async move {
-            semaphore
-                .run(tokio::time::sleep(Duration::from_millis(50)))
-                .await
-        }
+        async move { semaphore.run(tokio::time::sleep(ms(50))).await }
     };
     for visited in tokio::task::JoinSet::from_iter((0..64).map(visit))
         .join_all()
@@ -577,7 +527,7 @@ async fn a_name_with_a_hash_tag_does_not_vouch_for_one_without() {
 
     let error = redsync.mutex("app:report").lock_now().await.unwrap_err();
 
-    assert_contains(&error.to_string(), &["~{app:report}:redsync:*"]);
+    assert_contains(&error, &["~{app:report}:redsync:*"]);
     assert_eq!(server.get("app:report"), None);
 }
 
@@ -586,7 +536,7 @@ async fn a_program_that_takes_one_lock_touches_no_other_key() {
     let server = server_with("~job ~{job}:redsync:* &* +@all");
     let redsync = as_user(&server);
 
-    let guard = redsync.mutex("job").fenced().lock().await.unwrap();
+    let guard = redsync.mutex("job").fenced().held().await;
     guard.unlock().await.unwrap();
 
     assert!(server.command(&["ACL", "LOG"]).array().is_empty());

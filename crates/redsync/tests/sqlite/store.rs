@@ -5,15 +5,17 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::{DEADLINE, assert_contains, assert_near_floor, timed};
+use crate::support::{
+    DEADLINE, Held, assert_contains, assert_matches, assert_near_floor, assert_taken, client_on,
+    soon, timed,
+};
 use redsync::clock::{Clock, SystemClock};
 use redsync::node::SqliteNode;
 use redsync::{Error, ErrorKind, Guard, Redsync};
-use redsync_testkit::{child_test, wait_until};
+use redsync_testkit::{child_test, ms, secs, wait_until};
 use rusqlite::Connection;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
 
 fn directory() -> TempDir {
     tempfile::tempdir().expect("a temporary directory")
@@ -57,18 +59,16 @@ fn queue_up(redsync: &Redsync, path: &Path) -> JoinHandle<Result<Guard, Error>> 
 
 /// Returns the guard of `waiter`.
 async fn guard_of(waiter: JoinHandle<Result<Guard, Error>>) -> Guard {
-    let locked = timeout(DEADLINE, waiter)
-        .await
-        .expect("the waiter gets the lock");
+    let locked = soon(waiter).await;
     locked.unwrap().unwrap()
 }
 
-const LONG: Duration = Duration::from_secs(120);
+const LONG: Duration = secs(120);
 
 async fn failure(redsync: &Redsync) -> Error {
     redsync
         .mutex("name")
-        .expiry(Duration::from_secs(60))
+        .expiry(secs(60))
         .try_lock()
         .await
         .expect_err("the store cannot be used")
@@ -80,9 +80,9 @@ async fn two_nodes_on_one_file_are_one_store() {
     let path = directory.path().join("locks.db");
     let (ours, theirs) = (client_for(&path), client_for(&path));
 
-    let guard = ours.mutex("name").lock().await.unwrap();
+    let guard = ours.mutex("name").held().await;
 
-    assert!(theirs.mutex("name").try_lock().await.unwrap().is_none());
+    assert_taken(&theirs.mutex("name")).await;
     guard.unlock().await.unwrap();
     theirs
         .mutex("name")
@@ -107,7 +107,7 @@ async fn a_file_listed_under_two_names_is_refused() {
         .await
         .unwrap_err();
 
-    assert!(matches!(error, Error::DuplicateNode { .. }), "{error}");
+    assert_matches!(error, Error::DuplicateNode { .. });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -119,7 +119,7 @@ async fn waiters_on_one_file_get_the_lock_in_order_of_arrival() {
         connect(&path).await,
         connect(&path).await,
     ];
-    let holder = fleet[0].mutex("name").lock().await.unwrap();
+    let holder = fleet[0].mutex("name").held().await;
 
     let waiters: Vec<_> = (0..9)
         .map(|number| queue_up(&fleet[number % 3], &path))
@@ -139,7 +139,7 @@ async fn the_file_is_empty_after_all_clients_have_released() {
     let directory = directory();
     let path = directory.path().join("locks.db");
     let (ours, theirs) = (connect(&path).await, connect(&path).await);
-    let holder = ours.mutex("name").lock().await.unwrap();
+    let holder = ours.mutex("name").held().await;
     let (served_one, gives_up) = (queue_up(&ours, &path), queue_up(&theirs, &path));
 
     gives_up.abort();
@@ -167,21 +167,15 @@ async fn a_lock_is_handed_over_to_another_process_within_milliseconds() {
     for _ in 0..20 {
         floors.push(
             timed(async {
-                ours.mutex("other")
-                    .lock()
-                    .await
-                    .unwrap()
-                    .unlock()
-                    .await
-                    .unwrap();
+                ours.mutex("other").held().await.unlock().await.unwrap();
             })
             .await
             .0,
         );
-        let holder = ours.mutex("name").lock().await.unwrap();
+        let holder = ours.mutex("name").held().await;
         let waiter = queue_up(&theirs, &path);
         // Long enough that the waiter polls the file at its longest interval.
-        tokio::time::sleep(Duration::from_millis(40)).await;
+        tokio::time::sleep(ms(40)).await;
         let (taken, guard) = timed(async {
             holder.unlock().await.unwrap();
             guard_of(waiter).await
@@ -190,7 +184,7 @@ async fn a_lock_is_handed_over_to_another_process_within_milliseconds() {
         took.push(taken);
         guard.unlock().await.unwrap();
     }
-    assert_near_floor(took, floors, Duration::from_millis(25));
+    assert_near_floor(took, floors, ms(25));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -198,7 +192,7 @@ async fn a_barging_release_wakes_the_first_waiter() {
     let directory = directory();
     let path = directory.path().join("locks.db");
     let (ours, theirs) = (connect(&path).await, connect(&path).await);
-    let holder = ours.mutex("name").barging(true).lock().await.unwrap();
+    let holder = ours.mutex("name").barging(true).held().await;
     let waiter = queue_up(&theirs, &path);
 
     holder.unlock().await.unwrap();
@@ -211,7 +205,7 @@ async fn waiters_enter_the_queue_again_after_the_file_was_deleted() {
     let directory = directory();
     let path = directory.path().join("locks.db");
     let (ours, theirs) = (connect(&path).await, connect(&path).await);
-    let holder = ours.mutex("name").expiry(LONG).lock().await.unwrap();
+    let holder = ours.mutex("name").expiry(LONG).held().await;
     let waiter = queue_up(&theirs, &path);
 
     // The database goes last, because the waiter then makes new files at once.
@@ -241,7 +235,7 @@ fn a_release_skips_a_waiter_whose_process_was_killed() {
     let path = directory.path().join("locks.db");
     runtime.block_on(async {
         let (ours, theirs) = (connect(&path).await, connect(&path).await);
-        let holder = ours.mutex("name").expiry(LONG).lock().await.unwrap();
+        let holder = ours.mutex("name").expiry(LONG).held().await;
         let mut killed = Command::new(std::env::current_exe().unwrap())
             .args(child_test(
                 module_path!(),
@@ -307,10 +301,7 @@ async fn a_file_of_format_1_is_upgraded_and_keeps_its_leases() {
 
     let (ours, theirs) = (connect(&path).await, connect(&path).await);
 
-    assert!(
-        ours.mutex("name").try_lock().await.unwrap().is_none(),
-        "the lease is still valid"
-    );
+    assert_taken(&ours.mutex("name")).await;
     let inspection = ours.inspect("name").await.unwrap();
     let holder = inspection.nodes()[0]
         .answer
@@ -349,7 +340,7 @@ async fn a_process_with_format_1_can_still_use_an_upgraded_file() {
             boot.trim(),
         ))
         .unwrap();
-    assert!(ours.mutex("name").try_lock().await.unwrap().is_none());
+    assert_taken(&ours.mutex("name")).await;
     former
         .execute("DELETE FROM redsync_leases WHERE name = 'name'", [])
         .unwrap();
@@ -368,12 +359,7 @@ async fn a_process_with_format_1_can_still_use_an_upgraded_file() {
 async fn a_reboot_voids_all_leases() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let _lease = client_for(&path)
-        .mutex("name")
-        .lock()
-        .await
-        .unwrap()
-        .into_lease();
+    let _lease = client_for(&path).mutex("name").held().await.into_lease();
     let file = Connection::open(&path).unwrap();
 
     file.execute("UPDATE redsync_leases SET boot = 'an earlier one'", [])
@@ -395,12 +381,7 @@ async fn a_reboot_voids_all_leases() {
 async fn a_lease_with_a_future_start_is_void() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let _lease = client_for(&path)
-        .mutex("name")
-        .lock()
-        .await
-        .unwrap()
-        .into_lease();
+    let _lease = client_for(&path).mutex("name").held().await.into_lease();
     let file = Connection::open(&path).unwrap();
 
     let day = 86_400_000_000_000_i64;
@@ -425,21 +406,15 @@ async fn a_lease_with_a_future_start_is_void() {
 async fn opening_the_file_deletes_expired_leases() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let _lease = client_for(&path)
-        .mutex("old")
-        .lock()
-        .await
-        .unwrap()
-        .into_lease();
+    let _lease = client_for(&path).mutex("old").held().await.into_lease();
     let file = Connection::open(&path).unwrap();
     file.execute("UPDATE redsync_leases SET ends = granted", [])
         .unwrap();
 
     client_for(&path)
         .mutex("new")
-        .lock()
+        .held()
         .await
-        .unwrap()
         .unlock()
         .await
         .unwrap();
@@ -455,31 +430,15 @@ async fn processes_exclude_one_another_again_after_the_file_was_deleted() {
     let directory = directory();
     let path = directory.path().join("locks.db");
     let (ours, theirs) = (client_for(&path), client_for(&path));
-    ours.mutex("name")
-        .lock()
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
-    theirs
-        .mutex("name")
-        .lock()
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    ours.mutex("name").held().await.unlock().await.unwrap();
+    theirs.mutex("name").held().await.unlock().await.unwrap();
 
     for file in std::fs::read_dir(directory.path()).unwrap() {
         std::fs::remove_file(file.unwrap().path()).unwrap();
     }
 
-    let guard = ours.mutex("name").lock().await.unwrap();
-    assert!(
-        theirs.mutex("name").try_lock().await.unwrap().is_none(),
-        "the processes use different files"
-    );
+    let guard = ours.mutex("name").held().await;
+    assert_taken(&theirs.mutex("name")).await;
     guard.unlock().await.unwrap();
 }
 
@@ -495,7 +454,7 @@ async fn the_error_names_a_missing_directory() {
     let directory = directory();
     let error = failure(&client_for(directory.path().join("not/there/locks.db"))).await;
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
-    assert_contains(&error.to_string(), &["there is no directory", "/not/there"]);
+    assert_contains(&error, &["there is no directory", "/not/there"]);
 }
 
 #[tokio::test]
@@ -508,10 +467,7 @@ async fn a_file_that_is_no_store_is_refused_and_unchanged() {
 
     let error = failure(&client_for(&path)).await;
 
-    assert_contains(
-        &error.to_string(),
-        &["letter.txt is some other file, not a lock store"],
-    );
+    assert_contains(&error, &["letter.txt is some other file, not a lock store"]);
     assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
 }
 
@@ -519,7 +475,7 @@ async fn a_file_that_is_no_store_is_refused_and_unchanged() {
 async fn a_directory_instead_of_a_file_is_refused() {
     let directory = directory();
     let error = failure(&client_for(directory.path())).await;
-    assert_contains(&error.to_string(), &["cannot be opened"]);
+    assert_contains(&error, &["cannot be opened"]);
 }
 
 #[tokio::test]
@@ -527,14 +483,7 @@ async fn a_request_fails_on_time_while_another_process_keeps_the_file_locked() {
     let directory = directory();
     let path = directory.path().join("locks.db");
     let redsync = client_for(&path);
-    redsync
-        .mutex("name")
-        .lock()
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    redsync.mutex("name").held().await.unlock().await.unwrap();
     let other = Connection::open(&path).unwrap();
     other.execute_batch("BEGIN IMMEDIATE").unwrap();
 
@@ -542,7 +491,7 @@ async fn a_request_fails_on_time_while_another_process_keeps_the_file_locked() {
     let (took, error) = timed(redsync.mutex("name").timeout_factor(0.5).try_lock()).await;
 
     let error = error.unwrap_err();
-    assert!(took < Duration::from_secs(4), "{took:?}");
+    assert!(took < secs(4), "{took:?}");
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
     other.execute_batch("ROLLBACK").unwrap();
     redsync
@@ -568,10 +517,7 @@ fn a_process_killed_at_any_moment_leaves_a_usable_store() {
         runtime.block_on(async {
             let redsync = client_for(path);
             loop {
-                let mutex = redsync
-                    .mutex("shared")
-                    .expiry(Duration::from_millis(300))
-                    .timeout_factor(0.5);
+                let mutex = redsync.mutex("shared").expiry(ms(300)).timeout_factor(0.5);
                 if let Ok(Some(guard)) = mutex.timeout_factor(0.9).try_lock().await {
                     let _ = guard.unlock().await;
                 }
@@ -614,12 +560,7 @@ fn a_process_killed_at_any_moment_leaves_a_usable_store() {
         .enable_all()
         .build()
         .unwrap();
-    let locked = runtime.block_on(
-        client_for(&path)
-            .mutex("shared")
-            .wait(Duration::from_secs(10))
-            .lock(),
-    );
+    let locked = runtime.block_on(client_for(&path).mutex("shared").wait(secs(10)).lock());
     drop(locked.expect("the last holder's lease runs out after 300 ms"));
 }
 
@@ -681,17 +622,10 @@ async fn a_process_that_keeps_the_file_open_removes_expired_rows() {
     );
     let path = directory.path().join("locks.db");
     let node = redsync::node::SqliteNode::with_clock(&path, clock.clone());
-    let redsync = Redsync::builder()
-        .nodes(node)
-        .clock(clock.clone())
-        .build()
-        .unwrap();
+    let redsync = client_on(&clock, node);
     let take = async |name: String| {
-        let mutex = redsync
-            .mutex(name)
-            .renew(false)
-            .fence_retention(Duration::from_secs(20));
-        let _ = mutex.fenced().lock().await.unwrap().into_lease();
+        let mutex = redsync.mutex(name).renew(false).fence_retention(secs(20));
+        let _ = mutex.fenced().held().await.into_lease();
     };
     let rows = |table: &str| -> i64 {
         let file = rusqlite::Connection::open(&path).unwrap();
@@ -703,7 +637,7 @@ async fn a_process_that_keeps_the_file_open_removes_expired_rows() {
     for number in 0..600 {
         take(number.to_string()).await;
     }
-    clock.advance(Duration::from_secs(15));
+    clock.advance(secs(15));
     take("a".into()).await;
     assert_eq!(
         rows("redsync_fences"),
@@ -711,7 +645,7 @@ async fn a_process_that_keeps_the_file_open_removes_expired_rows() {
         "counters stay for their retention"
     );
 
-    clock.advance(Duration::from_secs(15));
+    clock.advance(secs(15));
     take("b".into()).await;
     take("c".into()).await;
 

@@ -6,6 +6,7 @@ use redsync::clock::{Clock, Instant, Sleep, TokioClock};
 use redsync::node::{Node, Succession};
 use redsync::{LockName, Redsync, Token};
 
+use crate::support::client_on;
 use crate::support::scripted::Scripted;
 
 /// Monday, 2027-01-04, 00:00 UTC.
@@ -54,11 +55,7 @@ impl Calendar {
     }
 
     pub(crate) fn client(&self, nodes: &[Scripted]) -> Redsync {
-        Redsync::builder()
-            .clock(self.clone())
-            .nodes(nodes.to_vec())
-            .build()
-            .unwrap()
+        client_on(self, nodes.to_vec())
     }
 }
 

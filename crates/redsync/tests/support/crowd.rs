@@ -8,16 +8,17 @@ use rand::{RngExt, SeedableRng};
 use redsync::clock::TokioClock;
 use redsync::node::{Grant, Listener, MemoryNode};
 use redsync::{ErrorKind, LockName, LockOptions, Redsync, Wait};
+use redsync_testkit::ms;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::scripted::{Kind, Scripted};
 
-pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(30);
-pub(crate) const LIMIT: Duration = Duration::from_millis(900);
+pub(crate) const ROUND_TRIP: Duration = ms(30);
+pub(crate) const LIMIT: Duration = ms(900);
 
 /// How long the callers of a mutex work. It can then serve one in 75 ms.
-pub(crate) const WORK: Duration = Duration::from_millis(45);
+pub(crate) const WORK: Duration = ms(45);
 
 /// How callers lock.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -183,7 +184,7 @@ pub(crate) fn distant(node: &MemoryNode, clock: &TokioClock, can_push: bool) -> 
     );
 
     if !can_push {
-        node.asks_to_poll(Duration::from_millis(50));
+        node.asks_to_poll(ms(50));
     }
     let relays = Mutex::new(Vec::new());
     node.pushes_to(move |listener| {

@@ -3,11 +3,10 @@
 
 use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::Duration;
 
 use redsync::node::{Grant, IntoNodes, Listener, Node, NodeFault, Place};
 use redsync::{LockName, Redsync, Token};
-use redsync_testkit::Stopwatch;
+use redsync_testkit::{Stopwatch, ms};
 use tokio::sync::oneshot;
 
 use super::scripted::{Apply, Kind, Scripted};
@@ -314,7 +313,7 @@ pub(crate) fn until(what: &str, condition: impl AsyncFn() -> bool) -> impl Futur
                 "{caller}: timed out waiting until {what}"
             );
             // The pause between two checks.
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            tokio::time::sleep(ms(1)).await;
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Shared by the integration tests: connecting to the testkit's servers, waiting and reading
 //! errors.
-#![allow(dead_code, reason = "each test file uses a part of it")]
+#![allow(dead_code, unused_macros, reason = "each test file uses a part of it")]
 
 pub(crate) mod calendar;
+mod checks;
 pub(crate) mod crowd;
 pub(crate) mod delayed_node;
 pub(crate) mod in_flight;
@@ -18,13 +19,25 @@ pub(crate) mod warnings;
 pub(crate) mod workers;
 
 use std::error::Error;
+use std::fmt::Display;
 use std::time::Duration;
 
+use redsync::clock::Clock;
+use redsync::node::{IntoNodes, IntoUrls};
 use redsync::{LockOptions, Mutex, Redsync, Wait};
-use redsync_testkit::{RedisServer, Stopwatch, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, secs, wait_until};
+
+#[allow(unused_imports, reason = "each test program uses a part of them")]
+pub(crate) use self::checks::{
+    Held, assert_free, assert_matches, assert_taken, before_expiry, soon,
+};
 
 /// How long a test waits for an event on a busy machine.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
+pub(crate) const DEADLINE: Duration = secs(10);
+
+/// How long a test waits for a release. A renewed lease with the default expiry has over 5 s left,
+/// so its expiry cannot pass for a release.
+pub(crate) const RELEASE_DEADLINE: Duration = secs(3);
 
 /// Connects a new [`Redsync`] to all `servers`. The restart guard is off, because the testkit's
 /// servers have just started.
@@ -43,6 +56,25 @@ pub(crate) fn client_for(urls: impl IntoIterator<Item = String>) -> Redsync {
         .restart_guard(false)
         .lock_options(patient());
     builder.urls(urls).build().expect("the URLs are valid")
+}
+
+/// Returns a [`Redsync`] for `urls` with the library's defaults. It has not connected yet.
+#[track_caller]
+pub(crate) fn default_client<U>(urls: impl IntoUrls<U>) -> Redsync {
+    Redsync::builder().urls(urls).build().unwrap()
+}
+
+/// Connects a [`Redsync`] with the restart guard on.
+#[track_caller]
+pub(crate) fn guarded_client<U>(urls: impl IntoUrls<U>) -> impl Future<Output = Redsync> {
+    checks::succeeds(Redsync::builder().restart_guard(true).urls(urls).connect())
+}
+
+/// Returns a [`Redsync`] for `nodes` that reads its time from `clock`.
+#[track_caller]
+pub(crate) fn client_on(clock: &(impl Clock + Clone), nodes: impl IntoNodes) -> Redsync {
+    let builder = Redsync::builder().clock(clock.clone());
+    builder.nodes(nodes).build().unwrap()
 }
 
 /// Options for a test that is not about time-outs. A request may take a quarter of the expiry,
@@ -157,7 +189,8 @@ pub(crate) fn median(mut durations: Vec<Duration>) -> Duration {
 
 /// Fails with the whole text if one of `parts` is missing.
 #[track_caller]
-pub(crate) fn assert_contains(text: &str, parts: &[&str]) {
+pub(crate) fn assert_contains(text: &(impl Display + ?Sized), parts: &[&str]) {
+    let text = text.to_string();
     for part in parts {
         assert!(text.contains(part), "{part:?} is missing in: {text}");
     }

@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::{Guard, Lost};
-use redsync_testkit::wait_until;
+use redsync_testkit::{ms, wait_until};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::DEADLINE;
 
 /// The expiry of a guard that a test expects to be renewed. A renewal is due every half second, and
 /// may be a second late.
-pub(crate) const RENEWED: Duration = Duration::from_millis(1_500);
+pub(crate) const RENEWED: Duration = ms(1_500);
 
 /// How late the library may wake a task that waits for a loss.
-const ON_TIME: Duration = Duration::from_millis(20);
+const ON_TIME: Duration = ms(20);
 
 /// Blocks this thread until the guard has been renewed twice. Fails if it is lost first.
 #[track_caller]
@@ -55,7 +55,7 @@ pub(crate) fn assert_done_after(end: impl FnOnce(), is_done: impl Fn() -> bool) 
 }
 
 /// How long the end of a runtime waits for its releases.
-pub(crate) const END_WAIT: Duration = Duration::from_millis(400);
+pub(crate) const END_WAIT: Duration = ms(400);
 
 /// Awaits the loss of a guard. Fails if the signal completes early, or if it wakes its task late.
 ///

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guard, Redsync};
-use redsync_testkit::{Client, RedisServer, Stopwatch, child_test};
+use redsync_testkit::{Client, RedisServer, Stopwatch, child_test, ms, secs};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc;
 
@@ -45,7 +45,7 @@ impl<'a> Entry<'a> {
             number,
             name,
             hold: Duration::ZERO,
-            expiry: Duration::from_secs(8),
+            expiry: secs(8),
         }
     }
 
@@ -389,7 +389,7 @@ fn begin(redsync: &Redsync, records: &Arc<Mutex<Client>>, command: &str) {
         Duration::from_micros(hold.parse().unwrap()),
         name.to_owned(),
     );
-    let expiry = Duration::from_millis(expiry.parse().unwrap());
+    let expiry = ms(expiry.parse().unwrap());
     let mutex = redsync.mutex(&name).expiry(expiry).timeout_factor(0.25);
     let mut waiting: Pin<Box<dyn Future<Output = Result<Guard, Error>> + Send>> =
         Box::pin(async move { mutex.lock().await });

@@ -7,26 +7,26 @@ use crate::support::route::Route;
 use crate::support::{DEADLINE, timed};
 use redsync::node::FaultKind;
 use redsync::{Error, NodeError, Redsync};
-use redsync_testkit::{Stopwatch, wait_until};
+use redsync_testkit::{Stopwatch, ms, secs, wait_until};
 
 /// The request deadline of [`try_once`]: the default.
-const SHORT_DEADLINE: Duration = Duration::from_millis(400);
+const SHORT_DEADLINE: Duration = ms(400);
 
 /// That of [`try_patiently`].
-const LONG_DEADLINE: Duration = Duration::from_secs(2);
+const LONG_DEADLINE: Duration = secs(2);
 
 /// How soon the client must use a recovered server again.
-const RECOVERY: Duration = Duration::from_secs(1);
+const RECOVERY: Duration = secs(1);
 
 /// While a connection attempt is silent, the client starts another at this interval at most.
-const DIAL_INTERVAL: Duration = Duration::from_millis(500);
+const DIAL_INTERVAL: Duration = ms(500);
 
 /// How late a proxy forwards the end of a connection: after the test's next request, and long
 /// before the deadline of [`try_patiently`].
-const LATE_CLOSE: Duration = Duration::from_millis(600);
+const LATE_CLOSE: Duration = ms(600);
 
 /// The pause between two tries of a polling caller: the shortest default delay.
-const PAUSE: Duration = Duration::from_millis(50);
+const PAUSE: Duration = ms(50);
 
 /// Tries to take the lock once, with this request deadline. Returns the time this took and the
 /// result. Dropping the guard releases it in the background.
@@ -144,7 +144,7 @@ async fn a_try_on_a_closed_connection_goes_on_at_once_on_a_new_one() {
 async fn release_retries_of_a_broken_attempt_stop_at_its_expiry() {
     // The pauses between retries double. Without the limit, the last retry would come 1.2 s after
     // the expiry.
-    const EXPIRY: Duration = Duration::from_millis(1_900);
+    const EXPIRY: Duration = ms(1_900);
     let route = Route::open().await;
     route.proxy.reset_on_request();
     let tried = route.redsync.mutex("name").expiry(EXPIRY).try_lock().await;
@@ -154,12 +154,12 @@ async fn release_retries_of_a_broken_attempt_stop_at_its_expiry() {
     let (took, is_done) = timed(route.redsync.drain(DEADLINE)).await;
 
     assert!(is_done);
-    assert!(took < EXPIRY + Duration::from_millis(600), "{took:?}");
+    assert!(took < EXPIRY + ms(600), "{took:?}");
 }
 
 /// Fails if one of eight consecutive callers waits longer than for an answer.
 async fn assert_callers_wait_one_answer_at_most(redsync: &Redsync) {
-    let (deadline, tolerance) = (Duration::from_secs(1), Duration::from_millis(800));
+    let (deadline, tolerance) = (secs(1), ms(800));
     for number in 1..=8 {
         let (took, result) = try_within(redsync, deadline).await;
         result.expect_err("the server is down");
@@ -225,10 +225,7 @@ async fn callers_without_a_first_connection_wait_for_one_attempt_to_connect_at_m
 
     let (took, first) = try_once(&redsync).await;
 
-    assert!(
-        first.is_err() && took < Duration::from_secs(3) + LONG_DEADLINE,
-        "{took:?}"
-    );
+    assert!(first.is_err() && took < secs(3) + LONG_DEADLINE, "{took:?}");
     assert_callers_wait_one_answer_at_most(&redsync).await;
 }
 
@@ -276,10 +273,10 @@ async fn assert_used_again_after(outage: Duration, break_it: fn(&Route), mend_it
 
 /// Long enough that the pauses between connection attempts reach their maximum, and that a silent
 /// attempt is abandoned.
-const OUTAGE: Duration = Duration::from_secs(4);
+const OUTAGE: Duration = secs(4);
 
 /// Just long enough that the client abandons a silent connection.
-const SHORT_OUTAGE: Duration = Duration::from_secs(2);
+const SHORT_OUTAGE: Duration = secs(2);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_uses_a_restarted_server_again_within_a_second() {

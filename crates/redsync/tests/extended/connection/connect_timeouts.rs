@@ -1,22 +1,20 @@
 //! Connecting uses up neither a try nor a request's deadline, and a wait lasts as long as its limit
 //! says.
 
-use std::time::Duration;
-
 use redsync::redis::Credentials;
 use redsync::{ErrorKind, LockOptions, Redsync, Wait};
-use redsync_testkit::{Proxy, RedisServer, servers};
+use redsync_testkit::{Proxy, RedisServer, ms, secs, servers};
 use tokio::time::sleep;
 
 use crate::support::scripted::{Kind, Scripted};
-use crate::support::{DEFAULT_FACTOR, client_for, timed};
+use crate::support::{DEFAULT_FACTOR, Held, assert_free, client_for, timed};
 
 /// A client that needs 1.5 s for its first connection. A request may take 400 ms.
 fn slow_to_connect(server: &RedisServer) -> Redsync {
     let builder = Redsync::builder()
         .urls([server.url()])
         .credentials(|_| async {
-            sleep(Duration::from_millis(1_500)).await;
+            sleep(ms(1_500)).await;
             Ok(Credentials::new("default", "any"))
         });
     builder.build().unwrap()
@@ -26,74 +24,36 @@ fn slow_to_connect(server: &RedisServer) -> Redsync {
 async fn every_first_call_waits_for_its_connection() {
     let server = RedisServer::start();
     let client = || slow_to_connect(&server);
-    let moment = Duration::from_millis(1);
+    let moment = ms(1);
     let lease = client_for([server.url()])
         .mutex("leased")
-        .lock()
+        .held()
         .await
-        .unwrap()
         .into_lease();
     tokio::join!(
         async {
-            assert!(
-                client()
-                    .mutex("try")
-                    .fenced()
-                    .try_lock()
-                    .await
-                    .unwrap()
-                    .is_some()
-            );
+            assert_free(&client().mutex("try").fenced()).await;
         },
         async {
-            drop(
-                client()
-                    .mutex("queue")
-                    .fenced()
-                    .wait(moment)
-                    .lock()
-                    .await
-                    .unwrap(),
-            );
+            drop(client().mutex("queue").fenced().wait(moment).held().await);
         },
         async {
             drop(
                 client()
                     .mutex("poll")
                     .wait(Wait::up_to(moment).retry_delay(moment))
-                    .lock()
-                    .await
-                    .unwrap(),
+                    .held()
+                    .await,
             );
         },
         async {
-            drop(
-                client()
-                    .lock_all(["a", "b"])
-                    .wait(moment)
-                    .lock()
-                    .await
-                    .unwrap(),
-            );
+            drop(client().lock_all(["a", "b"]).wait(moment).held().await);
         },
         async {
-            drop(
-                client()
-                    .semaphore("slots", 2)
-                    .wait(moment)
-                    .acquire()
-                    .await
-                    .unwrap(),
-            );
+            drop(client().semaphore("slots", 2).wait(moment).held().await);
         },
         async {
-            assert!(
-                !client()
-                    .once("job", Duration::from_secs(60))
-                    .is_done()
-                    .await
-                    .unwrap()
-            );
+            assert!(!client().once("job", secs(60)).is_done().await.unwrap());
         },
         async {
             assert!(
@@ -112,11 +72,7 @@ async fn connecting_costs_no_validity() {
     let server = RedisServer::start();
     let mutex = slow_to_connect(&server).mutex("name").renew(false);
     let guard = mutex.try_lock().await.unwrap().unwrap();
-    assert!(
-        guard.remaining() > Duration::from_millis(6_700),
-        "{:?}",
-        guard.remaining()
-    );
+    assert!(guard.remaining() > ms(6_700), "{:?}", guard.remaining());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -126,10 +82,7 @@ async fn a_minority_that_hangs_while_connecting_delays_no_first_try() {
     let mutex = client_for(servers.iter().map(RedisServer::url)).mutex("name");
     let (took, guard) = timed(mutex.try_lock()).await;
     // Connecting may take 3 s.
-    assert!(
-        guard.unwrap().is_some() && took < Duration::from_secs(2),
-        "{took:?}"
-    );
+    assert!(guard.unwrap().is_some() && took < secs(2), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -149,10 +102,10 @@ async fn a_connection_that_was_forgotten_on_the_way_does_not_use_up_a_try() {
     };
     let try_with = async |attempt: u32| {
         let (proxy, redsync) = forgotten().await;
-        let short = Duration::from_millis(1);
+        let short = ms(1);
         match attempt {
             0 => drop(redsync.mutex("try").lock_now().await.unwrap()),
-            1 => drop(redsync.mutex("wait").wait(short).lock().await.unwrap()),
+            1 => drop(redsync.mutex("wait").wait(short).held().await),
             2 => drop(redsync.lock_all(["a", "b"]).lock_now().await.unwrap()),
             _ => drop(redsync.semaphore("pool", 2).acquire_now().await.unwrap()),
         }
@@ -171,9 +124,8 @@ async fn a_try_on_a_forgotten_connection_goes_on_if_another_request_has_replaced
         let guard = redsync
             .mutex(format!("held {other}"))
             .renew(false)
-            .lock()
-            .await
-            .unwrap();
+            .held()
+            .await;
         proxy.half_open();
         // The other request may take 400 ms, this one 2 s.
         let patient = redsync
@@ -212,7 +164,7 @@ async fn a_try_waits_for_a_new_connection_that_is_slower_than_the_forgotten_one(
     let redsync = Redsync::connect(proxy.url()).await.unwrap();
     let mutex = redsync.mutex("name").timeout_factor(0.25);
     proxy.half_open();
-    proxy.delay_new(Duration::from_millis(100));
+    proxy.delay_new(ms(100));
 
     mutex.lock_now().await.unwrap().unlock().await.unwrap();
 }
@@ -221,13 +173,13 @@ async fn a_try_waits_for_a_new_connection_that_is_slower_than_the_forgotten_one(
 async fn a_try_on_a_known_server_that_hangs_does_not_wait_for_the_time_out_of_connecting() {
     let server = RedisServer::start();
     let mutex = client_for([server.url()]).mutex("name");
-    mutex.lock().await.unwrap().unlock().await.unwrap();
+    mutex.held().await.unlock().await.unwrap();
     // After a second, a connection counts as idle, so the try replaces it.
-    sleep(Duration::from_millis(1_200)).await;
+    sleep(ms(1_200)).await;
     server.pause();
     let (took, tried) = timed(mutex.timeout_factor(DEFAULT_FACTOR).try_lock()).await;
     assert_eq!(tried.unwrap_err().kind(), ErrorKind::NoQuorum);
-    assert!(took < Duration::from_millis(2_500), "{took:?}");
+    assert!(took < ms(2_500), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -235,25 +187,20 @@ async fn a_wait_with_a_limit_outlasts_an_outage_that_is_longer_than_the_expiry()
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
     proxy.refuse();
-    let (redsync, limit, expiry) = (
-        client_for([proxy.url()]),
-        Duration::from_secs(30),
-        Duration::from_secs(1),
-    );
+    let (redsync, limit, expiry) = (client_for([proxy.url()]), secs(30), secs(1));
     let mutex = |name| redsync.mutex(name).expiry(expiry).timeout_factor(0.4);
-    let polling = Wait::up_to(limit).retry_delay(Duration::from_millis(50));
+    let polling = Wait::up_to(limit).retry_delay(ms(50));
     tokio::join!(
-        async { drop(mutex("queue").wait(limit).lock().await.unwrap()) },
-        async { drop(mutex("poll").wait(polling).lock().await.unwrap()) },
+        async { drop(mutex("queue").wait(limit).held().await) },
+        async { drop(mutex("poll").wait(polling).held().await) },
         async {
             drop(
                 redsync
                     .lock_all(["a", "b"])
                     .expiry(expiry)
                     .wait(limit)
-                    .lock()
-                    .await
-                    .unwrap(),
+                    .held()
+                    .await,
             );
         },
         async {
@@ -262,14 +209,13 @@ async fn a_wait_with_a_limit_outlasts_an_outage_that_is_longer_than_the_expiry()
                     .semaphore("slots", 2)
                     .expiry(expiry)
                     .wait(limit)
-                    .acquire()
-                    .await
-                    .unwrap(),
+                    .held()
+                    .await,
             );
         },
         async {
             let once = redsync
-                .once("job", Duration::from_secs(60))
+                .once("job", secs(60))
                 .with(LockOptions::new().expiry(expiry).wait(limit));
             assert!(once.begin().await.unwrap().is_some());
         },

@@ -6,6 +6,8 @@ use redsync::Redsync;
 use redsync::node::redacted;
 use redsync_testkit::addresses_with_secrets;
 
+use crate::support::assert_contains;
+
 #[test]
 fn no_text_shows_a_secret_of_an_address() {
     let addresses = addresses_with_secrets();
@@ -44,5 +46,5 @@ fn a_semicolon_does_not_turn_tls_off() {
         .urls(["127.0.0.1:1,password=x;ssl=True"])
         .build()
         .unwrap_err();
-    assert!(error.to_string().contains("not semicolons"), "{error}");
+    assert_contains(&error, &["not semicolons"]);
 }

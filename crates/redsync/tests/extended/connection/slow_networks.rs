@@ -6,19 +6,18 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::seed::seed;
-use crate::support::{DEADLINE, client_for, wait_until_empty};
+use crate::support::{DEADLINE, Held, client_for, soon, wait_until_empty};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redsync::Redsync;
 use redsync::clock::{Clock, Instant, SystemClock};
-use redsync_testkit::{Proxy, servers};
-use tokio::time::timeout;
+use redsync_testkit::{Proxy, ms, servers};
 
 /// The longest delay that a proxy adds to a round trip.
-const SLOWEST: Duration = Duration::from_millis(20);
+const SLOWEST: Duration = ms(20);
 /// A waiter yields a minority after a few round trips of the slowest node.
-const CLAIM_WINDOW: Duration = Duration::from_millis(120);
-const LONGEST_HOLD: Duration = Duration::from_millis(5);
+const CLAIM_WINDOW: Duration = ms(120);
+const LONGEST_HOLD: Duration = ms(5);
 const LONGEST_GAP: Duration = CLAIM_WINDOW.saturating_mul(3).saturating_add(LONGEST_HOLD);
 
 /// The period for which a task held the lock, and the end of its guard.
@@ -50,17 +49,14 @@ async fn contend(
     for (who, client) in clients.iter().enumerate() {
         let (mutex, holds, is_over) = (
             // A request may take 2 s, so that a stall of the machine fails no release.
-            client
-                .mutex("name")
-                .timeout_factor(0.25)
-                .owner(format!("contender-{who}")),
+            client.mutex("name").owner(format!("contender-{who}")),
             Arc::clone(&holds),
             Arc::clone(&is_over),
         );
         let mut random = StdRng::seed_from_u64(random.random());
         tasks.push(tokio::spawn(async move {
             while !is_over.load(Ordering::Relaxed) {
-                let guard = mutex.lock().await.unwrap();
+                let guard = mutex.held().await;
                 let from = SystemClock.now();
                 // The work under the lock.
                 tokio::time::sleep(LONGEST_HOLD.mul_f64(random.random_range(0.0..0.8))).await;
@@ -78,10 +74,7 @@ async fn contend(
     tokio::time::sleep(time).await;
     is_over.store(true, Ordering::Relaxed);
     for task in tasks {
-        timeout(DEADLINE, task)
-            .await
-            .expect("every task ends")
-            .unwrap();
+        soon(task).await.unwrap();
     }
     for client in clients {
         assert!(client.drain(DEADLINE).await);
@@ -111,7 +104,7 @@ async fn under_changing_delays_holders_exclude_one_another_and_the_lock_never_st
                     .iter()
                     .for_each(|proxy| proxy.delay(SLOWEST.mul_f64(random.random_range(0.0..1.0))));
                 // How long these delays last.
-                thread::sleep(Duration::from_millis(random.random_range(5..100)));
+                thread::sleep(ms(random.random_range(5..100)));
             }
         }
     });
@@ -151,9 +144,6 @@ async fn under_changing_delays_holders_exclude_one_another_and_the_lock_never_st
         "a tenth of the gaps last {usual:?} or longer; seed {seed}"
     );
     // A missed hand-over stalls the lock until the waiter's next heartbeat, after 2.7 s.
-    assert!(
-        worst < Duration::from_millis(1_500),
-        "a stall of {worst:?}; seed {seed}"
-    );
+    assert!(worst < ms(1_500), "a stall of {worst:?}; seed {seed}");
     wait_until_empty(&servers, DEADLINE);
 }

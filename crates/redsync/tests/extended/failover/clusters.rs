@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::DEADLINE;
+use crate::support::{DEADLINE, Held, assert_contains, assert_free, assert_matches};
 use redsync::inspect::Search;
 use redsync::node::{Node, OwnerLabel, drawn_reader_token};
 use redsync::redis::RedisNode;
 use redsync::{Error, NodeError, Redsync};
-use redsync_testkit::{Cluster, RedisServer, Reply, wait_until};
+use redsync_testkit::{Cluster, RedisServer, Reply, secs, wait_until};
 use tokio::time::timeout;
 
-const EXPIRY: Duration = Duration::from_secs(8);
+const EXPIRY: Duration = secs(8);
 
 async fn connect(cluster: &Cluster) -> Redsync {
     let builder = Redsync::builder().urls([cluster.url()]).max_expiry(EXPIRY);
@@ -83,10 +83,7 @@ async fn locks_on_all_shards_are_taken_waited_for_handed_over_and_released() {
             .all(|key| key.ends_with(":redsync:marker"))
     });
 
-    let guards = [
-        first.mutex("a").lock().await.unwrap(),
-        first.mutex("b").lock().await.unwrap(),
-    ];
+    let guards = [first.mutex("a").held().await, first.mutex("b").held().await];
     let listed = first.list(&Search::everything()).await.unwrap();
     assert_eq!(listed.held().count(), 2, "{listed:?}");
     drop(guards);
@@ -99,7 +96,7 @@ async fn a_lock_survives_that_its_slot_moves_back_and_forth() {
     let (first, second) = (connect(&cluster).await, connect(&cluster).await);
     let slot = cluster.slot_of("name");
     let mutex = first.mutex("name").expiry(EXPIRY);
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     let waiting = tokio::spawn({
         let mutex = second.mutex("name").expiry(EXPIRY);
         async move { mutex.lock().await }
@@ -129,10 +126,7 @@ async fn readers_extend_their_leases_while_their_slot_is_moving() {
     settle(&cluster).await;
     let redsync = connect(&cluster).await;
     let read = redsync.rw_mutex("name").read().expiry(EXPIRY);
-    let (plain, fenced) = (
-        read.lock().await.unwrap(),
-        read.fenced().lock().await.unwrap(),
-    );
+    let (plain, fenced) = (read.held().await, read.fenced().held().await);
     let slot = cluster.slot_of("name");
     let moving = cluster.begin_move(slot, another(cluster.owner(slot)));
 
@@ -154,9 +148,8 @@ async fn a_reader_that_gets_the_lease_while_the_slot_moves_is_among_the_readers(
         .read()
         .fenced()
         .expiry(EXPIRY)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     // A writer whose place has expired, and a reader behind it that asks by itself.
     let next = drawn_reader_token(&OwnerLabel::new("next").unwrap(), 0, true);
     let slot = cluster.slot_of("name");
@@ -186,7 +179,7 @@ async fn a_minimum_hold_begins_while_the_slot_moves() {
     settle(&cluster).await;
     let redsync = connect(&cluster).await;
     let mutex = redsync.mutex("name").expiry(EXPIRY);
-    let guard = mutex.hold_at_least(EXPIRY * 2).lock().await.unwrap();
+    let guard = mutex.hold_at_least(EXPIRY * 2).held().await;
     let slot = cluster.slot_of("name");
     let moving = cluster.begin_move(slot, another(cluster.owner(slot)));
 
@@ -261,7 +254,7 @@ async fn a_request_outlasts_each_order_of_redirections() {
     };
 
     // TRYAGAIN from the owner, then MOVED: it has only some of the keys that a release names.
-    let guard = patient(&redsync, "a").lock().await.unwrap();
+    let guard = patient(&redsync, "a").held().await;
     let moving = begin_move("a");
     through_move(&cluster, async move { guard.unlock().await }, || {
         moving.finish();
@@ -270,7 +263,7 @@ async fn a_request_outlasts_each_order_of_redirections() {
     .unwrap();
 
     // ASK, TRYAGAIN from the importer, then MOVED.
-    let guard = patient(&redsync, "b").lock().await.unwrap();
+    let guard = patient(&redsync, "b").held().await;
     let moving = begin_move("b");
     moving.move_key("b");
     through_move(&cluster, async move { guard.unlock().await }, || {
@@ -300,7 +293,7 @@ async fn a_request_outlasts_each_order_of_redirections() {
     let slot = cluster.slot_of("d");
     cluster.move_slot(slot, another(cluster.owner(slot)));
     let _moving = begin_move("d");
-    assert!(patient(&redsync, "d").try_lock().await.unwrap().is_some());
+    assert_free(&patient(&redsync, "d")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -430,16 +423,8 @@ async fn a_primary_s_locks_wait_after_its_failover_and_those_of_others_do_not() 
         .await
         .unwrap();
     cluster.await_failover(victim);
-    let error = redsync
-        .mutex(&lost)
-        .wait(Duration::from_secs(3))
-        .lock()
-        .await
-        .unwrap_err();
-    assert!(
-        error.to_string().contains("restarted or took over"),
-        "{error}"
-    );
+    let error = redsync.mutex(&lost).wait(secs(3)).lock().await.unwrap_err();
+    assert_contains(&error, &["restarted or took over"]);
     redsync
         .mutex(&kept)
         .try_lock()
@@ -456,14 +441,14 @@ async fn a_holder_keeps_its_lock_when_its_primary_hangs_and_a_replica_takes_over
     let cluster = Cluster::start();
     settle(&cluster).await;
     let redsync = connect(&cluster).await;
-    let guard = redsync.mutex("name").expiry(EXPIRY).lock().await.unwrap();
+    let guard = redsync.mutex("name").expiry(EXPIRY).held().await;
 
     // It refuses nothing, so only the other servers can tell the client.
     cluster
         .server(cluster.owner(cluster.slot_of("name")))
         .pause();
 
-    let lost = timeout(EXPIRY + Duration::from_secs(1), guard.lost()).await;
+    let lost = timeout(EXPIRY + secs(1), guard.lost()).await;
     assert!(
         lost.is_err(),
         "the new primary has not extended the lease in time"
@@ -530,7 +515,7 @@ async fn a_cluster_that_is_listed_twice_is_found() {
     let (first, rest) = hosts.rsplit_once(',').unwrap();
     let other = format!("redis+cluster://{rest}");
     let error = Redsync::connect([first, &other]).await.unwrap_err();
-    assert!(matches!(error, Error::DuplicateNode { .. }), "{error}");
+    assert_matches!(error, Error::DuplicateNode { .. });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -574,7 +559,7 @@ async fn locks_go_on_after_a_pause_if_the_slot_with_a_server_s_marker_moves() {
         .unwrap();
     cluster.move_slot(cluster.slot_of(marker), another(first));
     let error = mutex.try_lock().await.unwrap_err().to_string();
-    assert!(error.contains("restarted or took over"), "{error}");
+    assert_contains(&error, &["restarted or took over"]);
     settle(&cluster).await;
     let redsync = connect(&cluster).await;
     redsync

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use crate::support::{DEADLINE, assert_contains};
+use crate::support::{DEADLINE, assert_contains, assert_free};
 use redsync::{Error, Redsync, Remedy};
-use redsync_testkit::{Cluster, Front, Provider, Quirk, RedisServer, servers};
+use redsync_testkit::{Cluster, Front, Provider, Quirk, RedisServer, secs, servers};
 use tokio::time::timeout;
 
 /// Short, because a new server pauses for this time.
-const EXPIRY: Duration = Duration::from_secs(1);
+const EXPIRY: Duration = secs(1);
 
 /// Waits for the lock `name`, and releases it.
 async fn lock(url: &str, name: &str) -> Result<(), Error> {
@@ -164,10 +164,7 @@ async fn a_replica_that_takes_writes_grants_nothing_until_it_is_promoted() {
             .unwrap_err(),
     ];
     for error in errors {
-        assert_contains(
-            &error.to_string(),
-            &["a replica that accepts writes", "?failover=off"],
-        );
+        assert_contains(&error, &["a replica that accepts writes", "?failover=off"]);
     }
     assert!(patient(&redsync).wait(EXPIRY / 4).lock().await.is_err());
     assert_eq!(replica.keys(), Vec::<String>::new());
@@ -176,7 +173,7 @@ async fn a_replica_that_takes_writes_grants_nothing_until_it_is_promoted() {
         .unwrap();
 
     replica.command(&["REPLICAOF", "NO", "ONE"]);
-    assert!(patient(&idle).try_lock().await.unwrap().is_some());
+    assert_free(&patient(&idle)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,14 +3,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::DEADLINE;
+use crate::support::{DEADLINE, Held, assert_contains};
 use redsync::{Guard, Redsync};
-use redsync_testkit::{Cluster, Pair, RedisServer, Sentinels, wait_until};
+use redsync_testkit::{Cluster, Pair, RedisServer, Sentinels, ms, secs, wait_until};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 /// The default.
-const EXPIRY: Duration = Duration::from_secs(8);
+const EXPIRY: Duration = secs(8);
 
 /// Connects to a primary that looks as if it had not failed over for an hour.
 async fn settled(url: &str, primary: &RedisServer) -> Redsync {
@@ -52,7 +52,7 @@ async fn watch(guards: &[&Guard], time: Duration) {
                 );
             }
         }
-        sleep(Duration::from_millis(20)).await;
+        sleep(ms(20)).await;
     }
 }
 
@@ -60,7 +60,7 @@ async fn watch(guards: &[&Guard], time: Duration) {
 /// `primary`.
 async fn wait_on(url: &str, primary: &RedisServer) -> JoinHandle<Guard> {
     let mutex = connect(url).await.mutex("name");
-    let waiting = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    let waiting = tokio::spawn(async move { mutex.held().await });
     wait_until("the waiter is in the queue", DEADLINE, || {
         primary.waiting("name") == 1
     });
@@ -101,18 +101,18 @@ async fn holders_keep_their_locks_while_neither_primary_takes_writes() {
     let sentinels = chart();
     let (url, old) = (sentinels.url("mymaster"), sentinels.server(0));
     let redsync = settled(&url, old).await;
-    let plain = redsync.mutex("name").lock().await.unwrap();
+    let plain = redsync.mutex("name").held().await;
     // The client's first sight of the primary is too old by then. The failover meets each guard at
     // another phase of its renewal.
     sleep(EXPIRY + EXPIRY / 9).await;
-    let reader = redsync.rw_mutex("read").read().lock().await.unwrap();
+    let reader = redsync.rw_mutex("read").read().held().await;
     sleep(EXPIRY / 9).await;
-    let brief = redsync.mutex("brief").lock().await.unwrap();
-    let foreign = redsync.mutex("foreign").lock().await.unwrap();
+    let brief = redsync.mutex("brief").held().await;
+    let foreign = redsync.mutex("foreign").held().await;
     forbid_demotion(old);
 
     let new = sentinels.server(sentinels.await_new_primary(sentinels.failover()));
-    watch(&[&plain, &reader, &brief], EXPIRY + Duration::from_secs(1)).await;
+    watch(&[&plain, &reader, &brief], EXPIRY + secs(1)).await;
     assert!(
         !has(new, &plain) && !has(old, &plain),
         "no server has extended the lease"
@@ -125,7 +125,7 @@ async fn holders_keep_their_locks_while_neither_primary_takes_writes() {
     });
     let_write(new);
     new.set("foreign", "a token of another library", None);
-    let waiting = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    let waiting = tokio::spawn(async move { mutex.held().await });
     watch(&[&plain, &reader], EXPIRY).await;
 
     assert!(has(new, &plain) && new.get("read").is_some() && new.get("brief").is_none());
@@ -147,9 +147,8 @@ async fn a_paused_former_primary_stays_a_rival_and_the_error_names_the_settings(
         .await
         .mutex("name")
         .renew(false)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     forbid_demotion(old);
     if old
         .command(&["CLIENT", "PAUSE", "60000", "WRITE"])
@@ -166,17 +165,14 @@ async fn a_paused_former_primary_stays_a_rival_and_the_error_names_the_settings(
         said = guard.extend().await.unwrap_err().to_string();
     }
 
-    assert!(
-        said.contains("CLIENT PAUSE") && said.contains("min-replicas-to-write 1"),
-        "{said}"
-    );
+    assert_contains(&said, &["CLIENT PAUSE", "min-replicas-to-write 1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_that_has_seen_another_library_s_lease_does_not_put_its_own_back() {
     let sentinels = chart();
     let redsync = settled(&sentinels.url("mymaster"), sentinels.server(0)).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     let new = sentinels.server(sentinels.await_new_primary(sentinels.failover()));
     let end = guard.valid_until() + EXPIRY / 4;
     wait_until("the pause protects the holder", DEADLINE, || {
@@ -195,7 +191,7 @@ async fn a_holder_that_has_seen_another_library_s_lease_does_not_put_its_own_bac
 async fn a_new_primary_that_refuses_writes_protects_nobody_while_the_sentinels_are_silent() {
     let sentinels = chart();
     let redsync = settled(&sentinels.url("mymaster"), sentinels.server(0)).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     sentinels.await_new_primary(sentinels.failover());
     let end = guard.valid_until() + EXPIRY / 4;
     wait_until("the pause protects the holder", DEADLINE, || {
@@ -216,14 +212,14 @@ async fn a_new_primary_that_refuses_writes_protects_nobody_while_the_sentinels_a
 async fn a_lease_that_was_deleted_before_the_takeover_is_not_put_back() {
     let sentinels = chart();
     let redsync = settled(&sentinels.url("mymaster"), sentinels.server(0)).await;
-    let guard = redsync.mutex("name").renew(false).lock().await.unwrap();
+    let guard = redsync.mutex("name").renew(false).held().await;
     sentinels.server(0).command(&["DEL", "name"]);
     let new = sentinels.server(sentinels.await_new_primary(sentinels.failover()));
 
     let end = guard.valid_until();
     while guard.is_valid() {
         assert!(guard.extend().await.is_err() && guard.valid_until() <= end);
-        sleep(Duration::from_millis(200)).await;
+        sleep(ms(200)).await;
     }
     assert_eq!(new.get("name"), None);
 }
@@ -233,9 +229,9 @@ async fn a_holder_extends_its_lease_on_a_former_primary_that_still_takes_writes(
     let sentinels = Sentinels::start();
     let (url, old) = (sentinels.url("mymaster"), sentinels.server(0));
     let redsync = settled(&url, old).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
-    let behind = redsync.mutex("behind").lock().await.unwrap();
-    let forced = redsync.mutex("forced").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
+    let behind = redsync.mutex("behind").held().await;
+    let forced = redsync.mutex("forced").held().await;
     for replica in [sentinels.server(1), sentinels.server(2)] {
         // Stands for a lease that was granted after the promotion.
         wait_until("the replica has the lease", DEADLINE, || {
@@ -259,7 +255,7 @@ async fn a_holder_extends_its_lease_on_a_former_primary_that_still_takes_writes(
         || new.pttl("forced") > 7_000,
     );
     // The holder notes that a moment after the server.
-    watch(&[&guard, &behind], Duration::from_secs(1)).await;
+    watch(&[&guard, &behind], secs(1)).await;
     new.command(&["DEL", "forced"]);
     watch(&[&guard, &behind], EXPIRY / 2).await;
 
@@ -272,7 +268,7 @@ async fn a_holder_extends_its_lease_on_a_former_primary_that_still_takes_writes(
 async fn after_a_crash_the_loss_names_an_expiry_that_outlasts_the_failover() {
     let sentinels = Sentinels::start();
     let redsync = settled(&sentinels.url("mymaster"), sentinels.server(0)).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
 
     sentinels.kill_primary();
 
@@ -304,7 +300,7 @@ async fn on_patient(cluster: &Cluster) -> (usize, Redsync) {
 async fn cluster_failover_costs_no_lock_and_a_waiter_follows() {
     let cluster = Cluster::start();
     let (old, redsync) = on_patient(&cluster).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     let waiting = wait_on(&cluster.url(), cluster.server(old)).await;
 
     cluster.server(old + 3).command(&["CLUSTER", "FAILOVER"]);
@@ -356,9 +352,8 @@ async fn hold_behind(pair: &Pair, is_renewed: bool) -> (Redsync, Guard) {
         .mutex("name")
         .renew(is_renewed)
         .timeout_factor(0.5)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     wait_until("the replica has the lease", DEADLINE, || {
         has(&pair.second, &guard)
     });
@@ -370,7 +365,7 @@ async fn refusal_of(guard: &Guard) -> String {
     let (end, mut refusal) = (guard.valid_until(), String::new());
     for _ in 0..5 {
         refusal = guard.extend().await.unwrap_err().to_string();
-        sleep(Duration::from_millis(100)).await;
+        sleep(ms(100)).await;
     }
     assert!(guard.valid_until() <= end);
     refusal
@@ -397,10 +392,9 @@ async fn no_extension_counts_while_a_former_primary_may_still_grant() {
     pair.first.command(&["CLIENT", "KILL", "TYPE", "normal"]);
 
     let refusal = refusal_of(&guard).await;
-    assert!(
-        refusal.contains("may still grant this lock")
-            && refusal.contains("an expiry of at least 2"),
-        "{refusal}"
+    assert_contains(
+        &refusal,
+        &["may still grant this lock", "an expiry of at least 2"],
     );
 }
 
@@ -415,7 +409,7 @@ async fn a_demoted_primary_says_nothing_about_a_server_that_followed_another_one
     pair.proxy.lead_to(&third);
 
     let refusal = refusal_of(&guard).await;
-    assert!(refusal.contains("may still grant this lock"), "{refusal}");
+    assert_contains(&refusal, &["may still grant this lock"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -423,16 +417,12 @@ async fn a_demoted_primary_says_nothing_once_it_was_unseen_for_an_expiry() {
     let pair = Pair::start();
     let (_redsync, guard) = hold_behind(&pair, false).await;
     pair.fail_over();
-    sleep(Duration::from_secs(2)).await;
+    sleep(secs(2)).await;
 
     // Other clients may have this expiry for their ceiling.
-    let refusal = guard
-        .extend_by(Duration::from_secs(2))
-        .await
-        .unwrap_err()
-        .to_string();
+    let refusal = guard.extend_by(secs(2)).await.unwrap_err().to_string();
 
-    assert!(refusal.contains("may still grant this lock"), "{refusal}");
+    assert_contains(&refusal, &["may still grant this lock"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

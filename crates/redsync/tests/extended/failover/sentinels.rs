@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::support::timing::lost_on_time;
-use crate::support::{DEADLINE, timed};
+use crate::support::{DEADLINE, Held, assert_contains, assert_matches, default_client, timed};
 use redsync::node::FaultKind;
 use redsync::{Error, ErrorKind, Guard, NodeError, Redsync};
-use redsync_testkit::{RedisServer, Reply, Sentinels, Stopwatch, wait_until};
+use redsync_testkit::{RedisServer, Reply, Sentinels, Stopwatch, ms, secs, wait_until};
 use tokio::time::timeout;
 
 /// The longest expiry of all clients here. The primary refuses writes once it has been without
@@ -19,11 +19,11 @@ use tokio::time::timeout;
 ///
 /// What is left of it must exceed a failover and the time for which the former primary may go on
 /// granting.
-const EXPIRY: Duration = Duration::from_secs(12);
+const EXPIRY: Duration = secs(12);
 
 /// For how long a server that took over grants nothing: the expiry, the allowance for drift, and
 /// the time that a former primary may go on granting.
-const PAUSE: Duration = Duration::from_millis(12_122 + 3_000);
+const PAUSE: Duration = ms(12_122 + 3_000);
 
 fn start() -> Sentinels {
     Sentinels::builder()
@@ -118,7 +118,7 @@ async fn a_holder_keeps_its_lock_and_the_waiters_their_order_through_failovers()
             connect(&sentinels).await,
         ];
         let name = format!("lock {round}");
-        let guard = clients[0].mutex(&name).expiry(EXPIRY).lock().await.unwrap();
+        let guard = clients[0].mutex(&name).expiry(EXPIRY).held().await;
         let guard = exclusive.enter(guard);
         let served = Arc::new(Mutex::new(Vec::new()));
         let primary = sentinels.server(sentinels.primary());
@@ -127,7 +127,7 @@ async fn a_holder_keeps_its_lock_and_the_waiters_their_order_through_failovers()
             let mutex = clients[number % 3].mutex(&name).expiry(EXPIRY);
             let (exclusive, served) = (exclusive.clone(), Arc::clone(&served));
             waiting.push(tokio::spawn(async move {
-                let guard = exclusive.enter(mutex.lock().await.unwrap());
+                let guard = exclusive.enter(mutex.held().await);
                 served.lock().unwrap().push(number);
                 exclusive.leave(guard).await;
             }));
@@ -183,9 +183,8 @@ async fn lose_a_lease(sentinels: &Sentinels, holder: &Redsync) -> Guard {
         .mutex("name")
         .expiry(EXPIRY)
         .renew(false)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     for replica in (0..3)
         .filter(|number| *number != old)
         .map(|number| sentinels.server(number))
@@ -217,25 +216,18 @@ async fn a_replica_that_takes_over_without_a_lease_grants_it_to_nobody_else() {
     let late = connect(&sentinels).await;
     assert!(withheld(&other).await.is_some() && withheld(&late).await.is_some());
     // The holder's expiry counts, and not that of the client that asks.
-    let short = late
-        .mutex("name")
-        .expiry(Duration::from_secs(1))
-        .timeout_factor(0.5);
+    let short = late.mutex("name").expiry(secs(1)).timeout_factor(0.5);
     let short = short.try_lock().await.unwrap_err();
-    assert!(
-        matches!(short.nodes(), [NodeError::Withheld { wait: Some(wait), .. }] if *wait > EXPIRY / 2),
-        "{short}"
-    );
+    assert_matches!(short.nodes(), [NodeError::Withheld { wait: Some(wait), .. }] if *wait > EXPIRY / 2);
     let next = late
         .mutex("name")
         .expiry(EXPIRY)
         .wait(PAUSE + DEADLINE)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     assert!(!guard.is_valid(), "two clients hold the lock");
     assert!(
-        took_over.elapsed() > PAUSE - Duration::from_secs(3),
+        took_over.elapsed() > PAUSE - secs(3),
         "{:?}",
         took_over.elapsed()
     );
@@ -247,12 +239,7 @@ async fn a_holder_with_too_short_an_expiry_learns_of_its_loss_on_time() {
     let sentinels = start();
     settle(&sentinels).await;
     let holder = connect(&sentinels).await;
-    let guard = holder
-        .mutex("name")
-        .expiry(Duration::from_secs(3))
-        .lock()
-        .await
-        .unwrap();
+    let guard = holder.mutex("name").expiry(secs(3)).held().await;
     sentinels.kill_primary();
 
     assert!(!lost_on_time(&guard).await.was_released());
@@ -268,9 +255,8 @@ async fn without_the_guard_a_failover_gives_the_lock_to_two_clients() {
         .mutex("name")
         .expiry(EXPIRY)
         .wait(EXPIRY / 2)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     assert!(
         guard.is_valid() && second.is_valid(),
         "this test no longer shows what the guard is for"
@@ -288,7 +274,7 @@ async fn a_primary_that_loses_its_data_or_its_role_for_a_moment_grants_nothing_f
     assert!(
         withheld(&redsync)
             .await
-            .is_some_and(|wait| wait > EXPIRY - Duration::from_secs(1))
+            .is_some_and(|wait| wait > EXPIRY - secs(1))
     );
 
     settle(&sentinels).await;
@@ -365,7 +351,7 @@ async fn a_client_leaves_a_primary_that_the_sentinels_no_longer_name() {
         };
         // The time for which a new primary waits for such clients.
         assert!(
-            replaced.net() < Duration::from_secs(3),
+            replaced.net() < secs(3),
             "the former primary still grants locks"
         );
         // The release may be the request that notices it.
@@ -392,14 +378,13 @@ async fn a_holder_that_was_idle_asks_the_sentinels_before_an_extension_counts() 
         .mutex("name")
         .expiry(EXPIRY)
         .renew(false)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     let new = sentinels.server(sentinels.await_new_primary(replace_for_maintenance(&sentinels)));
     // The extension can count only if the client stays with the former primary.
     new.set("name", "another", None);
     // Their last word must not be recent any more.
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    tokio::time::sleep(secs(3)).await;
     let end = guard.valid_until();
     let extended = guard.extend().await;
     assert_primary_was_left(&extended.expect_err("the former primary has extended the lease"));
@@ -409,7 +394,7 @@ async fn a_holder_that_was_idle_asks_the_sentinels_before_an_extension_counts() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reply_that_was_long_under_way_waits_for_a_new_word_of_the_sentinels() {
     // The client waits for a reply for 2 s.
-    const LONG: Duration = Duration::from_secs(40);
+    const LONG: Duration = secs(40);
     let sentinels = Sentinels::start();
     settle(&sentinels).await;
     let url = sentinels.url("mymaster");
@@ -419,13 +404,7 @@ async fn a_reply_that_was_long_under_way_waits_for_a_new_word_of_the_sentinels()
         .connect()
         .await
         .unwrap();
-    let guard = redsync
-        .mutex("name")
-        .expiry(LONG)
-        .renew(false)
-        .lock()
-        .await
-        .unwrap();
+    let guard = redsync.mutex("name").expiry(LONG).renew(false).held().await;
     let (old, new) = (sentinels.server(0), sentinels.server(1));
     // From now on, the server has the script.
     guard.extend().await.unwrap();
@@ -446,16 +425,16 @@ async fn a_reply_that_was_long_under_way_waits_for_a_new_word_of_the_sentinels()
 
     // The request does not ask the sentinels, because the client has asked them in the last second.
     // The reply comes when their word is more than 2 s old.
-    tokio::time::sleep_until(began + Duration::from_millis(800)).await;
+    tokio::time::sleep_until(began + ms(800)).await;
     let stalls = Stopwatch::start();
     let (extended, ()) = tokio::join!(guard.extend(), async {
-        tokio::time::sleep_until(began + Duration::from_millis(2_300)).await;
+        tokio::time::sleep_until(began + ms(2_300)).await;
         old.resume();
     });
 
     let error = extended.expect_err("the former primary has extended the lease");
     // On a busy machine, the reply may come too late for any verdict.
-    if stalls.stalled() < Duration::from_millis(100) {
+    if stalls.stalled() < ms(100) {
         assert_primary_was_left(&error);
     }
     assert!(guard.valid_until() <= end);
@@ -469,9 +448,8 @@ async fn a_holder_keeps_its_lock_while_its_primary_is_replaced_for_maintenance()
         .await
         .mutex("name")
         .expiry(EXPIRY)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     let old = replace_for_maintenance(&sentinels);
     let new = sentinels.server(sentinels.await_new_primary(old));
     let end = guard.valid_until() + EXPIRY / 2;
@@ -489,11 +467,11 @@ async fn hung_sentinels_delay_no_lock() {
     let redsync = connect(&sentinels).await;
     sentinels.sentinels().iter().for_each(RedisServer::pause);
     let (began, mut slow) = (Instant::now(), 0);
-    while began.elapsed() < Duration::from_secs(5) {
+    while began.elapsed() < secs(5) {
         let mutex = redsync.mutex("name").timeout_factor(0.25);
-        let (took, ()) = timed(async { mutex.lock().await.unwrap().unlock().await.unwrap() }).await;
+        let (took, ()) = timed(async { mutex.held().await.unlock().await.unwrap() }).await;
         // A wait for the sentinels takes 200 ms.
-        slow += u32::from(took > Duration::from_millis(180));
+        slow += u32::from(took > ms(180));
     }
     // The first may wait for them, and one more may be slow because the machine is busy.
     assert!(slow <= 2, "{slow} locks were delayed");
@@ -505,7 +483,7 @@ async fn silent_sentinels_use_up_no_deadline() {
     let lock = async |redsync: &Redsync, name: &str| {
         redsync
             .mutex(name)
-            .expiry(Duration::from_millis(3_800))
+            .expiry(ms(3_800))
             .renew(false)
             .try_lock()
             .await
@@ -521,7 +499,7 @@ async fn silent_sentinels_use_up_no_deadline() {
 
     sentinels.sentinels()[0].pause();
     // After this time without requests, the client asks them first.
-    tokio::time::sleep(Duration::from_millis(2_500)).await;
+    tokio::time::sleep(ms(2_500)).await;
     assert!(lock(&redsync, "of an idle client").await.unwrap().is_some());
 }
 
@@ -548,7 +526,7 @@ async fn resetting_a_server_s_counters_costs_no_lock_and_hides_no_later_promotio
         assert!(withheld(&redsync).await.is_some());
         age_marker(&server);
         let redsync = connect_to(&url).await;
-        let guard = redsync.mutex("name").expiry(EXPIRY).lock().await.unwrap();
+        let guard = redsync.mutex("name").expiry(EXPIRY).held().await;
 
         server.command(&["CONFIG", "RESETSTAT"]);
         assert_eq!(withheld(&connect_to(&url).await).await, None);
@@ -635,34 +613,24 @@ async fn start_aged() -> (RedisServer, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expiry_above_the_ceiling_is_refused() {
-    let redsync = Redsync::builder()
-        .urls(["redis+sentinel://127.0.0.1:1/main"])
-        .build()
-        .unwrap();
+    let redsync = default_client(["redis+sentinel://127.0.0.1:1/main"]);
     let error = redsync
         .mutex("name")
-        .expiry(Duration::from_secs(11))
+        .expiry(secs(11))
         .try_lock()
         .await
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
-    assert!(
-        error
-            .to_string()
-            .contains("11s is longer than max_expiry (10s)"),
-        "{error}"
-    );
+    assert_contains(&error.to_string(), &["11s is longer than max_expiry (10s)"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_about_sentinels_say_what_to_do() {
     let sentinels = Sentinels::start();
     let error = connect_error(&sentinels.url("other")).await.to_string();
-    assert!(
-        error.contains(
-            "the sentinels do not monitor a primary called \"other\"; `SENTINEL masters`"
-        ),
-        "{error}"
+    assert_contains(
+        &error,
+        &["the sentinels do not monitor a primary called \"other\"; `SENTINEL masters`"],
     );
 
     let server = RedisServer::start();
@@ -670,13 +638,13 @@ async fn errors_about_sentinels_say_what_to_do() {
     let error = connect_error(&format!("redis+sentinel://{address}/main"))
         .await
         .to_string();
-    assert!(error.contains("no sentinel answers"), "{error}");
+    assert_contains(&error, &["no sentinel answers"]);
     let error = connect_error("redis+sentinel://127.0.0.1:1,127.0.0.1:2/main")
         .await
         .to_string();
-    assert!(
-        error.contains("no sentinel answers: cannot connect: connection refused"),
-        "{error}"
+    assert_contains(
+        &error,
+        &["no sentinel answers: cannot connect: connection refused"],
     );
 }
 

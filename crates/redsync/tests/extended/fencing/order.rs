@@ -9,15 +9,15 @@ use std::time::Duration;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 use redsync::clock::{Clock, Instant, Sleep, SystemClock};
 use redsync::{Fence, Guard, Lease, Redsync};
-use redsync_testkit::{RedisServer, servers};
+use redsync_testkit::{RedisServer, ms, secs, servers};
 use tokio::time::{sleep, timeout};
 
-use crate::support::{DEADLINE, client_for, connect};
+use crate::support::{DEADLINE, Held, assert_contains, client_for, connect, soon};
 
 const COUNTER: &str = "{name}:redsync:fence";
 
 async fn lock(redsync: &Redsync) -> Guard<Fence> {
-    redsync.mutex("name").fenced().lock().await.unwrap()
+    redsync.mutex("name").fenced().held().await
 }
 
 /// Takes and releases the lock. Returns its fence.
@@ -240,14 +240,11 @@ async fn waiters_with_wrong_clocks_get_fences_in_order() {
         }));
     }
     while first.inspect("name").await.unwrap().waiting() < 6 {
-        sleep(Duration::from_millis(1)).await;
+        sleep(ms(1)).await;
     }
     holder.unlock().await.unwrap();
     for waiting in waiting {
-        timeout(DEADLINE, waiting)
-            .await
-            .expect("every waiter gets the lock")
-            .unwrap();
+        soon(waiting).await.unwrap();
     }
     let had = had.lock().unwrap();
     assert!(had.is_sorted_by(|a, b| a < b), "{had:?}");
@@ -268,13 +265,10 @@ async fn a_hand_over_supplies_a_fence() {
         let fence = holder.fence();
         let waiting = tokio::spawn(async move { lock(&second).await });
         while first.inspect("name").await.unwrap().waiting() == 0 {
-            sleep(Duration::from_millis(1)).await;
+            sleep(ms(1)).await;
         }
         holder.unlock().await.unwrap();
-        let next = timeout(DEADLINE, waiting)
-            .await
-            .expect("the lock is handed over")
-            .unwrap();
+        let next = soon(waiting).await.unwrap();
         assert!(fence < next.fence());
         next.unlock().await.unwrap();
     }
@@ -287,15 +281,15 @@ async fn an_unfenced_holder_hands_over_to_a_fenced_waiter() {
         let (plain, other) = (connect(&servers).await, connect(&servers).await);
         for _ in 0..3 {
             // Waits for all nodes. A grant that arrives late would skip the waiter.
-            let holder = plain.mutex("name").fail_fast(false).lock().await.unwrap();
+            let holder = plain.mutex("name").fail_fast(false).held().await;
             let mutex = other.mutex("name").fenced();
-            let waiting = tokio::spawn(async move { mutex.lock().await.unwrap() });
+            let waiting = tokio::spawn(async move { mutex.held().await });
             redsync_testkit::wait_until("the waiter is in the queue", DEADLINE, || {
                 servers.iter().all(|server| server.waiting("name") == 1)
             });
             holder.unlock().await.unwrap();
             // Far less than the expiry.
-            let next = timeout(Duration::from_secs(2), waiting)
+            let next = timeout(secs(2), waiting)
                 .await
                 .expect("the waiter gets the lock")
                 .unwrap();
@@ -314,11 +308,11 @@ async fn an_expired_holder_has_a_smaller_fence_than_the_next() {
     let redsync = connect(&servers).await;
     let mutex = redsync
         .mutex("name")
-        .expiry(Duration::from_millis(600))
+        .expiry(ms(600))
         .timeout_factor(0.5)
         .renew(false)
         .fenced();
-    let lapsed = mutex.lock().await.unwrap();
+    let lapsed = mutex.held().await;
     let next = take_fence(&redsync).await;
     assert!(lapsed.fence() < next);
     assert!(!lapsed.is_valid());
@@ -344,7 +338,7 @@ async fn a_lease_contains_the_fence() {
 async fn a_fenced_mutex_refuses_a_lease_without_a_fence() {
     let servers = servers(1);
     let redsync = connect(&servers).await;
-    let lease = redsync.mutex("name").lock().await.unwrap().into_lease();
+    let lease = redsync.mutex("name").held().await.into_lease();
     let error = redsync
         .mutex("name")
         .fenced()
@@ -366,7 +360,7 @@ async fn a_lease_with_a_truncated_fence_is_not_adopted() {
     let line = lease.to_string();
     let cut: Lease = line[..line.len() - 3].parse().unwrap();
     let error = redsync.adopt(&cut).await.unwrap_err();
-    assert!(error.to_string().contains("was it cut off?"), "{error}");
+    assert_contains(&error, &["was it cut off?"]);
     let raised = lease.clone().with_fence(Fence::MAX);
     assert!(redsync.adopt(&raised).await.is_err());
     redsync.adopt(&lease).await.unwrap().unlock().await.unwrap();
@@ -386,19 +380,16 @@ async fn a_waiter_gets_a_later_fence_although_the_node_lost_its_counter() {
     let holder = lock(&first).await;
     let waiting = tokio::spawn(async move { lock(&second).await });
     while first.inspect("name").await.unwrap().waiting() == 0 {
-        sleep(Duration::from_millis(1)).await;
+        sleep(ms(1)).await;
     }
     // Longer than the second that a node's clock makes up for.
-    sleep(Duration::from_millis(1_200)).await;
+    sleep(ms(1_200)).await;
     // Stands for the fence of another holder, which the node loses with its data.
     let had = wall_micros();
     servers[0].flushall();
     servers[0].command(&["CLIENT", "KILL", "TYPE", "normal"]);
     servers[0].command(&["CLIENT", "KILL", "TYPE", "pubsub"]);
-    let next = timeout(DEADLINE, waiting)
-        .await
-        .expect("the lock is free")
-        .unwrap();
+    let next = soon(waiting).await.unwrap();
     assert!(next.fence().as_u64() > had, "{} after {had}", next.fence());
     next.unlock().await.unwrap();
     drop(holder);
@@ -411,7 +402,7 @@ async fn extending_restores_the_counter_on_a_node_that_lost_it() {
     // Waits for all answers, so that the client learns which node lost its lease.
     let mutex = redsync
         .mutex("name")
-        .expiry(Duration::from_secs(60))
+        .expiry(secs(60))
         .fail_fast(false)
         .fenced();
     // Ahead of the clocks, so that the fence differs from the proposal.
@@ -419,7 +410,7 @@ async fn extending_restores_the_counter_on_a_node_that_lost_it() {
     servers
         .iter()
         .for_each(|server| server.set(COUNTER, &ahead, None));
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     servers[0].command(&["DEL", "name", COUNTER]);
     guard.extend().await.unwrap();
     redsync.drain(DEADLINE).await;
@@ -435,11 +426,8 @@ async fn a_node_keeps_a_counter_for_its_retention() {
     let left = servers[0].pttl(COUNTER);
     let days = |days: i64| days * 86_400_000;
     assert!((days(29)..=days(30)).contains(&left), "{left}");
-    let mutex = redsync
-        .mutex("name")
-        .fence_retention(Duration::from_secs(60))
-        .fenced();
-    mutex.lock().await.unwrap().unlock().await.unwrap();
+    let mutex = redsync.mutex("name").fence_retention(secs(60)).fenced();
+    mutex.held().await.unlock().await.unwrap();
     assert!((1..=60_000).contains(&servers[0].pttl(COUNTER)));
 }
 
@@ -449,7 +437,7 @@ async fn a_retention_shorter_than_the_expiry_is_refused() {
     let mutex = connect(&servers)
         .await
         .mutex("name")
-        .fence_retention(Duration::from_secs(1));
+        .fence_retention(secs(1));
     let error = mutex.fenced().lock().await.unwrap_err();
     let message =
         "invalid fence_retention: 1s is too short; use at least the expiry (8s), and at least 10 s";
@@ -460,14 +448,7 @@ async fn a_retention_shorter_than_the_expiry_is_refused() {
 async fn an_unfenced_lock_creates_no_counter() {
     let servers = servers(1);
     let redsync = connect(&servers).await;
-    redsync
-        .mutex("name")
-        .lock()
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    redsync.mutex("name").held().await.unlock().await.unwrap();
     assert_eq!(counter(&servers[0]), None);
 }
 
@@ -504,7 +485,7 @@ fn under_restarts_fences_grow_in_the_order_of_acquisition() {
         let seconds =
             std::env::var("REDSYNC_TEST_SECONDS").map_or(4, |seconds| seconds.parse().unwrap());
         for nodes in [1, 3, 5] {
-            runtime.block_on(restarts(nodes, Duration::from_secs(seconds), &snapshotter));
+            runtime.block_on(restarts(nodes, secs(seconds), &snapshotter));
         }
     });
 }
@@ -527,7 +508,7 @@ async fn restarts(nodes: usize, time: Duration, snapshotter: &Snapshotter) {
         clients.push(tokio::spawn(async move {
             let mutex = redsync
                 .mutex("name")
-                .expiry(Duration::from_secs(3))
+                .expiry(secs(3))
                 .timeout_factor(0.25)
                 .fenced();
             while !is_over.load(Ordering::Relaxed) {
@@ -546,31 +527,31 @@ async fn restarts(nodes: usize, time: Duration, snapshotter: &Snapshotter) {
                 }
                 let _ = guard.unlock().await;
             }
-            redsync.drain(Duration::from_secs(2)).await;
+            redsync.drain(secs(2)).await;
         }));
     }
     let (began, mut restarted) = (SystemClock.now(), 0);
     while SystemClock.now() < began + time {
         let before = had.lock().unwrap().len();
-        sleep(Duration::from_millis(900)).await;
+        sleep(ms(900)).await;
         // A slow machine needs longer to open so many connections again.
         while had.lock().unwrap().len() <= before + 10 {
             assert!(
                 SystemClock.now() < began + time + 6 * DEADLINE,
                 "the clients get the lock again"
             );
-            sleep(Duration::from_millis(10)).await;
+            sleep(ms(10)).await;
         }
         let server = &servers[restarted % nodes];
         server.kill();
         // The time for which the server is down.
-        sleep(Duration::from_millis(100)).await;
+        sleep(ms(100)).await;
         server.restart();
         restarted += 1;
     }
     is_over.store(true, Ordering::Relaxed);
     for client in clients {
-        timeout(Duration::from_secs(60), client)
+        timeout(secs(60), client)
             .await
             .expect("every task ends")
             .unwrap();

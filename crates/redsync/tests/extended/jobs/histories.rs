@@ -16,6 +16,7 @@ use metrics_0_24::{
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redsync::inspect::{Job, JobState};
+use redsync_testkit::secs;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -84,7 +85,7 @@ impl History {
                 .calendar
                 .client(&links)
                 .once_at("job", "TZ=UTC */10 * * * *");
-            let job = job.expiry(Duration::from_secs(60));
+            let job = job.expiry(secs(60));
             let job = if self.at_most_once {
                 job.at_most_once()
             } else {
@@ -146,7 +147,7 @@ impl History {
     fn judge(&self, job: &Job) {
         let now = self.calendar.seconds();
         let facts = self.facts.get();
-        let state = job.state(Duration::from_secs(GRACE));
+        let state = job.state(secs(GRACE));
         let gauges: Vec<u64> = self
             .gauges
             .borrow()
@@ -203,7 +204,7 @@ impl History {
     }
 
     async fn pause(&self, max_seconds: u64) {
-        sleep(Duration::from_secs(self.draw(max_seconds))).await;
+        sleep(secs(self.draw(max_seconds))).await;
     }
 
     fn draw(&self, max: u64) -> u64 {

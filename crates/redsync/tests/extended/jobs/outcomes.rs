@@ -11,16 +11,16 @@ use redsync::clock::{Clock, Instant, Sleep};
 use redsync::inspect::{Job, JobOutcome, JobState, Search};
 use redsync::node::{Node, NodeFault, Succession};
 use redsync::{ErrorKind, LockName, LockOptions, Once, Redsync, Token};
-use redsync_testkit::{Cluster, Sentinels, servers};
+use redsync_testkit::{Cluster, Sentinels, ms, secs, servers};
 use tokio::time::sleep;
 
 use crate::support::calendar::{Calendar, START};
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::stores::Stores;
-use crate::support::{assert_contains, client_for, connect};
+use crate::support::{assert_contains, client_for, client_on, connect};
 
 const HOUR: f64 = 3_600.0;
-const GRACE: Duration = Duration::from_secs(300);
+const GRACE: Duration = secs(300);
 
 /// No test runs across a time of this schedule.
 const RARELY: &str = "TZ=UTC 0 0 29 2 */7";
@@ -48,7 +48,7 @@ impl Site {
         self.calendar
             .client(&self.nodes)
             .once_at("job", "TZ=UTC @hourly")
-            .expiry(Duration::from_secs(600))
+            .expiry(secs(600))
     }
 
     async fn at(&self, hour: f64) {
@@ -57,7 +57,7 @@ impl Site {
 
     async fn job(&self) -> Job {
         // Notes that are written in the background arrive meanwhile.
-        sleep(Duration::from_millis(10)).await;
+        sleep(ms(10)).await;
         self.monitor.job("job").await.unwrap().unwrap()
     }
 
@@ -207,7 +207,7 @@ async fn an_outcome_that_arrives_after_the_release_is_no_crash() {
     let site = Site::new();
     let turn = site.hourly().at_most_once().begin().await.unwrap().unwrap();
     for node in &site.nodes {
-        node.applies_after(&[Kind::Acquire], || sleep(Duration::from_millis(500)));
+        node.applies_after(&[Kind::Acquire], || sleep(ms(500)));
     }
 
     let (finished, summary) = tokio::join!(turn.finish(), site.summary());
@@ -292,7 +292,7 @@ fn l_is_the_last_day_of_the_month() {
         ("15,L apr", ["2027-04-15", "2027-04-30"]),
     ] {
         let schedule = format!("TZ=UTC 0 0 {days} *");
-        let times = redsync::inspect::next_times(&schedule, Duration::from_secs(START), 2).unwrap();
+        let times = redsync::inspect::next_times(&schedule, secs(START), 2).unwrap();
 
         assert_eq!([0, 1].map(|index| &times[index].1[4..14]), expected);
     }
@@ -305,7 +305,7 @@ async fn a_stop_just_after_a_shutdown_ends_the_loop_without_an_error() {
     let stop = async {
         site.at(0.5).await;
         site.monitor.shutdown().await;
-        sleep(Duration::from_millis(100)).await;
+        sleep(ms(100)).await;
     };
 
     job.repeat(stop, |_| ready(Ok::<(), &str>(())))
@@ -462,7 +462,7 @@ async fn slow_notes_leave_most_of_the_locks_validity_to_the_work() {
             }
         });
     }
-    let expiry = Duration::from_secs(1);
+    let expiry = secs(1);
     let options = LockOptions::new()
         .expiry(expiry)
         .timeout_factor(0.5)
@@ -483,7 +483,7 @@ async fn a_list_costs_the_same_requests_for_each_job_and_no_note_has_an_errors_t
     for number in 0..100 {
         fails(&redsync.once_at(format!("job-{number}"), RARELY)).await;
     }
-    assert!(redsync.drain(Duration::from_secs(10)).await);
+    assert!(redsync.drain(secs(10)).await);
     let server = &servers[0];
     assert!(
         server
@@ -592,7 +592,7 @@ async fn a_loop_that_restarts_does_not_hide_a_missed_first_time() {
 
 #[tokio::test(start_paused = true)]
 async fn a_standby_takes_over_despite_the_clients_default_wait_but_not_despite_its_own() {
-    let short = Duration::from_secs(2);
+    let short = secs(2);
     for (has_own_wait, expected) in [(false, 2), (true, 1)] {
         let site = Site::new();
         let attempts = RefCell::new(0);
@@ -608,7 +608,7 @@ async fn a_standby_takes_over_despite_the_clients_default_wait_but_not_despite_i
             let job = if has_own_wait { job.wait(short) } else { job };
             let work = async |_| {
                 *attempts.borrow_mut() += 1;
-                sleep(Duration::from_secs(10)).await;
+                sleep(secs(10)).await;
                 Err::<(), _>("it fails")
             };
             job.repeat(site.at(1.5), work).await.unwrap();
@@ -623,7 +623,7 @@ async fn a_standby_takes_over_despite_the_clients_default_wait_but_not_despite_i
 #[tokio::test(start_paused = true)]
 async fn a_run_that_max_hold_ends_names_that_option() {
     let site = Site::new();
-    let job = site.hourly().max_hold(Duration::from_secs(600));
+    let job = site.hourly().max_hold(secs(600));
 
     job.run(pending::<Result<(), ()>>()).await.unwrap_err();
 
@@ -637,9 +637,9 @@ async fn a_run_that_max_hold_ends_names_that_option() {
 async fn a_loop_that_stops_during_a_lost_run_returns_only_after_its_note_is_stored() {
     let site = Site::new();
     for node in &site.nodes {
-        node.applies_after(&[Kind::Acquire], || sleep(Duration::from_secs(5)));
+        node.applies_after(&[Kind::Acquire], || sleep(secs(5)));
     }
-    let job = site.hourly().max_hold(Duration::from_secs(600));
+    let job = site.hourly().max_hold(secs(600));
 
     job.repeat(site.at(1.1), |_| pending::<Result<(), &str>>())
         .await
@@ -679,11 +679,7 @@ async fn the_loop_makes_up_for_the_latest_time_after_a_wrong_clock_is_corrected(
         calendar: site.calendar.clone(),
         ahead_seconds: Arc::default(),
     };
-    let client = Redsync::builder()
-        .clock(clock.clone())
-        .nodes(site.nodes.clone())
-        .build()
-        .unwrap();
+    let client = client_on(&clock, site.nodes.clone());
     let job = client.once_at("job", "TZ=UTC @hourly");
     let hours = RefCell::new(Vec::new());
     let work = async |time| {

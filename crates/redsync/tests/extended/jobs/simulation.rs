@@ -8,6 +8,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redsync::Once;
+use redsync_testkit::secs;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -148,7 +149,7 @@ async fn simulate(
                 return;
             };
             assert_eq!(turn.scheduled().as_secs(), START + meant);
-            sleep(Duration::from_secs(2)).await;
+            sleep(secs(2)).await;
             if !fails {
                 runs.lock()
                     .unwrap()

@@ -6,22 +6,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::{
-    DEADLINE, assert_contains, assert_near_floor, connect, connect_to, keys_on, timed,
-    timed_both_ways, wait_until_empty,
+    DEADLINE, Held, assert_contains, assert_matches, assert_near_floor, connect, connect_to,
+    keys_on, timed, timed_both_ways, wait_until_empty,
 };
 use redsync::node::FaultKind;
 use redsync::{Error, LockOptions, Mutex, NodeError, Operation, Redsync, Wait};
-use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers, wait_until};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
 
 /// A twentieth of the default expiry, 8 s.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
+const REQUEST_TIMEOUT: Duration = ms(400);
 
 /// What a busy machine may add to a measured time.
-const SLACK: Duration = Duration::from_millis(1500);
+const SLACK: Duration = ms(1500);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_works_with_two_of_five_nodes_killed() {
@@ -30,7 +30,7 @@ async fn a_lock_works_with_two_of_five_nodes_killed() {
     servers[0].kill();
     servers[3].kill();
 
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     guard.extend().await.unwrap();
     guard.unlock().await.unwrap();
 
@@ -45,7 +45,7 @@ async fn a_lock_works_with_two_of_five_nodes_killed() {
 async fn a_guard_outlives_the_kill_of_two_of_its_five_nodes() {
     let servers = servers(5);
     let redsync = connect(&servers).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     // `lock` returns at a majority. This waits for the other grants.
     assert!(redsync.drain(DEADLINE).await);
 
@@ -121,7 +121,7 @@ async fn connecting_succeeds_with_a_minority_down() {
 
     let redsync = connect(&servers).await;
 
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     guard.unlock().await.unwrap();
 }
 
@@ -135,20 +135,17 @@ async fn connecting_fails_with_a_majority_down_and_names_those_nodes() {
         .await
         .unwrap_err();
 
-    assert!(
-        matches!(
-            error,
-            Error::NoQuorum {
-                operation: Operation::Connect,
-                name: None,
-                ..
-            }
-        ),
-        "{error:?}"
+    assert_matches!(
+        error,
+        Error::NoQuorum {
+            operation: Operation::Connect,
+            name: None,
+            ..
+        }
     );
     let (first, second) = (servers[0].url(), servers[1].url());
     assert_contains(
-        &error.to_string(),
+        &error,
         &[
             "no quorum to connect: 2 of 3",
             &first,
@@ -162,21 +159,18 @@ async fn connecting_fails_with_a_majority_down_and_names_those_nodes() {
 async fn extending_fails_with_a_majority_killed_and_the_guard_stays_valid() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     servers[0].kill();
     servers[1].kill();
 
     let error = guard.extend().await.unwrap_err();
 
-    assert!(
-        matches!(
-            error,
-            Error::NoQuorum {
-                operation: Operation::Extend,
-                ..
-            }
-        ),
-        "{error:?}"
+    assert_matches!(
+        error,
+        Error::NoQuorum {
+            operation: Operation::Extend,
+            ..
+        }
     );
     assert!(
         guard.is_valid(),
@@ -190,7 +184,7 @@ async fn extending_without_a_quorum_does_not_report_an_expired_lock() {
     let redsync = connect(&servers).await;
     servers[0].kill();
     wait_until_unreachable(&redsync, &servers[0]).await;
-    let guard = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
+    let guard = redsync.mutex("name").fail_fast(false).held().await;
     servers[1].kill();
 
     let error = guard.extend().await.unwrap_err();
@@ -226,7 +220,7 @@ fn is_unreachable(error: &NodeError) -> bool {
 async fn unlocking_without_a_quorum_returns_no_quorum() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     servers[0].kill();
     servers[1].kill();
 
@@ -234,15 +228,12 @@ async fn unlocking_without_a_quorum_returns_no_quorum() {
 
     let error = unlocked.unwrap_err();
     assert!(took < REQUEST_TIMEOUT + SLACK, "{took:?}");
-    assert!(
-        matches!(
-            error,
-            Error::NoQuorum {
-                operation: Operation::Unlock,
-                ..
-            }
-        ),
-        "{error:?}"
+    assert_matches!(
+        error,
+        Error::NoQuorum {
+            operation: Operation::Unlock,
+            ..
+        }
     );
     wait_until_empty(&servers[2..], DEADLINE);
 }
@@ -250,13 +241,13 @@ async fn unlocking_without_a_quorum_returns_no_quorum() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hung_node_does_not_delay_the_lock() {
     // The time-out of a request at this expiry. It is longer than `SLACK`.
-    let (expiry, timeout) = (Duration::from_secs(3600), Duration::from_secs(2));
+    let (expiry, timeout) = (secs(3600), secs(2));
     let servers = servers(3);
     let mutex = connect(&servers).await.mutex("name").expiry(expiry);
     let healthy = connect_to(&servers[0]).await.mutex("other");
     servers[1].pause();
     let work = async |mutex: &Mutex| {
-        let guard = mutex.lock().await.unwrap();
+        let guard = mutex.held().await;
         guard.extend().await.unwrap();
         guard.unlock().await.unwrap();
     };
@@ -274,10 +265,10 @@ async fn a_hung_node_does_not_delay_the_lock() {
         );
         after_time_out.extend((began.elapsed() > timeout).then_some(took));
         // Leaves the processors to other tests.
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        tokio::time::sleep(ms(20)).await;
     }
 
-    assert_near_floor(after_time_out, floors, Duration::from_millis(100));
+    assert_near_floor(after_time_out, floors, ms(100));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -308,10 +299,7 @@ async fn the_error_names_hung_nodes_and_their_request_deadline() {
     expected.sort_unstable();
     assert_eq!(silent, expected);
     let said = format!("{} did not answer within 400ms", servers[2].url());
-    assert_contains(
-        &error.to_string(),
-        &["no quorum to take lock \"name\"", &said],
-    );
+    assert_contains(&error, &["no quorum to take lock \"name\"", &said]);
     assert!(
         took.real >= REQUEST_TIMEOUT && took.net < 2 * REQUEST_TIMEOUT + SLACK,
         "{took:?}"
@@ -324,19 +312,14 @@ async fn the_request_deadline_is_a_share_of_the_expiry_between_50_ms_and_2_s() {
         let server = RedisServer::start();
         let redsync = connect_to(&server).await;
         server.pause();
-        let options = LockOptions::new()
-            .expiry(Duration::from_secs(expiry))
-            .wait(Wait::tries(1));
+        let options = LockOptions::new().expiry(secs(expiry)).wait(Wait::tries(1));
         let mutex = redsync.mutex("name").with(options);
 
         let (took, locked) = timed_both_ways(mutex.lock()).await;
 
-        let share = Duration::from_millis(share);
+        let share = ms(share);
         let error = locked.unwrap_err();
-        assert!(
-            matches!(error.nodes(), [NodeError::Timeout { after, .. }] if *after == share),
-            "{error}"
-        );
+        assert_matches!(error.nodes(), [NodeError::Timeout { after, .. }] if *after == share);
         assert!(
             took.real >= share && took.net < share + SLACK,
             "{took:?} for {share:?}"
@@ -348,11 +331,8 @@ async fn the_request_deadline_is_a_share_of_the_expiry_between_50_ms_and_2_s() {
 async fn the_client_releases_leases_of_a_hung_majority_after_it_resumes() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let mutex = redsync
-        .mutex("name")
-        .expiry(Duration::from_secs(60))
-        .timeout_factor(0.005);
-    let guard = mutex.lock().await.unwrap();
+    let mutex = redsync.mutex("name").expiry(secs(60)).timeout_factor(0.005);
+    let guard = mutex.held().await;
     servers[0].pause();
     servers[1].pause();
     guard.unlock().await.unwrap_err();
@@ -372,10 +352,10 @@ async fn the_client_uses_a_restarted_server_again_within_1500_ms() {
     server.kill();
     let down = Instant::now();
     // Long enough that the pauses between connection attempts reach their maximum.
-    while down.elapsed() < Duration::from_secs(2) {
+    while down.elapsed() < secs(2) {
         mutex.try_lock().await.unwrap_err();
         // The shortest default delay of a polling caller.
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::sleep(ms(50)).await;
     }
 
     server.restart();
@@ -384,12 +364,12 @@ async fn the_client_uses_a_restarted_server_again_within_1500_ms() {
         match mutex.try_lock().await {
             Ok(guard) => break guard,
             // The pause between two tries.
-            Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
+            Err(_) => tokio::time::sleep(ms(10)).await,
         }
         assert!(up.net() < DEADLINE, "the server was never used again");
     };
 
-    assert!(up.net() < Duration::from_millis(1500), "{:?}", up.elapsed());
+    assert!(up.net() < ms(1500), "{:?}", up.elapsed());
     assert!(guard.is_some());
 }
 
@@ -398,11 +378,11 @@ async fn the_second_try_after_a_server_restart_succeeds() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     let mutex = redsync.mutex("name").wait(Wait::tries(2));
-    mutex.lock().await.unwrap().unlock().await.unwrap();
+    mutex.held().await.unlock().await.unwrap();
 
     server.restart();
 
-    mutex.lock().await.unwrap().unlock().await.unwrap();
+    mutex.held().await.unlock().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -411,25 +391,17 @@ async fn a_resumed_server_votes_again() {
     let redsync = connect(&servers).await;
     servers[0].pause();
     // Enough unanswered requests that the client abandons the connection.
-    let before = redsync
-        .mutex("before")
-        .expiry(Duration::from_secs(1))
-        .fail_fast(false);
+    let before = redsync.mutex("before").expiry(secs(1)).fail_fast(false);
     for _ in 0..4 {
         // On a busy machine, the other servers may miss the deadline of 250 ms, too.
-        let _ = before.lock().await.unwrap().unlock().await;
+        let _ = before.held().await.unlock().await;
     }
 
     servers[0].resume();
 
     let resumed = Stopwatch::start();
     loop {
-        let guard = redsync
-            .mutex("after")
-            .fail_fast(false)
-            .lock()
-            .await
-            .unwrap();
+        let guard = redsync.mutex("after").fail_fast(false).held().await;
         let has_voted = servers[0].get("after").is_some();
         guard.unlock().await.unwrap();
         if has_voted {
@@ -445,16 +417,9 @@ async fn the_client_replaces_a_silent_connection() {
     let server = RedisServer::start();
     let proxy = MutingProxy::to(&server);
     let redsync = Redsync::connect([&proxy.url]).await.unwrap();
-    redsync
-        .mutex("name")
-        .lock()
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    redsync.mutex("name").held().await.unlock().await.unwrap();
     // At this expiry, the request deadline is 50 ms.
-    let mutex = redsync.mutex("name").expiry(Duration::from_secs(1));
+    let mutex = redsync.mutex("name").expiry(secs(1));
 
     proxy.mute();
 
@@ -462,11 +427,7 @@ async fn the_client_replaces_a_silent_connection() {
     while mutex.try_lock().await.is_err() {
         assert!(muted.net() < DEADLINE, "the connection is never replaced");
     }
-    assert!(
-        muted.net() < Duration::from_secs(3),
-        "{:?}",
-        muted.elapsed()
-    );
+    assert!(muted.net() < secs(3), "{:?}", muted.elapsed());
 }
 
 /// A proxy whose existing connections can go silent, without data and without their end, while new

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use crate::support::{DEADLINE, client_for};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Fence, LockOptions, Redsync};
-use redsync_testkit::{RedisServer, child_test};
+use redsync_testkit::{RedisServer, child_test, ms, secs};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -39,7 +39,7 @@ const KINDS: [&str; 6] = [
 ];
 
 /// The period of the job of the kind `once`.
-const PERIOD: Duration = Duration::from_secs(1);
+const PERIOD: Duration = secs(1);
 
 #[test]
 fn under_restarts_each_kind_of_lock_keeps_its_promise() {
@@ -52,7 +52,7 @@ fn under_restarts_each_kind_of_lock_keeps_its_promise() {
         thread::scope(|scope| {
             for &nodes in numbers {
                 scope.spawn(move || {
-                    let uses = history(kind, nodes, Duration::from_secs(seconds));
+                    let uses = history(kind, nodes, secs(seconds));
                     println!(
                         "{kind} on {nodes} nodes: {} uses in {seconds} s",
                         uses.len()
@@ -157,7 +157,7 @@ fn history(kind: &str, nodes: usize, time: Duration) -> Vec<HoldInterval> {
         .collect();
     let began = Instant::now();
     for number in 0.. {
-        thread::sleep(Duration::from_millis(900));
+        thread::sleep(ms(900));
         // On a busy machine, the processes need longer to start.
         let is_used = directory.path().join("used").exists();
         if began.elapsed() >= time && (is_used || began.elapsed() >= time + DEADLINE) {
@@ -166,7 +166,7 @@ fn history(kind: &str, nodes: usize, time: Duration) -> Vec<HoldInterval> {
         let server = &servers[number % nodes];
         server.kill();
         // The time for which the server is down.
-        thread::sleep(Duration::from_millis(100));
+        thread::sleep(ms(100));
         server.restart();
     }
     fs::write(directory.path().join("over"), "").unwrap();
@@ -234,7 +234,7 @@ fn worker() {
                 fs::write("used", "").unwrap();
             }
         }
-        redsync.drain(Duration::from_secs(2)).await;
+        redsync.drain(secs(2)).await;
     });
     eprint!("{}", serde_json::to_string(&uses).unwrap());
 }
@@ -245,7 +245,7 @@ async fn use_lock(
     redsync: &Redsync,
     uses: &mut Vec<HoldInterval>,
 ) -> Result<(), Box<dyn Error>> {
-    let options = LockOptions::new().expiry(Duration::from_secs(3));
+    let options = LockOptions::new().expiry(secs(3));
     match kind {
         "mutex" => {
             let guard = redsync.mutex("name").with(options).fenced().lock().await?;
@@ -304,7 +304,7 @@ async fn use_lock(
             let arrived = now();
             let Some(turn) = redsync.once("name", PERIOD).with(options).begin().await? else {
                 // Leaves the processors to other tests until the job is due.
-                sleep(Duration::from_millis(20)).await;
+                sleep(ms(20)).await;
                 return Ok(());
             };
             let held = turn.run(work()).await?;

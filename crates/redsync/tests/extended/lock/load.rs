@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use crate::support::{DEADLINE, connect, wait_until_empty};
+use crate::support::{DEADLINE, Held, connect, wait_until_empty};
 use redsync::{Mutex, Wait};
-use redsync_testkit::servers;
+use redsync_testkit::{secs, servers};
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_is_exclusive_under_load() {
@@ -43,17 +43,11 @@ async fn assert_exclusive_under_load(with: fn(u32, Mutex) -> Mutex) {
     let mut tasks = Vec::new();
     for task in 0..TASKS {
         // A request may take 2 s, so that a stall of the machine fails no release.
-        let mutex = with(
-            task,
-            connect(&servers)
-                .await
-                .mutex("counter")
-                .timeout_factor(0.25),
-        );
+        let mutex = with(task, connect(&servers).await.mutex("counter"));
         let counter = Arc::clone(&counter);
         tasks.push(tokio::spawn(async move {
             for _ in 0..ROUNDS {
-                let guard = mutex.lock().await.unwrap();
+                let guard = mutex.held().await;
                 let read = counter.load(Ordering::Relaxed);
                 tokio::task::yield_now().await;
                 counter.store(read + 1, Ordering::Relaxed);

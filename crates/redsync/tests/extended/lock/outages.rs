@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::support::{DEADLINE, DEFAULT_FACTOR, client_for, connect};
+use crate::support::{DEADLINE, DEFAULT_FACTOR, Held, client_for, client_on, connect, soon};
 use redsync::clock::{Clock, DrivenClock, SystemClock};
 use redsync::node::MemoryNode;
 use redsync::{ErrorKind, Guard, Redsync};
-use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
+use redsync_testkit::{Proxy, RedisServer, ms, secs, servers, wait_until};
 use tokio::time::timeout;
 
-const EXPIRY: Duration = Duration::from_secs(3);
+const EXPIRY: Duration = secs(3);
 
 /// Three fifths of the expiry: the first renewal and several retries fail.
-const OUTAGE: Duration = Duration::from_millis(1800);
+const OUTAGE: Duration = ms(1800);
 
 /// Holds a lock during an outage. Fails unless the guard renews itself afterwards and no server
 /// deleted the key.
@@ -27,9 +27,8 @@ async fn survives(begins: impl Fn(&RedisServer, &Proxy), ends: impl Fn(&RedisSer
         .mutex("name")
         .expiry(EXPIRY)
         .timeout_factor(DEFAULT_FACTOR)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     // `lock` returns after two grants; the third may still be in flight.
     wait_until("every server has the key", DEADLINE, || {
         servers.iter().all(|server| server.get("name").is_some())
@@ -119,7 +118,7 @@ impl Rival {
                     guard = mutex.try_lock().await.ok().flatten();
                     tries.fetch_add(1, Ordering::SeqCst);
                     // The pause between two tries.
-                    tokio::time::sleep(Duration::from_millis(20)).await;
+                    tokio::time::sleep(ms(20)).await;
                 }
                 has_lock.store(true, Ordering::SeqCst);
             }
@@ -144,12 +143,10 @@ async fn wait_until_repaired(server: &RedisServer, guard: &Guard) {
     let is_there = async {
         while server.get("name").as_deref() != Some(guard.token().as_str()) {
             // The pause between two checks.
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            tokio::time::sleep(ms(5)).await;
         }
     };
-    timeout(DEADLINE, is_there)
-        .await
-        .expect("the key is repaired");
+    soon(is_there).await;
 }
 
 /// The result of a rolling restart under a held lock.
@@ -163,15 +160,14 @@ struct RollingRestartResult {
 /// Kills each of three servers in turn and restarts it without its data. Waits until it has the key
 /// again before it kills the next.
 async fn rolling_restart() -> RollingRestartResult {
-    const EXPIRY: Duration = Duration::from_secs(2);
+    const EXPIRY: Duration = secs(2);
     let servers = servers(3);
     let guard = guarded(&servers)
         .mutex("name")
         .expiry(EXPIRY)
         .timeout_factor(0.25)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     let rival = Rival::new(&guarded(&servers), EXPIRY);
     for server in &servers {
         wait_until_repaired(server, &guard).await;
@@ -216,9 +212,8 @@ async fn a_guard_retakes_its_lease_on_a_server_that_was_down_for_an_expiry() {
         .mutex("name")
         .expiry(EXPIRY)
         .timeout_factor(0.5)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     // `lock` returns after two grants, and the guard needs those of the two other servers.
     for server in &servers {
         wait_until_repaired(server, &guard).await;
@@ -233,19 +228,13 @@ async fn a_guard_retakes_its_lease_on_a_server_that_was_down_for_an_expiry() {
     assert!(guard.is_valid());
 }
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = secs(3_600);
 
 /// Takes a lock that only the test extends, and kills the first `killed` servers. Returns when the
 /// client has noticed that their connections are closed.
 async fn lock_and_kill(servers: &[RedisServer], killed: usize) -> (Redsync, Guard) {
     let redsync = connect(servers).await;
-    let guard = redsync
-        .mutex("name")
-        .expiry(HOUR)
-        .renew(false)
-        .lock()
-        .await
-        .unwrap();
+    let guard = redsync.mutex("name").expiry(HOUR).renew(false).held().await;
     assert!(redsync.drain(DEADLINE).await);
 
     for server in &servers[..killed] {
@@ -266,7 +255,7 @@ async fn start_waiting_extension(
     });
 
     // Time for several tries.
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    tokio::time::sleep(ms(300)).await;
     assert!(!extending.is_finished(), "{:?}", extending.await);
     extending
 }
@@ -347,17 +336,16 @@ async fn an_extension_waits_for_a_server_that_loads_its_data() {
 
 #[tokio::test(start_paused = true)]
 async fn an_extension_waits_for_half_of_the_validity_and_for_five_seconds_at_most() {
-    for expiry in [Duration::from_secs(4), HOUR] {
+    for expiry in [secs(4), HOUR] {
         let node = MemoryNode::new();
-        let redsync = Redsync::builder().nodes([node.clone()]).build().unwrap();
+        let redsync = Redsync::new([node.clone()]).unwrap();
         let guard = redsync
             .mutex("name")
             .expiry(expiry)
             .renew(false)
-            .lock()
-            .await
-            .unwrap();
-        let limit = Duration::from_secs(5).min(guard.remaining() / 2);
+            .held()
+            .await;
+        let limit = secs(5).min(guard.remaining() / 2);
         node.set_down(true);
         let began = tokio::time::Instant::now();
 
@@ -376,8 +364,8 @@ async fn an_extension_waits_for_half_of_the_validity_and_for_five_seconds_at_mos
 #[tokio::test(start_paused = true)]
 async fn an_extension_that_one_node_has_applied_is_not_repeated() {
     let nodes = [(); 3].map(|()| MemoryNode::new());
-    let redsync = Redsync::builder().nodes(nodes.clone()).build().unwrap();
-    let guard = redsync.mutex("name").renew(false).lock().await.unwrap();
+    let redsync = Redsync::new(nodes.clone()).unwrap();
+    let guard = redsync.mutex("name").renew(false).held().await;
     // Unlike a server, these nodes show that they are down only when they get a request.
     nodes[0].set_down(true);
     nodes[1].set_down(true);
@@ -391,8 +379,8 @@ async fn an_extension_that_one_node_has_applied_is_not_repeated() {
 #[tokio::test(start_paused = true)]
 async fn extensions_share_one_wait_in_each_outage() {
     let node = MemoryNode::new();
-    let redsync = Redsync::builder().nodes([node.clone()]).build().unwrap();
-    let guard = redsync.mutex("name").renew(false).lock().await.unwrap();
+    let redsync = Redsync::new([node.clone()]).unwrap();
+    let guard = redsync.mutex("name").renew(false).held().await;
 
     for _ in 0..2 {
         let before = guard.remaining();
@@ -411,16 +399,12 @@ async fn extensions_share_one_wait_in_each_outage() {
 async fn an_extension_stops_waiting_on_a_clock_that_stands_still() {
     let clock = DrivenClock::new();
     let node = MemoryNode::with_clock(clock.clone());
-    let redsync = Redsync::builder()
-        .nodes([node.clone()])
-        .clock(clock)
-        .build()
-        .unwrap();
-    let mutex = redsync.mutex("name").expiry(Duration::from_secs(1));
-    let guard = mutex.renew(false).lock().await.unwrap();
+    let redsync = client_on(&clock, [node.clone()]);
+    let mutex = redsync.mutex("name").expiry(secs(1));
+    let guard = mutex.renew(false).held().await;
     node.set_down(true);
 
-    let extended = timeout(DEADLINE, guard.extend()).await.unwrap();
+    let extended = soon(guard.extend()).await;
 
     assert_eq!(extended.unwrap_err().kind(), ErrorKind::NoQuorum);
 }

@@ -16,7 +16,7 @@ use std::{fmt, fs, future, thread};
 use redsync::clock::{Clock, DrivenClock};
 use redsync::redis::{RedisNode, RedisRs};
 use redsync::{Redsync, blocking};
-use redsync_testkit::{Cluster, RedisServer, Reply, Sentinels, Stopwatch, wait_until};
+use redsync_testkit::{Cluster, RedisServer, Reply, Sentinels, Stopwatch, secs, wait_until};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, spawn, yield_now};
@@ -68,7 +68,7 @@ async fn compare_costs_with_the_manual() {
         let mut network = Network::start(row, nodes, url);
         // The first client writes the failover marker. An hour later, all nodes may vote.
         network.connect(row).await;
-        network.advance(Duration::from_secs(3600));
+        network.advance(secs(3600));
         let holder = network.connect(row).await;
         let caller = match row {
             "blocking client" => network.connect_blocking().await,
@@ -148,7 +148,7 @@ async fn neither_a_first_lock_nor_a_rare_one_costs_more_than_the_manual_says() {
     let mut clients = Vec::new();
     for (row, network, name) in &mut rows {
         network.connect(row).await;
-        network.advance(Duration::from_secs(3600));
+        network.advance(secs(3600));
 
         // The failover guard checks its server once in each real second, so a stall can add a round
         // trip.
@@ -161,7 +161,7 @@ async fn neither_a_first_lock_nor_a_rare_one_costs_more_than_the_manual_says() {
     }
 
     // Longer than the guard trusts the server and its sentinels.
-    thread::sleep(Duration::from_secs(3));
+    thread::sleep(secs(3));
 
     let page = fs::read_to_string(PAGE).unwrap();
     let (_, page) = page.split_once("| first lock |").unwrap();
@@ -287,7 +287,7 @@ struct Network {
 impl Network {
     fn start(row: &str, nodes: usize, url: &str) -> Self {
         let mut network = Self::default();
-        network.advance(Duration::from_secs(1_800_000_000));
+        network.advance(secs(1_800_000_000));
         for _ in 0..nodes {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             listener.set_nonblocking(true).unwrap();
@@ -318,7 +318,7 @@ impl Network {
             let server = &network.servers[0];
             server.command(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
             wait_until("the cluster has all its slots", DEADLINE, || {
-                network.advance(Duration::from_secs(1));
+                network.advance(secs(1));
                 server
                     .command(&["CLUSTER", "INFO"])
                     .text()
@@ -645,7 +645,7 @@ impl<T: Read + Write> Stream for T {}
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../testing/bench/README.md");
 /// A word that only `marker.lua` contains.
 const MARKER_SCRIPT: &str = "cmdstat_slaveof";
-const DEADLINE: Duration = Duration::from_secs(30);
+const DEADLINE: Duration = secs(30);
 const SLOTS: u32 = 3;
 
 /// An upper bound on how many tasks wake each other between a reply and the next request.

@@ -7,13 +7,13 @@ use std::time::Duration;
 use redsync::clock::TokioClock;
 use redsync::node::{MemoryNode, Node};
 use redsync::{ErrorKind, Redsync, Wait};
-use redsync_testkit::{RedisServer, servers};
+use redsync_testkit::{RedisServer, ms, secs, servers};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::support::delayed_node::over_nodes;
 use crate::support::scripted::{Kind, Scripted};
-use crate::support::{DEADLINE, assert_contains, client_for};
+use crate::support::{Held as _, assert_contains, assert_taken, client_for, soon};
 
 const ROUNDS: usize = 300;
 
@@ -39,7 +39,7 @@ fn clients(nodes: usize, down: usize) -> Vec<Redsync> {
         .collect();
     for node in &nodes {
         node.applies_after(&[Kind::Acquire, Kind::Release], || {
-            sleep(Duration::from_millis(rand::random_range(1..4)))
+            sleep(ms(rand::random_range(1..4)))
         });
     }
     for node in &nodes[..down] {
@@ -79,7 +79,7 @@ async fn assert_one_winner<F>(
 }
 
 /// So long that no request times out on a busy machine.
-const EXPIRY: Duration = Duration::from_secs(60);
+const EXPIRY: Duration = secs(60);
 
 /// The numbers of nodes, and of those that are down.
 const DEPLOYMENTS: [(usize, usize); 5] = [(1, 0), (3, 0), (5, 0), (3, 1), (5, 1)];
@@ -165,7 +165,7 @@ async fn a_reader_or_a_writer_wins_a_free_lock() {
     for (nodes, down) in DEPLOYMENTS {
         assert_one_winner(&clients(nodes, down), 100, async |client, number, name| {
             // The reader may begin before the writers, with them, or after them.
-            sleep(Duration::from_millis(rand::random_range(0..3))).await;
+            sleep(ms(rand::random_range(0..3))).await;
             let mutex = client.mutex(name).expiry(EXPIRY);
             if number == 2 { mutex.shared() } else { mutex }
                 .try_lock()
@@ -211,15 +211,15 @@ async fn a_try_at_a_held_lock_asks_each_node_once() {
         } else {
             mutex
         };
-        let _holder = mutex.lock().await.unwrap();
+        let _holder = mutex.held().await;
         if is_node_down {
             nodes[0].refuses_connection(Kind::ALL);
         }
         // Tokens tell their time in milliseconds.
-        sleep(Duration::from_millis(2)).await;
+        sleep(ms(2)).await;
         let client = over_nodes(nodes.to_vec());
 
-        assert!(client.mutex("b").try_lock().await.unwrap().is_none());
+        assert_taken(&client.mutex("b")).await;
         assert_eq!(nodes[1].requests(&[Kind::Acquire]).len(), 1);
         assert!(
             client
@@ -239,13 +239,9 @@ async fn polling_ends_at_an_error_that_no_retry_cures() {
         .unwrap()
         .mutex("a")
         .token_fn(String::new);
-    let mutex = mutex.wait(Wait::forever().retry_delay(Duration::from_millis(10)));
+    let mutex = mutex.wait(Wait::forever().retry_delay(ms(10)));
     assert_eq!(
-        timeout(DEADLINE, mutex.lock())
-            .await
-            .unwrap()
-            .unwrap_err()
-            .kind(),
+        soon(mutex.lock()).await.unwrap_err().kind(),
         ErrorKind::Invalid
     );
 }
@@ -254,15 +250,10 @@ async fn polling_ends_at_an_error_that_no_retry_cures() {
 async fn a_wait_that_ends_before_the_answer_speaks_of_a_lock() {
     let node = Scripted::new();
     let mutex = over_nodes(vec![node.clone()]).mutex("a");
-    mutex.lock().await.unwrap().unlock().await.unwrap();
+    mutex.held().await.unlock().await.unwrap();
     node.hangs(Kind::LOCK);
 
-    let error = mutex
-        .wait(Duration::from_millis(10))
-        .lock()
-        .await
-        .unwrap_err()
-        .to_string();
+    let error = mutex.wait(ms(10)).lock().await.unwrap_err().to_string();
 
     assert_contains(&error, &["lock \"a\""]);
     assert!(!error.contains("semaphore"), "{error}");

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use redsync::Mutex;
-use redsync_testkit::{Proxy, RedisServer, servers};
+use redsync_testkit::{Proxy, RedisServer, ms, secs, servers};
 
-use crate::support::{assert_near_floor, client_for, timed};
+use crate::support::{Held, assert_near_floor, client_for, timed};
 
 /// How long a request may take here, which is the most that the library allows.
-const TIME_OUT: Duration = Duration::from_secs(2);
+const TIME_OUT: Duration = secs(2);
 
 /// Fails if locks wait for two nodes that are out of order.
 async fn assert_no_lock_waits(out_of_order: fn(&RedisServer, &Proxy)) {
@@ -21,9 +21,8 @@ async fn assert_no_lock_waits(out_of_order: fn(&RedisServer, &Proxy)) {
     mutex
         .clone()
         .fail_fast(false)
-        .lock()
+        .held()
         .await
-        .unwrap()
         .unlock()
         .await
         .unwrap();
@@ -35,7 +34,7 @@ async fn assert_no_lock_waits(out_of_order: fn(&RedisServer, &Proxy)) {
         .for_each(|(server, proxy)| out_of_order(server, proxy));
 
     let pair = async |mutex: &Mutex| {
-        timed(async { mutex.lock().await.unwrap().unlock().await.unwrap() })
+        timed(async { mutex.held().await.unlock().await.unwrap() })
             .await
             .0
     };
@@ -48,7 +47,7 @@ async fn assert_no_lock_waits(out_of_order: fn(&RedisServer, &Proxy)) {
     }
 
     // The shortest wait for a node: that for a new connection.
-    assert_near_floor(times, floors, Duration::from_millis(30));
+    assert_near_floor(times, floors, ms(30));
 }
 
 #[tokio::test(flavor = "multi_thread")]

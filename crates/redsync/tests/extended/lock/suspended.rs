@@ -13,14 +13,13 @@ use std::task::Poll;
 use std::thread;
 use std::time::Duration;
 
-use crate::support::{DEADLINE, client_for};
+use crate::support::{DEADLINE, Held, client_for};
 use redsync::clock::{Clock, SystemClock};
-use redsync_testkit::{RedisServer, child_test, wait_until};
+use redsync_testkit::{RedisServer, child_test, ms, secs, wait_until};
 use tokio::time::MissedTickBehavior;
 
 const ROUNDS: usize = 5;
-const SECOND: Duration = Duration::from_secs(1);
-const STOP: Duration = Duration::from_secs(2);
+const STOP: Duration = secs(2);
 
 /// Tells the child process to be a holder. Contains the server's URL and the lock's name.
 const HOLDER: &str = "REDSYNC_TEST_HOLDER";
@@ -128,14 +127,14 @@ fn run_round(server: &RedisServer, round: usize) -> Round {
         },
     );
     // Long enough for a renewal, and different in each round.
-    thread::sleep(Duration::from_millis(600 + rand::random_range(0..300)));
+    thread::sleep(ms(600 + rand::random_range(0..300)));
 
     holder.signal("-STOP");
     let stopped = std::time::Instant::now();
     let rival = redsync::blocking::Redsync::connect([server.url()]).unwrap();
     let rival = rival
         .mutex(&name)
-        .expiry(60 * SECOND)
+        .expiry(secs(60))
         .wait(STOP)
         .lock()
         .expect("the lease runs out");
@@ -171,11 +170,10 @@ async fn hold(url: &str, name: &str) {
     let guard = Arc::new(
         redsync
             .mutex(name)
-            .expiry(SECOND)
+            .expiry(secs(1))
             .timeout_factor(0.25)
-            .lock()
-            .await
-            .unwrap(),
+            .held()
+            .await,
     );
     let checking = thread::spawn({
         let guard = Arc::clone(&guard);
@@ -196,7 +194,7 @@ async fn hold(url: &str, name: &str) {
                     is_valid,
                 );
                 // The pause between two checks.
-                thread::sleep(Duration::from_millis(1));
+                thread::sleep(ms(1));
             }
         }
     });
@@ -241,7 +239,7 @@ async fn run(guard: &redsync::Guard) -> bool {
 }
 
 fn ticks() -> tokio::time::Interval {
-    let mut ticks = tokio::time::interval(Duration::from_millis(1));
+    let mut ticks = tokio::time::interval(ms(1));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
 }

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use crate::support::{DEADLINE, client_for, cluster, connect, timed};
+use crate::support::{DEADLINE, Held, client_for, cluster, connect, timed};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, ErrorKind, LockOptions, Redsync, Wait};
-use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
+use redsync_testkit::{Proxy, RedisServer, ms, secs, servers, wait_until};
 
 /// The round trip time to each node.
-const ROUND_TRIP: Duration = Duration::from_millis(10);
+const ROUND_TRIP: Duration = ms(10);
 
 /// Gives the nodes different fence counters, within the tolerance for clocks.
 fn set_different_counters(servers: &[RedisServer], name: &str) {
@@ -33,14 +33,14 @@ async fn a_wait_that_ends_during_a_fence_agreement_returns_taken() {
     );
     far.check_nodes().await.unwrap();
     proxies.iter().for_each(|proxy| proxy.delay(ROUND_TRIP));
-    let most = Duration::from_millis(200);
+    let most = ms(200);
     let mut ends = Vec::new();
     let mut names = (0..100).map(|round| format!("round-{round}"));
     while ends.len() < 24 {
         let name = names
             .next()
             .expect("enough waiters are in the queue in time");
-        let holder = near.mutex(&name).fail_fast(false).lock().await.unwrap();
+        let holder = near.mutex(&name).fail_fast(false).held().await;
         set_different_counters(&servers, &name);
         let mutex = far.mutex(&name).fenced().wait(most);
         let began = SystemClock.now();
@@ -55,7 +55,7 @@ async fn a_wait_that_ends_during_a_fence_agreement_returns_taken() {
         }
         // The waiter gets its grants shortly before its limit, with too little time for another
         // round trip.
-        let left = Duration::from_millis(ends.len() as u64);
+        let left = ms(ends.len() as u64);
         SystemClock.sleep_until(began + most - left).await;
         holder.unlock().await.unwrap();
         ends.push(match waiter.await.unwrap() {
@@ -95,12 +95,10 @@ async fn a_wait_shorter_than_a_round_trip_gets_a_free_lock() {
     let far = client_for(proxies.iter().map(Proxy::url));
     far.check_nodes().await.unwrap();
     proxies.iter().for_each(|proxy| proxy.delay(2 * ROUND_TRIP));
-    let mutex = far.mutex("name").fail_fast(false).timeout_factor(0.25);
-    for mutex in
-        crate::support::both_ways(&mutex, Wait::up_to(ROUND_TRIP), Duration::from_millis(1))
-    {
-        mutex.lock().await.unwrap().unlock().await.unwrap();
-        mutex.fenced().lock().await.unwrap().unlock().await.unwrap();
+    let mutex = far.mutex("name").fail_fast(false);
+    for mutex in crate::support::both_ways(&mutex, Wait::up_to(ROUND_TRIP), ms(1)) {
+        mutex.held().await.unlock().await.unwrap();
+        mutex.fenced().held().await.unlock().await.unwrap();
     }
 }
 
@@ -109,15 +107,13 @@ async fn wait_for_each_kind(redsync: &Redsync, round: &str, limit: Wait) -> [Res
     let options = LockOptions::new().timeout_factor(0.25).wait(limit.clone());
     let name = |kind: &str| format!("{round}-{kind}");
     let mutex = |kind| redsync.mutex(name(kind)).with(options.clone());
-    let polling = limit.retry_delay(Duration::from_millis(10));
+    let polling = limit.retry_delay(ms(10));
     let all = |kind| {
         redsync
             .lock_all([name(kind), name(kind) + "2"])
             .with(options.clone())
     };
-    let job = redsync
-        .once(name("job"), Duration::from_secs(60))
-        .with(options.clone());
+    let job = redsync.once(name("job"), secs(60)).with(options.clone());
     tokio::join!(
         async { mutex("queue").fenced().lock().await.map(drop) },
         async { mutex("poll").wait(polling.clone()).lock().await.map(drop) },
@@ -150,11 +146,11 @@ async fn assert_deadline_holds(urls: &[String], silence: impl FnOnce()) {
         ("open", &connected),
         ("replaced", &connected),
     ] {
-        let waiting = wait_for_each_kind(redsync, round, Duration::from_millis(100).into());
+        let waiting = wait_for_each_kind(redsync, round, ms(100).into());
         let (took, locked) = timed(waiting).await;
 
         // Without the deadline, a wait takes a request's time-out or more.
-        assert!(took < Duration::from_millis(1_500), "{round}: {took:?}");
+        assert!(took < ms(1_500), "{round}: {took:?}");
         for (kind, error) in locked.into_iter().map(Result::unwrap_err).enumerate() {
             assert_eq!(
                 error.kind(),
@@ -202,13 +198,12 @@ async fn each_kind_of_wait_ends_at_its_limit_while_sentinels_name_a_silent_prima
 async fn each_kind_of_wait_gets_a_free_lock_on_a_distant_server_that_keeps_answering() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
-    proxy.delay(Duration::from_millis(450));
+    proxy.delay(ms(450));
     let redsync = client_for([proxy.url()]);
 
     // Connecting and a request take three round trips. Later, the server is known to be far.
     for (round, limit) in [("first", 1_200), ("known", 50)] {
-        for locked in wait_for_each_kind(&redsync, round, Duration::from_millis(limit).into()).await
-        {
+        for locked in wait_for_each_kind(&redsync, round, ms(limit).into()).await {
             locked.unwrap();
         }
     }
@@ -218,8 +213,8 @@ async fn each_kind_of_wait_gets_a_free_lock_on_a_distant_server_that_keeps_answe
 async fn a_wait_with_a_whole_first_try_outlasts_a_slow_first_answer() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
-    proxy.delay(Duration::from_millis(300));
-    let wait = Wait::up_to(Duration::from_millis(50)).with_whole_first_try();
+    proxy.delay(ms(300));
+    let wait = Wait::up_to(ms(50)).with_whole_first_try();
 
     for locked in wait_for_each_kind(&client_for([proxy.url()]), "first", wait).await {
         locked.unwrap();
@@ -231,7 +226,7 @@ async fn a_short_wait_gets_a_free_lock_on_a_server_that_has_moved_away() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
     let redsync = Redsync::connect(proxy.url()).await.unwrap();
-    proxy.delay(Duration::from_millis(300));
+    proxy.delay(ms(300));
     for _ in 0..2 {
         redsync.check_nodes().await.unwrap();
     }
@@ -240,10 +235,9 @@ async fn a_short_wait_gets_a_free_lock_on_a_server_that_has_moved_away() {
         redsync
             .mutex("name")
             .timeout_factor(0.25)
-            .wait(Duration::from_millis(50))
-            .lock()
-            .await
-            .unwrap(),
+            .wait(ms(50))
+            .held()
+            .await,
     );
 }
 
@@ -256,14 +250,11 @@ async fn one_slow_reply_does_not_prolong_a_later_wait() {
         .unwrap()
         .mutex("name")
         .timeout_factor(0.25);
-    proxy.delay(Duration::from_millis(600));
-    let _guard = mutex.lock().await.unwrap();
+    proxy.delay(ms(600));
+    let _guard = mutex.held().await;
     server.pause();
 
-    let (took, locked) = timed(mutex.wait(Duration::from_millis(100)).lock()).await;
+    let (took, locked) = timed(mutex.wait(ms(100)).lock()).await;
 
-    assert!(
-        locked.is_err() && took < Duration::from_millis(1_500),
-        "{took:?}"
-    );
+    assert!(locked.is_err() && took < ms(1_500), "{took:?}");
 }

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use redsync::{Error, ErrorKind, Redsync};
-use redsync_testkit::{child_test, servers, wait_until};
+use redsync_testkit::{child_test, secs, servers, wait_until};
 
-use crate::support::client_for;
+use crate::support::{assert_matches, client_for};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = secs(120);
 
 #[test]
 fn nested_transfers_of_four_processes_lose_no_update() {
@@ -61,10 +61,7 @@ async fn worker() {
         let batch = async { tokio::try_join!(transfer(&locks), transfer(&locks)) };
         if let Err(error) = under_both(&locks, batch).await {
             // A lock on a bare majority can be lost with the killed server.
-            assert!(
-                matches!(error.kind(), ErrorKind::Lost | ErrorKind::NoQuorum),
-                "{error}"
-            );
+            assert_matches!(error.kind(), ErrorKind::Lost | ErrorKind::NoQuorum);
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::support::{DEADLINE, client_for, keys_on};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use redsync_testkit::{Client, RedisServer, child_test, servers, wait_until};
+use redsync_testkit::{Client, RedisServer, child_test, ms, servers, wait_until};
 
 /// Tells the child process that it is a worker: its number, how many sets it locks, the seed, and
 /// the nodes' URLs.
@@ -37,7 +37,7 @@ fn random_sets_of_many_processes_neither_deadlock_nor_overlap() {
             .collect();
 
         // Waiting for one lock of a dead process takes 8 s. A deadlock lasts for ever.
-        let within = DEADLINE * 3 + Duration::from_millis(50) * u32::try_from(sets).unwrap();
+        let within = DEADLINE * 3 + ms(50) * u32::try_from(sets).unwrap();
         let began = Instant::now();
         wait_until("all workers end", within, || {
             workers.iter_mut().all(Worker::has_succeeded)
@@ -84,7 +84,6 @@ fn worker() {
             // So many processes keep each other from the processors.
             let guards = redsync
                 .lock_all(&names)
-                .timeout_factor(0.25)
                 .lock()
                 .await
                 .expect("the nodes answer");

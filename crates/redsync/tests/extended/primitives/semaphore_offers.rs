@@ -6,15 +6,15 @@ use std::time::Duration;
 use redsync::clock::TokioClock;
 use redsync::node::{MemoryNode, Node, Succession};
 use redsync::{ErrorKind, Permit, Redsync, Semaphore};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, secs, servers, wait_until};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::crowd::{ROUND_TRIP, distant, distant_clients};
 use crate::support::scripted::{Kind, Scripted};
-use crate::support::{DEADLINE, client_for, connect, connect_to};
+use crate::support::{DEADLINE, Held, client_for, connect, connect_to, soon};
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = secs(60);
 
 /// Returns a semaphore on distant nodes, and those nodes. The first is the dispatcher.
 fn distant_semaphore(slots: u32, nodes: usize) -> (Semaphore, Vec<Scripted>) {
@@ -26,7 +26,7 @@ fn distant_semaphore(slots: u32, nodes: usize) -> (Semaphore, Vec<Scripted>) {
 }
 
 async fn take(semaphore: Semaphore) -> Permit {
-    semaphore.acquire().await.unwrap()
+    semaphore.held().await
 }
 
 async fn fill(semaphore: &Semaphore, slots: u32) -> Vec<Permit> {
@@ -95,8 +95,9 @@ async fn under_overload_callers_share_renewals_and_another_size_is_still_refused
     let (semaphore, nodes) = distant_semaphore(8, 1);
     let expiry = ROUND_TRIP * 100;
     let semaphore = semaphore.expiry(expiry).wait(ROUND_TRIP * 20);
-    let other = Redsync::builder().nodes([Arc::clone(&nodes[0].direct)]);
-    let other = other.build().unwrap().semaphore("pool", 9);
+    let other = Redsync::new([Arc::clone(&nodes[0].direct)])
+        .unwrap()
+        .semaphore("pool", 9);
 
     // Four callers in each round trip, for three expiries. No call lasts until its own renewal.
     let mut calls = JoinSet::new();
@@ -236,16 +237,10 @@ async fn a_slot_that_nobody_offers_is_found_within_a_few_round_trips() {
 #[tokio::test(start_paused = true)]
 async fn a_caller_that_has_its_permit_keeps_no_other_slot_from_a_try() {
     let node = MemoryNode::new();
-    let [ann, bob] = [(); 2].map(|()| {
-        Redsync::builder()
-            .nodes([node.clone()])
-            .build()
-            .unwrap()
-            .semaphore("pool", 8)
-    });
+    let [ann, bob] = [(); 2].map(|()| Redsync::new([node.clone()]).unwrap().semaphore("pool", 8));
     for _ in 0..50 {
         let released = bob.acquire_now().await.unwrap();
-        let kept = ann.acquire().await.unwrap();
+        let kept = ann.held().await;
         released.release().await.unwrap();
 
         let rest = bob
@@ -304,11 +299,7 @@ async fn a_dispatcher_that_has_lost_its_data_gets_no_more_offers() {
 
     for expected in 0..6 {
         drop(held.remove(0));
-        let (number, permit) = timeout(DEADLINE, waiters.join_next())
-            .await
-            .unwrap()
-            .unwrap()
-            .unwrap();
+        let (number, permit) = soon(waiters.join_next()).await.unwrap().unwrap();
         assert_eq!(number, expected);
         held.push(permit);
     }
@@ -331,12 +322,7 @@ async fn a_user_without_channels_neither_publishes_nor_subscribes_for_a_free_slo
     let denials = || format!("{:?}", server.command(&["ACL", "LOG"]));
     let before = denials();
 
-    let permit = ann
-        .semaphore("pool", 8)
-        .expiry(MINUTE)
-        .acquire()
-        .await
-        .unwrap();
+    let permit = ann.semaphore("pool", 8).expiry(MINUTE).held().await;
     permit.release().await.unwrap();
     ann.drain(DEADLINE).await;
     assert_eq!(denials(), before);

@@ -4,11 +4,12 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use redsync::{Error, ErrorKind, Redsync, Wait};
+use redsync_testkit::{ms, secs};
 use tokio::time::{sleep, timeout};
 
 use crate::support::crowd::{ROUND_TRIP, distant_clients};
 
-const EXPIRY: Duration = Duration::from_secs(2);
+const EXPIRY: Duration = secs(2);
 
 #[derive(Clone, Copy, Debug)]
 enum Wanted {
@@ -91,7 +92,7 @@ async fn a_call_that_is_polled_again_returns_valid_guards_that_are_renewed() {
                 if !set_aside(call.as_mut(), &clients[1], after_release).await {
                     break;
                 }
-                sleep(Duration::from_millis(pause)).await;
+                sleep(ms(pause)).await;
 
                 let is_valid = call.await.unwrap();
                 sleep(EXPIRY * 2).await;

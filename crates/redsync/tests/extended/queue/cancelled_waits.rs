@@ -9,16 +9,16 @@ use std::task::Poll;
 use std::time::Duration;
 
 use crate::support::seed::seed;
-use crate::support::{DEADLINE, connect, keys_on};
+use crate::support::{DEADLINE, Held, connect, keys_on};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::{Error, Guard, Redsync};
-use redsync_testkit::servers;
+use redsync_testkit::{secs, servers};
 use tokio::time::timeout;
 
 const CANCELLED: usize = 10_000;
-const EXPIRY: Duration = Duration::from_secs(2);
+const EXPIRY: Duration = secs(2);
 /// So that a stall of the machine fails no request.
 const TIMEOUT_FACTOR: f64 = 0.75;
 const CLIENTS: usize = 4;
@@ -125,7 +125,7 @@ async fn contend(redsync: Redsync, shared: Arc<Shared>, mut random: StdRng) {
         .expiry(EXPIRY)
         .timeout_factor(TIMEOUT_FACTOR);
     while !shared.is_over.load(Ordering::Relaxed) {
-        let guard = mutex.lock().await.unwrap();
+        let guard = mutex.held().await;
         shared.hold(guard, &mut random).await;
     }
 }
@@ -152,7 +152,7 @@ async fn ten_thousand_cancelled_waits_leave_no_stuck_lock_and_no_keys() {
     }
     let began = SystemClock.now();
     for task in tasks {
-        timeout(Duration::from_secs(120), task)
+        timeout(secs(120), task)
             .await
             .expect("every task ends")
             .unwrap();

@@ -5,17 +5,17 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use crate::support::workers::{Entry, EventKind, Fleet, assert_exclusive, when};
-use crate::support::{DEADLINE, connect, connect_to, timed, wait_until_empty};
+use crate::support::{DEADLINE, Held, connect, connect_to, timed, wait_until_empty};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guard, Mutex, Redsync};
-use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers, wait_until};
 use tokio::time::timeout;
 
-const EXPIRY: Duration = Duration::from_secs(2);
+const EXPIRY: Duration = secs(2);
 /// An expiry with which no lease ends, and no waiter sends a heartbeat, before a test's deadline.
-const LONG: Duration = Duration::from_secs(120);
+const LONG: Duration = secs(120);
 /// How much later than one expiry the next waiter may get the lock.
-const MARGIN: Duration = Duration::from_millis(250);
+const MARGIN: Duration = ms(250);
 
 fn wait_for_queue(servers: &[RedisServer], name: &str, waiters: usize) {
     wait_until("every waiter is in the queue", DEADLINE, || {
@@ -46,11 +46,7 @@ async fn a_killed_holder_blocks_waiters_for_one_expiry_and_causes_few_commands()
     for number in 0..WAITERS {
         // The first waiter keeps the lock for a while, so that the commands until its grant can be
         // counted.
-        let hold = if number == 0 {
-            Duration::from_millis(300)
-        } else {
-            Duration::ZERO
-        };
+        let hold = if number == 0 { ms(300) } else { Duration::ZERO };
         workers.enter(
             number % 4,
             Entry::new(number, "name").expiry(EXPIRY).holding_for(hold),
@@ -60,7 +56,7 @@ async fn a_killed_holder_blocks_waiters_for_one_expiry_and_causes_few_commands()
     let before = commands(server);
     let stalls = Stopwatch::start();
     workers.kill(4);
-    let left = Duration::from_millis(server.pttl("name").try_into().unwrap_or(0));
+    let left = ms(server.pttl("name").try_into().unwrap_or(0));
     let lease_ends = SystemClock.now() + left.min(EXPIRY);
     let late = workers
         .held(0, EXPIRY + DEADLINE)
@@ -91,13 +87,12 @@ async fn a_release_skips_killed_waiters_at_once() {
             .mutex("name")
             .expiry(LONG)
             .fail_fast(false)
-            .lock()
-            .await
-            .unwrap();
+            .held()
+            .await;
         for number in 0..4 {
             workers.enter(number, Entry::new(number, "name").expiry(LONG));
             // The clocks that tickets come from agree to within milliseconds.
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            tokio::time::sleep(ms(50)).await;
         }
         wait_for_queue(&servers, "name", 4);
         (0..3).for_each(|worker| workers.kill(worker));
@@ -121,20 +116,13 @@ async fn a_stopped_waiter_delays_others_by_one_expiry_and_gets_the_lock_after_it
         let holder = redsync
             .mutex("name")
             .expiry(EXPIRY)
-            .timeout_factor(0.25)
             .fail_fast(false)
-            .lock()
-            .await
-            .unwrap();
+            .held()
+            .await;
         workers.enter(0, Entry::new(0, "name").expiry(EXPIRY));
         // The clocks that tickets come from agree to within milliseconds.
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        workers.enter(
-            1,
-            Entry::new(1, "name")
-                .expiry(EXPIRY)
-                .holding_for(Duration::from_millis(600)),
-        );
+        tokio::time::sleep(ms(50)).await;
+        workers.enter(1, Entry::new(1, "name").expiry(EXPIRY).holding_for(ms(600)));
         wait_for_queue(&servers, "name", 2);
         workers.stop(0);
         let (stalls, released) = (Stopwatch::start(), SystemClock.now());
@@ -199,15 +187,13 @@ async fn a_dropped_wait_leaves_the_queue() {
         let holder = redsync
             .mutex("name")
             .expiry(EXPIRY)
-            .timeout_factor(0.25)
             .fail_fast(false)
-            .lock()
-            .await
-            .unwrap();
-        let mut wait = ManualWait::new(redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.25));
+            .held()
+            .await;
+        let mut wait = ManualWait::new(redsync.mutex("name").expiry(EXPIRY));
         wait.poll_until_in_queue(&servers, "name", 1);
         drop(wait);
-        wait_until("the queue is empty", Duration::from_millis(500), || {
+        wait_until("the queue is empty", ms(500), || {
             servers.iter().all(|server| server.waiting("name") == 0)
         });
         holder.unlock().await.unwrap();
@@ -227,17 +213,15 @@ async fn time_until_second_holder(
     let holder = other
         .mutex("name")
         .expiry(expiry)
-        .timeout_factor(0.25)
         .fail_fast(false)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     let token = holder.token().as_str().to_owned();
-    let mut first = ManualWait::new(redsync.mutex("name").expiry(expiry).timeout_factor(0.25));
+    let mut first = ManualWait::new(redsync.mutex("name").expiry(expiry));
     first.poll_until_in_queue(&servers, "name", 1);
     // The clocks that tickets come from agree to within milliseconds.
-    tokio::time::sleep(Duration::from_millis(50)).await;
-    let mutex = other.mutex("name").expiry(expiry).timeout_factor(0.25);
+    tokio::time::sleep(ms(50)).await;
+    let mutex = other.mutex("name").expiry(expiry);
     let second = tokio::spawn(async move { mutex.lock().await });
     wait_for_queue(&servers, "name", 2);
     holder.unlock().await.unwrap();
@@ -282,19 +266,13 @@ async fn a_granted_wait_that_is_never_polled_blocks_others_for_one_expiry_at_mos
 async fn time_after_single_poll(redsync: &Redsync, other: &Redsync) -> Duration {
     // Sometimes the nodes answer within the first poll, and the wait returns a guard. Then the test
     // tries again.
-    let _left = std::iter::repeat_with(|| {
-        ManualWait::new(redsync.mutex("name").expiry(EXPIRY).timeout_factor(0.25))
-    })
-    .find_map(|mut wait| (!wait.poll_once()).then_some(wait));
+    let _left = std::iter::repeat_with(|| ManualWait::new(redsync.mutex("name").expiry(EXPIRY)))
+        .find_map(|mut wait| (!wait.poll_once()).then_some(wait));
     // The requests of that poll reach the nodes before those of the other client.
-    tokio::time::sleep(Duration::from_millis(20)).await;
+    tokio::time::sleep(ms(20)).await;
     let (took, guard) = timed(timeout(
         EXPIRY + DEADLINE,
-        other
-            .mutex("name")
-            .expiry(EXPIRY)
-            .timeout_factor(0.25)
-            .lock(),
+        other.mutex("name").expiry(EXPIRY).lock(),
     ))
     .await;
     guard

@@ -5,24 +5,25 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::support::{
-    DEADLINE, assert_contains, client_for, connect, connect_to, median, timed, wait_until_empty,
+    DEADLINE, Held, assert_contains, client_for, connect, connect_to, median, soon, timed,
+    wait_until_empty,
 };
 use rand::seq::SliceRandom;
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::{Error, ErrorKind, Guard, Redsync, Wait};
-use redsync_testkit::{Proxy, RedisServer, Stopwatch, servers, wait_until};
+use redsync_testkit::{Proxy, RedisServer, Stopwatch, ms, secs, servers, wait_until};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-const EXPIRY: Duration = Duration::from_millis(1_500);
+const EXPIRY: Duration = ms(1_500);
 /// The interval at which waiters renew their places.
-const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+const RENEWAL_INTERVAL: Duration = ms(500);
 /// What a busy machine may add.
-const MARGIN: Duration = Duration::from_millis(250);
+const MARGIN: Duration = ms(250);
 
 /// A wait with a limit outlasts an outage, also one that a busy machine makes longer than the
 /// expiry.
-const PATIENTLY: Wait = Wait::up_to(Duration::from_secs(60));
+const PATIENTLY: Wait = Wait::up_to(secs(60));
 
 /// Servers with a proxy before each. The waiter connects through the proxies, the holder directly.
 struct Routes {
@@ -52,11 +53,9 @@ impl Routes {
         self.holder
             .mutex(name)
             .expiry(EXPIRY)
-            .timeout_factor(0.25)
             .fail_fast(false)
-            .lock()
+            .held()
             .await
-            .unwrap()
     }
 
     /// Starts a waiter and returns once it is in the queue of every node.
@@ -95,11 +94,7 @@ async fn hand_over_times(nodes: usize, is_before: bool) -> Vec<Duration> {
         if !is_before {
             cut();
         }
-        let guard = timeout(DEADLINE, wait)
-            .await
-            .expect("the waiter gets the lock")
-            .unwrap()
-            .unwrap();
+        let guard = soon(wait).await.unwrap().unwrap();
         delays.push(released.net());
         guard.lost().check().unwrap();
         // Dropped, not unlocked: after a cut, `unlock` may fail.
@@ -122,10 +117,7 @@ async fn a_connection_cut_around_the_release_delays_the_waiter_by_one_renewal_in
                 worst <= RENEWAL_INTERVAL + MARGIN,
                 "{nodes} nodes, {when}: {worst:?}"
             );
-            assert!(
-                median <= Duration::from_millis(150),
-                "{nodes} nodes, {when}: {median:?}"
-            );
+            assert!(median <= ms(150), "{nodes} nodes, {when}: {median:?}");
         }
     }
 }
@@ -165,9 +157,8 @@ async fn every_waiter_gets_the_lock_although_every_node_restarted() {
             .mutex("name")
             .expiry(20 * EXPIRY)
             .fail_fast(false)
-            .lock()
+            .held()
             .await
-            .unwrap()
             .into_lease();
         let holds = Arc::new(Mutex::new(Vec::new()));
         let mut waits = Vec::new();
@@ -175,10 +166,10 @@ async fn every_waiter_gets_the_lock_although_every_node_restarted() {
             let mutex = clients[number % clients.len()].mutex("name").expiry(EXPIRY);
             let holds = Arc::clone(&holds);
             waits.push(tokio::spawn(async move {
-                let guard = mutex.lock().await.unwrap();
+                let guard = mutex.held().await;
                 let from = SystemClock.now();
                 // The work under the lock.
-                tokio::time::sleep(Duration::from_millis(3)).await;
+                tokio::time::sleep(ms(3)).await;
                 let to = SystemClock.now();
                 assert!(guard.is_valid());
                 holds.lock().unwrap().push(Hold { from, to });
@@ -224,9 +215,9 @@ async fn a_waiter_gets_the_lock_after_a_silent_outage() {
         routes.proxies.iter().for_each(Proxy::black_hole);
         // The release falls into the outage. The outage ends early enough for the client to
         // reconnect before the expiry.
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        tokio::time::sleep(ms(300)).await;
         guard.unlock().await.unwrap();
-        tokio::time::sleep(Duration::from_millis(400)).await;
+        tokio::time::sleep(ms(400)).await;
         assert!(!wait.is_finished(), "the waiter ended without a push");
         routes.proxies.iter().for_each(Proxy::pass);
         let outage = SystemClock.now().saturating_since(began);
@@ -252,22 +243,14 @@ async fn an_unreachable_waiter_blocks_others_for_one_expiry_at_most() {
         let guard = routes.hold("name").await;
         let wait = routes.wait("name", PATIENTLY);
         // The clocks that tickets come from agree to within milliseconds.
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        let mutex = routes
-            .holder
-            .mutex("name")
-            .expiry(EXPIRY)
-            .timeout_factor(0.25);
+        tokio::time::sleep(ms(50)).await;
+        let mutex = routes.holder.mutex("name").expiry(EXPIRY);
         let other = tokio::spawn(async move { mutex.lock().await });
         routes.until_in_queue("name", 2);
         routes.proxies.iter().for_each(Proxy::black_hole);
         let released = Stopwatch::start();
         guard.unlock().await.unwrap();
-        let guard = timeout(DEADLINE, other)
-            .await
-            .expect("the waiter gets the lock")
-            .unwrap()
-            .unwrap();
+        let guard = soon(other).await.unwrap().unwrap();
         let took = released.net();
         println!("{nodes} nodes: the second waiter had the lock after {took:?}");
         assert!(
@@ -307,7 +290,7 @@ async fn a_wait_ends_after_an_expiry_without_a_quorum_and_names_every_node() {
             assert_eq!(error.nodes().len(), nodes, "{case}: {error}");
             let addresses: Vec<String> = routes.proxies.iter().map(Proxy::address).collect();
             assert_contains(
-                &error.to_string(),
+                &error,
                 &addresses.iter().map(String::as_str).collect::<Vec<_>>(),
             );
         }
@@ -323,9 +306,8 @@ async fn a_wait_survives_outages_shorter_than_the_expiry() {
             .mutex("name")
             .expiry(10 * DEADLINE)
             .fail_fast(false)
-            .lock()
-            .await
-            .unwrap();
+            .held()
+            .await;
         let mutex = routes
             .waiter
             .mutex("name")
@@ -354,13 +336,7 @@ async fn a_wait_survives_outages_shorter_than_the_expiry() {
         }
         assert!(!wait.is_finished(), "the wait ended during an outage");
         guard.unlock().await.unwrap();
-        drop(
-            timeout(DEADLINE, wait)
-                .await
-                .expect("the waiter gets the lock")
-                .unwrap()
-                .unwrap(),
-        );
+        drop(soon(wait).await.unwrap().unwrap());
     }
 }
 
@@ -384,22 +360,13 @@ async fn users_without_the_right_to_subscribe_get_the_lock_in_order_by_polling()
         .enumerate()
     {
         let name = format!("round-{round}");
-        let guard = holder
-            .mutex(&name)
-            .expiry(EXPIRY)
-            .timeout_factor(0.25)
-            .lock()
-            .await
-            .unwrap();
+        let guard = holder.mutex(&name).expiry(EXPIRY).held().await;
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut waits = Vec::new();
         for (number, client) in clients.iter().enumerate() {
-            let (mutex, order) = (
-                client.mutex(&name).expiry(EXPIRY).timeout_factor(0.25),
-                Arc::clone(&order),
-            );
+            let (mutex, order) = (client.mutex(&name).expiry(EXPIRY), Arc::clone(&order));
             waits.push(tokio::spawn(async move {
-                let guard = mutex.lock().await.unwrap();
+                let guard = mutex.held().await;
                 order.lock().unwrap().push(number);
                 guard.unlock().await.unwrap();
             }));
@@ -410,10 +377,7 @@ async fn users_without_the_right_to_subscribe_get_the_lock_in_order_by_polling()
         let released = Stopwatch::start();
         guard.unlock().await.unwrap();
         for wait in waits {
-            timeout(DEADLINE, wait)
-                .await
-                .expect("the waiter gets the lock")
-                .unwrap();
+            soon(wait).await.unwrap();
         }
         println!(
             "round {round}: all waiters had the lock after {:?}",

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::support::{DEADLINE, client_for};
+use crate::support::{DEADLINE, Held, assert_matches, client_for, soon};
 use redsync::inspect::Holder;
 use redsync::node::{
     Acquired, Claim, ClientId, Expiry, Grant, Listener, Node, Place, Placed, Released, Round,
@@ -12,7 +12,7 @@ use redsync::node::{
 };
 use redsync::redis::RedisNode;
 use redsync::{LockName, Redsync, Token};
-use redsync_testkit::{RedisServer, wait_until};
+use redsync_testkit::{RedisServer, ms, secs, wait_until};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -59,7 +59,7 @@ fn start_waiter(
     waiting: usize,
 ) -> JoinHandle<redsync::Guard> {
     let mutex = redsync.mutex("name");
-    let waiter = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    let waiter = tokio::spawn(async move { mutex.held().await });
     wait_until("the waiter is in the queue", DEADLINE, || {
         server.waiting("name") == waiting
     });
@@ -98,9 +98,8 @@ async fn a_release_skips_thousands_of_dead_waiters_in_short_calls() {
             .mutex("name")
             .expiry(12 * DEADLINE)
             .barging(barging)
-            .lock()
-            .await
-            .unwrap();
+            .held()
+            .await;
         let waiters = [
             start_waiter(&second, &server, 1),
             start_waiter(&third, &server, 2),
@@ -127,13 +126,7 @@ async fn a_release_skips_thousands_of_dead_waiters_in_short_calls() {
         assert!(sent as usize >= DEAD / MOST_DROPPED, "{sent} calls");
         assert_eq!(server.waiting("name"), 1, "the dead waiters are gone");
         guard.unlock().await.unwrap();
-        timeout(DEADLINE, last)
-            .await
-            .expect("the waiter gets the lock")
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        soon(last).await.unwrap().unlock().await.unwrap();
         crate::support::wait_until_empty(std::slice::from_ref(&server), DEADLINE);
     }
 }
@@ -143,7 +136,7 @@ async fn entering_a_free_lock_skips_thousands_of_dead_waiters() {
     let server = RedisServer::start();
     fill(&server);
     let node = RedisNode::open(&server.url()).unwrap();
-    let expiry = Expiry::new(Duration::from_secs(60)).unwrap();
+    let expiry = Expiry::new(secs(60)).unwrap();
     let claim = |token: &str| {
         Claim::new(
             LockName::new("name").unwrap(),
@@ -158,10 +151,7 @@ async fn entering_a_free_lock_skips_thousands_of_dead_waiters() {
 
     let entered = node.enter(&client, &[place("first", late)]).await.unwrap();
 
-    assert!(
-        matches!(entered.places[..], [Placed::Granted(None)]),
-        "{entered:?}"
-    );
+    assert_matches!(entered.places[..], [Placed::Granted(None)]);
     assert_eq!(entered.holder.token(), "first");
     assert!(calls(&server) as usize >= DEAD / MOST_DROPPED);
     // `yield_lease` drops dead waiters as `enter` does.
@@ -170,10 +160,7 @@ async fn entering_a_free_lock_skips_thousands_of_dead_waiters() {
         .yield_lease(&client, &place("first", late))
         .await
         .unwrap();
-    assert!(
-        matches!(entered.places[..], [Placed::Granted(None)]),
-        "{entered:?}"
-    );
+    assert_matches!(entered.places[..], [Placed::Granted(None)]);
     // So does `release` when a waiter leaves the queue.
     fill(&server);
     node.enter(&client, &[place("second", late)]).await.unwrap();
@@ -194,7 +181,7 @@ async fn entering_a_free_lock_skips_thousands_of_dead_waiters() {
 async fn a_release_cancelled_among_thousands_of_dead_waiters_does_not_delay_the_next() {
     let server = RedisServer::start();
     let (first, second) = (client_for([server.url()]), client_for([server.url()]));
-    let holder = first.mutex("name").lock().await.unwrap();
+    let holder = first.mutex("name").held().await;
     let waiter = start_waiter(&second, &server, 1);
     fill(&server);
     let before = calls(&server);
@@ -212,10 +199,7 @@ async fn a_release_cancelled_among_thousands_of_dead_waiters_does_not_delay_the_
         }
     }
 
-    let guard = timeout(DEADLINE, waiter)
-        .await
-        .expect("the waiter gets the lock")
-        .unwrap();
+    let guard = soon(waiter).await.unwrap();
     guard.unlock().await.unwrap();
 }
 
@@ -272,7 +256,7 @@ fn reader(number: usize) -> Claim {
     Claim::new(
         LockName::new("name").unwrap(),
         token,
-        Expiry::new(Duration::from_secs(60)).unwrap(),
+        Expiry::new(secs(60)).unwrap(),
     )
 }
 
@@ -303,7 +287,7 @@ async fn an_sqlite_store_skips_more_dead_waiters_than_it_drops_in_one_step() {
         );
         Place::new(claim, Ticket::from_micros(ticket), Round::new(1))
     };
-    let (short, long) = (Duration::from_millis(1), Duration::from_secs(60));
+    let (short, long) = (ms(1), secs(60));
     let clients = [ClientId::random(), ClientId::random()];
     let listeners: [Arc<dyn Listener>; 2] = [Arc::new(IgnoreGrants), Arc::new(IgnoreGrants)];
     clients
@@ -322,7 +306,7 @@ async fn an_sqlite_store_skips_more_dead_waiters_than_it_drops_in_one_step() {
     .await
     .unwrap();
     // Longer than the expiry of the dead places. The store sends no event for this.
-    tokio::time::sleep(Duration::from_millis(20)).await;
+    tokio::time::sleep(ms(20)).await;
 
     let mut waiting = DEAD + 2;
     for (holder, next) in [("holder", "first"), ("first", "second")] {

@@ -13,16 +13,14 @@ use crate::support::seed::seed;
 use crate::support::workers::{
     Entry, EventKind, Fleet, assert_exclusive, events_of_kind, list_of, when,
 };
-use crate::support::{DEADLINE, connect, connect_to, wait_until_empty};
+use crate::support::{DEADLINE, Held, connect, connect_to, soon, wait_until_empty};
 use rand::RngExt;
 use redsync::Redsync;
 use redsync::clock::{Clock, Sleep, SystemClock};
 use redsync::node::{MemoryNode, Node};
-use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers, wait_until};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
 
-const MILLISECOND: Duration = Duration::from_millis(1);
 const HOUR_MICROS: i64 = 3_600_000_000;
 
 /// 20 runs with 64 waiters from 16 processes. They arrive 5 ms apart.
@@ -37,19 +35,16 @@ async fn processes_get_a_lock_in_order_of_arrival() {
     let mut wrong = Vec::new();
     for run in 0..RUNS {
         let name = &format!("run-{run}");
-        let holder = redsync.mutex(name).lock().await.unwrap();
+        let holder = redsync.mutex(name).held().await;
         let mut came = Vec::new();
         for turn in 0..WAITERS {
             // 7 and 16 have no common factor, so neighbours in the queue belong to different
             // processes.
             let number = run * WAITERS + turn;
-            workers.enter(
-                turn * 7 % 16,
-                Entry::new(number, name).holding_for(MILLISECOND),
-            );
+            workers.enter(turn * 7 % 16, Entry::new(number, name).holding_for(ms(1)));
             came.push(number);
             // The claim holds for waiters that arrive this far apart.
-            thread::sleep(5 * MILLISECOND);
+            thread::sleep(ms(5));
         }
         // A worker may stall between its ticket and its request.
         wait_until("every waiter is in the queue", DEADLINE, || {
@@ -84,7 +79,7 @@ async fn on_three_nodes_no_waiter_is_overtaken_by_one_that_came_50_ms_later() {
     let nodes = servers(3);
     let redsync = connect(&nodes).await;
     let mut workers = Fleet::start(8, &nodes);
-    let holder = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
+    let holder = redsync.mutex("name").fail_fast(false).held().await;
     let (mut holder, mut divider) = (Some(holder), None);
     // Others may overtake a worker that stalls between its ticket and its request. So each half of
     // the waiters is complete before its first one gets the lock, and a waiter of this process
@@ -99,7 +94,7 @@ async fn on_three_nodes_no_waiter_is_overtaken_by_one_that_came_50_ms_later() {
         });
     };
     for number in 0..WAITERS {
-        let entry = Entry::new(number, "name").holding_for(MILLISECOND * random.random_range(0..4));
+        let entry = Entry::new(number, "name").holding_for(ms(1) * random.random_range(0..4));
         workers.enter(random.random_range(0..8), entry);
         // Random arrivals: some in bursts, some after a pause. In the second half, other waiters
         // get the lock meanwhile.
@@ -108,18 +103,15 @@ async fn on_three_nodes_no_waiter_is_overtaken_by_one_that_came_50_ms_later() {
         }
         if number + 1 == WAITERS / 2 {
             // The clocks that tickets come from agree to within this time.
-            thread::sleep(50 * MILLISECOND);
+            thread::sleep(ms(50));
             let mutex = redsync.mutex("name");
-            divider = Some(tokio::spawn(async move { mutex.lock().await.unwrap() }));
+            divider = Some(tokio::spawn(async move { mutex.held().await }));
             await_queue(WAITERS / 2 + 1);
-            thread::sleep(50 * MILLISECOND);
+            thread::sleep(ms(50));
             holder.take().unwrap().unlock().await.unwrap();
         }
     }
-    let divider = timeout(DEADLINE, divider.unwrap())
-        .await
-        .expect("the first half has had the lock")
-        .unwrap();
+    let divider = soon(divider.unwrap()).await.unwrap();
     await_queue(WAITERS / 2);
     divider.unlock().await.unwrap();
     workers.all_freed(WAITERS, 2 * DEADLINE);
@@ -136,7 +128,7 @@ async fn on_three_nodes_no_waiter_is_overtaken_by_one_that_came_50_ms_later() {
         }
     }
     assert!(
-        worst <= 50 * MILLISECOND,
+        worst <= ms(50),
         "a waiter that came {worst:?} later got the lock first; seed {seed}"
     );
 }
@@ -152,7 +144,7 @@ async fn cost_of_each_waiter(waiters: usize) -> (usize, f64) {
     workers.enter(0, Entry::new(usize::MAX, "warm-up"));
     workers.all_freed(1, DEADLINE);
     workers.log.clear();
-    let holder = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
+    let holder = redsync.mutex("name").fail_fast(false).held().await;
     let (before, asked) = (workers.resident(0), requests(server));
     for number in 0..waiters {
         workers.start_wait(0, Entry::new(number, "name"));
@@ -211,7 +203,7 @@ async fn on_memory_nodes_tasks_get_a_lock_in_order_of_arrival() {
         let clients: Vec<Redsync> = (0..16)
             .map(|_| Redsync::new(nodes.clone()).unwrap())
             .collect();
-        let order = order_of_holders(&clients, "name", 5 * MILLISECOND).await;
+        let order = order_of_holders(&clients, "name", ms(5)).await;
         assert_eq!(order, (0..clients.len()).collect::<Vec<_>>());
     }
 }
@@ -256,12 +248,7 @@ async fn with_clocks(nodes: &[RedisServer], wrong_by: &[i64]) -> Vec<Redsync> {
 /// Lets the clients wait in turn, `apart` from each other. Returns the order in which they get the
 /// lock.
 async fn order_of_holders(clients: &[Redsync], name: &str, apart: Duration) -> Vec<usize> {
-    let holder = clients[0]
-        .mutex(name)
-        .fail_fast(false)
-        .lock()
-        .await
-        .unwrap();
+    let holder = clients[0].mutex(name).fail_fast(false).held().await;
     let order = Arc::new(Mutex::new(Vec::new()));
     let mut waits = Vec::new();
     for (number, client) in clients.iter().enumerate() {
@@ -284,10 +271,7 @@ async fn order_of_holders(clients: &[Redsync], name: &str, apart: Duration) -> V
     }
     holder.unlock().await.unwrap();
     for wait in waits {
-        timeout(DEADLINE, wait)
-            .await
-            .expect("every waiter gets the lock")
-            .unwrap();
+        soon(wait).await.unwrap();
     }
     order.lock().unwrap().clone()
 }
@@ -313,16 +297,13 @@ async fn wall_clocks_an_hour_off_do_not_change_the_order() {
         for round in 0..4 {
             // A correction is as exact as a round trip is short, and a busy machine makes that
             // long.
-            let mut apart = 5 * MILLISECOND;
+            let mut apart = ms(5);
             while order_of_holders(&clients, &format!("round-{round}"), apart).await != in_order {
                 if round == 0 {
                     clients = with_clocks(&servers, &wrong_by).await;
                 }
                 apart *= 2;
-                assert!(
-                    apart < Duration::from_secs(1),
-                    "round {round}, {nodes} nodes"
-                );
+                assert!(apart < secs(1), "round {round}, {nodes} nodes");
             }
         }
     }
@@ -344,9 +325,9 @@ async fn clients_with_wall_clocks_an_hour_off_get_equal_shares() {
             );
             tasks.push(tokio::spawn(async move {
                 while !is_over.load(Ordering::Relaxed) {
-                    let guard = mutex.lock().await.unwrap();
+                    let guard = mutex.held().await;
                     share.fetch_add(1, Ordering::Relaxed);
-                    tokio::time::sleep(MILLISECOND).await;
+                    tokio::time::sleep(ms(1)).await;
                     guard.unlock().await.unwrap();
                 }
             }));
@@ -369,14 +350,11 @@ async fn clients_with_wall_clocks_an_hour_off_get_equal_shares() {
             }
             assert!(began.net() < 3 * DEADLINE, "{nodes} nodes: {shares:?}");
             // The pause between two checks.
-            tokio::time::sleep(5 * MILLISECOND).await;
+            tokio::time::sleep(ms(5)).await;
         };
         is_over.store(true, Ordering::Relaxed);
         for task in tasks {
-            timeout(DEADLINE, task)
-                .await
-                .expect("every waiter gets the lock")
-                .unwrap();
+            soon(task).await.unwrap();
         }
         println!(
             "{nodes} nodes: {shares:?}; the second client's clock is an hour ahead, the last one's an hour behind"

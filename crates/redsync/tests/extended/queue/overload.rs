@@ -4,19 +4,21 @@
 use std::time::Duration;
 
 use redsync::{ErrorKind, Redsync};
+use redsync_testkit::{ms, secs};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::support::Held;
 use crate::support::crowd::{
     Call, Ending, LIMIT, Primitive, ROUND_TRIP, WORK, call, crowd, distant_clients, polling_clients,
 };
 
-const WARM_UP: Duration = Duration::from_secs(3);
-const DURATION: Duration = Duration::from_secs(8);
+const WARM_UP: Duration = secs(3);
+const DURATION: Duration = secs(8);
 const SEED: u64 = 1;
 
 /// Five times as many callers as a mutex with [`WORK`] can serve.
-const FIVE_TIMES: Duration = Duration::from_millis(15);
+const FIVE_TIMES: Duration = ms(15);
 
 /// The served calls in a second, after the warm-up.
 fn goodput(calls: &[Call], start: Instant) -> f64 {
@@ -179,12 +181,12 @@ async fn after_an_overload_a_hand_over_at_the_last_moment_is_served_again() {
     let clients = distant_clients(1, 1);
     let waiter = |redsync, number| call(redsync, number, Primitive::Mutex, Ending::Wait, WORK);
     crowd(&clients, SEED, FIVE_TIMES, WARM_UP, waiter).await;
-    sleep(Duration::from_secs(1)).await;
+    sleep(secs(1)).await;
 
     for number in 0..8 {
-        let holder = clients[0].mutex("hot").lock().await.unwrap();
+        let holder = clients[0].mutex("hot").held().await;
         let waiting = tokio::spawn(waiter(clients[0].clone(), number));
-        sleep(LIMIT - ROUND_TRIP - Duration::from_millis(3)).await;
+        sleep(LIMIT - ROUND_TRIP - ms(3)).await;
         holder.unlock().await.unwrap();
 
         assert_eq!(waiting.await.unwrap().result, Ok(()));
@@ -222,10 +224,10 @@ async fn bursts_that_only_just_fit_are_all_served_again_after_slow_work() {
         let redsync = &distant_clients(1, 1)[0];
         let mut served = Vec::new();
         for second in 0..20 {
-            let work = Duration::from_millis(if second < 5 { work * 5 / 3 } else { work });
+            let work = ms(if second < 5 { work * 5 / 3 } else { work });
             let call = |number| call(redsync.clone(), number, primitive, Ending::Timeout, work);
             let burst: JoinSet<_> = (0..callers).map(call).collect();
-            sleep(Duration::from_millis(990)).await;
+            sleep(ms(990)).await;
 
             let calls = burst.join_all().await;
             served.push(calls.iter().filter(|call| call.result.is_ok()).count());

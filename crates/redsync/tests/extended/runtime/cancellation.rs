@@ -11,19 +11,20 @@ use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{
-    DEADLINE, DEFAULT_FACTOR, both_ways, client_for, connect, connect_to, keys_on, wait_until_empty,
+    DEADLINE, DEFAULT_FACTOR, Held, both_ways, client_for, connect, connect_to, keys_on,
+    wait_until_empty,
 };
 use redsync::node::MemoryNode;
 use redsync::{Redsync, Wait};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
 /// The default expiry. A key that disappears well before it was released and did not expire.
-const EXPIRY: Duration = Duration::from_secs(8);
+const EXPIRY: Duration = secs(8);
 
 /// How long the background may take to release an abandoned lease.
-const SOON: Duration = Duration::from_secs(3);
+const SOON: Duration = secs(3);
 
 /// Polls `future` up to `polls` times and drops it then. Returns its output if it completes.
 async fn poll_up_to<T>(future: impl Future<Output = T>, polls: usize) -> Option<T> {
@@ -73,7 +74,7 @@ async fn connect_to_all(servers: &[RedisServer]) -> Redsync {
 /// Fails unless all servers become empty soon and stay empty.
 async fn assert_servers_stay_empty(servers: &[RedisServer]) {
     // Requests in flight arrive during this pause. Loopback takes microseconds.
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    tokio::time::sleep(ms(200)).await;
     wait_until_empty(servers, SOON);
 }
 
@@ -127,13 +128,9 @@ async fn an_attempt_dropped_during_connecting_leaves_no_key() {
 async fn a_wait_dropped_at_any_instant_leaves_the_holder_alone() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
-    let held = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
+    let held = redsync.mutex("name").fail_fast(false).held().await;
     for time in instants() {
-        for waiting in both_ways(
-            &redsync.mutex("name"),
-            Wait::forever(),
-            Duration::from_millis(1),
-        ) {
+        for waiting in both_ways(&redsync.mutex("name"), Wait::forever(), ms(1)) {
             assert!(within(waiting.lock(), time).await.is_none());
         }
     }
@@ -159,9 +156,8 @@ async fn the_first_wait_of_a_client_dropped_at_any_instant_leaves_no_place_in_th
         .await
         .mutex("name")
         .fail_fast(false)
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     for time in instants() {
         // A new client: the nodes do not have its listener yet.
         let redsync = connect(&servers).await;
@@ -187,11 +183,7 @@ async fn an_unlock_dropped_at_any_instant_still_releases() {
         let servers = servers(nodes);
         let redsync = connect(&servers).await;
         for (round, time) in instants().enumerate() {
-            let guard = redsync
-                .mutex(format!("round {round}"))
-                .lock()
-                .await
-                .unwrap();
+            let guard = redsync.mutex(format!("round {round}")).held().await;
             let _ = within(guard.unlock(), time).await;
         }
         assert_servers_stay_empty(&servers).await;
@@ -201,12 +193,7 @@ async fn an_unlock_dropped_at_any_instant_still_releases() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unlock_that_was_never_polled_still_releases() {
     let server = RedisServer::start();
-    let guard = connect_to(&server)
-        .await
-        .mutex("name")
-        .lock()
-        .await
-        .unwrap();
+    let guard = connect_to(&server).await.mutex("name").held().await;
 
     drop(guard.unlock());
 
@@ -219,11 +206,7 @@ async fn an_extend_dropped_at_any_instant_leaves_the_guard_as_it_was() {
         let servers = servers(nodes);
         let redsync = connect(&servers).await;
         for (round, time) in instants().enumerate() {
-            let guard = redsync
-                .mutex(format!("round {round}"))
-                .lock()
-                .await
-                .unwrap();
+            let guard = redsync.mutex(format!("round {round}")).held().await;
 
             let _ = within(guard.extend(), time).await;
 
@@ -239,12 +222,12 @@ async fn an_extend_dropped_at_any_instant_leaves_the_guard_as_it_was() {
 async fn a_dropped_shorter_extension_shortens_the_guard_at_once() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     server.pause();
 
-    let _ = poll_up_to(guard.extend_by(Duration::from_secs(2)), 1).await;
+    let _ = poll_up_to(guard.extend_by(secs(2)), 1).await;
 
-    assert!(guard.remaining() <= Duration::from_secs(2));
+    assert!(guard.remaining() <= secs(2));
     server.resume();
 }
 
@@ -252,13 +235,13 @@ async fn a_dropped_shorter_extension_shortens_the_guard_at_once() {
 async fn the_client_releases_a_late_grant_of_a_hung_server() {
     // Shorter and longer than the request deadline: the release arrives in one case, and is lost
     // too in the other.
-    for pause in [Duration::from_millis(50), Duration::from_millis(1500)] {
+    for pause in [ms(50), ms(1500)] {
         let server = RedisServer::start();
         let redsync = connect_to(&server).await;
         server.pause();
         let abandoned = within(
             redsync.mutex("name").timeout_factor(DEFAULT_FACTOR).lock(),
-            Duration::from_millis(20),
+            ms(20),
         )
         .await;
         assert!(abandoned.is_none());
@@ -314,12 +297,8 @@ async fn the_client_releases_a_late_place_of_a_wait_that_timed_out() {
     let redsync = connect_to_all(&servers).await;
     servers[..2].iter().for_each(RedisServer::pause);
     // At this expiry, each node may take 2 s to answer.
-    let mutex = redsync.mutex("name").expiry(Duration::from_secs(60));
-    mutex
-        .wait(Duration::from_millis(300))
-        .lock()
-        .await
-        .unwrap_err();
+    let mutex = redsync.mutex("name").expiry(secs(60));
+    mutex.wait(ms(300)).lock().await.unwrap_err();
 
     assert_late_places_are_released(&servers, &servers[..2]).await;
 }
@@ -331,7 +310,7 @@ async fn the_client_releases_a_late_place_of_a_dropped_wait() {
         let servers = servers(3);
         let redsync = connect_to_all(&servers).await;
         servers[..2].iter().for_each(RedisServer::pause);
-        let mutex = redsync.mutex("name").expiry(Duration::from_secs(60));
+        let mutex = redsync.mutex("name").expiry(secs(60));
         timeout(time, mutex.lock()).await.unwrap_err();
 
         assert_late_places_are_released(&servers, &servers[..2]).await;
@@ -340,14 +319,10 @@ async fn the_client_releases_a_late_place_of_a_dropped_wait() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_releases_a_late_place_of_an_unlocked_lock() {
-    for pause in [
-        Duration::from_millis(50),
-        Duration::from_millis(300),
-        Duration::from_millis(1500),
-    ] {
+    for pause in [ms(50), ms(300), ms(1500)] {
         let servers = servers(3);
         let (holder, redsync) = (connect(&servers).await, connect(&servers).await);
-        let held = holder.mutex("name").lock().await.unwrap();
+        let held = holder.mutex("name").held().await;
         wait_until("every server has the key", DEADLINE, || {
             keys_on(&servers).len() == 3
         });
@@ -365,16 +340,15 @@ async fn the_client_releases_a_late_place_of_an_unlocked_lock() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_releases_a_late_grant_of_an_unlocked_lock() {
-    for pause in [Duration::from_millis(50), Duration::from_millis(1500)] {
+    for pause in [ms(50), ms(1500)] {
         let servers = servers(3);
         let redsync = connect_to_all(&servers).await;
         servers[2].pause();
         let guard = redsync
             .mutex("name")
             .timeout_factor(DEFAULT_FACTOR)
-            .lock()
-            .await
-            .unwrap();
+            .held()
+            .await;
         guard.unlock().await.unwrap();
         // The time for which the server hangs.
         tokio::time::sleep(pause).await;
@@ -397,12 +371,11 @@ async fn the_client_releases_a_late_grant_of_a_dropped_guard() {
         redsync
             .mutex("name")
             .timeout_factor(DEFAULT_FACTOR)
-            .lock()
-            .await
-            .unwrap(),
+            .held()
+            .await,
     );
     // Longer than the deadline of the release.
-    tokio::time::sleep(Duration::from_millis(1000)).await;
+    tokio::time::sleep(ms(1000)).await;
 
     servers[2].resume();
 
@@ -417,7 +390,7 @@ async fn the_client_releases_a_lease_that_an_unlocked_guard_retook_late() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     let mutex = redsync.mutex("name").fail_fast(false);
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     // The client knows that the third node has no lease. That node hangs during the next extension.
     servers[2].set("name", "another-holder", Some(60_000));
     guard.extend().await.unwrap();
@@ -440,17 +413,13 @@ async fn unlock_releases_a_lease_that_a_dropped_extension_retook() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     let mutex = redsync.mutex("name").fail_fast(false);
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     servers[2].set("name", "another-holder", Some(60_000));
     guard.extend().await.unwrap();
     servers[2].flushall();
     let before = servers[2].command_count("set");
     servers[2].pause();
-    assert!(
-        within(guard.extend(), Duration::from_millis(20))
-            .await
-            .is_none()
-    );
+    assert!(within(guard.extend(), ms(20)).await.is_none());
     servers[2].resume();
     wait_until("the repair is applied", DEADLINE, || {
         servers[2].command_count("set") > before
@@ -467,7 +436,7 @@ async fn an_aborted_task_releases_its_guard() {
     let mutex = connect(&servers).await.mutex("name");
     let (leases, held) = tokio::sync::oneshot::channel();
     let task = tokio::spawn(async move {
-        let _guard = mutex.lock().await.unwrap();
+        let _guard = mutex.held().await;
         leases.send(()).unwrap();
         std::future::pending::<()>().await;
     });
@@ -483,7 +452,7 @@ async fn a_panicking_task_releases_its_guard() {
     let server = RedisServer::start();
     let mutex = connect_to(&server).await.mutex("name");
     let task = tokio::spawn(async move {
-        let _guard = mutex.lock().await.unwrap();
+        let _guard = mutex.held().await;
         std::panic::resume_unwind(Box::new("a panic without a message on the terminal"));
     });
 
@@ -547,11 +516,11 @@ fn failing_releases_are_retried_with_pauses_and_do_not_block_the_runtime() {
 
     let took = in_time(move || {
         runtime.block_on(async move {
-            let guard = redsync.mutex("name").lock().await.unwrap();
+            let guard = redsync.mutex("name").held().await;
             let began = Instant::now();
             drop(guard);
             // The period in which the node counts releases.
-            tokio::time::sleep(Duration::from_millis(500)).await;
+            tokio::time::sleep(ms(500)).await;
             began.elapsed()
         })
     });
@@ -586,14 +555,7 @@ fn a_redsync_works_in_another_runtime_after_the_first_has_ended() {
     let [first, second] = runtimes();
     let redsync = first.block_on(connect(&servers));
     first.block_on(async {
-        redsync
-            .mutex("name")
-            .lock()
-            .await
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        redsync.mutex("name").held().await.unlock().await.unwrap();
         // Otherwise requests to slow nodes would end with the runtime.
         assert!(redsync.drain(DEADLINE).await);
     });
@@ -601,7 +563,7 @@ fn a_redsync_works_in_another_runtime_after_the_first_has_ended() {
 
     second.block_on(async {
         // The first request on each connection finds that the connection has ended.
-        let guard = redsync.mutex("name").lock().await.unwrap();
+        let guard = redsync.mutex("name").held().await;
         guard.unlock().await.unwrap();
     });
 
@@ -619,7 +581,7 @@ fn a_stalled_runtime_does_not_delay_background_tasks_of_another() {
         let counted = Arc::clone(&counted);
         async move {
             // Later than the majority.
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            tokio::time::sleep(ms(10)).await;
             counted.fetch_add(1, Ordering::SeqCst);
         }
     });

@@ -10,15 +10,15 @@ use crate::support::{DEADLINE, both_ways, connect, wait_until_empty};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redsync::{Error, Guard, Redsync, Wait};
-use redsync_testkit::servers;
+use redsync_testkit::{ms, secs, servers};
 use tokio::task::{JoinSet, yield_now};
 
-const EXPIRY: Duration = Duration::from_secs(2);
+const EXPIRY: Duration = secs(2);
 const TASKS: u64 = 8;
 const ROUNDS: usize = 125;
 
 /// What a busy machine may add to the time that the other client waits.
-const TOLERANCE: Duration = Duration::from_secs(3);
+const TOLERANCE: Duration = secs(3);
 
 /// Polls `future` up to `polls` times with short pauses, and drops it then. Returns its output if
 /// it completes.
@@ -128,11 +128,7 @@ async fn another_client_gets_the_lock_after_any_dropped_future() {
                     .unwrap();
                 let begun = Instant::now();
                 let rival = rivals.mutex(&name).expiry(EXPIRY).timeout_factor(0.5);
-                let [in_queue, polling] = both_ways(
-                    &rival,
-                    Wait::up_to(EXPIRY + TOLERANCE),
-                    Duration::from_millis(2),
-                );
+                let [in_queue, polling] = both_ways(&rival, Wait::up_to(EXPIRY + TOLERANCE), ms(2));
                 let rival = if chance.random() { in_queue } else { polling };
                 let locked: Result<Guard, Error> = rival.lock().await;
                 locked.unwrap().unlock().await.unwrap();

@@ -12,14 +12,14 @@ use std::{env, io, thread};
 use redsync::clock::DrivenClock;
 use redsync::node::MemoryNode;
 use redsync::{Mutex, Redsync};
-use redsync_testkit::{RedisServer, child_test, servers, wait_until};
+use redsync_testkit::{RedisServer, child_test, ms, secs, servers, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::support::warnings::all_warnings;
-use crate::support::{DEADLINE, client_for, connect_to};
+use crate::support::{DEADLINE, Held, client_for, connect_to, soon};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Ending {
@@ -85,9 +85,9 @@ const TABLE: [(Ending, [Stage; 3]); 12] = {
 const KINDS: [Kind; 3] = [Kind::Async, Kind::SpawnBlocking, Kind::RunBlocking];
 
 /// No lock expires during a test.
-const LONG: Duration = Duration::from_secs(300);
+const LONG: Duration = secs(300);
 
-const DELAY: Duration = Duration::from_secs(100);
+const DELAY: Duration = secs(100);
 
 /// Tells this test binary which row to play, and the servers' URLs.
 const ROW: &str = "REDSYNC_TEST_ROW";
@@ -159,8 +159,7 @@ fn check_row(
     } else {
         Duration::ZERO
     };
-    let time_left =
-        |server: &RedisServer| Duration::from_millis(server.pttl(&row).max(0).unsigned_abs());
+    let time_left = |server: &RedisServer| ms(server.pttl(&row).max(0).unsigned_abs());
     let is_free = || {
         servers
             .iter()
@@ -187,7 +186,7 @@ fn check_row(
             }
             _ => {
                 // Time for a release that must not come.
-                thread::sleep(Duration::from_millis(100));
+                thread::sleep(ms(100));
                 assert!(!is_free(), "{what}: free at {stage:?}");
             }
         }
@@ -431,7 +430,7 @@ async fn endless(began: oneshot::Sender<()>) {
 async fn closed_for(redsync: &Redsync, name: &str) -> Duration {
     let began = tokio::time::Instant::now();
     while redsync.inspect(name).await.unwrap().holder().is_some() {
-        sleep(Duration::from_millis(1)).await;
+        sleep(ms(1)).await;
     }
     began.elapsed()
 }
@@ -453,11 +452,7 @@ async fn cut_off_work_keeps_its_lock_for_20_ms() {
     wait_until("the lock is released", DEADLINE, || {
         server.get("name").is_none()
     });
-    assert!(
-        cut.elapsed() >= Duration::from_millis(20),
-        "{:?}",
-        cut.elapsed()
-    );
+    assert!(cut.elapsed() >= ms(20), "{:?}", cut.elapsed());
 }
 
 #[tokio::test]
@@ -471,23 +466,17 @@ async fn a_try_right_after_cut_off_work_gets_the_lock_even_if_the_clock_stands_s
 
     for mutex in [
         mutex.clone().wait(redsync::Wait::tries(1)),
-        mutex.wait(Duration::from_millis(1)),
+        mutex.wait(ms(1)),
     ] {
         cut_off(|began| mutex.run(endless(began))).await;
 
-        timeout(DEADLINE, mutex.lock())
-            .await
-            .unwrap()
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        soon(mutex.lock()).await.unwrap().unlock().await.unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn cut_off_work_of_each_kind_keeps_its_lock_closed_for_the_lock_delay() {
-    const DELAY: Duration = Duration::from_secs(2);
+    const DELAY: Duration = secs(2);
     let redsync = Redsync::new(MemoryNode::new()).unwrap();
     let (mutex, all) = (
         redsync.mutex("a").lock_delay(DELAY),
@@ -499,10 +488,7 @@ async fn cut_off_work_of_each_kind_keeps_its_lock_closed_for_the_lock_delay() {
     );
     let assert_closed = async || {
         let closed = closed_for(&redsync, "a").await;
-        assert!(
-            (DELAY..DELAY + Duration::from_millis(10)).contains(&closed),
-            "{closed:?}"
-        );
+        assert!((DELAY..DELAY + ms(10)).contains(&closed), "{closed:?}");
     };
 
     cut_off(|began| mutex.run(endless(began))).await;
@@ -523,7 +509,7 @@ async fn cut_off_work_of_each_kind_keeps_its_lock_closed_for_the_lock_delay() {
 async fn an_unlock_and_work_that_has_ended_free_the_lock_at_once_after_earlier_work_was_cut_off() {
     let redsync = Redsync::new(MemoryNode::new()).unwrap();
     for unlocks in [true, false] {
-        let guard = redsync.mutex("a").lock_delay(LONG).lock().await.unwrap();
+        let guard = redsync.mutex("a").lock_delay(LONG).held().await;
         cut_off(|began| guard.run(endless(began))).await;
 
         if unlocks {
@@ -533,7 +519,7 @@ async fn an_unlock_and_work_that_has_ended_free_the_lock_at_once_after_earlier_w
             drop(guard);
         }
 
-        assert!(closed_for(&redsync, "a").await <= Duration::from_millis(1));
+        assert!(closed_for(&redsync, "a").await <= ms(1));
     }
 }
 
@@ -546,23 +532,20 @@ fn cut_off_work_keeps_its_lock_if_its_runtime_closes_next() {
     runtime.block_on(async {
         let redsync = connect_to(&server).await;
         let plain = redsync.mutex("plain").expiry(LONG);
-        let delayed = redsync
-            .mutex("delayed")
-            .expiry(LONG)
-            .lock_delay(Duration::from_secs(1));
+        let delayed = redsync.mutex("delayed").expiry(LONG).lock_delay(secs(1));
         let closed = redsync.mutex("closed").expiry(LONG).hold_at_least(2 * LONG);
         cut_off(|began| plain.run(delayed.run(closed.run(endless(began))))).await;
     });
     drop(runtime);
 
-    let left = |name| Duration::from_millis(server.pttl(name).max(0).unsigned_abs());
+    let left = |name| ms(server.pttl(name).max(0).unsigned_abs());
     assert!(left("plain") > LONG / 2 && left("delayed") > LONG / 2);
     assert!(left("closed") > LONG, "`hold_at_least` still holds");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_waiter_gets_the_lock_of_cut_off_work_when_the_lock_delay_is_over() {
-    let delay = Duration::from_secs(1);
+    let delay = secs(1);
     let mutex = Redsync::new(MemoryNode::new())
         .unwrap()
         .mutex("a")
@@ -588,5 +571,5 @@ async fn work_that_panics_has_ended_and_is_spared_the_lock_delay() {
         .await
         .unwrap_err();
 
-    assert!(closed_for(&redsync, "a").await <= Duration::from_millis(1));
+    assert!(closed_for(&redsync, "a").await <= ms(1));
 }

@@ -3,18 +3,16 @@
 
 use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use crate::support::DEADLINE;
 use crate::support::runtimes::{current_thread, in_memory, multi_thread};
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::timing::{RENEWED, await_renewals};
+use crate::support::{DEADLINE, Held};
 use redsync::Redsync;
 use redsync::clock::DrivenClock;
-use redsync_testkit::{RedisServer, servers};
+use redsync_testkit::{RedisServer, ms, secs, servers};
 use tokio::time::sleep;
-
-const MILLIS: Duration = Duration::from_millis(1);
 
 #[test]
 fn a_replaced_renewer_does_not_consume_the_notifications_of_its_successor() {
@@ -22,36 +20,30 @@ fn a_replaced_renewer_does_not_consume_the_notifications_of_its_successor() {
     let (stalled, healthy) = (current_thread(), multi_thread(2));
     let first = redsync
         .mutex("first")
-        .expiry(300 * MILLIS)
+        .expiry(ms(300))
         .timeout_factor(0.5)
         .renew(false);
     let _first = stalled.block_on(async {
-        let guard = first.lock().await.unwrap();
+        let guard = first.held().await;
         // Long enough for the renewer to start in this runtime.
-        sleep(20 * MILLIS).await;
+        sleep(ms(20)).await;
         guard
     });
     // The renewer's first deadline passes while its runtime is stalled.
-    thread::sleep(450 * MILLIS);
+    thread::sleep(ms(450));
 
     let (_long, short) = healthy.block_on(async {
-        let long = redsync
-            .mutex("long")
-            .expiry(Duration::from_secs(60))
-            .lock()
-            .await
-            .unwrap();
+        let long = redsync.mutex("long").expiry(secs(60)).held().await;
         // Long enough for the new renewer to start and to sleep until the renewal of the long lock.
-        sleep(100 * MILLIS).await;
+        sleep(ms(100)).await;
         (
             long,
             redsync
                 .mutex("short")
                 .expiry(RENEWED)
                 .timeout_factor(0.5)
-                .lock()
-                .await
-                .unwrap(),
+                .held()
+                .await,
         )
     });
 
@@ -66,24 +58,17 @@ fn the_first_runtime_renews_guards_again_after_the_second_has_ended() {
         .block_on(redsync.mutex("kept").expiry(2 * RENEWED).lock())
         .expect("the lock is free");
     // Long enough for the renewal task to start in this runtime.
-    thread::sleep(50 * MILLIS);
+    thread::sleep(ms(50));
     // Blocks the only worker until the second runtime has taken over and ended.
     let (unblock, is_unblocked) = mpsc::channel::<()>();
     lasting.spawn(async move { is_unblocked.recv() });
     // The renewal is overdue now.
-    thread::sleep(1_120 * MILLIS);
+    thread::sleep(ms(1_120));
     let passing = current_thread();
     passing.block_on(async {
-        redsync
-            .mutex("other")
-            .lock()
-            .await
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        redsync.mutex("other").held().await.unlock().await.unwrap();
         // Long enough for the renewal task to start in this runtime.
-        sleep(20 * MILLIS).await;
+        sleep(ms(20)).await;
     });
     drop(passing);
     drop(unblock);
@@ -96,23 +81,18 @@ fn a_busy_runtime_still_renews_its_guards() {
     let redsync = in_memory();
     let busy = current_thread();
     busy.block_on(async {
-        let guard = redsync
-            .mutex("kept")
-            .expiry(Duration::from_secs(4))
-            .lock()
-            .await
-            .unwrap();
+        let guard = redsync.mutex("kept").expiry(secs(4)).held().await;
         let callers: Vec<_> = (0..10)
             .map(|caller| {
                 let redsync = redsync.clone();
                 tokio::spawn(async move {
-                    let end = Instant::now() + Duration::from_secs(6);
+                    let end = Instant::now() + secs(6);
                     while Instant::now() < end {
                         let mutex = redsync.mutex(format!("busy:{caller}"));
-                        let guard = mutex.lock().await.unwrap();
+                        let guard = mutex.held().await;
                         // Each caller blocks the only thread for 10 ms, so a new renewer waits
                         // 100 ms for its turn.
-                        thread::sleep(10 * MILLIS);
+                        thread::sleep(ms(10));
                         guard.unlock().await.unwrap();
                         tokio::task::yield_now().await;
                     }
@@ -136,16 +116,11 @@ fn another_runtime_repeats_a_renewal_of_a_stalled_one() {
     let redsync = Redsync::new(node.clone()).unwrap();
     let (stalled, healthy) = (current_thread(), multi_thread(1));
     let guard = stalled.block_on(async {
-        let guard = redsync
-            .mutex("name")
-            .expiry(Duration::from_secs(4))
-            .lock()
-            .await
-            .unwrap();
+        let guard = redsync.mutex("name").expiry(secs(4)).held().await;
         // The renewal starts and gets no answer. Then no thread drives this runtime any more.
         while node.count(Kind::Extend) == 0 {
             assert!(guard.is_valid(), "no renewal starts");
-            sleep(MILLIS).await;
+            sleep(ms(1)).await;
         }
         node.answers(&[Kind::Extend]);
         guard
@@ -170,9 +145,8 @@ async fn on_lost_does_not_wait_for_hung_nodes_once_the_loss_is_certain() {
     let guard = redsync
         .mutex("name")
         .on_lost(move |_| called.send(()).unwrap())
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     servers[0].flushall();
 
     // A renewal is due. The clock stops there, so the requests to the hung nodes never time out.

@@ -11,14 +11,12 @@ use crate::support::timing::{
     END_WAIT, RENEWED, assert_done_after, await_later_ends, await_renewals, lost_on_time,
 };
 use crate::support::warnings::{all_warnings, warnings_during};
-use crate::support::{DEADLINE, connect, connect_to};
+use crate::support::{DEADLINE, Held, connect, connect_to};
 use redsync::clock::{Clock, DrivenClock, SystemClock};
 use redsync::{Guard, blocking};
-use redsync_testkit::{RedisServer, Stopwatch, child_test, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, child_test, ms, secs, servers, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
-
-const SECOND: Duration = Duration::from_secs(1);
 
 /// Pairs of a current-thread and a multi-thread runtime, in both orders.
 fn runtimes() -> [[Runtime; 2]; 2] {
@@ -57,9 +55,8 @@ fn orphan(runtime: Runtime, server: &RedisServer, expiry: Duration) -> Guard {
             .mutex("name")
             .expiry(expiry)
             .timeout_factor(0.25)
-            .lock()
+            .held()
             .await
-            .unwrap()
     });
     drop(runtime);
     guard
@@ -76,13 +73,13 @@ fn a_runtime_that_ends_while_guards_are_renewed_neither_panics_nor_hangs() {
                 for number in 0..50 {
                     let mutex = redsync
                         .mutex(number.to_string())
-                        .expiry(SECOND / 2)
+                        .expiry(secs(1) / 2)
                         .timeout_factor(0.5);
-                    guards.push(mutex.lock().await.unwrap());
+                    guards.push(mutex.held().await);
                 }
                 servers.iter().for_each(RedisServer::pause);
                 // Until renewals have started. The paused servers do not answer them.
-                tokio::time::sleep(SECOND / 5).await;
+                tokio::time::sleep(secs(1) / 5).await;
                 guards
             });
             drop(runtime);
@@ -94,7 +91,7 @@ fn a_runtime_that_ends_while_guards_are_renewed_neither_panics_nor_hangs() {
 fn a_guard_whose_runtime_has_ended_stays_valid_until_its_end() {
     for [runtime, _] in runtimes() {
         let server = RedisServer::start();
-        let guard = orphan(runtime, &server, SECOND);
+        let guard = orphan(runtime, &server, secs(1));
         let end = guard.valid_until();
 
         assert!(guard.is_valid() || SystemClock.now() >= end);
@@ -117,10 +114,9 @@ fn the_library_warns_when_the_runtime_that_renews_guards_ends() {
         let guards = connect_to(&server)
             .await
             .lock_all(names)
-            .expiry(60 * SECOND)
-            .lock()
-            .await
-            .unwrap();
+            .expiry(secs(60))
+            .held()
+            .await;
         // Lets the task that renews them start.
         tokio::task::yield_now().await;
         guards
@@ -146,7 +142,7 @@ fn warnings_of_drop(guard: Guard) -> usize {
 fn a_guard_dropped_after_its_runtime_is_released() {
     for [runtime, _] in runtimes() {
         let server = RedisServer::start();
-        let guard = orphan(runtime, &server, 60 * SECOND);
+        let guard = orphan(runtime, &server, secs(60));
         let end = || {
             let began = Stopwatch::start();
             assert!(
@@ -163,7 +159,7 @@ fn a_guard_dropped_after_its_runtime_is_released() {
 fn a_guard_dropped_after_its_runtime_warns_if_its_server_hangs() {
     for [runtime, _] in runtimes() {
         let server = RedisServer::start();
-        let guard = orphan(runtime, &server, 60 * SECOND);
+        let guard = orphan(runtime, &server, secs(60));
         server.pause();
 
         assert_eq!(warnings_of_drop(guard), 1);
@@ -174,9 +170,9 @@ fn a_guard_dropped_after_its_runtime_warns_if_its_server_hangs() {
 fn a_guard_dropped_after_its_runtime_is_released_while_another_runtime_idles() {
     for [runtime, another] in runtimes() {
         let server = RedisServer::start();
-        let guard = orphan(runtime, &server, 60 * SECOND);
+        let guard = orphan(runtime, &server, secs(60));
         // The `Redsync` has now worked in this runtime too.
-        another.block_on(async { timeout(SECOND / 10, guard.lost()).await.unwrap_err() });
+        another.block_on(async { timeout(secs(1) / 10, guard.lost()).await.unwrap_err() });
 
         drop(guard);
 
@@ -190,7 +186,7 @@ fn a_guard_dropped_after_its_runtime_is_released_while_another_runtime_idles() {
 fn the_lost_signal_completes_on_time_in_another_runtime_after_the_first_has_ended() {
     for [runtime, another] in runtimes() {
         let server = RedisServer::start();
-        let guard = orphan(runtime, &server, SECOND);
+        let guard = orphan(runtime, &server, secs(1));
         server.pause();
 
         let lost = another.block_on(lost_on_time(&guard));
@@ -209,7 +205,7 @@ fn the_lost_signal_completes_on_time_in_another_runtime_while_the_first_is_stall
         .block_on(
             redsync
                 .mutex("name")
-                .expiry(SECOND)
+                .expiry(secs(1))
                 .timeout_factor(0.25)
                 .lock(),
         )
@@ -217,13 +213,13 @@ fn the_lost_signal_completes_on_time_in_another_runtime_while_the_first_is_stall
     server.pause();
 
     // No thread drives the first runtime any more, but it still exists.
-    let lost = another.block_on(async { timeout(3 * SECOND, guard.lost()).await });
+    let lost = another.block_on(async { timeout(secs(3), guard.lost()).await });
     let late = SystemClock.now().saturating_since(guard.valid_until());
 
     assert!(lost.is_ok());
     // Far more than a busy machine needs. The time-out would also poll the signal, after three
     // seconds.
-    assert!(late < SECOND, "{late:?} late");
+    assert!(late < secs(1), "{late:?} late");
     drop(first);
 }
 
@@ -258,13 +254,12 @@ fn a_runtime_that_awaits_the_lost_signal_takes_over_renewal_when_the_first_ends(
                 .mutex("name")
                 .expiry(RENEWED)
                 .timeout_factor(0.25)
-                .lock()
+                .held()
                 .await
-                .unwrap()
         }));
         another.spawn(guard.lost());
         // The other runtime polls the signal while the first one still exists.
-        another.block_on(async { tokio::time::sleep(SECOND / 10).await });
+        another.block_on(async { tokio::time::sleep(secs(1) / 10).await });
 
         drop(runtime);
 
@@ -315,21 +310,21 @@ fn end_with_guards_alive(way: &str, url: &str) {
         for number in 0..10 {
             let mutex = redsync
                 .mutex(format!("{way} {number}"))
-                .expiry(SECOND)
+                .expiry(secs(1))
                 .timeout_factor(0.25);
-            guards.push(mutex.lock().await.unwrap());
+            guards.push(mutex.held().await);
         }
         guards
     });
     let redsync = blocking::Redsync::connect([url]).unwrap();
     let without_async = redsync
         .mutex(format!("{way} without async"))
-        .expiry(SECOND)
+        .expiry(secs(1))
         .timeout_factor(0.25)
         .lock()
         .unwrap();
     // Until renewals have started.
-    thread::sleep(SECOND / 2);
+    thread::sleep(secs(1) / 2);
 
     let _ = writeln!(std::io::stdout().lock(), "\n@ending");
     match way {
@@ -369,7 +364,7 @@ fn assert_ends(way: &str, test: &str) {
     });
 
     assert_eq!(process.0.wait().unwrap().code(), Some(0));
-    assert!(began.net() < 2 * SECOND, "{:?}", began.elapsed());
+    assert!(began.net() < secs(2), "{:?}", began.elapsed());
 }
 
 #[test]
@@ -441,7 +436,7 @@ async fn a_blocking_guard_renews_itself_inside_a_task_of_a_multi_thread_runtime(
 /// Fails unless the library calls `on_lost` exactly at the end of a guard without async, while all
 /// servers hang. The clock stops there, so no later time-out can cause the call.
 fn assert_a_blocking_loss_is_on_time() {
-    const MOMENT: Duration = Duration::from_millis(1);
+    const MOMENT: Duration = ms(1);
     let (servers, clock) = (servers(3), DrivenClock::new());
     let builder = redsync::Redsync::builder()
         .restart_guard(false)
@@ -459,7 +454,7 @@ fn assert_a_blocking_loss_is_on_time() {
     clock.advance(guard.remaining() - MOMENT);
     // Meanwhile a renewal starts, and gets no reply.
     assert!(
-        lost.recv_timeout(SECOND / 5).is_err(),
+        lost.recv_timeout(secs(1) / 5).is_err(),
         "the loss was reported before valid_until"
     );
     clock.advance(MOMENT);
@@ -501,7 +496,7 @@ fn the_end_of_a_blocking_thread_releases_no_lock_of_a_closing_runtime() {
         connect_to(&server)
             .await
             .mutex("name")
-            .expiry(300 * SECOND)
+            .expiry(secs(300))
             .lock()
             .await
     });

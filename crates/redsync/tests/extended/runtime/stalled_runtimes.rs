@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use crate::support::runtimes::{current_thread, in_memory, multi_thread};
 use crate::support::timing::{RENEWED, await_renewals, lost_on_time};
-use crate::support::{DEADLINE, client_for, connect, connect_to};
+use crate::support::{
+    DEADLINE, Held, assert_contains, assert_matches, client_for, connect, connect_to, soon,
+};
 use redsync::clock::{Clock, SystemClock};
 use redsync::node::{MemoryNode, Node, Succession};
 use redsync::{Error, Guard, Redsync};
-use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
+use redsync_testkit::{Proxy, RedisServer, ms, secs, servers, wait_until};
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
-const MILLIS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = secs(60);
 
 /// Drives `future` on this thread without a runtime, for `deadline` at most. Returns the number of
 /// polls and the output.
@@ -73,10 +73,7 @@ fn unlocking_outside_any_runtime_returns_an_error() {
 
     let (_runtime, unlocked) = unlock_without_runtime(MINUTE, &server);
 
-    assert!(
-        matches!(unlocked, Err(Error::Runtime { .. })),
-        "{unlocked:?}"
-    );
+    assert_matches!(unlocked, Err(Error::Runtime { .. }));
 }
 
 #[test]
@@ -85,18 +82,18 @@ fn unlocking_outside_any_runtime_still_releases() {
 
     let (_runtime, _) = unlock_without_runtime(MINUTE, &server);
 
-    wait_until("the key is gone", SECOND, || server.get("name").is_none());
+    wait_until("the key is gone", secs(1), || server.get("name").is_none());
 }
 
 #[test]
 fn unlocking_outside_any_runtime_ends_renewal() {
     let server = RedisServer::start();
-    let (_runtime, _) = unlock_without_runtime(SECOND / 2, &server);
+    let (_runtime, _) = unlock_without_runtime(secs(1) / 2, &server);
     wait_until("the key is gone", DEADLINE, || server.get("name").is_none());
     let asked = server.command_count("evalsha");
 
     // Long enough for two renewals.
-    thread::sleep(SECOND / 2);
+    thread::sleep(secs(1) / 2);
 
     assert_eq!(server.command_count("evalsha"), asked);
 }
@@ -108,7 +105,7 @@ fn a_task_that_blocks_its_worker_keeps_its_own_guard() {
     let redsync = runtime.block_on(connect_to(&server));
 
     let busy = runtime.spawn(async move {
-        let guard = redsync.mutex("name").expiry(RENEWED).lock().await.unwrap();
+        let guard = redsync.mutex("name").expiry(RENEWED).held().await;
         // Blocks the worker, like a handler that computes.
         await_renewals(&guard);
     });
@@ -127,12 +124,7 @@ fn a_task_that_blocks_its_worker_does_not_stop_renewal_of_other_guards() {
 
     let busy = runtime.spawn(async move {
         // This guard's renewal is due first, so the renewal task must recalculate its timer.
-        let _own = redsync
-            .mutex("second")
-            .expiry(RENEWED / 2)
-            .lock()
-            .await
-            .unwrap();
+        let _own = redsync.mutex("second").expiry(RENEWED / 2).held().await;
         // Blocks the worker, like a handler that computes.
         await_renewals(&other);
     });
@@ -149,9 +141,9 @@ where
     let (stalled, healthy) = (current_thread(), multi_thread(2));
     let redsync = in_memory();
     let _first = stalled.block_on(async {
-        let guard = redsync.mutex("first").lock().await.unwrap();
+        let guard = redsync.mutex("first").held().await;
         // Long enough for the renewal task to start in this runtime.
-        sleep(20 * MILLIS).await;
+        sleep(ms(20)).await;
         guard
     });
     let lock = |number: usize| redsync.mutex(number.to_string()).expiry(RENEWED);
@@ -183,22 +175,22 @@ fn run_blocking_takes_over_renewal_from_a_stalled_runtime_although_its_future_is
     let (stalled, healthy) = (current_thread(), multi_thread(1));
     let redsync = in_memory();
     let _first = stalled.block_on(async {
-        let guard = redsync.mutex("first").expiry(MINUTE).lock().await.unwrap();
+        let guard = redsync.mutex("first").expiry(MINUTE).held().await;
         // Long enough for the renewal task to start in this runtime.
-        sleep(20 * MILLIS).await;
+        sleep(ms(20)).await;
         guard
     });
     // The work outlasts the first lease.
     let (tell, told) = mpsc::channel();
     let work = move |lost: &redsync::LostSignal| {
-        thread::sleep(RENEWED + SECOND / 2);
+        thread::sleep(RENEWED + secs(1) / 2);
         tell.send(lost.is_valid()).unwrap();
     };
     let mutex = redsync.mutex("name").expiry(RENEWED);
 
     // A memory node grants the lock at the first poll, so the time-out drops the future after the
     // work has started.
-    healthy.block_on(async { timeout(MILLIS, mutex.run_blocking(work)).await.unwrap_err() });
+    healthy.block_on(async { timeout(ms(1), mutex.run_blocking(work)).await.unwrap_err() });
 
     assert_eq!(told.recv_timeout(DEADLINE), Ok(true));
 }
@@ -209,9 +201,9 @@ fn a_guard_is_renewed_although_the_runtime_of_earlier_guards_stands_still() {
     let redsync = in_memory();
     stalled.block_on(async {
         for _ in 0..2 {
-            let guard = redsync.mutex("earlier").lock().await.unwrap();
+            let guard = redsync.mutex("earlier").held().await;
             // The renewal task runs.
-            sleep(MILLIS).await;
+            sleep(ms(1)).await;
             guard.unlock().await.unwrap();
         }
     });
@@ -234,7 +226,7 @@ fn a_stalled_runtime_loses_its_lock_on_redis_and_does_not_harm_the_next_holder()
         );
         // From here on, no thread drives the first runtime.
         let old = stalled
-            .block_on(first.mutex("name").expiry(SECOND).fenced().lock())
+            .block_on(first.mutex("name").expiry(secs(1)).fenced().lock())
             .unwrap();
 
         let next = second.mutex("name").expiry(MINUTE).wait(DEADLINE).fenced();
@@ -244,8 +236,8 @@ fn a_stalled_runtime_loses_its_lock_on_redis_and_does_not_harm_the_next_holder()
         assert!(next.fence() > old.fence());
         // The runtime runs again, with its renewal overdue.
         stalled.block_on(async {
-            assert!(!timeout(DEADLINE, old.lost()).await.unwrap().was_released());
-            assert!(matches!(old.extend().await, Err(Error::Lost(_))));
+            assert!(!soon(old.lost()).await.was_released());
+            assert_matches!(old.extend().await, Err(Error::Lost(_)));
             drop(old);
             assert!(first.drain(DEADLINE).await);
         });
@@ -268,12 +260,11 @@ fn another_runtime_renews_and_releases_a_lock_on_redis_while_the_first_is_stalle
             let guard = connect(&servers)
                 .await
                 .mutex("name")
-                .expiry(4 * SECOND)
-                .lock()
-                .await
-                .unwrap();
+                .expiry(secs(4))
+                .held()
+                .await;
             // Long enough for the renewal task to start in this runtime.
-            sleep(20 * MILLIS).await;
+            sleep(ms(20)).await;
             guard
         });
 
@@ -305,7 +296,7 @@ fn another_runtime_renews_and_releases_a_lock_on_redis_while_the_first_is_stalle
 /// runtime uses the same `Redsync`.
 fn losses_with_unpolled_renewals(server: &RedisServer) -> usize {
     // The other runtime has more than a second to connect and to renew them all.
-    const EXPIRY: Duration = Duration::from_secs(3);
+    const EXPIRY: Duration = secs(3);
     // Nothing has released the leases of the last round.
     server.flushall();
     let (ending, another) = (multi_thread(1), multi_thread(2));
@@ -317,9 +308,8 @@ fn losses_with_unpolled_renewals(server: &RedisServer) -> usize {
                 redsync
                     .mutex(number.to_string())
                     .expiry(EXPIRY)
-                    .lock()
-                    .await
-                    .unwrap(),
+                    .held()
+                    .await,
             );
         }
         guards
@@ -349,7 +339,7 @@ fn losses_with_unpolled_renewals(server: &RedisServer) -> usize {
             // The result does not matter. The call lets the runtime take over.
             let _ = redsync.mutex("other").try_lock().await;
             // The pause between two calls.
-            sleep(20 * MILLIS).await;
+            sleep(ms(20)).await;
         }
     });
     guards.iter().filter(|guard| !guard.is_valid()).count()
@@ -380,13 +370,9 @@ fn every_lost_signal_is_on_time_while_slow_on_lost_functions_run() {
             let gate = Arc::clone(&gate);
             let mutex = redsync
                 .mutex(number.to_string())
-                .expiry(SECOND / 2)
+                .expiry(secs(1) / 2)
                 .renew(false);
-            let guard = mutex
-                .on_lost(move |_| drop(gate.read()))
-                .lock()
-                .await
-                .unwrap();
+            let guard = mutex.on_lost(move |_| drop(gate.read())).held().await;
             signals.push(tokio::spawn(async move {
                 lost_on_time(&guard).await;
                 guard
@@ -432,7 +418,7 @@ fn the_lost_signal_does_not_wait_for_a_slow_on_lost() {
 /// Returns a guard whose runtime has ended.
 fn guard_without_runtime() -> Guard {
     multi_thread(1)
-        .block_on(in_memory().mutex("name").expiry(SECOND).lock())
+        .block_on(in_memory().mutex("name").expiry(secs(1)).lock())
         .unwrap()
 }
 
@@ -462,11 +448,11 @@ fn another_runtime_connects_while_the_first_is_stalled_during_connecting() {
     let (stalled, another) = (current_thread(), multi_thread(2));
     proxy.black_hole();
     let mutex = redsync.mutex("name").wait(MINUTE);
-    stalled.block_on(async { timeout(SECOND / 10, mutex.lock()).await.unwrap_err() });
+    stalled.block_on(async { timeout(secs(1) / 10, mutex.lock()).await.unwrap_err() });
     assert!(proxy.connections() > 0, "the client has started to connect");
 
     proxy.pass();
-    let locked = another.block_on(async { timeout(5 * SECOND, mutex.lock()).await });
+    let locked = another.block_on(async { timeout(secs(5), mutex.lock()).await });
 
     assert!(
         locked
@@ -492,7 +478,7 @@ fn a_wait_returns_an_error_when_its_runtime_ends() {
 
     wait_until("the wait has ended", DEADLINE, || waiting.is_finished());
     let error = waiting.join().unwrap().unwrap_err();
-    assert!(matches!(error, Error::Runtime { .. }), "{error}");
-    assert!(error.to_string().contains("has shut down"), "{error}");
+    assert_matches!(error, Error::Runtime { .. });
+    assert_contains(&error, &["has shut down"]);
     home.block_on(holder.unlock()).unwrap();
 }

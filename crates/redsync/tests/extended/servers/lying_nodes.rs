@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::{DEADLINE, client_for};
-use redsync_testkit::{Liar, Lie, RedisServer, Stage, servers, wait_until};
+use redsync_testkit::{Liar, Lie, RedisServer, Stage, secs, servers, wait_until};
 
 /// How long the client waits for a lock on each lying server.
-const TIME: Duration = Duration::from_secs(2);
+const TIME: Duration = secs(2);
 
 /// A first burst plus one request every 20 ms, with a reserve. Without pauses, it would be
 /// thousands.
@@ -137,11 +137,7 @@ async fn two_honest_nodes_grant_the_lock_whatever_the_third_answers() {
             let liar = Liar::start(move |asked, _| (asked == stage).then(|| lying.clone()));
             let redsync = client_for(honest.iter().map(RedisServer::url).chain([liar.url()]));
             let name = format!("{stage:?} {lie:?}");
-            let mutex = redsync
-                .mutex("name")
-                .expiry(Duration::from_secs(5))
-                .wait(TIME)
-                .fenced();
+            let mutex = redsync.mutex("name").expiry(secs(5)).wait(TIME).fenced();
             let guard = mutex
                 .lock()
                 .await

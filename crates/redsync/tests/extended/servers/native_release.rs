@@ -1,23 +1,17 @@
 //! Releases without a script. They need Redis 8.4 or Valkey 9, which `scripts/test-other-servers` and
 //! `scripts/test-redis-versions` provide.
 
-use std::time::Duration;
-
 use redsync::{ErrorKind, Mutex};
-use redsync_testkit::{RedisServer, wait_until};
-use tokio::time::timeout;
+use redsync_testkit::{RedisServer, secs, wait_until};
 
-use crate::support::{DEADLINE, connect_to};
+use crate::support::{DEADLINE, Held, connect_to, soon};
 
 /// A lock of a client that has found many locks free. Waiters renew their places only after the
 /// test's deadline.
 async fn often_free(server: &RedisServer) -> Mutex {
-    let mutex = connect_to(server)
-        .await
-        .mutex("name")
-        .expiry(Duration::from_secs(600));
+    let mutex = connect_to(server).await.mutex("name").expiry(secs(600));
     for _ in 0..110 {
-        mutex.lock().await.unwrap().unlock().await.unwrap();
+        mutex.held().await.unlock().await.unwrap();
     }
     mutex
 }
@@ -49,7 +43,7 @@ async fn a_client_whose_locks_are_free_uses_the_servers_own_command() {
 async fn a_waiter_gets_the_lock_at_once_and_later_releases_run_the_script() {
     let (server, command) = modern_server();
     let (mutex, other) = (often_free(&server).await, often_free(&server).await);
-    let guard = mutex.lock().await.unwrap();
+    let guard = mutex.held().await;
     let waiter = tokio::spawn(async move { other.lock().await?.unlock().await });
     wait_until("the other client waits", DEADLINE, || {
         server.waiting("name") == 1
@@ -59,14 +53,10 @@ async fn a_waiter_gets_the_lock_at_once_and_later_releases_run_the_script() {
     guard.unlock().await.unwrap();
 
     assert_eq!(server.command_count(command), before + 1);
-    timeout(DEADLINE, waiter)
-        .await
-        .expect("the lock is handed over")
-        .unwrap()
-        .unwrap();
+    soon(waiter).await.unwrap().unwrap();
     server.command(&["CONFIG", "RESETSTAT"]);
     for _ in 0..110 {
-        mutex.lock().await.unwrap().unlock().await.unwrap();
+        mutex.held().await.unlock().await.unwrap();
     }
     assert_eq!(server.command_count(command), 0);
 }
@@ -75,7 +65,7 @@ async fn a_waiter_gets_the_lock_at_once_and_later_releases_run_the_script() {
 #[ignore = "needs Valkey 9: scripts/test-other-servers"]
 async fn another_tokens_lease_stays() {
     let (server, command) = modern_server();
-    let guard = often_free(&server).await.lock().await.unwrap();
+    let guard = often_free(&server).await.held().await;
     server.set("name", "another", None);
     let before = server.command_count(command);
     assert_eq!(guard.unlock().await.unwrap_err().kind(), ErrorKind::Taken);

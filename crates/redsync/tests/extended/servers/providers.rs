@@ -1,30 +1,30 @@
 //! Providers, proxies and compatible servers. What they lack costs a feature, but neither the lock
 //! nor its exclusion.
 
-use std::time::Duration;
-
 use redsync::{Mutex, Redsync};
 use redsync_testkit::Quirk::*;
-use redsync_testkit::{Client, Front, Provider, Quirk, RedisServer, servers, wait_until};
+use redsync_testkit::{Client, Front, Provider, Quirk, RedisServer, ms, secs, servers, wait_until};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{DEADLINE, assert_contains, client_for, with_causes};
+use crate::support::{
+    DEADLINE, Held, assert_contains, assert_taken, client_for, soon, with_causes,
+};
 
 /// A lock whose waiters renew their places only after the test's deadline, and whose requests have
 /// time on a busy machine.
 fn patient(redsync: &Redsync, name: &str) -> Mutex {
-    redsync.mutex(name).expiry(Duration::from_secs(600))
+    redsync.mutex(name).expiry(secs(600))
 }
 
 /// Lets two clients take turns, with and without fences. `waiting` counts the waiters for a lock.
 async fn take_turns(first: &Redsync, second: &Redsync, waiting: impl Fn(&str) -> usize) {
     let (ann, bob) = (patient(first, "a"), patient(second, "a"));
     let plain = ann.try_lock().await.unwrap().expect("the lock is free");
-    assert!(bob.try_lock().await.unwrap().is_none(), "two holders");
+    assert_taken(&bob).await;
     plain.unlock().await.unwrap();
 
-    let held = ann.clone().fenced().lock().await.unwrap();
+    let held = ann.clone().fenced().held().await;
     let waiter = tokio::spawn(async move { bob.fenced().lock().await });
     wait_until("the second client waits", DEADLINE, || {
         waiting("a") == 1 || waiter.is_finished()
@@ -34,16 +34,9 @@ async fn take_turns(first: &Redsync, second: &Redsync, waiting: impl Fn(&str) ->
     held.extend().await.unwrap();
     held.unlock().await.unwrap();
 
-    let handed = timeout(DEADLINE, waiter)
-        .await
-        .expect("the lock is handed over")
-        .unwrap()
-        .unwrap();
+    let handed = soon(waiter).await.unwrap().unwrap();
     assert!(handed.fence() > fence);
-    assert!(
-        ann.try_lock().await.unwrap().is_none(),
-        "two holders after the hand-over"
-    );
+    assert_taken(&ann).await;
     handed.unlock().await.unwrap();
 }
 
@@ -164,7 +157,7 @@ async fn simultaneous_requests_through_a_sharding_proxy_get_no_held_lock() {
         let names: Vec<String> = (0..32).map(|number| format!("name:{number}")).collect();
         let mut held = Vec::new();
         for name in &names {
-            held.push(patient(&holder, name).fenced().lock().await.unwrap());
+            held.push(patient(&holder, name).fenced().held().await);
         }
         assert!(shards.iter().all(|shard| !shard.keys().is_empty()));
         rival.check_nodes().await.unwrap();
@@ -184,10 +177,7 @@ async fn a_nil_for_set_nx_get_grants_no_held_lock() {
     for quirks in [Provider::Miniredis.quirks(), vec![SetNxGetAnswersNil]] {
         let server = RedisServer::start();
         let front = Front::before(&server, &quirks);
-        let _held = patient(&client_for([front.url()]), "name")
-            .lock()
-            .await
-            .unwrap();
+        let _held = patient(&client_for([front.url()]), "name").held().await;
         let rival = patient(&client_for([front.url()]), "name");
         // The first request of a connection may take another way than later ones.
         for _ in 0..3 {
@@ -219,14 +209,14 @@ async fn a_message_that_comes_as_an_array_is_no_reply() {
         let server = RedisServer::start();
         let front = Front::before(&server, &quirks);
         let (holder, rival) = (client_for([front.url()]), client_for([front.url()]));
-        let _held = patient(&holder, "held").lock().await.unwrap();
+        let _held = patient(&holder, "held").held().await;
         // Each hand-over sends a message, while the tries below wait for their replies.
         let mut hand_overs = JoinSet::new();
         for mutex in [&holder, &rival].map(|client| patient(client, "turn")) {
             hand_overs.spawn(async move {
                 for _ in 0..100 {
                     // Long enough for the other client to join the queue.
-                    mutex.run(sleep(Duration::from_millis(2))).await.unwrap();
+                    mutex.run(sleep(ms(2))).await.unwrap();
                 }
             });
         }
@@ -301,7 +291,7 @@ async fn an_uptime_that_cannot_be_true_counts_as_unknown() {
         let error = try_with(quirk)
             .await
             .expect_err("the server has just started");
-        assert_contains(&error.to_string(), &["does not report its uptime"]);
+        assert_contains(&error, &["does not report its uptime"]);
     }
 }
 
@@ -323,10 +313,7 @@ async fn a_server_that_was_busy_during_the_greeting_votes_afterwards() {
 
     server.command(&["SCRIPT", "KILL"]);
 
-    let guard = timeout(DEADLINE, mutex.lock())
-        .await
-        .expect("the server votes")
-        .unwrap();
+    let guard = soon(mutex.lock()).await.unwrap();
     guard.unlock().await.unwrap();
 }
 
@@ -397,11 +384,11 @@ async fn a_wrong_password_gets_its_error_whatever_becomes_of_hello_and_sends_no_
             .await
             .unwrap_err();
 
-        assert_contains(&error.to_string(), &["wrong user or password"]);
+        assert_contains(&error, &["wrong user or password"]);
         for command in ["set", "eval", "evalsha"] {
             assert_eq!(front.command_count(command), 0, "{quirks:?}");
         }
-        let guard = client_for([url("secret")]).mutex("a").lock().await.unwrap();
+        let guard = client_for([url("secret")]).mutex("a").held().await;
         guard.unlock().await.unwrap();
     }
 }
@@ -413,7 +400,7 @@ async fn a_script_is_loaded_again_if_the_server_was_short_of_memory() {
     let mutex = patient(&client_for([front.url()]), "a").fenced();
 
     for _ in 0..5 {
-        mutex.lock().await.unwrap().unlock().await.unwrap();
+        mutex.held().await.unlock().await.unwrap();
     }
 
     // One load is the handshake's.

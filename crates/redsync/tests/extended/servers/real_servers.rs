@@ -6,9 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use redsync::{Fence, Guard, Redsync};
-use redsync_testkit::{Kvrocks, Twemproxy, valkey};
+use redsync_testkit::{Kvrocks, Twemproxy, ms, secs, valkey};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+
+use crate::support::Held;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Kvrocks: scripts/test-other-servers"]
@@ -73,7 +75,7 @@ async fn take_turns(
             break;
         };
         match round % 5 {
-            0 => resource.use_under(mutex.lock().await.unwrap(), None).await,
+            0 => resource.use_under(mutex.held().await, None).await,
             1 => {
                 let Some(guard) = mutex.try_lock().await.unwrap() else {
                     continue;
@@ -88,7 +90,7 @@ async fn take_turns(
                 resource.use_under(guard, Some(fence)).await;
             }
             _ => {
-                let guard = fenced.lock().await.unwrap();
+                let guard = fenced.held().await;
                 let fence = guard.fence();
                 resource.use_under(guard, Some(fence)).await;
             }
@@ -117,7 +119,7 @@ impl Resource {
             assert!(last < Some(fence), "{fence:?} follows {last:?}");
         }
         // The time in which a second holder would show.
-        sleep(Duration::from_millis(10)).await;
+        sleep(ms(10)).await;
         guard.extend().await.unwrap();
         self.is_in_use.store(false, SeqCst);
         guard.unlock().await.unwrap();
@@ -126,7 +128,7 @@ impl Resource {
 
 const CLIENTS: usize = 8;
 const LOCKS: usize = 4;
-const TRIAL: Duration = Duration::from_secs(60);
+const TRIAL: Duration = secs(60);
 const PARTS: usize = 4;
 
 /// A client that needed the renewal of its place to notice each hand-over would get about one turn

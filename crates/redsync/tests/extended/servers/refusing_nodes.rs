@@ -5,10 +5,9 @@ use std::time::{Duration, Instant};
 
 use redsync::node::FaultKind;
 use redsync::{Error, ErrorKind, Fence, Guard, Lease, NodeError, Redsync, Remedy, Wait};
-use redsync_testkit::{RedisServer, servers, wait_until};
-use tokio::time::timeout;
+use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 
-use crate::support::{DEADLINE, assert_contains, connect, connect_to, with_causes};
+use crate::support::{DEADLINE, Held, assert_contains, connect, connect_to, soon, with_causes};
 
 /// Returns the error text of the only node.
 #[track_caller]
@@ -17,7 +16,7 @@ fn refusal(error: &Error) -> String {
         panic!("not the failure of one node: {error:?}");
     };
     assert_eq!(source.kind(), FaultKind::Refused, "{error:?}");
-    assert_contains(&error.to_string(), &[&source.to_string()]);
+    assert_contains(&error, &[&source.to_string()]);
     with_causes(error)
 }
 
@@ -129,7 +128,7 @@ async fn a_user_gets_no_lock_that_it_may_not_release_and_the_error_names_the_mis
                 "polling",
                 mutex
                     .clone()
-                    .wait(Wait::tries(32).retry_delay(Duration::from_millis(10)))
+                    .wait(Wait::tries(32).retry_delay(ms(10)))
                     .lock()
                     .await
                     .unwrap_err(),
@@ -163,15 +162,12 @@ async fn a_waiter_gets_no_lock_that_it_may_not_release() {
         .user("ann", "secret", "~lock:* &* +@all -del")
         .start();
     let all = connect_as_testkit(&server).await;
-    let holder = all.mutex("lock:a").lock().await.unwrap();
+    let holder = all.mutex("lock:a").held().await;
     let redsync = Redsync::connect([url_of(&server, "ann", "secret")])
         .await
         .unwrap();
 
-    let error = timeout(DEADLINE, redsync.mutex("lock:a").lock())
-        .await
-        .expect("the call ends")
-        .unwrap_err();
+    let error = soon(redsync.mutex("lock:a").lock()).await.unwrap_err();
 
     assert_contains(
         &refusal(&error),
@@ -191,9 +187,8 @@ async fn the_client_checks_permissions_once_for_each_prefix_of_names() {
         .unwrap();
     redsync
         .mutex("orders:1")
-        .lock()
+        .held()
         .await
-        .unwrap()
         .unlock()
         .await
         .unwrap();
@@ -208,9 +203,8 @@ async fn the_client_checks_permissions_once_for_each_prefix_of_names() {
     for number in 0..10 {
         redsync
             .mutex(format!("orders:{number}"))
-            .lock()
+            .held()
             .await
-            .unwrap()
             .unlock()
             .await
             .unwrap();
@@ -264,7 +258,7 @@ async fn few_permissions_suffice_to_lock() {
         .await
         .unwrap();
 
-    let guard = redsync.mutex("orders:42").lock().await.unwrap();
+    let guard = redsync.mutex("orders:42").held().await;
     guard.extend().await.unwrap();
     redsync
         .inspect("orders:42")
@@ -285,7 +279,7 @@ async fn few_permissions_suffice_to_wait() {
         let redsync = Redsync::connect([url_of(&server, "ann", "secret")])
             .await
             .unwrap();
-        let guard = redsync.mutex("orders:42").lock().await.unwrap();
+        let guard = redsync.mutex("orders:42").held().await;
         let next = redsync.mutex("orders:42");
         let waiting = tokio::spawn(async move { next.lock().await });
         wait_until("the waiter is in the queue", DEADLINE, || {
@@ -295,7 +289,7 @@ async fn few_permissions_suffice_to_wait() {
         guard.unlock().await.unwrap();
 
         // Far less than the interval at which waiters renew their places, and than the expiry.
-        let next = tokio::time::timeout(Duration::from_secs(1), waiting)
+        let next = tokio::time::timeout(secs(1), waiting)
             .await
             .expect("the waiter gets the lock");
         next.unwrap().unwrap().unlock().await.unwrap();
@@ -330,7 +324,7 @@ async fn a_full_server_still_extends_and_releases_a_lock() {
         .config("maxmemory-policy", "noeviction")
         .start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     server.command(&["CONFIG", "SET", "maxmemory", "1mb"]);
     fill(&server);
 
@@ -346,7 +340,7 @@ async fn a_lock_works_with_one_of_three_servers_full() {
     servers.push(full_server());
     let redsync = connect(&servers).await;
 
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     guard.extend().await.unwrap();
     guard.unlock().await.unwrap();
 }
@@ -423,7 +417,7 @@ async fn the_error_names_a_server_that_loads_its_data() {
                 errors.push(with_causes(&error));
             }
             // The pause between two tries, far less than the loading time.
-            thread::sleep(Duration::from_millis(20));
+            thread::sleep(ms(20));
         }
         errors
     });
@@ -435,7 +429,7 @@ async fn the_error_names_a_server_that_loads_its_data() {
             panic!("no attempt met the server while it was loading: {errors:?}");
         });
     assert_contains(text, &["the server is still loading its data"]);
-    let guard = redsync.mutex("another").lock().await.unwrap();
+    let guard = redsync.mutex("another").held().await;
     guard.unlock().await.unwrap();
 }
 
@@ -466,7 +460,7 @@ async fn locking_fails_on_a_key_of_another_type_and_leaves_it() {
 async fn extending_and_unlocking_fail_on_a_key_of_another_type_and_leave_it() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
     server.command(&["DEL", "name"]);
     server.command(&["RPUSH", "name", "first", "second"]);
 
@@ -486,13 +480,12 @@ async fn the_error_names_a_queue_key_of_another_type() {
     ] {
         let server = RedisServer::start();
         let redsync = connect_to(&server).await;
-        let holder = redsync.mutex(name).lock().await.unwrap();
+        let holder = redsync.mutex(name).held().await;
         server.command(&["SET", line, "something else"]);
 
         let waiting = redsync
             .mutex(name)
-            .expiry(Duration::from_secs(2))
-            .timeout_factor(0.25)
+            .expiry(secs(2))
             .lock()
             .await
             .unwrap_err();
@@ -523,14 +516,14 @@ async fn every_call_refuses_a_name_that_is_another_locks_key() {
             redsync.inspect(name).await.unwrap_err(),
         ] {
             assert_eq!(error.kind(), ErrorKind::Invalid, "{name}: {error}");
-            assert_contains(&error.to_string(), &[text]);
+            assert_contains(&error, &[text]);
         }
         let line = format!("redsync:8000:{}:1700000000000000", name.replace(':', "%3A"));
         assert_contains(
             &line.parse::<Lease>().unwrap_err().to_string(),
             &["invalid lease: ", text],
         );
-        let parts = Lease::from_parts(name, "1700000000000000", Duration::from_secs(8));
+        let parts = Lease::from_parts(name, "1700000000000000", secs(8));
         assert_contains(&parts.unwrap_err().to_string(), &[text]);
     }
     assert_eq!(server.keys(), Vec::<String>::new());
@@ -560,7 +553,7 @@ const LARGEST_COUNTER: &[&str] = &["SET", COUNTER, "9007199254740991"];
 
 const COUNTER: &str = "{name}:redsync:fence";
 
-const EXPIRY: Duration = Duration::from_secs(2);
+const EXPIRY: Duration = secs(2);
 
 fn corrupt(server: &RedisServer, command: &[&str]) {
     server.command(&["DEL", COUNTER]);
@@ -585,7 +578,7 @@ async fn hand_over_with_counters(
     wait_until("the last holder has left every node", DEADLINE, || {
         servers.iter().all(|server| server.get("name").is_none())
     });
-    let holder = redsync.mutex("name").fail_fast(false).lock().await.unwrap();
+    let holder = redsync.mutex("name").fail_fast(false).held().await;
     let next = redsync.mutex("name").fenced();
     let waiting = tokio::spawn(async move { next.lock().await });
     wait_until("the waiter is in the queue of every node", DEADLINE, || {
@@ -593,10 +586,7 @@ async fn hand_over_with_counters(
     });
     corrupted.iter().for_each(|server| corrupt(server, command));
     holder.unlock().await.unwrap();
-    timeout(DEADLINE, waiting)
-        .await
-        .expect("the waiter gets the lock")
-        .unwrap()
+    soon(waiting).await.unwrap()
 }
 
 /// Fails unless `error` names at least two of `servers` (or the only one) and the invalid counter.
@@ -623,14 +613,7 @@ async fn a_new_holder_repairs_one_invalid_counter() {
         let redsync = connect(&servers).await;
 
         // The next renewal repairs the counter.
-        let guard = redsync
-            .mutex("name")
-            .expiry(EXPIRY)
-            .timeout_factor(0.25)
-            .fenced()
-            .lock()
-            .await
-            .unwrap();
+        let guard = redsync.mutex("name").expiry(EXPIRY).fenced().held().await;
 
         wait_until("the counter is repaired", DEADLINE, || {
             counts_to(&servers[0], guard.fence())
@@ -638,7 +621,7 @@ async fn a_new_holder_repairs_one_invalid_counter() {
         assert!(guard.is_valid(), "{command:?}");
         let former = guard.fence();
         guard.unlock().await.unwrap();
-        let guard = redsync.mutex("name").fenced().lock().await.unwrap();
+        let guard = redsync.mutex("name").fenced().held().await;
         assert!(guard.fence() > former, "{command:?}");
         guard.unlock().await.unwrap();
     }
@@ -698,9 +681,8 @@ async fn a_fenced_lock_is_refused_if_a_majority_of_counters_is_invalid() {
             redsync
                 .mutex("name")
                 .fail_fast(false)
-                .lock()
+                .held()
                 .await
-                .unwrap()
                 .unlock()
                 .await
                 .unwrap();
@@ -730,15 +712,15 @@ async fn a_flushed_script_costs_one_eval() {
     let server = RedisServer::start();
     let redsync = connect_to(&server).await;
     let mutex = redsync.mutex("name");
-    mutex.lock().await.unwrap().unlock().await.unwrap();
-    let guard = mutex.lock().await.unwrap();
+    mutex.held().await.unlock().await.unwrap();
+    let guard = mutex.held().await;
     server.command(&["SCRIPT", "FLUSH"]);
     let evals = server.command_count("eval");
 
     guard.unlock().await.unwrap();
     assert_eq!(server.command_count("eval"), evals + 1);
 
-    mutex.lock().await.unwrap().unlock().await.unwrap();
+    mutex.held().await.unlock().await.unwrap();
     assert_eq!(
         server.command_count("eval"),
         evals + 1,
@@ -751,7 +733,7 @@ async fn locks_work_while_scripts_are_flushed_repeatedly() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     for _ in 0..20 {
-        let guard = redsync.mutex("name").lock().await.unwrap();
+        let guard = redsync.mutex("name").held().await;
         servers
             .iter()
             .for_each(|server| drop(server.command(&["SCRIPT", "FLUSH"])));

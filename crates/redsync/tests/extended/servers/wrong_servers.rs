@@ -6,14 +6,15 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::process::{Child, Command};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use redsync::node::NodeFault;
 use redsync::{Error, ErrorKind, Redsync, Remedy, Wait};
-use redsync_testkit::{RedisServer, wait_until};
-use tokio::time::timeout;
+use redsync_testkit::{RedisServer, ms, secs, wait_until};
 
-use crate::support::{DEADLINE, assert_contains, client_for, with_causes};
+use crate::support::{
+    DEADLINE, Held, assert_contains, client_for, default_client, soon, with_causes,
+};
 
 /// A server that sends fixed text to each client, before or after it reads a request, and then
 /// closes or hangs.
@@ -71,16 +72,10 @@ impl OtherService {
 
 /// Returns the error of a call without a wait limit. The call must end long before the expiry.
 async fn refused(redsync: &Redsync) -> Error {
-    let (began, mutex) = (
-        Instant::now(),
-        redsync.mutex("name").expiry(Duration::from_secs(60)),
-    );
-    let error = timeout(DEADLINE, mutex.lock())
-        .await
-        .expect("waiting ends")
-        .unwrap_err();
+    let (began, mutex) = (Instant::now(), redsync.mutex("name").expiry(secs(60)));
+    let error = soon(mutex.lock()).await.unwrap_err();
     let took = began.elapsed();
-    assert!(took < Duration::from_secs(5), "{took:?}: {error}");
+    assert!(took < secs(5), "{took:?}: {error}");
     assert_eq!(error.kind(), ErrorKind::NoQuorum, "{error:?}");
     error
 }
@@ -136,7 +131,7 @@ async fn the_error_suggests_tls_for_a_server_that_closes_silently() {
     let server = OtherService::that_sends("", ANSWERS);
     let error = Redsync::connect([server.url()]).await.unwrap_err();
     assert_contains(
-        &error.to_string(),
+        &error,
         &["closed the connection without an answer", "rediss://"],
     );
     assert_eq!(
@@ -150,13 +145,10 @@ async fn the_error_suggests_tls_for_a_server_that_closes_silently() {
 async fn the_error_reports_a_silent_server() {
     let server = OtherService::that_sends("", HANGS);
     let redsync = client_for([server.url()]);
-    let mutex = redsync.mutex("name").expiry(Duration::from_secs(5));
-    let error = timeout(DEADLINE, mutex.lock())
-        .await
-        .expect("waiting ends")
-        .unwrap_err();
+    let mutex = redsync.mutex("name").expiry(secs(5));
+    let error = soon(mutex.lock()).await.unwrap_err();
     assert_contains(
-        &error.to_string(),
+        &error,
         &[
             "it accepts connections but sends nothing",
             "or not be a Redis",
@@ -216,7 +208,7 @@ async fn a_wait_outlasts_a_server_without_free_connections() {
         .unwrap_err();
 
     assert_contains(
-        &error.to_string(),
+        &error,
         &[
             "has reached its client limit",
             "maxclients",
@@ -226,11 +218,7 @@ async fn a_wait_outlasts_a_server_without_free_connections() {
     assert_eq!(error.remedy(), None);
     let waiting = tokio::spawn(async move { redsync.mutex("name").lock().await });
     drop(first);
-    let guard = timeout(DEADLINE, waiting)
-        .await
-        .expect("the server accepts the client")
-        .unwrap()
-        .unwrap();
+    let guard = soon(waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
 }
 
@@ -265,17 +253,14 @@ async fn a_wrong_password_ends_a_wait_at_once() {
     let error = refused(&client_for(urls(2))).await;
     assert_eq!(error.remedy(), Some(Remedy::Access), "{error}");
     assert_contains(
-        &error.to_string(),
+        &error,
         &["2 of 3 nodes failed", "wrong user or password (WRONGPASS"],
     );
     // A polling caller ends at once, too.
     let mutex = client_for(urls(3))
         .mutex("name")
-        .wait(Wait::tries(32).retry_delay(Duration::from_millis(10)));
-    let error = timeout(DEADLINE, mutex.lock())
-        .await
-        .expect("waiting ends")
-        .unwrap_err();
+        .wait(Wait::tries(32).retry_delay(ms(10)));
+    let error = soon(mutex.lock()).await.unwrap_err();
     assert_eq!(error.remedy(), Some(Remedy::Access), "{error}");
 
     client_for(urls(1))
@@ -292,13 +277,8 @@ async fn a_wrong_password_ends_a_wait_at_once() {
 async fn a_wait_ends_when_the_last_necessary_server_refuses() {
     let server = RedisServer::start();
     let redsync = client_for([server.url()]);
-    let holder = redsync
-        .mutex("name")
-        .expiry(Duration::from_secs(3))
-        .lock()
-        .await
-        .unwrap();
-    let mutex = redsync.mutex("name").expiry(Duration::from_secs(60));
+    let holder = redsync.mutex("name").expiry(secs(3)).held().await;
+    let mutex = redsync.mutex("name").expiry(secs(60));
     let waiting = tokio::spawn(async move { mutex.lock().await });
     wait_until("the waiter is in the queue", DEADLINE, || {
         server.waiting("name") == 1
@@ -312,15 +292,8 @@ async fn a_wait_ends_when_the_last_necessary_server_refuses() {
     kit.ask(&["CLIENT", "KILL", "TYPE", "pubsub", "SKIPME", "yes"])
         .unwrap();
 
-    let error = timeout(DEADLINE, waiting)
-        .await
-        .expect("waiting ends")
-        .unwrap()
-        .unwrap_err();
-    assert_contains(
-        &error.to_string(),
-        &["the server requires a password", "NOAUTH"],
-    );
+    let error = soon(waiting).await.unwrap().unwrap_err();
+    assert_contains(&error, &["the server requires a password", "NOAUTH"]);
     drop(holder);
 }
 
@@ -335,7 +308,7 @@ async fn the_error_names_a_cluster_member_and_the_remedy() {
         .collect();
     let alone = refused_before_deadline(&client_for([members[0].url()])).await;
     assert_contains(
-        &alone.to_string(),
+        &alone,
         &["member of a cluster", "CLUSTERDOWN", "redis+cluster://"],
     );
     assert_eq!(
@@ -363,7 +336,7 @@ async fn the_error_names_a_cluster_member_and_the_remedy() {
             ]);
         }
     }
-    wait_until("the cluster is complete", Duration::from_secs(40), || {
+    wait_until("the cluster is complete", secs(40), || {
         members.iter().all(|member| {
             let info = member.command(&["CLUSTER", "INFO"]);
             info.text().contains("cluster_state:ok")
@@ -373,10 +346,10 @@ async fn the_error_names_a_cluster_member_and_the_remedy() {
     // With the restart guard on: these servers have just started, so their votes would not count
     // either.
     let urls = members.iter().map(RedisServer::url);
-    let redsync = Redsync::builder().urls(urls).build().unwrap();
+    let redsync = default_client(urls);
     let error = refused(&redsync).await;
     assert_contains(
-        &error.to_string(),
+        &error,
         &["member of a cluster", "MOVED", "redis+cluster://"],
     );
     assert!(!error.to_string().contains("cannot vote"), "{error}");
@@ -384,14 +357,8 @@ async fn the_error_names_a_cluster_member_and_the_remedy() {
 }
 
 async fn refused_before_deadline(redsync: &Redsync) -> Error {
-    let mutex = redsync
-        .mutex("name")
-        .expiry(Duration::from_secs(1))
-        .timeout_factor(0.5);
-    timeout(DEADLINE, mutex.lock())
-        .await
-        .expect("waiting ends")
-        .unwrap_err()
+    let mutex = redsync.mutex("name").expiry(secs(1)).timeout_factor(0.5);
+    soon(mutex.lock()).await.unwrap_err()
 }
 
 /// A Sentinel process that ends with the test.
@@ -490,9 +457,8 @@ async fn a_self_signed_certificate_in_the_ca_file_is_accepted() {
         );
         client_for([url])
             .mutex("name")
-            .lock()
+            .held()
             .await
-            .unwrap()
             .unlock()
             .await
             .unwrap();
@@ -505,9 +471,8 @@ async fn a_self_signed_certificate_in_the_ca_file_is_accepted() {
     let url = tls_url("localhost", &server, &format!("?ca={}", both.display()));
     client_for([url])
         .mutex("name")
-        .lock()
+        .held()
         .await
-        .unwrap()
         .unlock()
         .await
         .unwrap();
@@ -564,9 +529,8 @@ async fn a_client_certificate_of_version_1_is_sent_to_the_server() {
 
     client_for([with("version_1", "version_1")])
         .mutex("name")
-        .lock()
+        .held()
         .await
-        .unwrap()
         .unlock()
         .await
         .unwrap();
@@ -581,7 +545,7 @@ async fn a_client_certificate_of_version_1_is_sent_to_the_server() {
         .await
         .unwrap_err();
     assert_contains(
-        &error.to_string(),
+        &error,
         &["twin.pem", "self_signed.key", "do not belong together"],
     );
     assert_eq!(error.kind(), ErrorKind::Invalid);

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::support::assert_contains;
+use crate::support::{Held, assert_contains};
 use redsync::Redsync;
 use redsync::clock::{Clock, Instant, Sleep, SystemClock};
 use redsync::node::SqliteNode;
-use redsync_testkit::{child_test, wait_until};
+use redsync_testkit::{child_test, secs, wait_until};
 use rusqlite::Connection;
 use tempfile::TempDir;
 
@@ -106,7 +106,7 @@ fn takes(path: &Path, name: &str) -> bool {
         let take = async |name: &str| {
             let taken = redsync
                 .mutex(name)
-                .expiry(Duration::from_secs(3_600))
+                .expiry(secs(3_600))
                 .try_lock()
                 .await
                 .unwrap();
@@ -114,17 +114,13 @@ fn takes(path: &Path, name: &str) -> bool {
         };
         let is_taken = take(name).await;
         if name == STAYS {
-            wait_until(
-                "a process outside uses the store",
-                Duration::from_secs(30),
-                || {
-                    let outside = "SELECT count(*) FROM redsync_leases WHERE name = 'outside'";
-                    let file = Connection::open(path).unwrap();
-                    file.query_row(outside, [], |row| row.get::<_, i64>(0))
-                        .unwrap()
-                        > 0
-                },
-            );
+            wait_until("a process outside uses the store", secs(30), || {
+                let outside = "SELECT count(*) FROM redsync_leases WHERE name = 'outside'";
+                let file = Connection::open(path).unwrap();
+                file.query_row(outside, [], |row| row.get::<_, i64>(0))
+                    .unwrap()
+                    > 0
+            });
             return is_taken && take("later").await;
         }
         is_taken
@@ -215,18 +211,14 @@ fn leases_of_a_container_get_the_kernels_boot_id_as_soon_as_it_is_known() {
     assert!(machine.container_takes("lxc", "inside"));
     std::thread::scope(|scope| {
         let stays = scope.spawn(|| machine.container_takes("stays", STAYS));
-        wait_until(
-            "the container has taken its first lock",
-            Duration::from_secs(30),
-            || {
-                let taken = "SELECT count(*) FROM redsync_leases WHERE name = ?1";
-                machine
-                    .file()
-                    .query_row(taken, [STAYS], |row| row.get::<_, i64>(0))
-                    .unwrap()
-                    > 0
-            },
-        );
+        wait_until("the container has taken its first lock", secs(30), || {
+            let taken = "SELECT count(*) FROM redsync_leases WHERE name = ?1";
+            machine
+                .file()
+                .query_row(taken, [STAYS], |row| row.get::<_, i64>(0))
+                .unwrap()
+                > 0
+        });
         assert!(machine.takes("outside"));
         assert!(stays.join().unwrap());
     });
@@ -241,7 +233,7 @@ fn a_reboot_voids_the_leases_of_containers() {
     }] {
         let machine = Machine::new();
         assert!(machine.container_takes("old", "job"));
-        machine.restart(uptime() + Duration::from_secs(20));
+        machine.restart(uptime() + secs(20));
         assert!(takes_next(&machine, "job"), "a lease outlived a reboot");
     }
 }
@@ -251,7 +243,7 @@ fn a_reboot_voids_the_leases_of_containers() {
 fn a_reboot_voids_leases_for_containers_too() {
     let machine = Machine::new();
     assert!(machine.takes("job"));
-    machine.restart(uptime() + Duration::from_secs(20));
+    machine.restart(uptime() + secs(20));
     assert!(
         machine.container_takes("new", "job"),
         "a lease outlived a reboot"
@@ -329,7 +321,7 @@ async fn a_holder_that_renews_after_the_clock_was_set_keeps_its_lock() {
     let machine = Machine::new();
     let clock = AdjustableClock(std::sync::Arc::default());
     let redsync = Redsync::new(SqliteNode::with_clock(machine.path(), clock.clone())).unwrap();
-    let guard = redsync.mutex("job").lock().await.unwrap();
+    let guard = redsync.mutex("job").held().await;
     clock.0.store(true, std::sync::atomic::Ordering::SeqCst);
 
     guard.extend().await.unwrap();
@@ -340,7 +332,7 @@ async fn a_holder_that_renews_after_the_clock_was_set_keeps_its_lock() {
 
 #[tokio::test]
 async fn run_records_outlive_a_reboot_and_age_meanwhile() {
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = secs(3_600);
     let machine = Machine::new();
     let client = || Redsync::new(SqliteNode::new(machine.path())).unwrap();
     let jobs = |client: Redsync| {
@@ -360,9 +352,8 @@ async fn run_records_outlive_a_reboot_and_age_meanwhile() {
     let _ = client()
         .mutex("lock")
         .expiry(9 * HOUR)
-        .lock()
+        .held()
         .await
-        .unwrap()
         .into_lease();
 
     for (later, is_done) in [
@@ -397,7 +388,7 @@ async fn the_outcome_of_a_job_outlives_a_reboot() {
         .unwrap_err();
     drop(job);
 
-    machine.restart(Duration::from_secs(3_600));
+    machine.restart(secs(3_600));
 
     let job = client().job("job").await.unwrap().unwrap();
     assert_eq!(

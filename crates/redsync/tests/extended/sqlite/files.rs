@@ -6,12 +6,11 @@ use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
-use crate::support::assert_contains;
+use crate::support::{Held, assert_contains, assert_matches, assert_taken};
 use redsync::node::{Acquired, Claim, Expiry, Extended, IfFree, Node, Sharing, SqliteNode};
 use redsync::{LockName, Redsync};
-use redsync_testkit::child_test;
+use redsync_testkit::{child_test, secs};
 use rusqlite::Connection;
 use tempfile::TempDir;
 
@@ -110,14 +109,7 @@ async fn a_url_sets_the_mode_of_a_store() {
     let redsync = Redsync::connect([format!("sqlite://{}?mode=0660", path.display())])
         .await
         .unwrap();
-    redsync
-        .mutex("name")
-        .lock()
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    redsync.mutex("name").held().await.unlock().await.unwrap();
     assert_eq!(modes(&path), [0o660; 3]);
 }
 
@@ -127,9 +119,8 @@ async fn a_name_with_an_encoded_blank_keeps_its_store() {
     let path = directory.path().join("my%20locks.db");
     let held = client_for(SqliteNode::new(&path))
         .mutex("name")
-        .lock()
-        .await
-        .unwrap();
+        .held()
+        .await;
     // Another program's file, which is no reason to change the store.
     fs::write(directory.path().join("my locks.db"), "").unwrap();
 
@@ -137,7 +128,7 @@ async fn a_name_with_an_encoded_blank_keeps_its_store() {
         .await
         .unwrap();
 
-    assert!(by_url.mutex("name").try_lock().await.unwrap().is_none());
+    assert_taken(&by_url.mutex("name")).await;
     held.unlock().await.unwrap();
 }
 
@@ -157,7 +148,7 @@ async fn a_store_is_not_created_beside_one_that_is_only_encoded_otherwise() {
 
         let name = first.file_name().unwrap().to_str().unwrap();
         assert_contains(
-            &error.to_string(),
+            &error,
             &[&format!("\"{name}\" already exists"), "write the same name"],
         );
         assert!(!second.exists());
@@ -279,7 +270,7 @@ async fn a_store_reserves_space_before_it_grants() {
         "inspect must not reserve space"
     );
 
-    let guard = redsync.mutex("name").lock().await.unwrap();
+    let guard = redsync.mutex("name").held().await;
 
     let log = fs::metadata(&files(&path)[1]).unwrap();
     assert!(
@@ -342,10 +333,7 @@ async fn renew_on_a_full_disk(disk: &Path) {
     let path = disk.join("locks.db");
     let node = SqliteNode::new(&path);
     let claim = claim("name");
-    assert!(matches!(
-        node.acquire(&claim).await.unwrap(),
-        Acquired::Granted(_)
-    ));
+    assert_matches!(node.acquire(&claim).await.unwrap(), Acquired::Granted(_));
     fill(disk);
     let size = fs::metadata(&files(&path)[1]).unwrap().len();
     // Each renewal appends a page to the log. Together they exceed its size.
@@ -370,27 +358,24 @@ async fn renew_on_a_full_disk(disk: &Path) {
     }
     reader.execute_batch("COMMIT").unwrap();
     let extended = node.extend(&claim, IfFree::Leave).await;
-    assert!(
-        matches!(extended, Ok(Extended::Extended(_))),
-        "{extended:?}"
-    );
+    assert_matches!(extended, Ok(Extended::Extended(_)));
     // Other processes see the lock as taken.
     let other = SqliteNode::new(&path);
-    assert!(matches!(
+    assert_matches!(
         other.acquire(&self::claim("name")).await.unwrap(),
         Acquired::Taken(_)
-    ));
+    );
     // A new store cannot reserve space on the full disk and refuses to grant.
     let error = SqliteNode::new(disk.join("another.db"))
         .acquire(&claim)
         .await
         .unwrap_err();
-    assert!(error.to_string().contains("full"), "{error}");
+    assert_contains(&error, &["full"]);
 }
 
 fn claim(name: &str) -> Claim {
     let owner = redsync::node::this_process();
-    let expiry = Expiry::new(Duration::from_secs(60)).unwrap();
+    let expiry = Expiry::new(secs(60)).unwrap();
     Claim::new(
         LockName::new(name).unwrap(),
         redsync::node::random_token(&owner),

@@ -10,6 +10,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use redsync::{Fence, FenceCheck};
+use redsync_testkit::secs;
 
 use crate::fencing::recipes::claims::{Refused, Resource, User, fence};
 use crate::fencing::recipes::page::block;
@@ -287,7 +288,7 @@ fn exchange(address: SocketAddr, request: &str) -> String {
     answer
 }
 
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = secs(10);
 
 /// Returns a message from the page, with the line endings of HTTP.
 fn message(start: &str) -> String {

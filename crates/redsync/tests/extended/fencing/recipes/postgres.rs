@@ -2,9 +2,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Duration;
 
-use redsync_testkit::{PostgresServer, PsqlSession, wait_until};
+use redsync_testkit::{PostgresServer, PsqlSession, secs, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::fencing::recipes::engine::{Engine, Outcome, Session, Value};
@@ -112,15 +111,11 @@ fn admit(fence: u64) -> String {
 /// Waits until a session is blocked by the transaction of another.
 fn wait_until_blocked(schema: &Schema) {
     let mut session = schema.session();
-    wait_until(
-        "the second session waits for the first",
-        Duration::from_secs(10),
-        || {
-            // Other tests may have blocked sessions at the same time.
-            let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND application_name = $1;";
-            Session::run(&mut session, waiting, &[Value::Text(&schema.name)]).returned != [0]
-        },
-    );
+    wait_until("the second session waits for the first", secs(10), || {
+        // Other tests may have blocked sessions at the same time.
+        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND application_name = $1;";
+        Session::run(&mut session, waiting, &[Value::Text(&schema.name)]).returned != [0]
+    });
 }
 
 #[test]
