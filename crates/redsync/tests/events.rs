@@ -15,6 +15,7 @@ use redsync::{Redsync, Remedy, Wait};
 use redsync_testkit::{Proxy, RedisServer, ms, secs, servers};
 use support::calendar::{Calendar, START};
 use support::crowd::{Ending, Primitive, WORK, call, crowd, distant_clients};
+use support::runtimes::current_thread;
 use support::scripted::Kind;
 use support::{
     DEADLINE, Held, assert_contains, assert_taken, client_for, client_on, default_client,
@@ -146,10 +147,7 @@ fn log_of<F: Future<Output = ()>>(story: impl FnOnce() -> F) -> EventLog {
     SUBSCRIBED.call_once(|| tracing::subscriber::set_global_default(ThreadSubscriber).unwrap());
     let log = EventLog::default();
     CURRENT.set(Some(log.clone()));
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = current_thread();
     runtime.block_on(story());
     drop(runtime);
     CURRENT.set(None);
@@ -816,10 +814,7 @@ fn metrics_of<F: Future<Output = ()>>(story: impl FnOnce() -> F) -> BTreeMap<Str
     let snapshotter = recorder.snapshotter();
     // The recipes test version 0.25.
     metrics_0_24::with_local_recorder(&recorder, || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = current_thread();
         runtime.block_on(story());
     });
     let mut metrics = BTreeMap::new();
@@ -903,10 +898,7 @@ fn a_recorder_installed_after_redsync_gets_all_metrics_at_the_first_use() {
     let snapshotter = recorder.snapshotter();
     // The recipes test version 0.25.
     metrics_0_24::with_local_recorder(&recorder, || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = current_thread();
         runtime.block_on(async {
             redsync.mutex("orders").held().await.unlock().await.unwrap();
         });

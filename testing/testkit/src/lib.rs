@@ -99,7 +99,7 @@ mod wait;
 mod watchdog;
 
 pub use builder::{SERVER_BINARY_VARIABLE, ServerBuilder};
-pub use child_test::child_test;
+pub use child_test::{ChildTest, child_test, child_test_under};
 pub use client::Client;
 pub use clock::faketime_library;
 pub use cluster::{Cluster, SlotMove};

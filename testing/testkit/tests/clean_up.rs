@@ -1,12 +1,12 @@
 //! The kit removes all processes and files, however a test ends.
 
-use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{env, fs, thread};
 
-use redsync_testkit::{PostgresServer, RedisServer, child_test, process_state, wait_until};
+use redsync_testkit::{
+    ChildTest, PostgresServer, RedisServer, child_test, process_state, wait_until,
+};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -77,44 +77,21 @@ fn a_killed_test_process_leaves_nothing_behind() {
         be_the_victim();
     }
 
-    let mut victim = Command::new(env::current_exe().unwrap())
-        .args(child_test(
-            module_path!(),
-            "a_killed_test_process_leaves_nothing_behind",
-        ))
-        .arg("--nocapture")
-        .env(VICTIM_VARIABLE, "1")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut output = BufReader::new(victim.stdout.take().unwrap());
-    let mut line = String::new();
-    let survivors: Vec<(u32, String)> = std::iter::from_fn(|| {
-        loop {
-            line.clear();
-            assert_ne!(
-                output.read_line(&mut line).unwrap(),
-                0,
-                "the victim ended early"
-            );
-            match line
-                .trim_end()
-                .rsplit_once("server: ")
-                .map(|(_, server)| server.split_once(' ').unwrap())
-            {
-                Some((pid, directory)) => break Some((pid.parse().unwrap(), directory.to_owned())),
-                None if line.contains("ready to die") => break None,
-                None => {}
-            }
-        }
-    })
-    .collect();
+    let test = "a_killed_test_process_leaves_nothing_behind";
+    let mut victim = ChildTest::start(child_test(module_path!(), test).env(VICTIM_VARIABLE, "1"));
+    let mut output = victim.take_lines();
+    let survivors: Vec<(u32, String)> = output
+        .by_ref()
+        .take_while(|line| line != "ready to die")
+        .filter_map(|line| {
+            let (pid, directory) = line.strip_prefix("server: ")?.split_once(' ')?;
+            Some((pid.parse().unwrap(), directory.to_owned()))
+        })
+        .collect();
     assert_eq!(survivors.len(), 4);
     assert!(is_alive(survivors[2].0) && Path::new(&survivors[2].1).exists());
 
-    victim.kill().unwrap();
-    victim.wait().unwrap();
+    victim.kill();
 
     for (pid, directory) in survivors {
         wait_until("the server is gone", DEADLINE, || !is_alive(pid));
@@ -125,8 +102,7 @@ fn a_killed_test_process_leaves_nothing_behind() {
     }
     // The servers and the watchdog must not keep the output open, because a test runner waits for
     // its end.
-    let mut rest = Vec::new();
-    std::io::Read::read_to_end(&mut output, &mut rest).unwrap();
+    output.for_each(drop);
 }
 
 /// Starts a PostgreSQL and four Redis servers: one killed, one running, one paused, and one already

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::support::delayed_node::until;
 use crate::support::{DEADLINE, Held, assert_free, assert_matches, assert_taken, client_on};
 
+use crate::support::runtimes::current_thread;
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::stores::Stores;
 
@@ -150,12 +151,7 @@ async fn a_drain_does_not_wait_for_the_retries() {
 
 #[test]
 fn the_end_of_a_runtime_does_not_shorten_an_adopted_lease() {
-    let [runtime, other] = [(); 2].map(|()| {
-        tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap()
-    });
+    let [runtime, other] = [(); 2].map(|()| current_thread());
     let node = MemoryNode::new();
     let (holder, adopter) = (mutex(&node).hold_at_least(secs(60)), mutex(&node));
     let lease = runtime.block_on(async {

@@ -10,10 +10,10 @@ use std::time::Duration;
 use crate::support::delayed_node::settle;
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{Held, assert_contains, assert_free, assert_matches, assert_taken, client_on};
-use redsync::clock::{Clock, DrivenClock, SystemClock};
+use redsync::clock::{Clock, DrivenClock};
 use redsync::node::{Succession, Uptime};
 use redsync::{Error, ErrorKind, Guard, LockName, NodeError, Redsync, Wait};
-use redsync_testkit::{child_test, ms, secs};
+use redsync_testkit::{ms, secs};
 use tokio::sync::Semaphore;
 
 const NANOSECOND: Duration = Duration::from_nanos(1);
@@ -54,52 +54,6 @@ fn gate(node: &Scripted) -> Arc<Semaphore> {
 }
 
 // Protocol §2.
-
-#[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
-fn the_clock_counts_suspended_time() {
-    // A time namespace shifts the boot time clock but not the monotonic clock. To the process
-    // inside, the machine seems to have been suspended for a day.
-    const INSIDE: &str = "REDSYNC_TEST_INSIDE_TIME_NAMESPACE";
-    const DAY: u64 = 86_400;
-    let now = SystemClock.now().as_nanos() / 1_000_000_000;
-    if let Ok(outside) = std::env::var(INSIDE) {
-        let outside: u64 = outside.parse().unwrap();
-        assert!(
-            now >= outside + DAY,
-            "{now} s inside, {outside} s outside: the suspended day is not counted"
-        );
-        return;
-    }
-    let test = std::env::current_exe().unwrap();
-    let run = std::process::Command::new("unshare")
-        .args([
-            "--user",
-            "--map-root-user",
-            "--time",
-            "--boottime",
-            &DAY.to_string(),
-        ])
-        .arg(test)
-        .args(child_test(
-            module_path!(),
-            "the_clock_counts_suspended_time",
-        ))
-        .env(INSIDE, now.to_string())
-        .output();
-    let output = run.expect("unshare(1) runs; install it with: apt-get install util-linux");
-    let error = String::from_utf8_lossy(&output.stderr);
-    if error.contains("unshare") && !output.status.success() {
-        // Not every user may create namespaces. The unit test of this rule runs in any case.
-        eprintln!("a suspended day could not be staged here: {error}");
-        return;
-    }
-    assert!(
-        output.status.success(),
-        "{}{error}",
-        String::from_utf8_lossy(&output.stdout)
-    );
-}
 
 #[tokio::test]
 async fn validity_counts_from_before_the_first_byte() {

@@ -14,6 +14,7 @@ use redsync_simulation::{Connection, Millis, Route, Server, SimulatedClock, simu
 use redsync_testkit::secs;
 use tokio::time::{sleep, timeout};
 
+use crate::support::runtimes::current_thread;
 use crate::support::{Held, assert_taken, client_on};
 
 const MINUTE: Duration = secs(60);
@@ -274,10 +275,7 @@ fn a_signal_follows_a_shortened_lease_although_the_runtime_stands_still() {
         }
     }
 
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = current_thread();
     let clock = DrivenClock::new();
     let redsync = client_on(&clock, MemoryNode::with_clock(clock.clone()));
     let guard = runtime

@@ -1,11 +1,10 @@
 //! What differs between operating systems, as a program sees it. These tests need no server.
 
 use std::path::Path;
-use std::process::Command;
 
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::node::SqliteNode;
-use redsync_testkit::{child_test, ms};
+use redsync_testkit::{ChildTest, child_test, ms};
 
 use crate::support::{Held, assert_taken, default_client};
 
@@ -80,17 +79,7 @@ fn a_path_that_depends_on_the_current_drive_is_refused() {
 
 /// Runs `test` in another process, where [`told`] returns `text`.
 fn tell_another_process(test: &str, text: &str) {
-    let mut command = Command::new(std::env::current_exe().unwrap());
-    let output = command
-        .args(child_test(module_path!(), test))
-        .env(TOLD, text)
-        .output()
-        .unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(
-        output.status.success() && said.contains("1 passed"),
-        "{said}"
-    );
+    ChildTest::start(child_test(module_path!(), test).env(TOLD, text)).passes();
 }
 
 fn told() -> Option<String> {

@@ -5,6 +5,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use crate::support::runtimes::current_thread;
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::timing::{END_WAIT, RENEWED, assert_done_after, await_renewals};
 use crate::support::{DEADLINE, Held, assert_contains, client_on, connect, connect_to, keys_on};
@@ -20,7 +21,7 @@ const MINUTE: Duration = secs(60);
 
 fn runtimes() -> [Runtime; 2] {
     [
-        Builder::new_current_thread().enable_all().build().unwrap(),
+        current_thread(),
         Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
@@ -243,7 +244,7 @@ fn blocking_work_keeps_no_guard_of_another_client_while_their_runtime_ends() {
 
 #[test]
 fn blocking_work_keeps_its_lock_if_its_runtime_ends_before_the_renewer_has_run() {
-    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = current_thread();
     let (began, has_begun) = mpsc::channel();
     let (tell, told) = mpsc::channel();
     let redsync = Redsync::new(MemoryNode::new()).unwrap();

@@ -2,9 +2,9 @@
 //! files.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use crate::support::runtimes::current_thread;
 use crate::support::{
     DEADLINE, Held, assert_contains, assert_matches, assert_near_floor, assert_taken, client_on,
     soon, timed,
@@ -12,7 +12,7 @@ use crate::support::{
 use redsync::clock::{Clock, SystemClock};
 use redsync::node::SqliteNode;
 use redsync::{Error, ErrorKind, Guard, Redsync};
-use redsync_testkit::{child_test, ms, secs, wait_until};
+use redsync_testkit::{ChildTest, child_test, child_test_under, ms, secs, wait_until};
 use rusqlite::Connection;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -236,20 +236,11 @@ fn a_release_skips_a_waiter_whose_process_was_killed() {
     runtime.block_on(async {
         let (ours, theirs) = (connect(&path).await, connect(&path).await);
         let holder = ours.mutex("name").expiry(LONG).held().await;
-        let mut killed = Command::new(std::env::current_exe().unwrap())
-            .args(child_test(
-                module_path!(),
-                "a_release_skips_a_waiter_whose_process_was_killed",
-            ))
-            .env(WAITER, &path)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("this test starts itself");
+        let test = "a_release_skips_a_waiter_whose_process_was_killed";
+        let mut killed = ChildTest::start(child_test(module_path!(), test).env(WAITER, &path));
         wait_until_in_queue(&path, 1);
         let waiter = queue_up(&theirs, &path);
-        killed.kill().unwrap();
-        killed.wait().unwrap();
+        killed.kill();
         assert_eq!(waiting(&path), 2, "the dead waiter is still in the queue");
 
         holder.unlock().await.unwrap();
@@ -510,10 +501,7 @@ const WORKER: &str = "REDSYNC_TEST_SQLITE_WORKER";
 #[test]
 fn a_process_killed_at_any_moment_leaves_a_usable_store() {
     if let Ok(path) = std::env::var(WORKER) {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = current_thread();
         runtime.block_on(async {
             let redsync = client_for(path);
             loop {
@@ -526,40 +514,22 @@ fn a_process_killed_at_any_moment_leaves_a_usable_store() {
     }
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let start = || {
-        Command::new(std::env::current_exe().unwrap())
-            .args(child_test(
-                module_path!(),
-                "a_process_killed_at_any_moment_leaves_a_usable_store",
-            ))
-            .env(WORKER, &path)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("this test starts itself")
-    };
+    let test = "a_process_killed_at_any_moment_leaves_a_usable_store";
+    let start = || ChildTest::start(child_test(module_path!(), test).env(WORKER, &path));
     let mut workers: Vec<_> = (0..3).map(|_| start()).collect();
     for round in 0..60_u64 {
         // Each round kills at another moment: before the process opens the file, or later.
         std::thread::sleep(Duration::from_micros(3_000 + 700 * round));
-        let mut killed = std::mem::replace(&mut workers[round as usize % 3], start());
-        killed.kill().unwrap();
-        killed.wait().unwrap();
+        std::mem::replace(&mut workers[round as usize % 3], start()).kill();
     }
-    for worker in &mut workers {
-        worker.kill().unwrap();
-        worker.wait().unwrap();
-    }
+    workers.iter_mut().for_each(ChildTest::kill);
 
     let file = Connection::open(&path).unwrap();
     let check: String = file
         .query_row("PRAGMA integrity_check", [], |row| row.get(0))
         .unwrap();
     assert_eq!(check, "ok");
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = current_thread();
     let locked = runtime.block_on(client_for(&path).mutex("shared").wait(secs(10)).lock());
     drop(locked.expect("the last holder's lease runs out after 300 ms"));
 }
@@ -570,10 +540,7 @@ const NO_DISK: &str = "REDSYNC_TEST_SQLITE_NO_DISK";
 #[test]
 fn the_error_names_a_full_disk_and_the_store_grants_nothing() {
     if let Ok(path) = std::env::var(NO_DISK) {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = current_thread();
         let error = runtime.block_on(failure(&client_for(path)));
         println!("message: {error}");
         return;
@@ -582,27 +549,17 @@ fn the_error_names_a_full_disk_and_the_store_grants_nothing() {
     let path = directory.path().join("locks.db");
     // A file size limit of zero stands for the full disk. The shell ignores the signal that comes
     // with it.
-    let output = Command::new("sh")
-        .args(["-c", "trap '' XFSZ; ulimit -f 0; exec \"$0\" \"$@\""])
-        .arg(std::env::current_exe().unwrap())
-        .args(child_test(
-            module_path!(),
-            "the_error_names_a_full_disk_and_the_store_grants_nothing",
-        ))
-        .arg("--nocapture")
-        .env(NO_DISK, &path)
-        .output()
-        .expect("sh runs");
+    let wrapper = ["sh", "-c", "trap '' XFSZ; ulimit -f 0; exec \"$0\" \"$@\""];
+    let name = "the_error_names_a_full_disk_and_the_store_grants_nothing";
+    let mut test = child_test_under(&wrapper, module_path!(), name);
 
-    let text = String::from_utf8_lossy(&output.stdout);
+    let text = ChildTest::start(test.env(NO_DISK, &path)).passes();
+
     assert_contains(
         &text,
         &["message: no quorum", "is the disk full?", "locks.db"],
     );
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = current_thread();
     let locked = runtime
         .block_on(
             client_for(&path)

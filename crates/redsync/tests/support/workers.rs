@@ -6,9 +6,8 @@
 
 use std::env;
 use std::fmt::Display;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, Write};
 use std::pin::Pin;
-use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -17,8 +16,8 @@ use std::time::Duration;
 
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guard, Redsync};
-use redsync_testkit::{Client, RedisServer, Stopwatch, child_test, ms, secs};
-use rustix::process::{Pid, Signal, kill_process};
+use redsync_testkit::{ChildTest, Client, RedisServer, Stopwatch, child_test, ms, secs};
+use rustix::process::Signal;
 use tokio::sync::mpsc;
 
 use crate::support::{DEADLINE, client_for};
@@ -88,7 +87,7 @@ pub(crate) struct Event {
 
 /// The workers of one test.
 pub(crate) struct Fleet {
-    workers: Vec<Worker>,
+    workers: Vec<ChildTest>,
     events: Receiver<Event>,
     sender: Sender<Event>,
     /// All events so far.
@@ -109,7 +108,7 @@ impl Fleet {
         for _ in 0..workers {
             fleet
                 .workers
-                .push(Worker::start(&urls.join(" "), fleet.sender.clone()));
+                .push(start_worker(&urls.join(" "), fleet.sender.clone()));
         }
         fleet.receive_until("all workers are connected", DEADLINE, |log| {
             events_of_kind(log, EventKind::Ready).count() == workers
@@ -140,7 +139,7 @@ impl Fleet {
             hold.as_micros(),
             expiry.as_millis()
         );
-        writeln!(self.workers[worker].commands, "{command}").expect("the worker listens");
+        self.workers[worker].tell(command);
     }
 
     /// Receives events until `is_enough` returns true for all events so far.
@@ -202,18 +201,18 @@ impl Fleet {
 
     /// Kills a worker (SIGKILL) and waits for its end.
     pub(crate) fn kill(&mut self, worker: usize) {
-        self.workers[worker].end();
+        self.workers[worker].kill();
     }
 
     /// Stops a worker (SIGSTOP) and waits until all its threads have stopped.
     pub(crate) fn stop(&self, worker: usize) {
-        let child = &self.workers[worker].child;
-        kill_process(Pid::from_child(child), Signal::STOP).expect("the process is our child");
+        let child = &self.workers[worker];
+        child.signal(Signal::STOP);
         redsync_testkit::wait_until("the worker is stopped", DEADLINE, || {
             if !cfg!(target_os = "linux") {
-                return redsync_testkit::process_state(child.id()) == Some('T');
+                return redsync_testkit::process_state(child.pid()) == Some('T');
             }
-            std::fs::read_dir(format!("/proc/{}/task", child.id())).is_ok_and(|mut threads| {
+            std::fs::read_dir(format!("/proc/{}/task", child.pid())).is_ok_and(|mut threads| {
                 threads.all(|thread| {
                     let stat = thread
                         .and_then(|thread| std::fs::read_to_string(thread.path().join("stat")));
@@ -229,13 +228,12 @@ impl Fleet {
 
     /// Resumes a stopped worker.
     pub(crate) fn go_on(&self, worker: usize) {
-        kill_process(Pid::from_child(&self.workers[worker].child), Signal::CONT)
-            .expect("the process is our child");
+        self.workers[worker].signal(Signal::CONT);
     }
 
     /// Returns the resident memory of a worker in bytes.
     pub(crate) fn resident(&self, worker: usize) -> usize {
-        redsync_testkit::resident_bytes(self.workers[worker].child.id())
+        redsync_testkit::resident_bytes(self.workers[worker].pid())
     }
 }
 
@@ -271,49 +269,11 @@ pub(crate) fn assert_exclusive(log: &[Event]) {
     }
 }
 
-struct Worker {
-    child: Child,
-    commands: ChildStdin,
-}
-
-impl Worker {
-    fn start(urls: &str, sender: Sender<Event>) -> Self {
-        let mut child = Command::new(env::current_exe().expect("this is a program"))
-            .args(child_test(module_path!(), "worker"))
-            .args(["--ignored", "--nocapture", "--test-threads=1"])
-            .env(WORKER, urls)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("this program starts again");
-        let commands = child.stdin.take().expect("the pipe was requested");
-        let answers = BufReader::new(child.stdout.take().expect("the pipe was requested"));
-        thread::spawn(move || {
-            for event in answers
-                .lines()
-                .map_while(Result::ok)
-                .filter_map(|line| parsed(&line))
-            {
-                if sender.send(event).is_err() {
-                    return;
-                }
-            }
-        });
-        Self { child, commands }
-    }
-
-    fn end(&mut self) {
-        // Both calls return an error if the process is already reaped. SIGKILL also ends a stopped
-        // process.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-impl Drop for Worker {
-    fn drop(&mut self) {
-        self.end();
-    }
+fn start_worker(urls: &str, sender: Sender<Event>) -> ChildTest {
+    let mut worker = ChildTest::start(child_test(module_path!(), "worker").env(WORKER, urls));
+    let mut events = worker.take_lines().filter_map(|line| parsed(&line));
+    thread::spawn(move || events.try_for_each(|event| sender.send(event)));
+    worker
 }
 
 fn parsed(line: &str) -> Option<Event> {

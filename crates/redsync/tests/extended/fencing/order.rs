@@ -12,6 +12,7 @@ use redsync::{Fence, Guard, Lease, Redsync};
 use redsync_testkit::{RedisServer, ms, secs, servers};
 use tokio::time::{sleep, timeout};
 
+use crate::support::runtimes::current_thread;
 use crate::support::{DEADLINE, Held, assert_contains, client_for, connect, soon};
 
 const COUNTER: &str = "{name}:redsync:fence";
@@ -478,10 +479,7 @@ fn under_restarts_fences_grow_in_the_order_of_acquisition() {
     let snapshotter = recorder.snapshotter();
     // The recorder belongs to this thread, so all tasks run on it.
     metrics_0_24::with_local_recorder(&recorder, || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = current_thread();
         let seconds =
             std::env::var("REDSYNC_TEST_SECONDS").map_or(4, |seconds| seconds.parse().unwrap());
         for nodes in [1, 3, 5] {

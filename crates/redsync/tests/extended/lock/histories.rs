@@ -11,17 +11,17 @@
 use std::collections::HashMap;
 use std::env;
 use std::error::Error;
-use std::fs::{self, File};
+use std::fs::{self};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::support::runtimes::current_thread;
 use crate::support::{DEADLINE, client_for};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Fence, LockOptions, Redsync};
-use redsync_testkit::{RedisServer, child_test, ms, secs};
+use redsync_testkit::{ChildTest, RedisServer, child_test, ms, secs};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -152,8 +152,10 @@ fn history(kind: &str, nodes: usize, time: Duration) -> Vec<HoldInterval> {
         .collect::<Vec<_>>()
         .join(" ");
     let directory = TempDir::new().unwrap();
-    let mut workers: Vec<Worker> = (0..redsync_testkit::repetitions(8, PROCESSES))
-        .map(|number| Worker::start(kind, &directory.path().join(number.to_string()), &urls))
+    let mut worker = child_test(module_path!(), "worker");
+    worker.envs([("KIND", kind), ("URLS", &urls)]);
+    let mut workers: Vec<_> = (0..redsync_testkit::repetitions(8, PROCESSES))
+        .map(|_| ChildTest::start(worker.current_dir(&directory)))
         .collect();
     let began = Instant::now();
     for number in 0.. {
@@ -170,47 +172,12 @@ fn history(kind: &str, nodes: usize, time: Duration) -> Vec<HoldInterval> {
         server.restart();
     }
     fs::write(directory.path().join("over"), "").unwrap();
-    workers.iter_mut().flat_map(Worker::uses).collect()
-}
-
-/// This program again, which runs only the test `worker`.
-struct Worker {
-    child: Child,
-    /// The file with its standard error: its uses, or the message of a panic.
-    report: PathBuf,
-}
-
-impl Worker {
-    fn start(kind: &str, report: &Path, urls: &str) -> Self {
-        let child = Command::new(env::current_exe().unwrap())
-            .args(child_test(module_path!(), "worker"))
-            .args(["--ignored", "--nocapture", "--test-threads=1"])
-            .envs([("KIND", kind), ("URLS", urls)])
-            .current_dir(report.parent().unwrap())
-            .stdout(Stdio::null())
-            .stderr(File::create(report).unwrap())
-            .spawn();
-        Self {
-            child: child.unwrap(),
-            report: report.to_owned(),
-        }
-    }
-
-    /// Waits for its end, and returns its uses.
-    fn uses(&mut self) -> Vec<HoldInterval> {
-        let status = self.child.wait().unwrap();
-        let report = fs::read_to_string(&self.report).unwrap();
-        assert!(status.success(), "a process failed with {status}: {report}");
-        serde_json::from_str(&report).unwrap_or_else(|error| panic!("{error}: {report}"))
-    }
-}
-
-impl Drop for Worker {
-    fn drop(&mut self) {
-        // Both calls fail if the process has been reaped.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+    let uses = |worker: &mut ChildTest| -> Vec<HoldInterval> {
+        let output = worker.passes();
+        let report = output.lines().find(|line| line.starts_with('['));
+        serde_json::from_str(report.unwrap()).unwrap()
+    };
+    workers.iter_mut().flat_map(uses).collect()
 }
 
 #[test]
@@ -219,10 +186,7 @@ fn worker() {
     let (Ok(kind), Ok(urls)) = (env::var("KIND"), env::var("URLS")) else {
         return;
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = current_thread();
     let mut uses = Vec::new();
     runtime.block_on(async {
         let redsync = client_for(urls.split(' ').map(str::to_owned));
@@ -236,7 +200,7 @@ fn worker() {
         }
         redsync.drain(secs(2)).await;
     });
-    eprint!("{}", serde_json::to_string(&uses).unwrap());
+    println!("{}", serde_json::to_string(&uses).unwrap());
 }
 
 /// Holds locks of this kind once, and adds that to `uses`.

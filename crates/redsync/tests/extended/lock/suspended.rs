@@ -5,9 +5,8 @@
 //! before it checked its guard. So a valid line after the guard's end is an error, wherever the
 //! stop fell.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::pin::{Pin, pin};
-use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::task::Poll;
 use std::thread;
@@ -15,7 +14,8 @@ use std::time::Duration;
 
 use crate::support::{DEADLINE, Held, client_for};
 use redsync::clock::{Clock, SystemClock};
-use redsync_testkit::{RedisServer, child_test, ms, secs, wait_until};
+use redsync_testkit::{ChildTest, RedisServer, child_test, child_test_under, ms, secs, wait_until};
+use rustix::process::Signal;
 use tokio::time::MissedTickBehavior;
 
 const ROUNDS: usize = 5;
@@ -73,46 +73,17 @@ static RESULTS: LazyLock<Vec<Round>> = LazyLock::new(|| {
     })
 });
 
-/// Kills the holder if the test ends early.
-struct Holder(Child);
-
-impl Drop for Holder {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-impl Holder {
-    fn signal(&self, signal: &str) {
-        let sent = Command::new("kill")
-            .args([signal, &self.0.id().to_string()])
-            .status()
-            .unwrap();
-        assert!(sent.success(), "kill {signal}");
-    }
-}
-
 fn run_round(server: &RedisServer, round: usize) -> Round {
     let name = format!("round {round}");
-    let mut command = Command::new(std::env::current_exe().unwrap());
-    command
-        .args(child_test(module_path!(), "run_does_no_work_after_the_end"))
-        .arg("--nocapture");
-    command
-        .env(HOLDER, format!("{} {name}", server.url()))
-        .stdout(Stdio::piped());
-    let mut holder = Holder(command.spawn().unwrap());
-    let written = BufReader::new(holder.0.stdout.take().unwrap());
+    let mut test = child_test(module_path!(), "run_does_no_work_after_the_end");
+    let mut holder = ChildTest::start(test.env(HOLDER, format!("{} {name}", server.url())));
+    let written = holder.take_lines();
     let lines = Arc::new(Mutex::new(Vec::<Line>::new()));
     let reading = thread::spawn({
         let lines = Arc::clone(&lines);
         move || {
-            for line in written.lines() {
-                lines
-                    .lock()
-                    .unwrap()
-                    .extend(parsed(&line.expect("the holder writes text")));
+            for line in written {
+                lines.lock().unwrap().extend(parsed(&line));
             }
         }
     });
@@ -129,7 +100,7 @@ fn run_round(server: &RedisServer, round: usize) -> Round {
     // Long enough for a renewal, and different in each round.
     thread::sleep(ms(600 + rand::random_range(0..300)));
 
-    holder.signal("-STOP");
+    holder.signal(Signal::STOP);
     let stopped = std::time::Instant::now();
     let rival = redsync::blocking::Redsync::connect([server.url()]).unwrap();
     let rival = rival
@@ -140,11 +111,9 @@ fn run_round(server: &RedisServer, round: usize) -> Round {
         .expect("the lease runs out");
     // The rest of the stop.
     thread::sleep(STOP.saturating_sub(stopped.elapsed()));
-    holder.signal("-CONT");
+    holder.signal(Signal::CONT);
 
-    wait_until("the holder ends", DEADLINE, || {
-        holder.0.try_wait().unwrap().is_some()
-    });
+    wait_until("the holder ends", DEADLINE, || holder.has_passed());
     reading.join().unwrap();
     let lines = std::mem::take(&mut *lines.lock().unwrap());
     let next_holder_is_unaffected = server.get(&name).as_deref() == Some(rival.token().as_str());
@@ -319,4 +288,26 @@ fn the_next_holder_keeps_the_lock() {
     for round in &*RESULTS {
         assert!(round.next_holder_is_unaffected);
     }
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
+fn the_clock_counts_suspended_time() {
+    // A time namespace shifts the boot time clock but not the monotonic clock. To the process
+    // inside, the machine seems to have been suspended for a day.
+    const INSIDE: &str = "REDSYNC_TEST_INSIDE_TIME_NAMESPACE";
+    const DAY: u64 = 86_400;
+    let now = SystemClock.now().as_nanos() / 1_000_000_000;
+    if let Ok(outside) = std::env::var(INSIDE) {
+        let outside: u64 = outside.parse().unwrap();
+        assert!(
+            now >= outside + DAY,
+            "{now} s inside, {outside} s outside: the suspended day is not counted"
+        );
+        return;
+    }
+    let day = DAY.to_string();
+    let wrapper = ["unshare", "--map-root-user", "--time", "--boottime", &day];
+    let mut test = child_test_under(&wrapper, module_path!(), "the_clock_counts_suspended_time");
+    ChildTest::start(test.env(INSIDE, now.to_string())).passes();
 }

@@ -2,12 +2,11 @@
 
 use std::io::Write;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use redsync::{Error, ErrorKind, Redsync};
-use redsync_testkit::{child_test, secs, servers, wait_until};
+use redsync_testkit::{ChildTest, child_test, secs, servers, wait_until};
 
 use crate::support::{assert_matches, client_for};
 
@@ -18,16 +17,9 @@ fn nested_transfers_of_four_processes_lose_no_update() {
     let seconds = env::var("REDSYNC_HISTORY_SECONDS").map_or(2, |text| text.parse().unwrap());
     let (servers, folder) = (servers(3), tempfile::tempdir().unwrap());
     let urls: Vec<_> = servers.iter().map(|server| server.url()).collect();
-    let workers = [(); 4].map(|()| {
-        Command::new(env::current_exe().unwrap())
-            .args(child_test(module_path!(), "worker"))
-            .args(["--ignored", "--nocapture"])
-            .env("NODES", urls.join(" "))
-            .current_dir(&folder)
-            .stdout(Stdio::null())
-            .spawn()
-            .unwrap()
-    });
+    let mut worker = child_test(module_path!(), "worker");
+    worker.env("NODES", urls.join(" ")).current_dir(&folder);
+    let workers = [(); 4].map(|()| ChildTest::start(&mut worker));
     let journal = || fs::read_to_string(folder.path().join("journal")).unwrap_or_default();
     let work_for_half_of_the_time = || {
         let (began, before) = (Instant::now(), journal().len());
@@ -42,7 +34,7 @@ fn nested_transfers_of_four_processes_lose_no_update() {
     fs::write(folder.path().join("stop"), "").unwrap();
 
     for mut worker in workers {
-        assert!(worker.wait().unwrap().success());
+        worker.passes();
     }
     for (account, sign) in [("a", -1), ("b", 1)] {
         let updates = journal().matches(account).count() as i64;

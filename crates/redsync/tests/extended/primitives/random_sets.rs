@@ -1,15 +1,15 @@
 //! Many processes call `lock_all` with sets of names that overlap.
 
 use std::env;
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::support::runtimes::current_thread;
 use crate::support::seed::seed;
 use crate::support::{DEADLINE, client_for, keys_on};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use redsync_testkit::{Client, RedisServer, child_test, ms, servers, wait_until};
+use redsync_testkit::{ChildTest, Client, RedisServer, child_test, ms, servers, wait_until};
 
 /// Tells the child process that it is a worker: its number, how many sets it locks, the seed, and
 /// the nodes' URLs.
@@ -26,21 +26,17 @@ fn random_sets_of_many_processes_neither_deadlock_nor_overlap() {
         let (seed, _) = seed();
         println!("REDSYNC_SEED={seed}");
         let urls: Vec<String> = servers.iter().map(RedisServer::url).collect();
-        let mut workers: Vec<Worker> = (0..WORKERS)
-            .map(|number| {
-                Worker::start(&format!(
-                    "{number} {} {seed} {}",
-                    sets.div_ceil(WORKERS),
-                    urls.join(" ")
-                ))
-            })
+        let order = format!("{} {seed} {}", sets.div_ceil(WORKERS), urls.join(" "));
+        let mut worker = child_test(module_path!(), "worker");
+        let mut workers: Vec<_> = (0..WORKERS)
+            .map(|number| ChildTest::start(worker.env(WORKER, format!("{number} {order}"))))
             .collect();
 
         // Waiting for one lock of a dead process takes 8 s. A deadlock lasts for ever.
         let within = DEADLINE * 3 + ms(50) * u32::try_from(sets).unwrap();
         let began = Instant::now();
         wait_until("all workers end", within, || {
-            workers.iter_mut().all(Worker::has_succeeded)
+            workers.iter_mut().all(ChildTest::has_passed)
         });
 
         println!(
@@ -69,10 +65,7 @@ fn worker() {
     let first = words[3].strip_prefix("redis://").expect("a plain URL");
     let mut records = Client::connect(first).expect("the testkit's servers answer");
     let mut random = StdRng::seed_from_u64(seed * WORKERS + number);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = current_thread();
     runtime.block_on(async {
         let redsync = client_for(urls);
         for _ in 0..sets {
@@ -106,34 +99,4 @@ fn worker() {
                 .expect("the locks were held until now");
         }
     });
-}
-
-struct Worker(Child);
-
-impl Worker {
-    fn start(order: &str) -> Self {
-        let mut worker = Command::new(env::current_exe().unwrap());
-        worker
-            .args(child_test(module_path!(), "worker"))
-            .args(["--ignored", "--test-threads=1"])
-            .env(WORKER, order);
-        Self(worker.stdout(Stdio::null()).spawn().unwrap())
-    }
-
-    fn has_succeeded(&mut self) -> bool {
-        let ended = self.0.try_wait().unwrap();
-        assert!(
-            ended.is_none_or(|status| status.success()),
-            "a worker failed"
-        );
-        ended.is_some()
-    }
-}
-
-impl Drop for Worker {
-    fn drop(&mut self) {
-        // Both return an error if the process is already reaped.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }

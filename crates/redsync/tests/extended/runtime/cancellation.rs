@@ -9,6 +9,7 @@ use std::task::Poll;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::support::runtimes::current_thread;
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{
     DEADLINE, DEFAULT_FACTOR, Held, both_ways, client_for, connect, connect_to, keys_on,
@@ -587,7 +588,7 @@ fn a_stalled_runtime_does_not_delay_background_tasks_of_another() {
     });
     let builder = Redsync::builder().nodes([MemoryNode::new(), MemoryNode::new()]);
     let redsync = builder.nodes(late).build().unwrap();
-    let idle = Builder::new_current_thread().enable_all().build().unwrap();
+    let idle = current_thread();
     let _guard = idle.block_on(redsync.mutex("first").lock()).unwrap();
 
     let busy = Builder::new_multi_thread()

@@ -3,8 +3,7 @@
 //! Each row runs in a process of its own, which the test leads through the [`Stage`]s one by one.
 
 use std::future::pending;
-use std::io::{BufRead, BufReader, Lines, Write};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::Stdio;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use std::{env, io, thread};
@@ -12,7 +11,7 @@ use std::{env, io, thread};
 use redsync::clock::DrivenClock;
 use redsync::node::MemoryNode;
 use redsync::{Mutex, Redsync};
-use redsync_testkit::{RedisServer, child_test, ms, secs, servers, wait_until};
+use redsync_testkit::{ChildTest, RedisServer, child_test, ms, secs, servers, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -168,8 +167,14 @@ fn check_row(
             > servers.len() / 2
     };
 
-    let mut player = Player::start(&row);
-    player.awaits("works");
+    // Each line of its input takes the player to the next stage.
+    let mut test = child_test(
+        module_path!(),
+        "the_next_holder_may_start_when_the_table_says",
+    );
+    test.env(ROW, &row).env("RUST_BACKTRACE", "0");
+    let mut player = ChildTest::start(test.stderr(Stdio::null()));
+    player.await_line("@works");
     for stage in [Stage::Cut, Stage::Done, Stage::Exit] {
         // When `main` returns, the exit follows the last thread at once.
         if matches!(ending, Ending::MainReturns | Ending::MainReturnsWithDelay)
@@ -177,7 +182,11 @@ fn check_row(
         {
             continue;
         }
-        player.goes_to(stage);
+        player.tell("");
+        match stage {
+            Stage::Exit => drop(player.passes()),
+            _ => player.await_line(&format!("@{stage:?}")),
+        }
         match stage {
             // The exit waits for the release.
             Stage::Exit => assert!(is_free(), "{what}: the lock outlives the process"),
@@ -198,51 +207,6 @@ fn check_row(
             .filter(|server| time_left(server) > DELAY / 2)
             .count();
         assert!(closed > servers.len() / 2, "{what}: the delay is skipped");
-    }
-}
-
-/// The process that plays a row. Each line of its input takes it to the next stage.
-struct Player(Child, Lines<BufReader<ChildStdout>>);
-
-impl Player {
-    fn start(row: &str) -> Self {
-        let mut command = Command::new(env::current_exe().unwrap());
-        command
-            .args(child_test(
-                module_path!(),
-                "the_next_holder_may_start_when_the_table_says",
-            ))
-            .arg("--nocapture");
-        command
-            .env(ROW, row)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null());
-        let mut child = command.env("RUST_BACKTRACE", "0").spawn().unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Self(child, lines)
-    }
-
-    fn awaits(&mut self, word: &str) {
-        assert!(
-            self.1.any(|line| line.unwrap() == format!("@{word}")),
-            "the process ends before {word}"
-        );
-    }
-
-    fn goes_to(&mut self, stage: Stage) {
-        writeln!(self.0.stdin.as_ref().unwrap()).unwrap();
-        match stage {
-            Stage::Exit => assert!(self.0.wait().unwrap().success()),
-            _ => self.awaits(&format!("{stage:?}")),
-        }
-    }
-}
-
-impl Drop for Player {
-    fn drop(&mut self) {
-        _ = self.0.kill();
-        _ = self.0.wait();
     }
 }
 

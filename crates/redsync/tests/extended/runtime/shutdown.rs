@@ -1,12 +1,12 @@
 //! Runtimes that end before their guards, processes that end with guards alive, and guards without
 //! async.
 
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Command, Stdio};
+use std::io::Write;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
 use std::time::Duration;
 
+use crate::support::runtimes::current_thread;
 use crate::support::timing::{
     END_WAIT, RENEWED, assert_done_after, await_later_ends, await_renewals, lost_on_time,
 };
@@ -14,13 +14,15 @@ use crate::support::warnings::{all_warnings, warnings_during};
 use crate::support::{DEADLINE, Held, connect, connect_to};
 use redsync::clock::{Clock, DrivenClock, SystemClock};
 use redsync::{Guard, blocking};
-use redsync_testkit::{RedisServer, Stopwatch, child_test, ms, secs, servers, wait_until};
+use redsync_testkit::{
+    ChildTest, RedisServer, Stopwatch, child_test, ms, secs, servers, wait_until,
+};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
 /// Pairs of a current-thread and a multi-thread runtime, in both orders.
 fn runtimes() -> [[Runtime; 2]; 2] {
-    let one = || Builder::new_current_thread().enable_all().build().unwrap();
+    let one = || current_thread();
     let several = || {
         Builder::new_multi_thread()
             .worker_threads(2)
@@ -106,7 +108,7 @@ fn a_guard_whose_runtime_has_ended_stays_valid_until_its_end() {
 #[test]
 fn the_library_warns_when_the_runtime_that_renews_guards_ends() {
     let server = RedisServer::start();
-    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = current_thread();
 
     // The number of guards tells this test's warning from those of others.
     let _guards = runtime.block_on(async {
@@ -197,8 +199,7 @@ fn the_lost_signal_completes_on_time_in_another_runtime_after_the_first_has_ende
 
 #[test]
 fn the_lost_signal_completes_on_time_in_another_runtime_while_the_first_is_stalled() {
-    let [first, another] =
-        [(); 2].map(|()| Builder::new_current_thread().enable_all().build().unwrap());
+    let [first, another] = [(); 2].map(|()| current_thread());
     let server = RedisServer::start();
     let redsync = first.block_on(connect_to(&server));
     let guard = first
@@ -287,16 +288,6 @@ const ENDING: &str = "REDSYNC_TEST_ENDING";
 
 static KEPT: OnceLock<Vec<Guard>> = OnceLock::new();
 
-/// Kills the process if the test ends early.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// The part of the child process: it takes locks and ends with guards alive.
 fn end_with_guards_alive(way: &str, url: &str) {
     let runtime = Builder::new_multi_thread()
@@ -346,24 +337,13 @@ fn assert_ends(way: &str, test: &str) {
         return end_with_guards_alive(way, url);
     }
     let server = RedisServer::start();
-    let mut command = Command::new(std::env::current_exe().unwrap());
-    command
-        .args(child_test(module_path!(), test))
-        .arg("--nocapture")
-        .env(ENDING, format!("{} {way}", server.url()));
-    let mut process = Process(command.stdout(Stdio::piped()).spawn().unwrap());
-    let mut written = BufReader::new(process.0.stdout.take().unwrap()).lines();
-    assert!(
-        written.any(|line| line.unwrap() == "@ending"),
-        "the child process reaches its end"
-    );
+    let ending = format!("{} {way}", server.url());
+    let mut process = ChildTest::start(child_test(module_path!(), test).env(ENDING, ending));
+    process.await_line("@ending");
     let began = Stopwatch::start();
 
-    wait_until("the child process ends", DEADLINE, || {
-        process.0.try_wait().unwrap().is_some()
-    });
+    wait_until("the child process ends", DEADLINE, || process.has_passed());
 
-    assert_eq!(process.0.wait().unwrap().code(), Some(0));
     assert!(began.net() < secs(2), "{:?}", began.elapsed());
 }
 
@@ -491,7 +471,7 @@ fn the_end_of_a_blocking_thread_releases_no_lock_of_a_closing_runtime() {
     }
 
     let server = RedisServer::start();
-    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = current_thread();
     let guard = runtime.block_on(async {
         connect_to(&server)
             .await

@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use crate::support::runtimes::current_thread;
 use crate::support::{Held, assert_contains};
 use redsync::Redsync;
 use redsync::clock::{Clock, Instant, Sleep, SystemClock};
 use redsync::node::SqliteNode;
-use redsync_testkit::{child_test, secs, wait_until};
+use redsync_testkit::{ChildTest, child_test_under, secs, wait_until};
 use rusqlite::Connection;
 use tempfile::TempDir;
 
@@ -45,27 +46,20 @@ impl Machine {
     fn container_takes(&self, id: &str, name: &str) -> bool {
         let boot_id = self.directory.path().join(id);
         std::fs::write(&boot_id, format!("{id}\n")).unwrap();
-        let output = Command::new("unshare")
-            .args(["--user", "--map-root-user", "--mount", "sh", "-c"])
-            .arg("mount --bind \"$0\" /proc/sys/kernel/random/boot_id && exec \"$@\"")
-            .arg(boot_id)
-            .arg(std::env::current_exe().unwrap())
-            .args(child_test(module_path!(), "in_a_container"))
-            .args(["--ignored", "--nocapture"])
-            .envs([
-                ("REDSYNC_TEST_STORE", self.path().as_os_str()),
-                ("REDSYNC_TEST_NAME", name.as_ref()),
-            ])
-            .output()
-            .expect("unshare(1) runs; install it with: apt-get install util-linux");
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(
-            output.status.success(),
-            "{said}{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        let mount = "mount --bind \"$0\" /proc/sys/kernel/random/boot_id && exec \"$@\"";
+        let container = ["--mount", "sh", "-c", mount, boot_id.to_str().unwrap()];
+        let said = ChildTest::start(&mut self.unshared(&container, name)).passes();
         assert_contains(&said, &[&format!("boot id: {id}")]);
         said.contains("taken: true")
+    }
+
+    /// Prepares a process that tries to take `name`, with these `arguments` for `unshare`.
+    fn unshared(&self, arguments: &[&str], name: &str) -> Command {
+        let wrapper = [&["unshare", "--user", "--map-root-user"], arguments].concat();
+        let mut test = child_test_under(&wrapper, module_path!(), "in_a_container");
+        test.env("REDSYNC_TEST_STORE", self.path());
+        test.env("REDSYNC_TEST_NAME", name);
+        test
     }
 
     /// Returns how many boot ids the leases have.
@@ -97,10 +91,7 @@ fn uptime() -> Duration {
 
 /// Leaves the lease behind, for longer than any test lasts.
 fn takes(path: &Path, name: &str) -> bool {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = current_thread();
     runtime.block_on(async {
         let redsync = Redsync::new(SqliteNode::new(path)).unwrap();
         let take = async |name: &str| {
@@ -255,17 +246,8 @@ fn a_reboot_voids_leases_for_containers_too() {
 fn a_process_with_a_shifted_clock_is_refused_and_deletes_nothing() {
     let machine = Machine::new();
     assert!(machine.takes("job"));
-    let output = Command::new("unshare")
-        .args(["--user", "--map-root-user", "--time", "--boottime", "86400"])
-        .arg(std::env::current_exe().unwrap())
-        .args(child_test(module_path!(), "in_a_container"))
-        .args(["--ignored", "--nocapture"])
-        .envs([
-            ("REDSYNC_TEST_STORE", machine.path().as_os_str()),
-            ("REDSYNC_TEST_NAME", "job".as_ref()),
-        ])
-        .output()
-        .expect("unshare(1) runs; install it with: apt-get install util-linux");
+    let mut shifted = machine.unshared(&["--time", "--boottime", "86400"], "job");
+    let output = shifted.output().unwrap();
     assert!(!output.status.success(), "two holders");
     assert_contains(
         &String::from_utf8_lossy(&output.stderr),

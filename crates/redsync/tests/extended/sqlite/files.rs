@@ -7,10 +7,11 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::support::runtimes::current_thread;
 use crate::support::{Held, assert_contains, assert_matches, assert_taken};
 use redsync::node::{Acquired, Claim, Expiry, Extended, IfFree, Node, Sharing, SqliteNode};
 use redsync::{LockName, Redsync};
-use redsync_testkit::{child_test, secs};
+use redsync_testkit::{ChildTest, child_test_under, secs};
 use rusqlite::Connection;
 use tempfile::TempDir;
 
@@ -294,39 +295,27 @@ const SMALL_DISK: &str = "REDSYNC_TEST_SMALL_DISK";
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
 fn renewals_succeed_on_a_full_disk() {
     if let Ok(disk) = std::env::var(SMALL_DISK) {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = current_thread();
         runtime.block_on(renew_on_a_full_disk(Path::new(&disk)));
         println!("renewed");
         return;
     }
     let disk = directory();
     // The mount namespace ends with the child process, and the file system with it.
-    let output = Command::new("unshare")
-        .args(["--mount", "sh", "-c"])
-        .arg("mount -t tmpfs -o size=3m disk \"$DISK\" || exit 99; DISK= exec \"$0\" \"$@\"")
-        .arg(std::env::current_exe().unwrap())
-        .args(child_test(
-            module_path!(),
-            "renewals_succeed_on_a_full_disk",
-        ))
-        .arg("--nocapture")
-        .env("DISK", disk.path())
-        .env(SMALL_DISK, disk.path())
-        .output();
-    match output {
-        Ok(output) if output.status.code() != Some(99) && rustix::process::geteuid().is_root() => {
-            let text = String::from_utf8_lossy(&output.stdout);
-            assert!(
-                text.contains("renewed"),
-                "{text}{}",
-                String::from_utf8_lossy(&output.stderr)
-            );
-        }
-        _ => eprintln!("not tested: needs root, unshare(1) and the right to mount a tmpfs"),
-    }
+    let mount = "mount -t tmpfs -o size=3m disk \"$0\" && exec \"$@\"";
+    let disk = disk.path().to_str().unwrap();
+    let wrapper = [
+        "unshare",
+        "--map-root-user",
+        "--mount",
+        "sh",
+        "-c",
+        mount,
+        disk,
+    ];
+    let mut test = child_test_under(&wrapper, module_path!(), "renewals_succeed_on_a_full_disk");
+    let said = ChildTest::start(test.env(SMALL_DISK, disk)).passes();
+    assert_contains(&said, &["renewed"]);
 }
 
 async fn renew_on_a_full_disk(disk: &Path) {
