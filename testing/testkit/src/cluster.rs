@@ -145,7 +145,7 @@ impl Cluster {
             "NODE",
             &target,
         ];
-        match source.command(&at_once) == ok() {
+        match source.accepts(&at_once) {
             true => wait_until("the slot has moved", DEADLINE, || self.owner(slot) == to),
             false => self.begin_move(slot, to).finish(),
         }
@@ -244,7 +244,7 @@ impl Cluster {
         for (primary, replica) in primaries.iter().zip(replicas) {
             let primary = id(primary);
             wait_until("a replica knows its primary", DEADLINE, || {
-                replica.command(&["CLUSTER", "REPLICATE", &primary]) == ok()
+                replica.accepts(&["CLUSTER", "REPLICATE", &primary])
             });
         }
     }

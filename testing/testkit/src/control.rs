@@ -12,11 +12,11 @@ use crate::resp::{self, Reply};
 /// The control channel. Each command uses a new connection, so that a late answer cannot be
 /// mistaken for the next one.
 impl RedisServer {
-    /// Sends a command and returns its answer, which may be [`Reply::Error`].
+    /// Sends a command that must succeed, and returns its answer.
     ///
     /// # Panics
     ///
-    /// If no answer arrives: the server is down, refuses the kit's password, or is silent for 20 s.
+    /// If the answer is an error, or if [`try_command`](Self::try_command) would fail.
     #[track_caller]
     pub fn command(&self, command: &[&str]) -> Reply {
         self.answer(self.credentials(), command)
@@ -34,12 +34,8 @@ impl RedisServer {
 
     #[track_caller]
     fn answer(&self, credentials: Option<&Credentials>, command: &[&str]) -> Reply {
-        match ask(
-            &self.socket(),
-            credentials,
-            command,
-            Duration::from_secs(20),
-        ) {
+        match ask(&self.socket(), credentials, command, PATIENCE) {
+            Ok(Reply::Error(error)) => panic!("the server refuses {command:?}: {error}"),
             Ok(reply) => reply,
             Err(error) => panic!(
                 "no answer to {command:?} on {}: {error}",
@@ -48,20 +44,26 @@ impl RedisServer {
         }
     }
 
-    /// Like [`command`](Self::command), for a server that may not answer.
-    ///
-    /// A paused server still executes the command when it resumes.
+    /// Sends a command and returns its answer, which may be [`Reply::Error`].
     ///
     /// # Errors
     ///
-    /// If no answer arrives: the server is down, refuses the kit's password, or is silent for 2 s.
+    /// If no answer arrives: the server is down, refuses the kit's password, or is silent for 20 s.
+    /// A paused server gets only 2 s. It still executes the command when it resumes.
     pub fn try_command(&self, command: &[&str]) -> io::Result<Reply> {
-        ask(
-            &self.socket(),
-            self.credentials(),
-            command,
-            Duration::from_secs(2),
-        )
+        let timeout = if self.is_awake() {
+            PATIENCE
+        } else {
+            PATIENCE / 10
+        };
+        ask(&self.socket(), self.credentials(), command, timeout)
+    }
+
+    /// Sends a command, and returns true unless the answer is an error.
+    #[track_caller]
+    pub fn accepts(&self, command: &[&str]) -> bool {
+        let reply = self.try_command(command).expect("the server answers");
+        reply.error().is_none()
     }
 
     /// Returns the value of a string key. `None` if there is no such key.
@@ -174,3 +176,5 @@ fn ask(
     connection.get_mut().write_all(&resp::encode(command))?;
     Reply::read(&mut connection)
 }
+
+const PATIENCE: Duration = Duration::from_secs(20);

@@ -355,7 +355,7 @@ impl Imitation {
         let keepers = self
             .servers
             .iter()
-            .filter(|server| server.command(&["EXISTS", name]).error().is_none());
+            .filter(|server| server.accepts(&["EXISTS", name]));
         keepers
             .map(|server| server.waiting(name))
             .max()

@@ -124,7 +124,7 @@ impl Sentinels {
             if is_pending {
                 // Repeats this, because a sentinel gives up if its last news of the replicas is too
                 // old. It refuses while a failover is going on.
-                sentinel.command(&["SENTINEL", "FAILOVER", NAME]);
+                sentinel.accepts(&["SENTINEL", "FAILOVER", NAME]);
             }
             !is_pending
         });
@@ -293,7 +293,7 @@ fn hurry(sentinel: &RedisServer) {
     ];
     let is_possible = periods
         .iter()
-        .all(|(name, millis)| sentinel.command(&["SENTINEL", "DEBUG", name, millis]) == ok());
+        .all(|(name, millis)| sentinel.accepts(&["SENTINEL", "DEBUG", name, millis]));
     if is_possible {
         assert_eq!(
             sentinel.command(&["SENTINEL", "SET", NAME, "down-after-milliseconds", "500"]),

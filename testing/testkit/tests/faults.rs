@@ -100,3 +100,9 @@ fn the_port_of_a_dead_server_stays_reserved() {
     drop(stranger);
     server.restart();
 }
+
+#[test]
+#[should_panic = "the server refuses"]
+fn a_command_that_the_server_refuses_fails_the_test() {
+    RedisServer::start().command(&["ACL", "LOG", "COUNT", "1"]);
+}

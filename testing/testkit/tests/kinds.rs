@@ -91,7 +91,8 @@ fn the_kit_parses_every_kind_of_reply() {
     assert!(reply.array()[2].is_nil());
     assert!(
         server
-            .command(&["NONSENSE"])
+            .try_command(&["NONSENSE"])
+            .unwrap()
             .error()
             .unwrap()
             .starts_with("ERR unknown command")
@@ -256,7 +257,8 @@ fn a_replica_has_the_primarys_data_and_refuses_writes() {
     assert_eq!(replica.get("before").as_deref(), Some("1"));
     assert!(
         replica
-            .command(&["SET", "key", "1"])
+            .try_command(&["SET", "key", "1"])
+            .unwrap()
             .error()
             .unwrap()
             .starts_with("READONLY")

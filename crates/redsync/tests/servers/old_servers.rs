@@ -105,7 +105,7 @@ async fn a_waiter_gets_no_lock_while_replicas_are_missing() {
         .start();
     let _replica = RedisServer::builder().replica_of(&server).start();
     wait_until("it takes writes", 2 * DEADLINE, || {
-        server.command(&["DEL", "name"]).error().is_none()
+        server.accepts(&["DEL", "name"])
     });
     let mutex = || client_for([server.url()]).mutex("name").expiry(LONG);
     let (held, waiter) = (mutex().held().await, mutex());

@@ -464,9 +464,7 @@ async fn a_holder_keeps_its_lock_when_its_primary_hangs_and_a_replica_takes_over
 async fn locks_of_servers_without_names_are_taken_also_while_their_slots_move() {
     let cluster = Cluster::start();
     settle(&cluster).await;
-    let set = |server: &RedisServer, name, value| {
-        server.command(&["CONFIG", "SET", name, value]) == Reply::Status("OK".to_owned())
-    };
+    let set = |server: &RedisServer, name, value| server.accepts(&["CONFIG", "SET", name, value]);
     if !primaries(&cluster).all(|server| set(server, "cluster-preferred-endpoint-type", "hostname"))
     {
         return; // Redis 6 has no names.

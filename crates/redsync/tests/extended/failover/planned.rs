@@ -151,7 +151,8 @@ async fn a_paused_former_primary_stays_a_rival_and_the_error_names_the_settings(
         .await;
     forbid_demotion(old);
     if old
-        .command(&["CLIENT", "PAUSE", "60000", "WRITE"])
+        .try_command(&["CLIENT", "PAUSE", "60000", "WRITE"])
+        .unwrap()
         .error()
         .is_some()
     {

@@ -305,7 +305,7 @@ async fn a_server_that_was_busy_during_the_greeting_votes_afterwards() {
     other_program
         .send(&["EVAL", "while true do end", "0"])
         .unwrap();
-    let is_busy = || server.command(&["PING"]).error().is_some();
+    let is_busy = || !server.accepts(&["PING"]);
     wait_until("the server is busy", DEADLINE, is_busy);
     let mutex = patient(&client_for([front.url()]), "name").restart_guard(true);
     mutex.try_lock().await.unwrap_err();

@@ -24,7 +24,8 @@ impl Hash {
 
     fn ask(&self, words: &[&str]) -> Reply {
         self.server
-            .command(&[&["EVAL", block("lua", "if not"), "1", KEY], words].concat())
+            .try_command(&[&["EVAL", block("lua", "if not"), "1", KEY], words].concat())
+            .unwrap()
     }
 }
 
