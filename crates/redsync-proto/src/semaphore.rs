@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_token_of_a_mark_says_how_many_slots_there_are() {
+    fn the_token_of_a_capacity_lease_says_how_many_slots_there_are() {
         let token = Slots::new(12).unwrap().token().unwrap();
         assert_eq!(token.owner(), Some("12-slots"));
         assert_eq!(Slots::in_token(token.as_str()), Slots::new(12).ok());

@@ -84,7 +84,7 @@ fn a_release_hands_over_to_the_lowest_ticket_and_tells_it() {
 }
 
 #[test]
-fn who_let_its_place_lapse_or_cannot_be_told_is_skipped() {
+fn who_let_its_queue_entry_lapse_or_cannot_be_told_is_skipped() {
     let mut node = taken();
     node.enter(NOW, ClientId(2), &[place(B, 10)]);
     node.extend(NOW + SECOND, claim(A), false);
@@ -105,7 +105,7 @@ fn who_let_its_place_lapse_or_cannot_be_told_is_skipped() {
 }
 
 #[test]
-fn a_barging_release_lets_go_and_tells_the_first_who_keeps_its_place() {
+fn a_barging_release_lets_go_and_tells_the_first_who_keeps_its_queue_entry() {
     let mut node = taken();
     node.enter(NOW, ClientId(2), &[place(B, 20)]);
     let step = node.release(NOW, A, Succession::Barging);

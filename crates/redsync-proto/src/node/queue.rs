@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn entering_again_moves_the_place() {
+    fn entering_again_moves_the_queue_entry() {
         let mut queue = NodeQueue::new();
         queue.enter(&token(0), waiter(1, 100));
         queue.enter(&token(1), waiter(2, 100));

@@ -100,7 +100,7 @@ fn a_second_run_after_a_loss_of_data_is_known_to_be_a_guess() {
 }
 
 #[test]
-fn every_mark_is_read_for_as_long_as_it_lasts() {
+fn every_run_record_is_read_for_as_long_as_it_lasts() {
     let period = Period::new(DAY).unwrap();
     for written in (0..48).map(|half| MONDAY + HOUR * half / 2) {
         for took in [Duration::ZERO, 7 * HOUR, DAY, 3 * DAY] {

@@ -150,7 +150,7 @@ fn a_caller_that_waited_gets_no_turn_for_a_job_that_was_not_due_when_it_came() {
 }
 
 #[test]
-fn a_node_without_a_mark_knows_only_what_it_can_remember() {
+fn a_node_without_a_run_record_knows_only_what_it_can_remember() {
     let vote = |known, at_most_once| daily().vote(known, Duration::ZERO, at_most_once);
     assert_eq!(
         vote(known(None, 15 * HOUR + 30), false),
@@ -206,7 +206,7 @@ fn a_node_that_lost_its_data_before_the_present_period_began_presumes_that_a_job
 }
 
 #[test]
-fn one_mark_is_enough_to_skip_and_a_job_is_due_on_a_majority() {
+fn one_run_record_is_enough_to_skip_and_a_job_is_due_on_a_majority() {
     let decide = |votes: &[JobVote]| JobVote::decide(votes, Quorum::of(3).unwrap());
     let unknown = JobVote::Unknown {
         wait: Duration::ZERO,
@@ -223,7 +223,7 @@ fn one_mark_is_enough_to_skip_and_a_job_is_due_on_a_majority() {
 }
 
 #[test]
-fn the_time_left_of_a_mark_tells_when_its_run_began() {
+fn the_time_left_of_a_run_record_tells_when_its_run_began() {
     let hours = |hours: u64| Duration::from_secs(hours * HOUR);
     for (ago, later) in [(0, 0), (0, 23), (3, 1), (30, 0), (48, 23)] {
         let left = daily().mark_expiry(hours(ago)) - hours(later);
@@ -263,7 +263,7 @@ fn marks_are_named_after_the_job_and_a_time_that_no_job_starts_at() {
 }
 
 #[test]
-fn a_name_that_leaves_no_room_for_a_mark_is_refused_in_its_own_terms() {
+fn a_name_that_leaves_no_room_for_a_run_record_is_refused_in_its_own_terms() {
     let refusal = |name: &str| {
         daily()
             .mark_of(&LockName::new(name).unwrap(), 2)
@@ -278,7 +278,7 @@ fn a_name_that_leaves_no_room_for_a_mark_is_refused_in_its_own_terms() {
 }
 
 #[test]
-fn the_name_of_a_mark_tells_its_job() {
+fn the_name_of_a_run_record_tells_its_job() {
     let job = LockName::new("a:done:b").unwrap();
     assert_eq!(
         Period::job_of(&daily().mark_of(&job, 7).unwrap()),

@@ -81,7 +81,7 @@ async fn is_refused(job: &Once) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_a_cluster_the_server_of_the_mark_says_whether_it_may_have_forgotten_a_run() {
+async fn on_a_cluster_the_server_of_the_run_record_says_whether_it_may_have_forgotten_a_run() {
     let cluster = old_cluster().await;
     let redsync = connect(&cluster.url()).await;
     let time = job(&redsync, "any")
@@ -123,7 +123,7 @@ async fn on_a_cluster_many_callers_do_each_job_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn under_sentinel_a_new_primary_skips_a_job_by_its_mark_and_only_guesses_without_one() {
+async fn under_sentinel_a_new_primary_skips_a_job_by_its_run_record_and_only_guesses_without_one() {
     let sentinels = old_sentinels().await;
     let url = sentinels.url("mymaster");
     let redsync = connect(&url).await;

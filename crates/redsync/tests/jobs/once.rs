@@ -249,7 +249,7 @@ async fn a_job_that_is_marked_first_is_not_repeated_after_long_work() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_minority_hides_no_mark() {
+async fn a_dead_minority_hides_no_run_record() {
     for dead in 0..3 {
         let servers = servers(3);
         let redsync = connect(&servers).await;
@@ -278,7 +278,7 @@ async fn a_dead_minority_hides_no_mark() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_mark_is_enough_to_skip_a_job() {
+async fn one_run_record_is_enough_to_skip_a_job() {
     let servers = servers(3);
     let redsync = connect(&servers).await;
     redsync
@@ -413,7 +413,7 @@ async fn servers_that_lost_their_data_before_the_present_period_began_cost_no_ru
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_mark_of_an_earlier_run_shows_that_servers_have_kept_their_data() {
+async fn the_run_record_of_an_earlier_run_shows_that_servers_have_kept_their_data() {
     const PERIOD: Duration = secs(30);
     let servers: Vec<RedisServer> = (0..3)
         .map(|_| RedisServer::builder().config("appendonly", "yes").start())
@@ -473,7 +473,7 @@ async fn the_mark_of_an_earlier_run_shows_that_servers_have_kept_their_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mark_of_the_first_release_counts_until_its_period_ends() {
+async fn a_run_record_of_the_first_release_counts_until_its_period_ends() {
     let servers = servers(1);
     let redsync = connect(&servers).await;
     let job = redsync.once("report", LONG);
@@ -720,7 +720,7 @@ async fn a_waiter_that_draws_new_tokens_does_not_repeat_long_work() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mark_of_any_age_shows_that_servers_have_kept_their_data() {
+async fn a_run_record_of_any_age_shows_that_servers_have_kept_their_data() {
     let servers = servers(1);
     let time = connect(&servers)
         .await

@@ -24,7 +24,7 @@ fn held(redsync: &Redsync) -> Mutex {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiter_gets_the_lock_only_when_the_least_hold_is_over() {
+async fn a_waiter_gets_the_lock_only_when_the_minimum_hold_is_over() {
     for stores in Stores::of_each_kind() {
         let (first, second) = (stores.client().await, stores.client().await);
         let began = Instant::now();
@@ -58,7 +58,7 @@ async fn a_waiter_gets_the_lock_only_when_the_least_hold_is_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_least_hold_may_be_longer_than_the_expiry() {
+async fn a_minimum_hold_may_be_longer_than_the_expiry() {
     for stores in Stores::of_each_kind() {
         let (first, second) = (stores.client().await, stores.client().await);
         let short = ms(500);
@@ -83,7 +83,7 @@ async fn a_least_hold_may_be_longer_than_the_expiry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_release_after_the_least_hold_frees_the_lock_at_once() {
+async fn a_release_after_the_minimum_hold_frees_the_lock_at_once() {
     for stores in Stores::of_each_kind() {
         let redsync = stores.client().await;
         let mutex = redsync.mutex("report").hold_at_least(ms(1));
@@ -119,7 +119,7 @@ async fn a_cancelled_release_still_keeps_the_lock_closed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_least_hold_keeps_the_fence_counter() {
+async fn a_minimum_hold_keeps_the_fence_counter() {
     for stores in Stores::of_each_kind() {
         let redsync = stores.client().await;
         let mutex = redsync.mutex("report").hold_at_least(ms(300)).fenced();
@@ -211,7 +211,7 @@ async fn restarted_servers_keep_a_closed_lock_closed() {
 }
 
 #[tokio::test]
-async fn a_least_hold_beyond_the_longest_hold_is_refused() {
+async fn a_minimum_hold_beyond_the_longest_hold_is_refused() {
     let redsync = client_for(["memory:".to_owned()]);
     let mutex = redsync.mutex("report").max_hold(secs(20));
 

@@ -106,7 +106,7 @@ async fn the_client_does_not_release_a_handed_on_lock_on_a_delayed_push() {
 }
 
 #[tokio::test]
-async fn an_adopted_guard_ends_before_a_pending_renewal_of_the_place_can_end_its_lease() {
+async fn an_adopted_guard_ends_before_a_pending_renewal_of_the_queue_entry_can_end_its_lease() {
     let (node, waiter, others) = one_delayed_node();
     let held = others.mutex("name").held().await;
     let wait = wait_for(waiter.mutex("name").expiry(secs(1)));
@@ -200,7 +200,7 @@ async fn a_waiter_whose_yield_was_lost_holds_by_a_new_token() {
 }
 
 #[tokio::test]
-async fn a_waiter_yields_a_minority_long_before_it_renews_its_place() {
+async fn a_waiter_yields_a_minority_long_before_it_renews_its_queue_entry() {
     let nodes = [DelayedNode::new(), DelayedNode::new(), DelayedNode::new()];
     let waiter = over_nodes(delayed(&nodes));
     let others = over_nodes(direct(&nodes));
@@ -325,7 +325,7 @@ async fn a_yield_in_a_stalled_runtime_does_not_delay_the_waiter_by_an_expiry() {
 }
 
 #[tokio::test]
-async fn the_client_releases_a_place_or_lease_whose_renewal_arrives_after_the_release() {
+async fn the_client_releases_a_queue_entry_or_lease_whose_renewal_arrives_after_the_release() {
     for (is_answered, is_free) in [(false, false), (false, true), (true, false), (true, true)] {
         let case = format!("answered: {is_answered}, free: {is_free}");
         let (node, waiter, others) = one_delayed_node();
@@ -545,7 +545,7 @@ async fn a_cluster_refuses_names_that_allow_no_hash_tag() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn entering_without_places_is_an_error() {
+async fn entering_without_queue_entries_is_an_error() {
     let server = RedisServer::start();
     let directory = tempfile::tempdir().unwrap();
     let nodes: [Arc<dyn Node>; 3] = [

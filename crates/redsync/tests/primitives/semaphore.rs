@@ -553,7 +553,7 @@ async fn another_number_of_slots_is_refused_while_a_released_slot_stays_closed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiting_caller_keeps_the_mark_and_notices_another_number() {
+async fn a_waiting_caller_keeps_the_capacity_lease_and_notices_another_number() {
     let server = RedisServer::start();
     let (ann, bob) = (connect_to(&server).await, connect_to(&server).await);
     let semaphore = |redsync: &Redsync| redsync.semaphore("render", 2).expiry(secs(1));
@@ -603,7 +603,7 @@ async fn a_free_slot_takes_one_round_trip() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_caller_that_gives_up_leaves_only_the_mark() {
+async fn a_caller_that_gives_up_leaves_only_the_capacity_lease() {
     let servers = servers(3);
     let (ann, bob) = (connect(&servers).await, connect(&servers).await);
     let all = ann.semaphore("render", 3).acquire_many(3).await.unwrap();

@@ -152,7 +152,7 @@ async fn waiters_with_equal_tickets_are_ordered_by_token() {
 }
 
 #[tokio::test]
-async fn entering_with_another_ticket_replaces_the_place() {
+async fn entering_with_another_ticket_replaces_the_queue_entry() {
     let server = RedisServer::start();
     let node = node(&server);
     take(&node, "holder").await;

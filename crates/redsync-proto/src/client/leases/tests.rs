@@ -248,7 +248,7 @@ fn what_is_over_stays_over() {
 }
 
 #[test]
-fn a_grant_that_is_told_counts_from_when_the_place_was_last_asked_for() {
+fn a_grant_that_is_told_counts_from_when_the_queue_entry_was_last_asked_for() {
     let mut leases = over(1);
     let first = enter(&mut leases, 0, 0, 8000);
     leases.queued(0, first, at(1));
@@ -266,7 +266,7 @@ fn a_grant_that_is_told_counts_from_when_the_place_was_last_asked_for() {
 }
 
 #[test]
-fn a_push_for_a_place_counts_although_its_renewal_was_never_applied() {
+fn a_push_for_a_queue_entry_counts_although_its_renewal_was_never_applied() {
     let mut leases = over(1);
     let place = enter(&mut leases, 0, 0, 8000);
     leases.queued(0, place, at(1));
@@ -279,7 +279,7 @@ fn a_push_for_a_place_counts_although_its_renewal_was_never_applied() {
 }
 
 #[test]
-fn a_grant_to_a_place_whose_renewal_is_under_way_counts_from_before_that() {
+fn a_grant_to_a_queue_entry_whose_renewal_is_under_way_counts_from_before_that() {
     let mut leases = over(1);
     let first = enter(&mut leases, 0, 0, 8000);
     leases.queued(0, first, at(1));
@@ -294,7 +294,7 @@ fn a_grant_to_a_place_whose_renewal_is_under_way_counts_from_before_that() {
 }
 
 #[test]
-fn a_grant_that_is_told_before_the_place_was_confirmed_stands() {
+fn a_grant_that_is_told_before_the_queue_entry_was_confirmed_stands() {
     let mut leases = over(1);
     let number = enter(&mut leases, 0, 0, 8000);
     assert_eq!(
@@ -323,7 +323,7 @@ fn only_a_request_that_is_sent_after_a_grant_can_show_that_its_lease_is_gone() {
 }
 
 #[test]
-fn a_grant_to_a_place_that_was_renewed_since_without_having_the_lease_is_over() {
+fn a_grant_to_a_queue_entry_that_was_renewed_since_without_having_the_lease_is_over() {
     let mut leases = over(1);
     let first = enter(&mut leases, 0, 0, 8000);
     let second = enter(&mut leases, 0, 9000, 8000);
@@ -454,7 +454,7 @@ fn a_lease_that_is_being_yielded_is_not_yielded_again() {
 }
 
 #[test]
-fn a_place_that_comes_of_a_yield_is_known_though_the_lease_was_told_of_meanwhile() {
+fn a_queue_entry_that_comes_of_a_yield_is_known_though_the_lease_was_told_of_meanwhile() {
     let mut leases = over(3);
     let entered = enter(&mut leases, 0, 0, 8000);
     grant(&mut leases, 0, entered, None, at(1));

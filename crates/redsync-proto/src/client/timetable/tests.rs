@@ -130,7 +130,7 @@ fn nothing_is_due_for_a_waiter_that_has_left() {
 }
 
 #[test]
-fn a_place_is_renewed_at_once_some_times_and_then_at_a_steady_pace() {
+fn a_queue_entry_is_renewed_at_once_some_times_and_then_at_a_steady_pace() {
     let (mut schedule, refresh) = (EntrySchedule::default(), Duration::from_secs(1));
     let began = Instant::default() + Duration::from_secs(100);
     let (mut now, mut renewals) = (began, 0);
@@ -153,7 +153,7 @@ fn a_place_is_renewed_at_once_some_times_and_then_at_a_steady_pace() {
 }
 
 #[test]
-fn a_place_that_is_renewed_often_anyway_is_not_held_up() {
+fn a_queue_entry_that_is_renewed_often_anyway_is_not_held_up() {
     let (mut schedule, refresh) = (EntrySchedule::default(), Duration::from_millis(8));
     let mut now = Instant::default();
     for _ in 0..1_000 {

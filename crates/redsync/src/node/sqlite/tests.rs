@@ -403,7 +403,7 @@ async fn the_waiters_of_a_dropped_node_leave_the_queue() {
 }
 
 #[tokio::test]
-async fn a_waiter_with_an_expired_place_is_skipped() {
+async fn a_waiter_with_an_expired_queue_entry_is_skipped() {
     let directory = directory();
     let ours = Peer::new(&directory);
     let theirs = Peer::new(&directory);

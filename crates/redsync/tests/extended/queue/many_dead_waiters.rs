@@ -239,7 +239,7 @@ async fn nobody_overtakes_the_waiters_while_the_last_reader_s_release_drops_dead
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn thousands_of_expired_places_keep_no_reader_out() {
+async fn thousands_of_expired_queue_entries_keep_no_reader_out() {
     let server = RedisServer::start();
     let node = RedisNode::open(&server.url()).unwrap();
     node.acquire(&reader(1)).await.unwrap();

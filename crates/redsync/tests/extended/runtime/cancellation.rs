@@ -151,7 +151,7 @@ async fn a_wait_dropped_at_any_instant_leaves_the_holder_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_wait_of_a_client_dropped_at_any_instant_leaves_no_place_in_the_queue() {
+async fn the_first_wait_of_a_client_dropped_at_any_instant_leaves_no_queue_entry() {
     let servers = servers(3);
     let held = connect(&servers)
         .await
@@ -284,7 +284,7 @@ async fn the_client_releases_a_late_grant_of_a_failed_attempt() {
 
 /// Resumes the `hung` servers. Fails unless the leases and places from earlier requests disappear
 /// soon.
-async fn assert_late_places_are_released(servers: &[RedisServer], hung: &[RedisServer]) {
+async fn assert_late_queue_entries_are_released(servers: &[RedisServer], hung: &[RedisServer]) {
     hung.iter().for_each(RedisServer::resume);
     wait_until("the late SETs are applied", DEADLINE, || {
         hung.iter().all(|server| server.command_count("set") > 0)
@@ -293,7 +293,7 @@ async fn assert_late_places_are_released(servers: &[RedisServer], hung: &[RedisS
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_client_releases_a_late_place_of_a_wait_that_timed_out() {
+async fn the_client_releases_a_late_queue_entry_of_a_wait_that_timed_out() {
     let servers = servers(3);
     let redsync = connect_to_all(&servers).await;
     servers[..2].iter().for_each(RedisServer::pause);
@@ -301,11 +301,11 @@ async fn the_client_releases_a_late_place_of_a_wait_that_timed_out() {
     let mutex = redsync.mutex("name").expiry(secs(60));
     mutex.wait(ms(300)).lock().await.unwrap_err();
 
-    assert_late_places_are_released(&servers, &servers[..2]).await;
+    assert_late_queue_entries_are_released(&servers, &servers[..2]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_client_releases_a_late_place_of_a_dropped_wait() {
+async fn the_client_releases_a_late_queue_entry_of_a_dropped_wait() {
     // Drops the wait during the first `acquire`, the first `enter` and the second `enter`.
     for time in [1_000, 3_000, 5_500].map(Duration::from_millis) {
         let servers = servers(3);
@@ -314,12 +314,12 @@ async fn the_client_releases_a_late_place_of_a_dropped_wait() {
         let mutex = redsync.mutex("name").expiry(secs(60));
         timeout(time, mutex.lock()).await.unwrap_err();
 
-        assert_late_places_are_released(&servers, &servers[..2]).await;
+        assert_late_queue_entries_are_released(&servers, &servers[..2]).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_client_releases_a_late_place_of_an_unlocked_lock() {
+async fn the_client_releases_a_late_queue_entry_of_an_unlocked_lock() {
     for pause in [ms(50), ms(300), ms(1500)] {
         let servers = servers(3);
         let (holder, redsync) = (connect(&servers).await, connect(&servers).await);
@@ -335,7 +335,7 @@ async fn the_client_releases_a_late_place_of_an_unlocked_lock() {
         held.unlock().await.unwrap();
         waiting.await.unwrap().unwrap().unlock().await.unwrap();
 
-        assert_late_places_are_released(&servers, &servers[2..]).await;
+        assert_late_queue_entries_are_released(&servers, &servers[2..]).await;
     }
 }
 

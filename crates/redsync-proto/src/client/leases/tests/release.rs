@@ -73,7 +73,7 @@ fn a_node_is_asked_to_release_by_one_at_a_time() {
 }
 
 #[test]
-fn a_place_in_queue_is_released_but_not_extended() {
+fn a_queue_entry_is_released_but_not_extended() {
     let mut leases = over(3);
     let number = enter(&mut leases, 0, 0, 8000);
     leases.queued(0, number, at(1));
@@ -89,7 +89,7 @@ fn a_place_in_queue_is_released_but_not_extended() {
 }
 
 #[test]
-fn a_place_that_was_told_of_while_it_was_released_is_released_again() {
+fn a_queue_entry_that_was_told_of_while_it_was_released_is_released_again() {
     let mut leases = over(3);
     let entered = enter(&mut leases, 0, 0, 8000);
     leases.queued(0, entered, at(1));
@@ -103,7 +103,7 @@ fn a_place_that_was_told_of_while_it_was_released_is_released_again() {
 }
 
 #[test]
-fn a_release_that_overtakes_a_yield_finds_the_lease_and_the_place_comes_later() {
+fn a_release_that_overtakes_a_yield_finds_the_lease_and_the_queue_entry_comes_later() {
     let mut leases = over(3);
     let entered = enter(&mut leases, 0, 0, 8000);
     grant(&mut leases, 0, entered, None, at(1));
@@ -118,7 +118,7 @@ fn a_release_that_overtakes_a_yield_finds_the_lease_and_the_place_comes_later() 
 }
 
 #[test]
-fn a_place_that_is_being_renewed_may_bring_a_lease_where_an_extension_found_none() {
+fn a_queue_entry_that_is_being_renewed_may_bring_a_lease_where_an_extension_found_none() {
     let (mut leases, acquire) = acquired(3, &[], 8000);
     (0..3).for_each(|node| grant(&mut leases, node, acquire, None, at(1)));
     let renewed = enter(&mut leases, 0, 10, 8000);
