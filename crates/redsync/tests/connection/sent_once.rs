@@ -2,16 +2,12 @@
 //! leases of cancelled calls.
 
 use std::slice;
-use std::time::Duration;
 
 use crate::support::route::Route;
 use crate::support::{DEADLINE, DEFAULT_FACTOR, Held, connect_to, wait_until_empty};
 use redsync::{Mutex, Redsync};
 use redsync_testkit::{RedisServer, ms, secs, wait_until};
 use tokio::time::timeout;
-
-/// How long the background may take to release an abandoned lease. Far less than the expiry.
-const SOON: Duration = secs(3);
 
 /// Waits until all background work of `redsync` has ended.
 async fn settle(redsync: &Redsync) {
@@ -150,7 +146,7 @@ async fn the_client_releases_a_lock_cancelled_during_a_delayed_request() {
         wait_until("the late SET is applied", DEADLINE, || {
             route.server.command_count("set") > 0
         });
-        wait_until_empty(slice::from_ref(&route.server), SOON);
+        wait_until_empty(slice::from_ref(&route.server));
     }
 }
 
@@ -168,7 +164,7 @@ async fn the_client_releases_a_lock_cancelled_while_replies_are_dropped() {
 
     locking.abort();
 
-    wait_until_empty(slice::from_ref(&route.server), SOON);
+    wait_until_empty(slice::from_ref(&route.server));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -188,7 +184,7 @@ async fn the_client_releases_a_lock_cancelled_before_its_connection_broke() {
     locking.abort();
     route.proxy.pass();
 
-    wait_until_empty(slice::from_ref(&route.server), SOON);
+    wait_until_empty(slice::from_ref(&route.server));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -199,7 +195,7 @@ async fn the_client_releases_a_dropped_guard_over_a_new_connection() {
 
     drop(guard);
 
-    wait_until_empty(slice::from_ref(&route.server), SOON);
+    wait_until_empty(slice::from_ref(&route.server));
 }
 
 /// Returns a guard on a server that has lost its scripts. The statistics start at 0.

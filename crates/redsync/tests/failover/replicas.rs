@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::support::{DEADLINE, Held, assert_contains};
+use crate::support::{DEADLINE, Held, RELEASE_DEADLINE, assert_contains};
 use redsync::{ErrorKind, Mutex, Redsync};
 use redsync_testkit::{Proxy, RedisServer, Stopwatch, ms, secs, wait_until};
 
@@ -99,7 +99,7 @@ async fn a_lease_that_no_replica_confirms_does_not_count_and_the_error_says_so()
         &["only 0 of 1 replicas have confirmed the lease"],
     );
     assert!(began.net() < DEADLINE, "{:?}", began.elapsed());
-    wait_until("the lease is released", DEADLINE, || {
+    wait_until("the lease is released", RELEASE_DEADLINE, || {
         pair.primary.get("name").is_none()
     });
 

@@ -373,7 +373,7 @@ async fn the_client_releases_a_late_grant_whose_vote_is_withheld() {
     wait_until("the late SET is applied", DEADLINE, || {
         servers[2].command_count("set") > 0
     });
-    wait_until_empty(&servers, secs(3));
+    wait_until_empty(&servers);
 }
 
 /// An uptime of 2 s, less a second for rounding, just exceeds the quarantine for this expiry. Half

@@ -327,7 +327,7 @@ async fn extending_takes_the_lease_on_a_node_that_was_down_before() {
     wait_until_repaired(&guard, &servers[1]).await;
 
     guard.unlock().await.unwrap();
-    wait_until_empty(&servers, DEADLINE);
+    wait_until_empty(&servers);
 }
 
 /// Extends until `server` has the key. The client reconnects after a short pause.
@@ -424,7 +424,7 @@ async fn a_dropped_guard_releases_soon() {
 
         drop(guard);
 
-        wait_until_empty(&servers, DEADLINE);
+        wait_until_empty(&servers);
     }
 }
 
@@ -437,7 +437,7 @@ async fn a_guard_dropped_outside_the_runtime_releases_soon() {
 
         thread::spawn(move || drop(guard)).join().unwrap();
 
-        wait_until_empty(&servers, DEADLINE);
+        wait_until_empty(&servers);
     }
 }
 

@@ -505,7 +505,7 @@ async fn a_signal_that_is_not_awaited_does_not_keep_the_lock() {
 
     drop(guard);
 
-    wait_until_empty(&servers, secs(3));
+    wait_until_empty(&servers);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -582,7 +582,7 @@ async fn the_client_releases_the_keys_of_a_lost_lock_after_the_servers_resume() 
 
     servers.iter().for_each(RedisServer::resume);
 
-    wait_until_empty(&servers, DEADLINE);
+    wait_until_empty(&servers);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex as StdMutex};
 use std::time::Duration;
 
 use crate::support::{
-    DEADLINE, Held, assert_contains, assert_matches, both_ways, connect, connect_to,
-    timed_both_ways, wait_until_empty,
+    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, assert_matches, both_ways, connect,
+    connect_to, timed_both_ways, wait_until_empty,
 };
 use redsync::{Error, ErrorKind, LockOptions, Mutex, NodeError, Redsync, Wait};
 use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
@@ -376,7 +376,7 @@ async fn a_cancelled_wait_returns_cancelled_and_leaves_only_the_holders_key() {
 
         assert_matches!(&error, Error::Cancelled { name, .. } if name.as_str() == "name");
         assert_eq!(error.to_string(), "waiting for lock \"name\" was cancelled");
-        wait_until("only the holder's key is left", DEADLINE, || {
+        wait_until("only the holder's key is left", RELEASE_DEADLINE, || {
             server.keys() == ["name"]
         });
         assert_eq!(server.get("name").as_deref(), Some("5f1c@other:1"));
@@ -399,7 +399,7 @@ async fn an_attempt_cancelled_at_once_leaves_no_key() {
     assert_eq!(error.kind(), ErrorKind::Cancelled);
     // Requests in flight arrive during this pause.
     tokio::time::sleep(ms(100)).await;
-    wait_until_empty(&servers, DEADLINE);
+    wait_until_empty(&servers);
 }
 
 #[tokio::test(flavor = "multi_thread")]

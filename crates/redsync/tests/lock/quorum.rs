@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::support::scripted::{Kind, Scripted};
-use crate::support::{DEADLINE, Held, assert_matches, connect, keys_on, timed};
+use crate::support::{DEADLINE, Held, assert_matches, connect, keys_on, timed, wait_until_empty};
 use redsync::clock::SystemClock;
 use redsync::node::Node;
 use redsync::redis::RedisNode;
 use redsync::{Error, Guard, Mutex, NodeError, Redsync, Wait};
-use redsync_testkit::{RedisServer, secs, servers, wait_until};
+use redsync_testkit::{RedisServer, secs, servers};
 use tokio::sync::Barrier;
 
 const OTHER_HOLDER: &str = "another-holder";
@@ -262,9 +262,7 @@ async fn two_rivals_with_one_of_two_nodes_each_settle_who_wins() {
     assert_eq!(winners.len(), 1);
     drop(winners);
     assert!(took < secs(2), "{took:?}");
-    wait_until("both clients have released their leases", DEADLINE, || {
-        keys_on(&servers).is_empty()
-    });
+    wait_until_empty(&servers);
 }
 
 #[tokio::test(flavor = "multi_thread")]

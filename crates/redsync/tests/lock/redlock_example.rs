@@ -6,7 +6,7 @@ mod example;
 
 use redsync_testkit::{RedisServer, servers};
 
-use crate::support::{DEADLINE, assert_contains, wait_until_empty};
+use crate::support::{assert_contains, wait_until_empty};
 
 #[tokio::test(start_paused = true)]
 async fn it_runs_without_servers() {
@@ -20,7 +20,7 @@ async fn it_locks_extends_and_unlocks_on_three_new_servers() {
 
     example::charge(&urls).await.unwrap();
 
-    wait_until_empty(&servers, DEADLINE);
+    wait_until_empty(&servers);
 }
 
 #[tokio::test]

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{
-    DEADLINE, Held, assert_contains, connect, connect_to, keys_on, wait_until_empty,
+    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, connect, connect_to, keys_on,
+    wait_until_empty,
 };
 use redsync::clock::{Clock, DrivenClock};
 use redsync::node::MemoryNode;
@@ -104,7 +105,7 @@ async fn a_waiting_caller_keeps_only_the_locks_before_the_taken_one() {
         });
 
         assert!(ann.mutex("a").try_lock().await.unwrap().is_none());
-        wait_until("the later lock is free", DEADLINE, || {
+        wait_until("the later lock is free", RELEASE_DEADLINE, || {
             servers.iter().all(|it| it.get("c").is_none())
         });
         let later = ann.mutex("c").fail_fast(false).wait(DEADLINE).held().await;
@@ -116,7 +117,7 @@ async fn a_waiting_caller_keeps_only_the_locks_before_the_taken_one() {
         let guards = waiting.await.unwrap();
         assert!(guards.is_valid() && guards.iter().len() == 3);
         guards.unlock().await.unwrap();
-        wait_until_empty(&servers, DEADLINE);
+        wait_until_empty(&servers);
     }
 }
 
@@ -167,9 +168,11 @@ async fn a_lock_that_is_lost_during_the_wait_is_acquired_again() {
     wait_until("the caller waits for the lost lock", DEADLINE, || {
         server.waiting("a") == 1
     });
-    wait_until("the caller has left the other queue", DEADLINE, || {
-        server.waiting("b") == 0
-    });
+    wait_until(
+        "the caller has left the other queue",
+        RELEASE_DEADLINE,
+        || server.waiting("b") == 0,
+    );
     server.command(&["DEL", "a"]);
     taken.unlock().await.unwrap();
 
@@ -215,7 +218,7 @@ async fn the_loss_of_one_lock_is_reported_once_and_named() {
     });
     let error = guards.unlock().await.unwrap_err();
     assert_contains(&error, &["lock \"b\" was lost"]);
-    wait_until_empty(&[server], DEADLINE);
+    wait_until_empty(&[server]);
     wait_until("the loss is reported", DEADLINE, || {
         !reports.lock().unwrap().is_empty()
     });
@@ -229,8 +232,6 @@ async fn a_call_that_fails_or_is_cancelled_leaves_nothing() {
     let taken = ann.mutex("b").held().await;
     let three = || bob.lock_all(["a", "b", "c"]);
     let is_left = || keys_on(&servers).iter().any(|(_, key)| key != "b");
-    // Less than the expiry, so that only a release ends a lease.
-    let soon = secs(5);
     wait_until("all nodes have the key", DEADLINE, || {
         keys_on(&servers).len() == 3
     });
@@ -247,21 +248,21 @@ async fn a_call_that_fails_or_is_cancelled_leaves_nothing() {
             "{name} is held"
         );
     }
-    wait_until("nothing is left", soon, || !is_left());
+    wait_until("nothing is left", RELEASE_DEADLINE, || !is_left());
     for wait in [Wait::tries(1), Wait::tries(2), Wait::up_to(SHORT_WAIT)] {
         let error = three().wait(wait).lock().await.unwrap_err();
         assert_eq!(
             (error.kind(), error.name().unwrap().as_str()),
             (ErrorKind::Taken, "b")
         );
-        wait_until("nothing is left", soon, || !is_left());
+        wait_until("nothing is left", RELEASE_DEADLINE, || !is_left());
     }
     let waiting = tokio::spawn(all(three()));
     wait_until("the caller waits", DEADLINE, || {
         servers.iter().all(|server| server.waiting("b") == 1)
     });
     waiting.abort();
-    wait_until("nothing is left", soon, || !is_left());
+    wait_until("nothing is left", RELEASE_DEADLINE, || !is_left());
 
     taken.unlock().await.unwrap();
     three()

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use crate::support::seed::seed;
 use crate::support::{
-    DEADLINE, Held as _, assert_contains, assert_free, assert_matches, assert_taken, cluster,
-    connect, connect_to, soon, wait_until_empty,
+    DEADLINE, Held as _, RELEASE_DEADLINE, assert_contains, assert_free, assert_matches,
+    assert_taken, cluster, connect, connect_to, soon, wait_until_empty,
 };
 use rand::RngExt;
 use redsync::node::{MemoryNode, SqliteNode};
@@ -108,7 +108,7 @@ async fn a_cluster_hands_a_lock_over_to_readers() {
         reader.unlock().await.unwrap();
         other.unlock().await.unwrap();
     }
-    wait_until("only counters are left", DEADLINE, || {
+    wait_until("only counters are left", RELEASE_DEADLINE, || {
         server.keys().iter().all(|key| key.ends_with(":fence"))
     });
 }
@@ -253,7 +253,7 @@ async fn readers_exclude_programs_that_use_other_libraries_and_are_excluded_by_t
     one.unlock().await.unwrap();
     assert!(!takes(), "one reads");
     other.unlock().await.unwrap();
-    wait_until_empty(std::slice::from_ref(&server), DEADLINE);
+    wait_until_empty(std::slice::from_ref(&server));
 
     assert!(takes(), "nobody reads");
 

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{
-    DEADLINE, Held, assert_contains, client_for, client_on, cluster, connect, connect_to,
-    default_client, keys_on, soon, timed,
+    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, client_for, client_on, cluster, connect,
+    connect_to, default_client, keys_on, soon, timed,
 };
 use rand::RngExt;
 use redsync::clock::TokioClock;
@@ -146,11 +146,15 @@ async fn callers_get_permits_in_the_order_of_arrival() {
         let mut held = vec![held[0].held().await, held[1].held().await];
         // The holders leave the door and the queues in the background. Their places must not count
         // as a caller's.
-        wait_until("the door is free and nobody waits", DEADLINE, || {
-            keys_on(&servers)
-                .iter()
-                .all(|(_, key)| key != "render" && !key.ends_with(":line"))
-        });
+        wait_until(
+            "the door is free and nobody waits",
+            RELEASE_DEADLINE,
+            || {
+                keys_on(&servers)
+                    .iter()
+                    .all(|(_, key)| key != "render" && !key.ends_with(":line"))
+            },
+        );
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut waiting = JoinSet::new();
         for number in 0..5 {
@@ -593,7 +597,7 @@ async fn a_free_slot_takes_one_round_trip() {
     // The first call also connects. The second one finds the mark.
     semaphore.held().await.release().await.unwrap();
     let free = || server.get("render").is_none() && server.get("{render}:redsync:slot:0").is_none();
-    wait_until("the door and the slot are free", DEADLINE, free);
+    wait_until("the door and the slot are free", RELEASE_DEADLINE, free);
     proxy.delay(LATENCY);
 
     let began = Stopwatch::start();
@@ -637,14 +641,16 @@ async fn a_caller_that_gives_up_leaves_only_the_capacity_lease() {
     wait_until("the caller waits", DEADLINE, queues);
     waiting.abort();
 
-    wait_until("nobody waits", DEADLINE, || left().is_empty() && !queues());
+    wait_until("nobody waits", RELEASE_DEADLINE, || {
+        left().is_empty() && !queues()
+    });
     all.release().await.unwrap();
     let slots = || {
         keys_on(&servers)
             .into_iter()
             .any(|(_, key)| key.contains(":slot:"))
     };
-    wait_until("all slots are free", DEADLINE, || !slots());
+    wait_until("all slots are free", RELEASE_DEADLINE, || !slots());
 }
 
 #[tokio::test(flavor = "multi_thread")]

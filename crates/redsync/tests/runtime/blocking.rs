@@ -6,7 +6,9 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::{DEADLINE, assert_contains, assert_matches, wait_until_empty};
+use crate::support::{
+    DEADLINE, RELEASE_DEADLINE, assert_contains, assert_matches, wait_until_empty,
+};
 use redsync::blocking::Redsync;
 use redsync::inspect::LockState;
 use redsync::{Error, ErrorKind, LockOptions, Lost, Wait};
@@ -39,7 +41,7 @@ fn a_lock_is_taken_extended_and_released() {
     assert!(guard.remaining() < secs(8));
     guard.unlock().unwrap();
 
-    wait_until_empty(&servers, DEADLINE);
+    wait_until_empty(&servers);
 }
 
 #[test]
@@ -68,7 +70,9 @@ fn several_locks_are_taken_extended_and_released_together() {
     guards.unlock().unwrap();
 
     let is_held = |server: &RedisServer| server.get("a").is_some() || server.get("b").is_some();
-    wait_until("no lock is left", DEADLINE, || !servers.iter().any(is_held));
+    wait_until("no lock is left", RELEASE_DEADLINE, || {
+        !servers.iter().any(is_held)
+    });
 }
 
 #[test]
@@ -193,7 +197,7 @@ async fn every_operation_works_inside_a_multi_thread_runtime() {
         .await
         .unwrap();
 
-    wait_until_empty(&[server], DEADLINE);
+    wait_until_empty(&[server]);
 }
 
 #[tokio::test(flavor = "current_thread")]
@@ -203,7 +207,7 @@ async fn every_operation_works_inside_a_current_thread_runtime() {
     use_every_operation(&server.url());
 
     // This thread blocks the test's runtime, so the release must not depend on that runtime.
-    wait_until_empty(&[server], DEADLINE);
+    wait_until_empty(&[server]);
 }
 
 #[tokio::test(flavor = "current_thread")]
@@ -228,7 +232,7 @@ fn a_dropped_guard_releases_soon() {
 
     drop(guard);
 
-    wait_until_empty(&[server], DEADLINE);
+    wait_until_empty(&[server]);
 }
 
 #[test]
@@ -244,7 +248,7 @@ fn a_thread_that_ends_releases_its_guards() {
         });
         thread.join().unwrap();
 
-        wait_until_empty(&servers, DEADLINE);
+        wait_until_empty(&servers);
     }
 }
 

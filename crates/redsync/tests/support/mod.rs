@@ -119,10 +119,10 @@ pub(crate) fn keys_on(servers: &[RedisServer]) -> Vec<(usize, String)> {
         .collect()
 }
 
-/// Waits until no server has a key.
+/// Waits until all keys on all servers are released.
 #[track_caller]
-pub(crate) fn wait_until_empty(servers: &[RedisServer], deadline: Duration) {
-    wait_until("no key is left on any server", deadline, || {
+pub(crate) fn wait_until_empty(servers: &[RedisServer]) {
+    wait_until("no key is left on any server", RELEASE_DEADLINE, || {
         keys_on(servers).is_empty()
     });
 }

@@ -145,5 +145,5 @@ async fn under_changing_delays_holders_exclude_one_another_and_the_lock_never_st
     );
     // A missed hand-over stalls the lock until the waiter's next heartbeat, after 2.7 s.
     assert!(worst < ms(1_500), "a stall of {worst:?}; seed {seed}");
-    wait_until_empty(&servers, DEADLINE);
+    wait_until_empty(&servers);
 }

@@ -13,7 +13,9 @@ use redsync_testkit::{RedisServer, ms, secs, servers};
 use tokio::time::{sleep, timeout};
 
 use crate::support::runtimes::current_thread;
-use crate::support::{DEADLINE, Held, assert_contains, client_for, connect, soon};
+use crate::support::{
+    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, client_for, connect, soon,
+};
 
 const COUNTER: &str = "{name}:redsync:fence";
 
@@ -296,7 +298,7 @@ async fn an_unfenced_holder_hands_over_to_a_fenced_waiter() {
                 .unwrap();
             next.unlock().await.unwrap();
             // `unlock` returns at a majority, and the next holder needs every node.
-            redsync_testkit::wait_until("every node is free", DEADLINE, || {
+            redsync_testkit::wait_until("every node is free", RELEASE_DEADLINE, || {
                 servers.iter().all(|server| server.get("name").is_none())
             });
         }

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::{
-    DEADLINE, Held, assert_contains, assert_matches, assert_near_floor, connect, connect_to,
-    keys_on, timed, timed_both_ways, wait_until_empty,
+    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, assert_matches, assert_near_floor, connect,
+    connect_to, timed, timed_both_ways, wait_until_empty,
 };
 use redsync::node::FaultKind;
 use redsync::{Error, LockOptions, Mutex, NodeError, Operation, Redsync, Wait};
@@ -34,7 +34,7 @@ async fn a_lock_works_with_two_of_five_nodes_killed() {
     guard.extend().await.unwrap();
     guard.unlock().await.unwrap();
 
-    wait_until("the survivors are free", DEADLINE, || {
+    wait_until("the survivors are free", RELEASE_DEADLINE, || {
         [1, 2, 4]
             .iter()
             .all(|&node| servers[node].keys().is_empty())
@@ -110,7 +110,7 @@ async fn an_attempt_without_quorum_leaves_no_key_on_the_survivors() {
         .await
         .unwrap_err();
 
-    wait_until_empty(&servers[3..], DEADLINE);
+    wait_until_empty(&servers[3..]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -235,7 +235,7 @@ async fn unlocking_without_a_quorum_returns_no_quorum() {
             ..
         }
     );
-    wait_until_empty(&servers[2..], DEADLINE);
+    wait_until_empty(&servers[2..]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -341,7 +341,7 @@ async fn the_client_releases_leases_of_a_hung_majority_after_it_resumes() {
     servers[1].resume();
 
     // The lease itself would last for a minute.
-    wait_until_empty(&servers, DEADLINE);
+    wait_until_empty(&servers);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -409,7 +409,7 @@ async fn a_resumed_server_votes_again() {
         }
         assert!(resumed.net() < DEADLINE, "the server never voted again");
     }
-    wait_until("no key is left", DEADLINE, || keys_on(&servers).is_empty());
+    wait_until_empty(&servers);
 }
 
 #[tokio::test(flavor = "multi_thread")]

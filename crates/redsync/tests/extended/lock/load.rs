@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use crate::support::{DEADLINE, Held, connect, wait_until_empty};
+use crate::support::{Held, connect, wait_until_empty};
 use redsync::{Mutex, Wait};
 use redsync_testkit::{secs, servers};
 
@@ -61,5 +61,5 @@ async fn assert_exclusive_under_load(with: fn(u32, Mutex) -> Mutex) {
     }
 
     assert_eq!(counter.load(Ordering::Relaxed), TASKS * ROUNDS);
-    wait_until_empty(&servers, DEADLINE);
+    wait_until_empty(&servers);
 }

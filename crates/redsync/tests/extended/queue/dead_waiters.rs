@@ -197,7 +197,7 @@ async fn a_dropped_wait_leaves_the_queue() {
             servers.iter().all(|server| server.waiting("name") == 0)
         });
         holder.unlock().await.unwrap();
-        wait_until_empty(&servers, DEADLINE);
+        wait_until_empty(&servers);
     }
 }
 

@@ -232,7 +232,7 @@ async fn a_waiter_gets_the_lock_after_a_silent_outage() {
             "{nodes} nodes: the waiter had the lock {took:?} after the outage"
         );
         drop(guard);
-        wait_until_empty(&routes.servers, DEADLINE);
+        wait_until_empty(&routes.servers);
     }
 }
 
@@ -390,5 +390,5 @@ async fn users_without_the_right_to_subscribe_get_the_lock_in_order_by_polling()
             released.net()
         );
     }
-    wait_until_empty(std::slice::from_ref(&server), DEADLINE);
+    wait_until_empty(std::slice::from_ref(&server));
 }

@@ -127,7 +127,7 @@ async fn a_release_skips_thousands_of_dead_waiters_in_short_calls() {
         assert_eq!(server.waiting("name"), 1, "the dead waiters are gone");
         guard.unlock().await.unwrap();
         soon(last).await.unwrap().unlock().await.unwrap();
-        crate::support::wait_until_empty(std::slice::from_ref(&server), DEADLINE);
+        crate::support::wait_until_empty(std::slice::from_ref(&server));
     }
 }
 

@@ -360,6 +360,6 @@ async fn clients_with_wall_clocks_an_hour_off_get_equal_shares() {
             "{nodes} nodes: {shares:?}; the second client's clock is an hour ahead, the last one's an hour behind"
         );
         drop(clients);
-        wait_until_empty(&servers, DEADLINE);
+        wait_until_empty(&servers);
     }
 }

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use crate::support::runtimes::current_thread;
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{
-    DEADLINE, DEFAULT_FACTOR, Held, both_ways, client_for, connect, connect_to, keys_on,
-    wait_until_empty,
+    DEADLINE, DEFAULT_FACTOR, Held, RELEASE_DEADLINE, both_ways, client_for, connect, connect_to,
+    keys_on, wait_until_empty,
 };
 use redsync::node::MemoryNode;
 use redsync::{Redsync, Wait};
@@ -23,9 +23,6 @@ use tokio::time::timeout;
 
 /// The default expiry. A key that disappears well before it was released and did not expire.
 const EXPIRY: Duration = secs(8);
-
-/// How long the background may take to release an abandoned lease.
-const SOON: Duration = secs(3);
 
 /// Polls `future` up to `polls` times and drops it then. Returns its output if it completes.
 async fn poll_up_to<T>(future: impl Future<Output = T>, polls: usize) -> Option<T> {
@@ -76,7 +73,7 @@ async fn connect_to_all(servers: &[RedisServer]) -> Redsync {
 async fn assert_servers_stay_empty(servers: &[RedisServer]) {
     // Requests in flight arrive during this pause. Loopback takes microseconds.
     tokio::time::sleep(ms(200)).await;
-    wait_until_empty(servers, SOON);
+    wait_until_empty(servers);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,7 +134,7 @@ async fn a_wait_dropped_at_any_instant_leaves_the_holder_alone() {
     }
     // On a busy machine, the client may miss an answer. It then repeats the release with growing
     // pauses.
-    wait_until("no place in the queue is left", DEADLINE, || {
+    wait_until("no place in the queue is left", RELEASE_DEADLINE, || {
         keys_on(&servers)
             .iter()
             .map(|(_, key)| key)
@@ -167,7 +164,7 @@ async fn the_first_wait_of_a_client_dropped_at_any_instant_leaves_no_queue_entry
 
     // On a busy machine, the client may miss an answer. It then repeats the release with growing
     // pauses.
-    wait_until("no place in the queue is left", DEADLINE, || {
+    wait_until("no place in the queue is left", RELEASE_DEADLINE, || {
         keys_on(&servers)
             .iter()
             .map(|(_, key)| key)
@@ -198,7 +195,7 @@ async fn an_unlock_that_was_never_polled_still_releases() {
 
     drop(guard.unlock());
 
-    wait_until_empty(&[server], SOON);
+    wait_until_empty(&[server]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -254,7 +251,7 @@ async fn the_client_releases_a_late_grant_of_a_hung_server() {
         wait_until("the late SET is applied", DEADLINE, || {
             server.command_count("set") > 0
         });
-        wait_until_empty(&[server], SOON);
+        wait_until_empty(&[server]);
     }
 }
 
@@ -279,7 +276,7 @@ async fn the_client_releases_a_late_grant_of_a_failed_attempt() {
             .iter()
             .all(|server| server.command_count("set") > 0)
     });
-    wait_until_empty(&servers, SOON);
+    wait_until_empty(&servers);
 }
 
 /// Resumes the `hung` servers. Fails unless the leases and places from earlier requests disappear
@@ -359,7 +356,7 @@ async fn the_client_releases_a_late_grant_of_an_unlocked_lock() {
         wait_until("the late SET is applied", DEADLINE, || {
             servers[2].command_count("set") > 0
         });
-        wait_until_empty(&servers, SOON);
+        wait_until_empty(&servers);
     }
 }
 
@@ -383,7 +380,7 @@ async fn the_client_releases_a_late_grant_of_a_dropped_guard() {
     wait_until("the late SET is applied", DEADLINE, || {
         servers[2].command_count("set") > 0
     });
-    wait_until_empty(&servers, SOON);
+    wait_until_empty(&servers);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -406,7 +403,7 @@ async fn the_client_releases_a_lease_that_an_unlocked_guard_retook_late() {
     wait_until("the late repair is applied", DEADLINE, || {
         servers[2].command_count("set") > before
     });
-    wait_until_empty(&servers, SOON);
+    wait_until_empty(&servers);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -428,7 +425,7 @@ async fn unlock_releases_a_lease_that_a_dropped_extension_retook() {
 
     guard.unlock().await.unwrap();
 
-    wait_until_empty(&servers, SOON);
+    wait_until_empty(&servers);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -445,7 +442,7 @@ async fn an_aborted_task_releases_its_guard() {
 
     task.abort();
 
-    wait_until_empty(&servers, SOON);
+    wait_until_empty(&servers);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -459,7 +456,7 @@ async fn a_panicking_task_releases_its_guard() {
 
     assert!(task.await.unwrap_err().is_panic());
 
-    wait_until_empty(&[server], SOON);
+    wait_until_empty(&[server]);
 }
 
 /// Runs `action` in its own thread. Fails if it panics or takes too long.
@@ -546,7 +543,7 @@ fn a_guard_dropped_after_its_runtime_but_inside_another_releases() {
 
         another.block_on(async move { drop(guard) });
 
-        wait_until_empty(&[server], SOON);
+        wait_until_empty(&[server]);
     }
 }
 

@@ -158,5 +158,5 @@ async fn another_client_gets_the_lock_after_any_dropped_future() {
     );
     assert!(longest < EXPIRY + TOLERANCE);
     assert!(redsync.drain(DEADLINE).await);
-    wait_until_empty(&servers, EXPIRY + TOLERANCE);
+    wait_until_empty(&servers);
 }

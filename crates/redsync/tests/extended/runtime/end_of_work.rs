@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::support::warnings::all_warnings;
-use crate::support::{DEADLINE, Held, client_for, connect_to, soon};
+use crate::support::{Held, RELEASE_DEADLINE, client_for, connect_to, soon};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Ending {
@@ -191,7 +191,11 @@ fn check_row(
             // The exit waits for the release.
             Stage::Exit => assert!(is_free(), "{what}: the lock outlives the process"),
             _ if stage >= free_from => {
-                wait_until(&format!("{what}: free at {stage:?}"), DEADLINE, is_free);
+                wait_until(
+                    &format!("{what}: free at {stage:?}"),
+                    RELEASE_DEADLINE,
+                    is_free,
+                );
             }
             _ => {
                 // Time for a release that must not come.
@@ -413,7 +417,7 @@ async fn cut_off_work_keeps_its_lock_for_20_ms() {
     })
     .await;
 
-    wait_until("the lock is released", DEADLINE, || {
+    wait_until("the lock is released", RELEASE_DEADLINE, || {
         server.get("name").is_none()
     });
     assert!(cut.elapsed() >= ms(20), "{:?}", cut.elapsed());

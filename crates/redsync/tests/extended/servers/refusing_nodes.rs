@@ -7,7 +7,9 @@ use redsync::node::FaultKind;
 use redsync::{Error, ErrorKind, Fence, Guard, Lease, NodeError, Redsync, Remedy, Wait};
 use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 
-use crate::support::{DEADLINE, Held, assert_contains, connect, connect_to, soon, with_causes};
+use crate::support::{
+    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, connect, connect_to, soon, with_causes,
+};
 
 /// Returns the error text of the only node.
 #[track_caller]
@@ -577,9 +579,11 @@ async fn hand_over_with_counters(
 ) -> Result<Guard<Fence>, Error> {
     let redsync = connect(servers).await;
     // A node that the holder misses would grant the waiter a lease, and no place.
-    wait_until("the last holder has left every node", DEADLINE, || {
-        servers.iter().all(|server| server.get("name").is_none())
-    });
+    wait_until(
+        "the last holder has left every node",
+        RELEASE_DEADLINE,
+        || servers.iter().all(|server| server.get("name").is_none()),
+    );
     let holder = redsync.mutex("name").fail_fast(false).held().await;
     let next = redsync.mutex("name").fenced();
     let waiting = tokio::spawn(async move { next.lock().await });
@@ -675,7 +679,7 @@ async fn a_fenced_lock_is_refused_if_a_majority_of_counters_is_invalid() {
                 kept().eq(before),
                 "{command:?}: the server must keep the invalid value"
             );
-            wait_until("the lock is released", DEADLINE, || {
+            wait_until("the lock is released", RELEASE_DEADLINE, || {
                 servers.iter().all(|server| server.get("name").is_none())
             });
             // Waits for all nodes, because one that still has this lease would not name its counter
@@ -702,7 +706,7 @@ async fn a_fenced_waiter_releases_a_lock_whose_counters_are_all_invalid() {
                 .unwrap_err();
 
             assert_names_invalid_counters(&error, &servers);
-            wait_until("the lock is released", DEADLINE, || {
+            wait_until("the lock is released", RELEASE_DEADLINE, || {
                 servers.iter().all(|server| server.get("name").is_none())
             });
         }
