@@ -18,7 +18,7 @@ use support::crowd::{Ending, Primitive, WORK, call, crowd, distant_clients};
 use support::runtimes::current_thread;
 use support::scripted::Kind;
 use support::{
-    DEADLINE, Held, assert_contains, assert_taken, client_for, client_on, default_client,
+    DEADLINE, Held, assert_contains, assert_taken, client_for, client_on, default_client, driven,
 };
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
@@ -515,15 +515,11 @@ fn the_failed_release_of_a_dropped_guard_is_logged() {
 #[test]
 fn dropping_or_unlocking_a_lost_guard_logs_one_loss() {
     for unlocks in [false, true] {
-        let (_server, redsync) = one_server();
+        let (clock, redsync) = driven();
 
         let log = log_of(|| async {
-            let guard = redsync
-                .mutex("orders")
-                .expiry(SHORT)
-                .renew(false)
-                .held()
-                .await;
+            let guard = redsync.mutex("orders").renew(false).held().await;
+            clock.advance(secs(8));
             guard.lost().await;
             match unlocks {
                 true => _ = guard.unlock().await.unwrap_err(),

@@ -13,7 +13,6 @@ mod connection {
     mod own_client;
     mod redis_rs;
     mod sent_once;
-    mod socket_options;
     mod urls;
 }
 
@@ -58,7 +57,7 @@ mod lock {
     mod renewal;
     mod run;
     mod safety_rules;
-    mod services;
+    mod shutdown;
     mod simulated_time;
     mod waits_and_extensions;
 }

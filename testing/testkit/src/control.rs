@@ -125,6 +125,21 @@ impl RedisServer {
         usize::try_from(members / 2).unwrap_or_else(|_| unreachable!("a set has no negative size"))
     }
 
+    /// Makes redsync's failover markers an hour older, so that a new client's first lock does not
+    /// wait. A client must have written one.
+    #[track_caller]
+    pub fn age_markers(&self) {
+        let mut keys = self.keys();
+        keys.retain(|key| key.ends_with("redsync:marker"));
+        assert!(!keys.is_empty(), "the server has no marker");
+        for key in keys {
+            let marker = self.get(&key).expect("the key was listed");
+            let (history, stamp) = marker.split_once(' ').expect("it has two parts");
+            let stamp: u64 = stamp.parse().expect("it ends with microseconds");
+            self.set(&key, &format!("{history} {}", stamp - 3_600_000_000), None);
+        }
+    }
+
     /// Returns how often the server has executed a command since its start. Includes calls inside
     /// scripts and the kit's own. Names a subcommand as in `config|get`.
     #[track_caller]

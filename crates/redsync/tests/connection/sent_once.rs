@@ -4,7 +4,7 @@
 use std::slice;
 
 use crate::support::route::Route;
-use crate::support::{DEADLINE, DEFAULT_FACTOR, Held, connect_to, wait_until_empty};
+use crate::support::{DEADLINE, Held, connect_to, wait_until_empty};
 use redsync::{Mutex, Redsync};
 use redsync_testkit::{RedisServer, ms, secs, wait_until};
 use tokio::time::timeout;
@@ -97,30 +97,15 @@ async fn the_client_does_not_repeat_a_request_after_a_reset() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_sends_each_request_once_when_replies_are_dropped() {
-    const REQUESTS: u64 = 20;
     let route = Route::open().await;
+    let mutex = route.redsync.mutex("name");
     route.proxy.drop_replies();
 
-    for number in 0..REQUESTS {
-        // With an expiry of 1 s, the request deadline is 50 ms.
-        let mutex = route
-            .redsync
-            .mutex(format!("name {number}"))
-            .expiry(secs(1));
-        mutex
-            .timeout_factor(DEFAULT_FACTOR)
-            .try_lock()
-            .await
-            .expect_err("no reply comes");
-    }
+    mutex.try_lock().await.expect_err("no reply comes");
+
     route.proxy.pass();
     settle(&route.redsync).await;
-
-    let sent = route.server.command_count("set");
-    assert!(
-        (1..=REQUESTS).contains(&sent),
-        "{sent} of {REQUESTS} requests arrived"
-    );
+    assert_eq!(route.server.command_count("set"), 1);
 }
 
 /// An expiry of one minute, so that a key that disappears was released. The request deadline is

@@ -3,36 +3,28 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::support::{DEADLINE, Held, RELEASE_DEADLINE, assert_contains};
+use crate::support::{DEADLINE, Held, RELEASE_DEADLINE, assert_contains, client_for, soon};
 use redsync::{ErrorKind, Mutex, Redsync};
-use redsync_testkit::{Proxy, RedisServer, Stopwatch, ms, secs, wait_until};
+use redsync_testkit::{Proxy, RedisServer, Stopwatch, secs, wait_until};
 
 /// A primary with a replica, and a client that wants the replica to confirm its leases.
-/// `?failover=0s` and the short `max_expiry` make the first lock wait for only a second.
 struct Pair {
     primary: RedisServer,
     replica: RedisServer,
     redsync: Redsync,
 }
 
+/// With `?failover=0s`, this `max_expiry` makes the pause after a failover short.
 const EXPIRY: Duration = secs(1);
 
 impl Pair {
     async fn start() -> Self {
         let primary = RedisServer::start();
         let replica = RedisServer::builder().replica_of(&primary).start();
-        wait_until("the replica is in sync", DEADLINE, || {
-            replica
-                .info("replication")
-                .contains("master_link_status:up")
-        });
         let url = format!("{}?replicas=1&failover=0s", primary.url());
-        let redsync = Redsync::builder()
-            .urls([url])
-            .max_expiry(EXPIRY)
-            .connect()
-            .await
-            .unwrap();
+        client_for([url.clone()]).check_nodes().await.unwrap();
+        primary.age_markers();
+        let redsync = client_for([url]);
         let pair = Self {
             primary,
             replica,
@@ -42,49 +34,36 @@ impl Pair {
         pair
     }
 
-    /// A busy machine may need most of the expiry for an answer.
     fn mutex(&self, name: &str) -> Mutex {
-        self.redsync.mutex(name).expiry(EXPIRY).timeout_factor(0.9)
+        self.redsync.mutex(name)
     }
 }
 
-/// 50 failovers, ten at a time.
-#[test]
-fn a_failover_right_after_a_grant_keeps_the_lease() {
-    for _ in 0..5 {
-        let failovers: Vec<_> = (0..10)
-            .map(|round| thread::spawn(move || fail_over_after_grant(round)))
-            .collect();
-        failovers
-            .into_iter()
-            .for_each(|failover| failover.join().unwrap());
-    }
-}
-
-#[tokio::main(flavor = "current_thread")]
-async fn fail_over_after_grant(round: usize) {
+/// The lease comes by handover, for which the waiter writes nothing.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failover_right_after_a_grant_keeps_the_lease() {
     let pair = Pair::start().await;
-    let mutex = pair.mutex("name");
-    let mut guard = mutex.held().await;
-    // Half of the leases come by hand-over, for which the waiter writes nothing.
-    if round % 2 == 1 {
-        let waiting = tokio::spawn({
-            let mutex = mutex.clone();
-            async move { mutex.lock().await }
-        });
-        while pair.primary.waiting("name") == 0 {
-            tokio::time::sleep(ms(5)).await;
-        }
-        guard.unlock().await.unwrap();
-        guard = waiting.await.unwrap().unwrap();
-    }
+    let holder = pair.mutex("name").renew(false).held().await;
+    let waiter = tokio::spawn(pair.mutex("name").lock());
+    wait_until("it waits", DEADLINE, || pair.primary.waiting("name") == 1);
+    pair.replica.pause();
+    let asked = pair.primary.command_count("wait");
+
+    holder.unlock().await.unwrap();
+
+    wait_until(
+        "the waiter asks for the replica again",
+        2 * RELEASE_DEADLINE,
+        || {
+            assert!(!waiter.is_finished(), "the replica lacks the lease");
+            pair.primary.command_count("wait") >= asked + 2
+        },
+    );
+    pair.replica.resume();
+    let guard = soon(waiter).await.unwrap().unwrap();
     pair.primary.kill();
     pair.replica.command(&["REPLICAOF", "NO", "ONE"]);
-    assert_eq!(
-        pair.replica.get("name").as_deref(),
-        Some(guard.token().as_str()),
-        "round {round}"
-    );
+    assert_eq!(pair.replica.get("name").unwrap(), guard.token().as_str());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -34,6 +34,7 @@ async fn rival(redsync: Redsync, expiry: Duration, restart_guard: bool) -> (Guar
     let mutex = redsync
         .mutex("name")
         .expiry(expiry)
+        .timeout_factor(0.5)
         .restart_guard(restart_guard);
     loop {
         // Errors are expected: votes are withheld, or servers are down.

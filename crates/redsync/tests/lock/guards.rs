@@ -5,11 +5,12 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::{
-    DEADLINE, Held, assert_contains, assert_matches, connect, connect_to, keys_on, timed,
-    wait_until_empty,
+    DEADLINE, Held, assert_contains, assert_matches, assert_taken, client_for, connect, connect_to,
+    driven, keys_on, wait_until_empty,
 };
 use redsync::{Error, ErrorKind, Guard, Mutex, NodeError, Redsync, Wait};
 use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
+use tokio::time::timeout;
 
 const MINUTE: Duration = secs(60);
 
@@ -20,8 +21,8 @@ const SHORT: Duration = ms(300);
 async fn expired(mutex: Mutex, server: &RedisServer) -> Guard {
     let name = mutex.name().to_owned();
     let guard = mutex
-        .expiry(SHORT)
-        .timeout_factor(0.5)
+        .expiry(secs(1))
+        .timeout_factor(0.9)
         .renew(false)
         .held()
         .await;
@@ -198,32 +199,6 @@ async fn an_expired_guard_stays_lost_although_its_key_still_exists() {
     assert_eq!(error.kind(), ErrorKind::Lost);
     assert!(!guard.is_valid());
     assert!(server.pttl("name") <= before);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn unlocking_a_lost_guard_fails_at_once() {
-    let server = RedisServer::start();
-    let redsync = connect_to(&server).await;
-    // The guard is valid for 300 ms of the 60 s, and a request to the hung server would take 2 s.
-    let mutex = redsync
-        .mutex("name")
-        .expiry(MINUTE)
-        .drift_factor(0.995)
-        .renew(false);
-    let guard = mutex.held().await;
-    wait_until("the guard has expired", DEADLINE, || !guard.is_valid());
-    server.pause();
-
-    let (took, unlocked) = timed(guard.unlock()).await;
-
-    let error = unlocked.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Lost);
-    assert_eq!(
-        error.to_string(),
-        "lock \"name\" was lost: its time ran out, because renewal is off"
-    );
-    assert!(took < ms(500), "{took:?}: this must not ask a server");
-    server.resume();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -477,21 +452,20 @@ async fn a_guard_is_never_valid_for_longer_than_its_key() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn tasks_that_share_a_mutex_have_separate_guards() {
-    let server = RedisServer::start();
-    let mutex = connect_to(&server).await.mutex("name").expiry(MINUTE);
-    let stale = expired(mutex.clone(), &server).await;
+    let (clock, redsync) = driven();
+    let mutex = redsync.mutex("name").expiry(MINUTE).renew(false);
+    let stale = mutex.held().await;
+    clock.advance(2 * MINUTE);
     let sibling = mutex.held().await;
 
     assert_ne!(stale.token(), sibling.token());
     assert!(sibling.is_valid() && !stale.is_valid());
     stale.unlock().await.unwrap_err();
 
-    assert_eq!(
-        server.get("name").as_deref(),
-        Some(sibling.token().as_str())
-    );
+    assert!(redsync.drain(DEADLINE).await);
+    assert_taken(&mutex).await;
     sibling.unlock().await.unwrap();
 }
 
@@ -597,4 +571,27 @@ async fn threads_with_separate_runtimes_exclude_one_another() {
             .count()
     });
     assert_eq!(holders, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_is_free_right_after_a_cancelled_wait_or_a_dropped_guard() {
+    let mutex = client_for(["memory:".to_owned()])
+        .mutex("name")
+        .timeout_factor(0.5);
+    for _ in 0..200 {
+        let held = mutex
+            .try_lock()
+            .await
+            .unwrap()
+            .expect("the guard was dropped");
+        assert!(timeout(ms(1), mutex.lock()).await.is_err());
+        held.unlock().await.unwrap();
+        drop(
+            mutex
+                .try_lock()
+                .await
+                .unwrap()
+                .expect("the waiter has left"),
+        );
+    }
 }

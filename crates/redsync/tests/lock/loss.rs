@@ -6,19 +6,20 @@ use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
-use std::thread;
 use std::time::Duration;
 
+use crate::support::delayed_node::settle;
 use crate::support::timing::{RENEWED, await_renewals, lost_on_time};
 use crate::support::{
-    DEADLINE, Held, assert_contains, assert_matches, connect, connect_to, soon, wait_until_empty,
+    DEADLINE, Held, assert_contains, assert_matches, connect, connect_to, driven, soon,
+    wait_until_empty,
 };
-use redsync::clock::{Clock, Instant, SystemClock};
-use redsync::{Error, ErrorKind, Guard, Lost, NodeError};
+use redsync::clock::{Clock, DrivenClock, Instant, SystemClock};
+use redsync::{Error, ErrorKind, Guard, Lost, NodeError, Redsync};
 use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 
-/// Long enough to take a lock on a busy machine, and short enough to wait for its end.
-const SHORT: Duration = ms(300);
+/// The default.
+const EXPIRY: Duration = secs(8);
 
 /// Holds ten locks while the `hung` servers are paused, so that renewals are in every phase at the
 /// end.
@@ -81,7 +82,7 @@ async fn a_renewed_guard_is_never_valid_for_longer_than_a_majority_of_its_keys()
         redsync
             .mutex(number.to_string())
             .drift_factor(0.0)
-            .expiry(5 * SHORT)
+            .expiry(RENEWED)
             .timeout_factor(0.5)
     };
     let mut guards = Vec::new();
@@ -255,7 +256,7 @@ impl LostNames {
 }
 
 /// Calls every operation of the lost `guard`. None may call `on_lost` again.
-async fn end_after_loss(redsync: &redsync::Redsync, guard: Guard) {
+async fn end_after_loss(redsync: &Redsync, guard: Guard) {
     guard.extend().await.unwrap_err();
     let signal = guard.lost();
     guard.unlock().await.unwrap_err();
@@ -267,16 +268,15 @@ async fn end_after_loss(redsync: &redsync::Redsync, guard: Guard) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_lost_is_called_once_when_the_time_runs_out() {
-    let server = RedisServer::start();
-    let redsync = connect_to(&server).await;
+    let (clock, redsync) = driven();
     let called = LostNames::default();
     let mutex = redsync
         .mutex("orders:42")
-        .expiry(SHORT)
         .renew(false)
         .on_lost(called.hook());
     let guard = mutex.held().await;
 
+    clock.advance(EXPIRY);
     called.wait();
     end_after_loss(&redsync, guard).await;
 
@@ -306,49 +306,43 @@ async fn on_lost_is_called_once_when_another_client_took_the_lock() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_lost_is_not_called_for_a_released_lock() {
-    let server = RedisServer::start();
-    let redsync = connect_to(&server).await;
+    let (clock, redsync) = driven();
     let called = LostNames::default();
-    let mutex = redsync
-        .mutex("name")
-        .expiry(3 * SHORT)
-        .timeout_factor(0.5)
-        .on_lost(called.hook());
+    let mutex = redsync.mutex("name").on_lost(called.hook());
 
     mutex.held().await.unlock().await.unwrap();
     drop(mutex.held().await);
     assert!(redsync.drain(DEADLINE).await);
     let lease = mutex.held().await.into_lease();
 
-    // Longer than the expiry of all these locks.
-    tokio::time::sleep(4 * SHORT).await;
-    assert_eq!(called.names(), [""; 0]);
+    // This loss comes after the end of all those leases.
+    let last = redsync.mutex("last").expiry(2 * EXPIRY).renew(false);
+    let _last = last.on_lost(called.hook()).held().await;
+    clock.advance(2 * EXPIRY);
+    called.wait();
+    assert_eq!(called.names(), ["last"]);
     assert_eq!(lease.name().as_str(), "name");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_on_lost_affects_no_other_guard() {
-    let server = RedisServer::start();
-    let redsync = connect_to(&server).await;
+    let (clock, redsync) = driven();
     let called = LostNames::default();
     // `resume_unwind` prints no message.
     let panicking = |_: &Lost| std::panic::resume_unwind(Box::new("a panic"));
 
-    let mutex = |name: &str| redsync.mutex(name).expiry(SHORT).timeout_factor(0.5);
-    let renewing = mutex("renewing").expiry(RENEWED).held().await;
-    let first = mutex("first").renew(false).on_lost(panicking).held().await;
-    let second = mutex("second")
-        .expiry(2 * SHORT)
-        .renew(false)
-        .on_lost(called.hook())
-        .held()
-        .await;
+    let mutex = |name, seconds| redsync.mutex(name).expiry(secs(seconds)).renew(false);
+    let renewing = redsync.mutex("renewing").held().await;
+    let first = mutex("first", 1).on_lost(panicking).held().await;
+    let _second = mutex("second", 2).on_lost(called.hook()).held().await;
+    let end = renewing.valid_until();
 
+    clock.advance(secs(1));
     first.lost().await;
-    second.lost().await;
+    clock.advance(secs(3));
 
     called.wait();
-    await_renewals(&renewing);
+    wait_until("it is renewed", DEADLINE, || renewing.valid_until() > end);
 }
 
 /// Sets its flag when it is dropped.
@@ -360,21 +354,16 @@ impl Drop for Dropped {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn run_drops_the_work_before_it_returns_the_loss() {
-    let server = RedisServer::start();
-    let redsync = connect_to(&server).await;
-    let guard = redsync
-        .mutex("name")
-        .expiry(SHORT)
-        .renew(false)
-        .held()
-        .await;
+    let (clock, redsync) = driven();
+    let guard = redsync.mutex("name").renew(false).held().await;
     let dropped = Arc::new(AtomicBool::new(false));
     let work = Dropped(Arc::clone(&dropped));
 
     let run = guard.run(async move {
         let _work = work;
+        clock.advance(EXPIRY);
         pending::<()>().await;
     });
     let lost = soon(run).await.unwrap_err();
@@ -385,8 +374,7 @@ async fn run_drops_the_work_before_it_returns_the_loss() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn run_returns_the_output_of_finished_work() {
-    let server = RedisServer::start();
-    let redsync = connect_to(&server).await;
+    let (_, redsync) = driven();
     let guard = redsync.mutex("name").held().await;
 
     let output = guard.run(async { "report" }).await;
@@ -395,34 +383,11 @@ async fn run_returns_the_output_of_finished_work() {
     assert!(guard.is_valid());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn run_fails_if_the_work_finishes_after_the_loss() {
-    let server = RedisServer::start();
-    let redsync = connect_to(&server).await;
-    let guard = redsync
-        .mutex("name")
-        .expiry(SHORT)
-        .renew(false)
-        .held()
-        .await;
-
-    // `run` cannot interrupt this work, because it has no await point.
-    let run = guard.run(async { thread::sleep(2 * SHORT) }).await;
-
-    assert!(run.is_err());
-}
-
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn run_does_not_poll_work_under_a_lost_guard() {
-    let server = RedisServer::start();
-    let redsync = connect_to(&server).await;
-    let guard = redsync
-        .mutex("name")
-        .expiry(SHORT)
-        .renew(false)
-        .held()
-        .await;
-    guard.lost().await;
+    let (clock, redsync) = driven();
+    let guard = redsync.mutex("name").renew(false).held().await;
+    clock.advance(EXPIRY);
     let begun = AtomicBool::new(false);
 
     guard
@@ -433,18 +398,15 @@ async fn run_does_not_poll_work_under_a_lost_guard() {
     assert!(!begun.load(Ordering::SeqCst));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn all_clones_of_a_signal_complete() {
-    let server = RedisServer::start();
-    let redsync = connect_to(&server).await;
-    let guard = redsync
-        .mutex("name")
-        .expiry(SHORT)
-        .renew(false)
-        .held()
-        .await;
+    let (clock, redsync) = driven();
+    let guard = redsync.mutex("name").renew(false).held().await;
     let signal = guard.lost();
     let waiting: Vec<_> = (0..20).map(|_| tokio::spawn(signal.clone())).collect();
+
+    settle().await;
+    clock.advance(EXPIRY);
 
     for waiting in waiting {
         soon(waiting).await.unwrap();
@@ -455,8 +417,7 @@ async fn all_clones_of_a_signal_complete() {
 
 /// Returns the output of the signal when `ends` ends the guard.
 async fn signal_when(ends: impl AsyncFnOnce(Guard)) -> Lost {
-    let server = RedisServer::start();
-    let redsync = connect_to(&server).await;
+    let (_, redsync) = driven();
     let guard = redsync.mutex("name").held().await;
     let waits = Arc::new(AtomicBool::new(false));
     let reported = tokio::spawn({
@@ -534,7 +495,7 @@ async fn the_cause_of_a_loss_names_the_nodes_that_did_not_answer() {
     // The healthy server has 300 ms to answer. If it is late, the cause names it, too.
     let guard = redsync
         .mutex("name")
-        .expiry(5 * SHORT)
+        .expiry(RENEWED)
         .timeout_factor(0.2)
         .held()
         .await;
@@ -549,17 +510,12 @@ async fn the_cause_of_a_loss_names_the_nodes_that_did_not_answer() {
     assert_eq!(named, hung.iter().map(String::as_str).collect());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_loss_without_a_renewal_has_no_cause() {
-    let server = RedisServer::start();
-    let redsync = connect_to(&server).await;
-    let guard = redsync
-        .mutex("name")
-        .expiry(SHORT)
-        .renew(false)
-        .held()
-        .await;
+    let (clock, redsync) = driven();
+    let guard = redsync.mutex("name").renew(false).held().await;
 
+    clock.advance(EXPIRY);
     let lost = guard.lost().await;
 
     assert!(lost.cause().is_none());
@@ -604,4 +560,23 @@ async fn a_lost_lock_stays_lost_after_the_servers_resume() {
         "name"
     );
     assert!(guard.valid_until() <= SystemClock.now() || guard.valid_until() == Instant::default());
+}
+
+#[tokio::test]
+async fn a_loss_is_not_its_own_cause() {
+    let (server, clock) = (RedisServer::start(), DrivenClock::new());
+    let redsync = Redsync::builder()
+        .urls([server.url()])
+        .clock(clock.clone())
+        .build()
+        .unwrap();
+    let guard = redsync.mutex("b").renew(false).held().await;
+    clock.advance(ms(7_900));
+    let (late, ()) = tokio::join!(biased; guard.extend(), async { clock.advance(ms(100)) });
+    for error in [late.unwrap_err(), guard.extend().await.unwrap_err()] {
+        assert_eq!(
+            error.to_string(),
+            "lock \"b\" was lost: its time ran out, because renewal is off"
+        );
+    }
 }

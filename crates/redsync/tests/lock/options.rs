@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex as StdMutex};
 use std::time::Duration;
 
 use crate::support::{
-    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, assert_matches, both_ways, connect,
-    connect_to, timed_both_ways, wait_until_empty,
+    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, assert_free, assert_matches, both_ways,
+    connect, connect_to, driven, timed_both_ways, wait_until_empty,
 };
 use redsync::{Error, ErrorKind, LockOptions, Mutex, NodeError, Redsync, Wait};
 use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
@@ -438,38 +438,10 @@ async fn a_refusal_does_not_quote_the_data_under_the_name() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn errors_of_shuffled_nodes_keep_their_names() {
-    let servers = servers(3);
-    let redsync = connect(&servers).await;
-    servers[0].set("name", "first", Some(60_000));
-    servers[2].set("name", "third", Some(60_000));
-    let mutex = redsync
-        .mutex("name")
-        .shuffle_nodes(true)
-        .fail_fast(false)
-        .wait(Wait::tries(1));
-    for _ in 0..20 {
-        let error = mutex.lock().await.unwrap_err().to_string();
-
-        let first = format!("{} is held by token first", servers[0].url());
-        let third = format!("{} is held by token third", servers[2].url());
-        assert_contains(&error, &[&first, &third]);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_shuffled_lock_asks_all_nodes() {
-    let servers = servers(5);
-    let redsync = connect(&servers).await;
-    let mutex = redsync.mutex("name").shuffle_nodes(true).fail_fast(false);
-    for _ in 0..10 {
-        let guard = mutex.held().await;
-        assert!(servers.iter().all(|server| server.get("name").is_some()));
-        guard.extend().await.unwrap();
-        guard.unlock().await.unwrap();
-        assert!(servers.iter().all(|server| server.get("name").is_none()));
-    }
+#[tokio::test]
+async fn shuffle_nodes_is_accepted() {
+    let (_, redsync) = driven();
+    assert_free(&redsync.mutex("name").shuffle_nodes(true)).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,7 @@
 //! Calls that acquire, work and release. The work never runs without the lock, and the lock is free
 //! when the call returns.
 
+use std::future::pending;
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use redsync_testkit::{RedisServer, ms, secs};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::support::{DEADLINE, Held, connect_to, soon};
+use crate::support::{DEADLINE, Held, client_for, connect_to, driven, soon};
 
 const HOUR: Duration = secs(3600);
 
@@ -350,4 +351,79 @@ fn a_blocking_holder_hears_a_request_to_release() {
             .unwrap()
             .is_some()
     );
+}
+
+#[tokio::test]
+async fn run_holds_the_lock_during_the_work_and_releases_it() {
+    let server = RedisServer::start();
+    let mutex = connect_to(&server).await.mutex("name");
+    assert!(
+        mutex
+            .run(async { server.get("name").is_some() })
+            .await
+            .unwrap()
+    );
+    assert_eq!(server.get("name"), None);
+    let fenced = mutex.fenced();
+    let first = fenced.run(async |fence| fence).await.unwrap();
+    assert!(
+        tokio::spawn(async move { fenced.run(|fence| async move { fence > first }).await })
+            .await
+            .unwrap()
+            .unwrap()
+    );
+}
+
+#[tokio::test]
+async fn run_returns_the_result_although_the_release_fails() {
+    let server = RedisServer::start();
+    let mutex = connect_to(&server).await.mutex("name");
+    assert_eq!(
+        mutex
+            .run(async {
+                server.kill();
+                "charged"
+            })
+            .await
+            .unwrap(),
+        "charged"
+    );
+}
+
+#[test]
+fn a_blocking_run_returns_the_result_although_the_release_fails() {
+    let server = RedisServer::start();
+    let mutex = redsync::blocking::Redsync::connect([server.url()])
+        .unwrap()
+        .mutex("name");
+    assert!(mutex.run(|lost| lost.is_valid()).unwrap());
+    assert_eq!(
+        mutex
+            .fenced()
+            .run(|_, _| {
+                server.kill();
+                "charged"
+            })
+            .unwrap(),
+        "charged"
+    );
+}
+
+#[tokio::test]
+async fn run_stops_the_work_when_the_lock_is_lost() {
+    let (clock, redsync) = driven();
+    let mutex = redsync.mutex("name");
+    let work = async {
+        clock.advance(secs(9));
+        pending::<()>().await;
+    };
+    assert_eq!(mutex.run(work).await.unwrap_err().kind(), ErrorKind::Lost);
+}
+
+#[tokio::test]
+async fn run_records_a_job_only_if_it_succeeds() {
+    let job = client_for(["memory:".to_owned()]).once("report", secs(3_600));
+    for (work, expected) in [(Err(1), Some(Err(1))), (Ok(2), Some(Ok(2))), (Ok(3), None)] {
+        assert_eq!(job.run(async { work }).await.unwrap(), expected);
+    }
 }

@@ -85,6 +85,8 @@ async fn the_client_releases_a_majority_that_granted_too_late() {
 
     assert_eq!(error.kind(), ErrorKind::ValidityExhausted);
     assert_contains(&error, &["granted too late"]);
+    settle().await;
+    assert_eq!(nodes[0].count(Kind::Release), 1);
 }
 
 // Protocol §3.

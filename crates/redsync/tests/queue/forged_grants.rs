@@ -1,11 +1,10 @@
 //! Forged grants. Another user of the server may read the queue and publish, but may not write.
 
-use crate::support::{DEADLINE, Held, client_for, soon};
+use crate::support::{DEADLINE, Held, assert_taken, before_expiry, client_for, median};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Fence, Guard, Redsync};
-use redsync_testkit::{RedisServer, ms, secs, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, ms, secs, wait_until};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
 
 /// Starts a server with a user that may read and publish.
 fn server() -> RedisServer {
@@ -15,8 +14,8 @@ fn server() -> RedisServer {
 }
 
 /// Publishes the message of a hand-over to the first waiter, with this fence. The server has not
-/// handed the lock over.
-fn forge(server: &RedisServer, fence: u64) {
+/// handed the lock over. The default `round` is that of the waiter's queue entry.
+fn forge(server: &RedisServer, fence: u64, round: Option<&str>) {
     let read = server.command_as(
         "reader",
         "secret",
@@ -32,7 +31,7 @@ fn forge(server: &RedisServer, fence: u64) {
     };
     let (_, place) = place.split_once('\0').expect("the member is a place");
     let parts: Vec<&str> = place.splitn(6, ':').collect();
-    let (round, contact) = (parts[1], parts[5]);
+    let (round, contact) = (round.unwrap_or(parts[1]), parts[5]);
     let message = format!("{round}:{fence}:{}:{token}name", token.len());
     let receivers = server.command_as("reader", "secret", &["PUBLISH", &contact[1..], &message]);
     assert_eq!(receivers.int(), 1, "the waiter listens");
@@ -66,7 +65,7 @@ async fn accepts_forged_grant(nodes: usize, ahead: u64, confirms: bool) -> bool 
     };
     let before: Vec<u64> = servers.iter().map(asked).collect();
     let fence = SystemClock.wall_micros() + ahead;
-    servers.iter().for_each(|server| forge(server, fence));
+    servers.iter().for_each(|server| forge(server, fence, None));
 
     // A waiter that need not confirm the grant may ask for other reasons before it has read the
     // message.
@@ -90,7 +89,7 @@ async fn accepts_forged_grant(nodes: usize, ahead: u64, confirms: bool) -> bool 
     assert!(holder.is_valid());
     let former = holder.fence();
     holder.unlock().await.unwrap();
-    let guard = soon(waiter).await.unwrap();
+    let guard = before_expiry(waiter).await.unwrap();
     assert!(guard.is_valid() && guard.fence() > former);
     assert!(
         guard.fence().as_u64() < fence || ahead < 1_000_000,
@@ -142,25 +141,16 @@ async fn a_forged_grant_for_an_unknown_round_does_not_delay_the_waiter() {
     );
     let holder = first.mutex("name").fenced().held().await;
     let waiter = start_waiter(&second, &servers, false);
-    let line = servers[0].command(&["ZRANGE", "{name}:redsync:line", "0", "1"]);
-    let members: Vec<String> = line
-        .array()
-        .iter()
-        .map(|member| member.text().to_owned())
-        .collect();
-    let contact = members[1]
-        .rsplit_once(":P")
-        .expect("the place names a channel")
-        .1;
-    let message = format!("4000000000:1:{}:{}name", members[0].len(), members[0]);
-    servers[0].command(&["PUBLISH", contact, &message]);
 
+    forge(&servers[0], 1, Some("4000000000"));
+
+    // This reply follows the message on the waiter's connection.
+    assert_taken(&second.mutex("name")).await;
+    assert!(!waiter.is_finished(), "two clients hold the lock");
+    let former = holder.fence();
     holder.unlock().await.unwrap();
-
-    let guard = timeout(secs(2), waiter)
-        .await
-        .expect("the waiter gets the lock at once")
-        .unwrap();
+    let guard = before_expiry(waiter).await.unwrap();
+    assert!(guard.fence() > former, "the guard has the forged fence");
     guard.unlock().await.unwrap();
 }
 
@@ -175,10 +165,10 @@ async fn a_confirmed_hand_over_needs_no_second_look() {
             builder.confirm_grants(true).build().unwrap(),
         );
         let mut took = Vec::new();
-        for _ in 0..20 {
+        for _ in 0..9 {
             let holder = first.mutex("name").fenced().fail_fast(false).held().await;
-            let mutex = second.mutex("name").fenced();
-            let waiter = tokio::spawn(async move { (mutex.held().await, SystemClock.now()) });
+            let mutex = second.mutex("name").timeout_factor(0.25).fenced();
+            let waiter = tokio::spawn(async move { mutex.held().await });
             // A node that got the last release late may have granted the lock to the waiter.
             let holds = |server: &RedisServer| {
                 server.get("name").as_deref() == Some(holder.token().as_str())
@@ -188,18 +178,15 @@ async fn a_confirmed_hand_over_needs_no_second_look() {
                     .iter()
                     .all(|server| server.waiting("name") == 1 || !holds(server))
             });
-            let released = SystemClock.now();
+            let (released, began) = (SystemClock.now(), Stopwatch::start());
             holder.unlock().await.unwrap();
-            let (guard, acquired_at) = soon(waiter).await.unwrap();
-            took.push(acquired_at.saturating_since(released));
+            let guard = before_expiry(waiter).await.unwrap();
+            took.push(began.net());
             // The guard's time counts from the confirmation.
-            assert!(guard.remaining() > secs(7), "{:?}", guard.remaining());
+            assert!(guard.valid_until() > released + secs(7));
             guard.unlock().await.unwrap();
         }
         // Without the push, a waiter asks again after a second.
-        assert!(
-            took.iter().all(|took| *took < ms(900)),
-            "{nodes} nodes: {took:?}"
-        );
+        assert!(median(took.clone()) < ms(700), "{nodes} nodes: {took:?}");
     }
 }

@@ -361,12 +361,16 @@ fn a_blocking_call_within_on_lost_returns_an_error() {
 fn a_blocking_call_within_on_lost_does_not_delay_other_threads() {
     let server = RedisServer::start();
     let redsync = connect_to(&server);
-    lock_within_on_lost(&redsync);
     let (sender, locked) = mpsc::channel();
+    let mutex = redsync.mutex("another").timeout_factor(0.25);
+    let holder = mutex.lock().unwrap();
+    thread::spawn(move || sender.send(mutex.lock().is_ok()));
+    wait_until("it waits", DEADLINE, || server.waiting("another") == 1);
 
-    thread::spawn(move || sender.send(redsync.mutex("another").try_lock().unwrap().is_some()));
+    lock_within_on_lost(&redsync);
 
-    assert!(locked.recv_timeout(DEADLINE).expect("the call returns"));
+    holder.unlock().unwrap();
+    assert_eq!(locked.recv_timeout(RELEASE_DEADLINE), Ok(true));
 }
 
 #[test]

@@ -295,6 +295,8 @@ async fn the_documented_permissions_allow_nothing_else() {
         .unwrap_err()
         .to_string();
     assert_contains(&error, &["NOPERM"]);
+    let mut user = Client::connect(server.address()).unwrap();
+    user.ask(&["AUTH", "redsync", "secret"]).unwrap();
     for command in [
         "FLUSHALL",
         "KEYS *",
@@ -303,7 +305,7 @@ async fn the_documented_permissions_allow_nothing_else() {
         "PUBLISH news b",
     ] {
         let words: Vec<&str> = command.split(' ').collect();
-        let denied = server.command_as("redsync", "secret", &words);
+        let denied = user.ask(&words).unwrap();
         assert!(
             format!("{denied:?}").contains("NOPERM"),
             "{command}: {denied:?}"

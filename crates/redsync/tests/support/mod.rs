@@ -22,8 +22,8 @@ use std::error::Error;
 use std::fmt::Display;
 use std::time::Duration;
 
-use redsync::clock::Clock;
-use redsync::node::{IntoNodes, IntoUrls};
+use redsync::clock::{Clock, DrivenClock};
+use redsync::node::{IntoNodes, IntoUrls, MemoryNode};
 use redsync::{LockOptions, Mutex, Redsync, Wait};
 use redsync_testkit::{RedisServer, Stopwatch, secs, wait_until};
 
@@ -75,6 +75,13 @@ pub(crate) fn guarded_client<U>(urls: impl IntoUrls<U>) -> impl Future<Output = 
 pub(crate) fn client_on(clock: &(impl Clock + Clone), nodes: impl IntoNodes) -> Redsync {
     let builder = Redsync::builder().clock(clock.clone());
     builder.nodes(nodes).build().unwrap()
+}
+
+/// Returns a client of a memory node. The time of both passes only when the test advances it.
+pub(crate) fn driven() -> (DrivenClock, Redsync) {
+    let clock = DrivenClock::new();
+    let redsync = client_on(&clock, MemoryNode::with_clock(clock.clone()));
+    (clock, redsync)
 }
 
 /// Options for a test that is not about time-outs. A request may take a quarter of the expiry,

@@ -9,7 +9,7 @@ use redsync::inspect::Search;
 use redsync::node::{Node, OwnerLabel, drawn_reader_token};
 use redsync::redis::RedisNode;
 use redsync::{Error, NodeError, Redsync};
-use redsync_testkit::{Cluster, RedisServer, Reply, secs, wait_until};
+use redsync_testkit::{Cluster, RedisServer, Reply, Stopwatch, ms, secs, wait_until};
 use tokio::time::timeout;
 
 const EXPIRY: Duration = secs(8);
@@ -27,23 +27,7 @@ async fn settle(cluster: &Cluster) {
     for number in 0..30 {
         let _ = redsync.mutex(format!("settle {number}")).try_lock().await;
     }
-    for server in primaries(cluster) {
-        let keys = server.keys();
-        let key = keys
-            .iter()
-            .find(|key| key.ends_with(":redsync:marker"))
-            .expect("each primary has a marker");
-        let marker = server.get(key).unwrap();
-        let (incarnation, stamped) = marker.split_once(' ').unwrap();
-        server.set(
-            key,
-            &format!(
-                "{incarnation} {}",
-                stamped.parse::<u64>().unwrap() - 3_600_000_000
-            ),
-            None,
-        );
-    }
+    primaries(cluster).for_each(RedisServer::age_markers);
 }
 
 /// The first primaries. Their replicas have higher numbers.
@@ -179,6 +163,7 @@ async fn a_minimum_hold_begins_while_the_slot_moves() {
     settle(&cluster).await;
     let redsync = connect(&cluster).await;
     let mutex = redsync.mutex("name").expiry(EXPIRY);
+    let began = Stopwatch::start();
     let guard = mutex.hold_at_least(EXPIRY * 2).held().await;
     let slot = cluster.slot_of("name");
     let moving = cluster.begin_move(slot, another(cluster.owner(slot)));
@@ -186,6 +171,11 @@ async fn a_minimum_hold_begins_while_the_slot_moves() {
     guard.unlock().await.unwrap();
 
     moving.finish();
+    let left = cluster.server(cluster.owner(slot)).pttl("name").max(0);
+    assert!(
+        began.elapsed() + ms(left.unsigned_abs()) > EXPIRY * 2 - ms(100),
+        "the lease ends in {left} ms"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -465,9 +455,13 @@ async fn locks_of_servers_without_names_are_taken_also_while_their_slots_move() 
     let cluster = Cluster::start();
     settle(&cluster).await;
     let set = |server: &RedisServer, name, value| server.accepts(&["CONFIG", "SET", name, value]);
-    if !primaries(&cluster).all(|server| set(server, "cluster-preferred-endpoint-type", "hostname"))
-    {
-        return; // Redis 6 has no names.
+    for server in primaries(&cluster) {
+        server.command(&[
+            "CONFIG",
+            "SET",
+            "cluster-preferred-endpoint-type",
+            "hostname",
+        ]);
     }
     // The client reaches the first server at another address than the others.
     let first = cluster.server(0);

@@ -150,14 +150,7 @@ async fn a_paused_former_primary_stays_a_rival_and_the_error_names_the_settings(
         .held()
         .await;
     forbid_demotion(old);
-    if old
-        .try_command(&["CLIENT", "PAUSE", "60000", "WRITE"])
-        .unwrap()
-        .error()
-        .is_some()
-    {
-        return; // Redis 6.0 cannot pause only writes.
-    }
+    old.command(&["CLIENT", "PAUSE", "60000", "WRITE"]);
     sentinels.await_new_primary(sentinels.failover());
 
     // The first extensions may still go to the paused server.

@@ -15,13 +15,13 @@ use std::fs::{self};
 use std::ops::Range;
 use std::path::Path;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::runtimes::current_thread;
 use crate::support::{DEADLINE, client_for};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Fence, LockOptions, Redsync};
-use redsync_testkit::{ChildTest, RedisServer, child_test, ms, secs};
+use redsync_testkit::{ChildTest, RedisServer, child_test, ms, secs, wait_until};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -157,19 +157,17 @@ fn history(kind: &str, nodes: usize, time: Duration) -> Vec<HoldInterval> {
     let mut workers: Vec<_> = (0..redsync_testkit::repetitions(8, PROCESSES))
         .map(|_| ChildTest::start(worker.current_dir(&directory)))
         .collect();
-    let began = Instant::now();
-    for number in 0.. {
-        thread::sleep(ms(900));
-        // On a busy machine, the processes need longer to start.
-        let is_used = directory.path().join("used").exists();
-        if began.elapsed() >= time && (is_used || began.elapsed() >= time + DEADLINE) {
-            break;
-        }
+    let used = directory.path().join("used");
+    wait_until("a process gets a lock", 3 * DEADLINE, || used.exists());
+    // Each node restarts at least once, however slow the machine is.
+    let restarts = nodes.max(time.as_secs() as usize);
+    for number in 0..restarts {
         let server = &servers[number % nodes];
         server.kill();
         // The time for which the server is down.
         thread::sleep(ms(100));
         server.restart();
+        thread::sleep(time / restarts as u32 * 9 / 10);
     }
     fs::write(directory.path().join("over"), "").unwrap();
     let uses = |worker: &mut ChildTest| -> Vec<HoldInterval> {

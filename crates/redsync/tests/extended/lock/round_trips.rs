@@ -9,14 +9,16 @@ use std::io::{Read, Write};
 use std::mem::take;
 use std::net::{TcpListener, TcpStream};
 use std::pin::Pin;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, LazyLock, mpsc};
 use std::time::Duration;
 use std::{fmt, fs, future, thread};
 
 use redsync::clock::{Clock, DrivenClock};
 use redsync::redis::{RedisNode, RedisRs};
 use redsync::{Redsync, blocking};
-use redsync_testkit::{Cluster, RedisServer, Reply, Sentinels, Stopwatch, secs, wait_until};
+use redsync_testkit::{
+    Cluster, RedisServer, Sentinels, ServerBuilder, Stopwatch, secs, wait_until,
+};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, spawn, yield_now};
@@ -56,10 +58,6 @@ fn no_lock_costs_more_than_the_manual_says() {
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn compare_costs_with_the_manual() {
     use Kind::{Fenced, Mutex, Reader, Semaphore, TenNames};
-
-    if !has_documented_commands() {
-        return;
-    }
 
     let page = fs::read_to_string(PAGE).unwrap();
     let mut tables = [String::new(), String::new()];
@@ -104,10 +102,6 @@ async fn compare_costs_with_the_manual() {
 #[tokio::test(start_paused = true)]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: libfaketime")]
 async fn neither_a_first_lock_nor_a_rare_one_costs_more_than_the_manual_says() {
-    if !has_documented_commands() {
-        return;
-    }
-
     let (sentinels, cluster) = (Sentinels::start(), Cluster::start());
     let watched = sentinels.server(sentinels.primary());
     let watchers: Vec<_> = sentinels.sentinels().iter().chain([watched]).collect();
@@ -186,11 +180,21 @@ async fn neither_a_first_lock_nor_a_rare_one_costs_more_than_the_manual_says() {
     assert!(!has_risen, "counts have risen");
 }
 
-/// Redis 6 acquires with other commands, and servers with compare-and-delete release with others.
-fn has_documented_commands() -> bool {
-    let server = RedisServer::start();
-    let deletes = server.command(&["COMMAND", "INFO", "DELEX", "DELIFEQ"]);
-    !server.info("server").contains("redis_version:6.") && deletes.array().iter().all(Reply::is_nil)
+/// A server with the commands that the manual counts. With compare-and-delete, a client would release
+/// in another way.
+fn documented_server() -> ServerBuilder {
+    static BUILDER: LazyLock<ServerBuilder> = LazyLock::new(|| {
+        let server = RedisServer::start();
+        let is_old = server.info("server").contains("redis_version:6.");
+        assert!(!is_old, "this test needs Redis 7");
+        ["DELEX", "DELIFEQ"]
+            .into_iter()
+            .filter(|name| !server.command(&["COMMAND", "INFO", name]).array()[0].is_nil())
+            .fold(RedisServer::builder(), |builder, name| {
+                builder.config("rename-command", format!("{name} \"\""))
+            })
+    });
+    BUILDER.clone()
 }
 
 #[derive(Clone, Copy, Default)]
@@ -292,7 +296,7 @@ impl Network {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             listener.set_nonblocking(true).unwrap();
             let address = listener.local_addr().unwrap();
-            let builder = RedisServer::builder()
+            let builder = documented_server()
                 .driven_clock(network.clock.wall_micros())
                 .user("app", "secret", "~* &* +@all")
                 .user("polls", "secret", "~* resetchannels +@all");

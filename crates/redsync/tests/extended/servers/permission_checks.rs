@@ -177,9 +177,7 @@ async fn a_lock_that_could_not_be_released_is_refused_whatever_came_before() {
 #[tokio::test]
 async fn names_under_a_wildcard_soon_need_no_check_and_log_no_denial() {
     let server = cluster();
-    if is_before_7(&server) {
-        return;
-    }
+    assert!(!is_before_7(&server), "this test needs Redis 7");
 
     for (rules, name) in [
         ("+@all ~*", "#"),

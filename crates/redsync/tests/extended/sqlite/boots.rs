@@ -193,6 +193,7 @@ fn leases_taken_in_a_container_have_the_kernels_boot_id() {
     assert!(machine.takes("outside"));
     assert!(machine.container_takes("lxc", "inside"));
     assert_eq!(machine.ids_of_leases(), 1);
+    assert!(!machine.takes("outside") && !machine.takes("inside"));
 }
 
 #[test]

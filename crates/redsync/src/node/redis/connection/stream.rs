@@ -259,3 +259,41 @@ const TLS_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many of a name's addresses are tried.
 const MAX_ADDRESSES: usize = 8;
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    async fn connected() -> TcpStream {
+        let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = server.local_addr().unwrap().port();
+        connect_tcp("127.0.0.1", port).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn connections_enable_tcp_keepalive() {
+        let stream = connected().await;
+        let socket = SockRef::from(&stream);
+
+        assert!(socket.keepalive().unwrap());
+        let noticed_after = socket.tcp_keepalive_time().unwrap()
+            + socket.tcp_keepalive_interval().unwrap() * socket.tcp_keepalive_retries().unwrap();
+        assert!(
+            noticed_after <= Duration::from_secs(15),
+            "{noticed_after:?}"
+        );
+    }
+
+    #[tokio::test]
+    async fn connections_limit_the_time_of_unacknowledged_data() {
+        let limit = SockRef::from(&connected().await).tcp_user_timeout();
+
+        // The kernel's own limit is about fifteen minutes.
+        assert!(limit.unwrap().expect("it is set") <= Duration::from_secs(10));
+    }
+
+    #[tokio::test]
+    async fn connections_disable_nagles_algorithm() {
+        assert!(connected().await.nodelay().unwrap());
+    }
+}
