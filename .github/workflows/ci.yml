@@ -97,7 +97,6 @@ jobs:
       - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
-      - run: brew install redis postgresql@17 groff prometheus coreutils util-linux
       - run: scripts/test
       - run: scripts/test --extended
 
