@@ -1,6 +1,5 @@
 //! Leases that count only once replicas have them: `?replicas=N`.
 
-use std::thread;
 use std::time::Duration;
 
 use crate::support::{DEADLINE, Held, RELEASE_DEADLINE, assert_contains, client_for, soon};

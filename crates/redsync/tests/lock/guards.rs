@@ -14,9 +14,6 @@ use tokio::time::timeout;
 
 const MINUTE: Duration = secs(60);
 
-/// Long enough to take a lock on a busy machine, and short enough to wait for its end.
-const SHORT: Duration = ms(300);
-
 /// Returns a guard that has expired on its own clock and on `server`'s.
 async fn expired(mutex: Mutex, server: &RedisServer) -> Guard {
     let name = mutex.name().to_owned();

@@ -275,7 +275,7 @@ async fn the_clock_reports_a_loss_while_no_node_answers() {
     let lost = tokio::spawn(guard.lost());
     // In steps, so that renewals start and hang.
     while guard.remaining() > ms(1) {
-        clock.advance(ms(100).min(guard.remaining().as_millis().saturating_sub(1).max(1) as u32));
+        clock.advance((guard.remaining() - ms(1)).clamp(ms(1), ms(100)));
         settle().await;
     }
     assert!(!lost.is_finished(), "the signal completed early");
@@ -546,7 +546,7 @@ async fn the_quarantine_depends_on_the_locks_own_expiry_and_drift() {
 
     assert_eq!(
         withheld(&error),
-        [Some((10_000 + 5_000 + 2 - 1_000) * ms(1)); 2],
+        [Some(ms(10_000 + 5_000 + 2 - 1_000)); 2],
         "{error}"
     );
 }

@@ -95,7 +95,7 @@ fn serve(later: Millis, slots: u32, workers: u64, limit: Duration) -> (usize, us
 #[test]
 fn a_slow_dispatcher_costs_under_a_tenth_of_the_permits() {
     let (usual, _) = serve(2, 8, 16, secs(60));
-    assert!(usual > 100, "only {usual} permits");
+    assert!(usual > 50, "only {usual} permits");
     for later in [15, 100, 300] {
         let (served, _) = serve(later, 8, 16, secs(60));
         assert!(

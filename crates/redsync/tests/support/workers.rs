@@ -6,7 +6,7 @@
 
 use std::env;
 use std::fmt::Display;
-use std::io::{BufRead, Write};
+use std::io::Write;
 use std::pin::Pin;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -139,7 +139,7 @@ impl Fleet {
             hold.as_micros(),
             expiry.as_millis()
         );
-        self.workers[worker].tell(command);
+        self.workers[worker].tell(&command);
     }
 
     /// Receives events until `is_enough` returns true for all events so far.
