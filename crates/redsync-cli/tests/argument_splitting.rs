@@ -14,43 +14,27 @@ fn the_command_begins_at_the_first_word_after_the_name_that_is_no_option() {
         "run --try job -q -- printf %s. --try -q -f x --node y -- z -h",
     ] {
         let outcome = machine.redsync(arguments.split(' '));
-        assert_eq!(
-            (outcome.code, outcome.stderr.as_str()),
-            (Some(0), ""),
-            "{arguments}: {outcome}"
-        );
-        assert_eq!(
-            outcome.stdout, "--try.-q.-f.x.--node.y.--.z.-h.",
-            "{arguments}: {outcome}"
-        );
+        outcome.exits(0);
+        outcome.stderr_is("");
+        outcome.stdout_is("--try.-q.-f.x.--node.y.--.z.-h.");
     }
 }
 
 #[test]
 fn after_two_dashes_the_command_may_begin_with_a_dash() {
     let outcome = Machine::new().redsync(["run", "-q", "job", "--", "--try"]);
-    assert_eq!(
-        (outcome.code, outcome.stderr.as_str()),
-        (Some(127), "redsync: command \"--try\" not found\n")
-    );
+    outcome.exits(127);
+    outcome.stderr_is("redsync: command \"--try\" not found\n");
 }
 
 #[test]
 fn help_after_the_commands_name_belongs_to_the_command() {
     let machine = Machine::new();
     let outcome = machine.redsync(["run", "-q", "job", "echo", "--help", "me"]);
-    assert_eq!(
-        (outcome.code, outcome.stdout.as_str()),
-        (Some(0), "--help me\n"),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    outcome.stdout_is("--help me\n");
     let outcome = machine.redsync(["run", "-q", "job", "--help"]);
-    assert!(
-        outcome
-            .stdout
-            .contains("Usage: redsync run [OPTIONS] NAME [--] COMMAND [ARGS]..."),
-        "{outcome}"
-    );
+    outcome.stdout_has("Usage: redsync run [OPTIONS] NAME [--] COMMAND [ARGS]...");
 }
 
 #[test]
@@ -63,11 +47,8 @@ fn run_accepts_a_shell_text_before_or_after_the_name() {
         vec!["run", "-q", "job", "--command", text],
     ] {
         let outcome = machine.redsync(&arguments);
-        assert_eq!(
-            (outcome.code, outcome.stdout.as_str()),
-            (Some(3), "job 0\n"),
-            "{arguments:?}: {outcome}"
-        );
+        outcome.exits(3);
+        outcome.stdout_is("job 0\n");
     }
 }
 
@@ -79,14 +60,13 @@ fn a_wait_of_zero_means_try() {
     // `-n` and `-w` as with flock(1).
     for wait in ["--wait=0s", "--wait=0ms", "-w0m0s", "-n"] {
         let outcome = machine.redsync(["run", wait, "job", "true"]);
-        assert_eq!(outcome.code, Some(75), "{outcome}");
+        outcome.exits(75);
         assert!(outcome.net.as_secs() < 5, "{outcome}");
     }
-    assert_eq!(machine.redsync(["unlock", &held]).code, Some(0));
-    assert_eq!(
-        machine.redsync(["run", "--wait", "0s", "job", "true"]).code,
-        Some(0)
-    );
+    machine.redsync(["unlock", &held]).exits(0);
+    machine
+        .redsync(["run", "--wait", "0s", "job", "true"])
+        .exits(0);
 }
 
 #[test]
@@ -101,20 +81,14 @@ fn conflict_exit_code_sets_the_code_of_a_taken_lock() {
         ("run --try job true", 75),
     ] {
         let outcome = machine.redsync(arguments.split(' '));
-        assert_eq!(
-            (outcome.code, outcome.stdout.as_str()),
-            (Some(code), ""),
-            "{arguments}: {outcome}"
-        );
-        assert!(
-            outcome.stderr.contains("is held by web-2"),
-            "{arguments}: {outcome}"
-        );
+        outcome.exits(code);
+        outcome.stdout_is("");
+        outcome.stderr_has("is held by web-2");
     }
     // The code applies only to a taken lock.
     server.kill();
     let outcome = machine.redsync(["run", "--try", "-E", "9", "job", "true"]);
-    assert_eq!(outcome.code, Some(69), "{outcome}");
+    outcome.exits(69);
 }
 
 #[test]
@@ -128,16 +102,13 @@ fn quiet_reports_a_taken_lock_only_by_the_exit_code() {
         ("lock --json -q --try job", 75),
     ] {
         let outcome = machine.redsync(arguments.split(' '));
-        assert_eq!(outcome.code, Some(code), "{arguments}: {outcome}");
-        assert_eq!(
-            (outcome.stdout.as_str(), outcome.stderr.as_str()),
-            ("", ""),
-            "{arguments}: {outcome}"
-        );
+        outcome.exits(code);
+        outcome.stdout_is("");
+        outcome.stderr_is("");
     }
     server.kill();
     let outcome = machine.redsync(["run", "-q", "--try", "job", "true"]);
-    assert!(outcome.stderr.contains("cannot connect"), "{outcome}");
+    outcome.stderr_has("cannot connect");
 }
 
 #[test]
@@ -149,22 +120,21 @@ fn verbose_lists_the_nodes() {
         "redsync: locking on 1 node: {} (from REDSYNC_NODES)\n",
         server.url()
     );
-    assert_eq!((outcome.code, outcome.stderr), (Some(0), said));
+    outcome.exits(0);
+    assert_eq!(outcome.stderr, said);
 }
 
 #[test]
 fn the_subcommand_help_prints_the_same_help() {
     let machine = Machine::new();
     let all = finish(&mut machine.command(["help"]));
-    assert_eq!(
-        (all.code, &all.stdout),
-        (Some(0), &machine.redsync(["--help"]).stdout),
-        "{all}"
-    );
+    all.exits(0);
+    assert_eq!(&all.stdout, &machine.redsync(["--help"]).stdout, "{all}");
     let run = machine.redsync(["help", "run"]);
+    run.exits(0);
     assert_eq!(
-        (run.code, &run.stdout),
-        (Some(0), &machine.redsync(["run", "--help"]).stdout),
+        &run.stdout,
+        &machine.redsync(["run", "--help"]).stdout,
         "{run}"
     );
 }

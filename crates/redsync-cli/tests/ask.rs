@@ -16,16 +16,11 @@ fn a_command_gets_its_signal_when_somebody_asks_for_its_lock() {
 
         let asked = machine.redsync(["ask", "index", "a deploy", "--json"]);
 
-        assert_eq!(asked.code, Some(0), "{asked}");
-        assert!(asked.stdout.contains("\"outcome\":\"asked\""), "{asked}");
+        asked.exits(0);
+        asked.stdout_has("\"outcome\":\"asked\"");
         let outcome = running.outcome();
-        assert_eq!(outcome.code, Some(0), "{outcome}");
-        assert!(
-            outcome
-                .stderr
-                .contains("asks to release the lock: a deploy"),
-            "{outcome}"
-        );
+        outcome.exits(0);
+        outcome.stderr_has("asks to release the lock: a deploy");
         assert_eq!(machine.read("log"), "asked\n");
     }
 }
@@ -37,7 +32,7 @@ fn a_signal_that_ends_the_command_also_ends_what_its_shell_has_started() {
     let running = machine.start_sh("--ask-signal TERM index", script);
     let child = machine.wait_for_file("child");
 
-    assert_eq!(machine.redsync(["ask", "index"]).code, Some(0));
+    machine.redsync(["ask", "index"]).exits(0);
 
     running.outcome();
     wait_until("no work goes on without the lock", SOON, || {
@@ -59,16 +54,13 @@ fn ask_and_unlock_refuse_a_semaphore_and_reach_the_holder_of_one_slot() {
             &["unlock", "--force", "--yes", "render"],
         ] {
             let refused = machine.redsync(arguments);
-            assert_eq!(refused.code, Some(64), "{refused}");
-            assert!(
-                refused.stderr.contains("'{render}:redsync:slot:0'"),
-                "{refused}"
-            );
+            refused.exits(64);
+            refused.stderr_has("'{render}:redsync:slot:0'");
         }
         let asked = machine.redsync(["ask", "{render}:redsync:slot:0"]);
 
-        assert_eq!(asked.code, Some(0), "{asked}");
-        assert_eq!(running.outcome().code, Some(0));
+        asked.exits(0);
+        running.outcome().exits(0);
         assert_eq!(machine.read("log"), "asked\n");
     }
 }
@@ -84,18 +76,15 @@ fn ask_says_that_the_holder_was_asked_already() {
             .starts_with("asked ")
     );
     let again = machine.redsync(["ask", "index", "another deploy"]);
-    assert_eq!(again.code, Some(0), "{again}");
-    assert!(again.stdout.contains(" has already been asked "), "{again}");
+    again.exits(0);
+    again.stdout_has(" has already been asked ");
 }
 
 #[test]
 fn ask_says_that_nobody_holds_the_lock() {
     let outcome = Machine::new().redsync(["ask", "index"]);
-    assert_eq!(outcome.code, Some(1), "{outcome}");
-    assert!(
-        outcome.stderr.contains("lock \"index\" is free"),
-        "{outcome}"
-    );
+    outcome.exits(1);
+    outcome.stderr_has("lock \"index\" is free");
 }
 
 #[test]
@@ -110,17 +99,8 @@ fn status_and_ls_show_what_the_holder_says_about_its_work() {
         "index",
     ]);
     let status = machine.redsync(["status", "index"]);
-    assert!(
-        status.stdout.contains("held by db-3 \"nightly backup\""),
-        "{status}"
-    );
+    status.stdout_has("held by db-3 \"nightly backup\"");
     let listed = machine.redsync(["ls", "--json"]);
-    assert!(
-        listed.stdout.contains("\"payload\":\"nightly backup\""),
-        "{listed}"
-    );
-    assert_eq!(
-        machine.redsync(["unlock", locked.stdout.trim()]).code,
-        Some(0)
-    );
+    listed.stdout_has("\"payload\":\"nightly backup\"");
+    machine.redsync(["unlock", locked.stdout.trim()]).exits(0);
 }

@@ -13,15 +13,15 @@ fn at_least_keeps_the_lock_closed_after_a_short_command() {
             "-q --expiry 3s --at-least 3s report",
             "echo first >> ran; exit 4",
         );
-        assert_eq!(first.code, Some(4), "{first}");
+        first.exits(4);
         assert!(
             first.net < Duration::from_secs(2),
             "redsync waited: {first}"
         );
         let second = machine.run_sh("-q --try -E 9 report", "echo second >> ran");
-        assert_eq!(second.code, Some(9), "{second}");
+        second.exits(9);
         let third = machine.run_sh("-q --expiry 1s report", "echo third >> ran");
-        assert_eq!(third.code, Some(0), "{third}");
+        third.exits(0);
         assert_eq!(machine.read("ran"), "first\nthird\n");
     }
 }
@@ -29,22 +29,16 @@ fn at_least_keeps_the_lock_closed_after_a_short_command() {
 #[test]
 fn run_refuses_a_least_hold_beyond_the_maximum_hold() {
     let outcome = Machine::new().run_sh("--at-least 1m --max-hold 10s report", "true");
-    assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("--max-hold 10s is shorter than --at-least 60s"),
-        "{outcome}"
-    );
+    outcome.exits(64);
+    outcome.stderr_has("--max-hold 10s is shorter than --at-least 60s");
 }
 
 #[test]
 fn the_lock_is_free_at_once_if_the_command_does_not_start() {
     let machine = Machine::new();
     let missing = machine.redsync(["run", "-q", "--at-least", "1h", "report", "./missing"]);
-    assert_eq!(missing.code, Some(127), "{missing}");
-    let next = machine.run_sh("-q --try report", "true");
-    assert_eq!(next.code, Some(0), "{next}");
+    missing.exits(127);
+    machine.run_sh("-q --try report", "true").exits(0);
 }
 
 #[test]
@@ -54,15 +48,11 @@ fn redsync_says_that_at_least_is_why_restarted_nodes_do_not_vote() {
     let names_both =
         |text: &str| text.contains("because of --at-least") && text.contains("`redsync once`");
     let refused = machine.run_sh("--try --expiry 1m --at-least 1h report", "true");
-    assert!(
-        refused.code == Some(69) && names_both(&refused.stderr),
-        "{refused}"
-    );
+    refused.exits(69);
+    assert!(names_both(&refused.stderr), "{refused}");
     let by_expiry = machine.run_sh("--try --expiry 1h --at-least 1m other", "true");
-    assert!(
-        by_expiry.code == Some(69) && !names_both(&by_expiry.stderr),
-        "{by_expiry}"
-    );
+    by_expiry.exits(69);
+    assert!(!names_both(&by_expiry.stderr), "{by_expiry}");
     let waiter = machine.start_sh("--at-least 1h third", "true");
     wait_until("the waiter says why", SOON, || names_both(&waiter.stderr()));
 }

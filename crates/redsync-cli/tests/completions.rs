@@ -145,7 +145,7 @@ fn machine(shell: &str) -> Machine {
     fs::write(machine.path("lease.txt"), "").unwrap();
     let install =
         format!("mkdir bin && printf '#!/bin/sh\\n' >bin/{COMMAND} && chmod +x bin/{COMMAND}");
-    assert_eq!(finish(&mut machine.shell(&install)).code, Some(0));
+    finish(&mut machine.shell(&install)).exits(0);
     machine
 }
 

@@ -42,11 +42,9 @@ fn three_sound_servers_exit_with_0() {
     );
 
     let quiet = machine.redsync(["doctor", "--quiet"]);
-    assert_eq!(
-        (quiet.code, quiet.stdout.as_str(), quiet.stderr.as_str()),
-        (Some(0), "", ""),
-        "{quiet}"
-    );
+    quiet.exits(0);
+    quiet.stdout_is("");
+    quiet.stderr_is("");
     for server in &servers {
         assert_eq!(server.keys(), [""; 0], "doctor changes nothing");
     }
@@ -94,7 +92,7 @@ fn a_server_that_is_listed_twice_exits_with_64_like_every_command() {
          {first}: ok\nno lock can be taken: a server is listed twice\n"
     );
     assert_eq!(doctor(&machine), (Some(64), text));
-    assert_eq!(machine.redsync(["lock", "job"]).code, Some(64));
+    machine.redsync(["lock", "job"]).exits(64);
     let (object, kinds) = in_json(&machine);
     assert_eq!(
         (kinds, &object["can_lock"]),
@@ -330,31 +328,15 @@ fn a_local_store_shows_its_file_its_mode_and_the_free_space() {
     let machine = Machine::new();
     let outcome = machine.redsync(["doctor"]);
     let path = machine.path("state/redsync/locks.db");
-    assert_eq!(
-        (outcome.code, outcome.stderr.as_str()),
-        (Some(0), ""),
-        "{outcome}"
-    );
-    assert!(
-        outcome
-            .stdout
-            .contains(&format!(" only: {} (mode 0600, ", path.display())),
-        "{outcome}"
-    );
-    assert!(
-        outcome
-            .stdout
-            .ends_with("B free): ok\nthe store can keep locks, for this machine only\n"),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    outcome.stderr_is("");
+    outcome.stdout_has(&format!(" only: {} (mode 0600, ", path.display()));
+    outcome.stdout_ends_with("B free): ok\nthe store can keep locks, for this machine only\n");
 
     // No file may grow, as on a full disk.
     let script = "(trap '' XFSZ; ulimit -f 0; $redsync doctor; echo \"code $?\") | cat";
     let full = finish(&mut machine.shell(script));
-    assert!(
-        full.stdout.ends_with("\nno lock can be taken\ncode 73\n"),
-        "{full}"
-    );
+    full.stdout_ends_with("\nno lock can be taken\ncode 73\n");
 
     let url = "sqlite:///no/such/directory/locks.db";
     let (code, text) = doctor(&Machine::with_urls(url));

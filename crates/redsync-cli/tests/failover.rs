@@ -36,11 +36,9 @@ fn a_command_keeps_its_lock_through_a_failover_and_a_waiter_gets_it_in_its_turn(
     assert_eq!(machine.read("waited"), "");
     assert!(holding.stderr().is_empty(), "{}", holding.stderr());
     std::fs::write(machine.path("end"), "\n").unwrap();
-    let outcome = holding.outcome();
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    holding.outcome().exits(0);
     machine.wait_for_file("waited");
     std::fs::write(machine.path("end-of-waiter"), "\n").unwrap();
-    let outcome = waiting.outcome();
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    waiting.outcome().exits(0);
     assert_eq!(pair.second.get("backup"), None);
 }

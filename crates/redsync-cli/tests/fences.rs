@@ -47,7 +47,7 @@ fn a_waiter_gets_a_larger_fence_by_a_hand_over() {
             status(&machine)["waiting"] == 1
         });
         fs::write(go, "go\n").unwrap();
-        assert_eq!(holder.outcome().code, Some(0));
+        holder.outcome().exits(0);
         let second = waiter.outcome();
         assert!(number(&second.stdout) > first, "{first}, and then {second}");
     }
@@ -58,11 +58,8 @@ fn a_majority_of_nodes_stores_the_commands_fence() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
     let outcome = machine.run_sh("backup", "echo $REDSYNC_FENCE");
-    assert_eq!(
-        (outcome.code, outcome.stderr.as_str()),
-        (Some(0), ""),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    outcome.stderr_is("");
     let agree =
         |server: &&RedisServer| server.get(COUNTER).as_deref() == Some(outcome.stdout.trim());
     assert!(servers.iter().filter(agree).count() >= 2, "{outcome}");
@@ -78,20 +75,14 @@ fn no_fence_hides_an_outer_fence_from_the_command() {
             script,
         ));
         let outcome = finish(command.env("REDSYNC_FENCE", "5"));
-        assert_eq!(
-            (outcome.code, outcome.stdout.as_str()),
-            (Some(0), "none\n"),
-            "{outcome}"
-        );
+        outcome.exits(0);
+        outcome.stdout_is("none\n");
 
         let within = "exec $redsync run -q backup -- \
                       $redsync run -q --no-fence other -- sh -c 'echo ${REDSYNC_FENCE-none}'";
         let outcome = finish(&mut machine.shell(within));
-        assert_eq!(
-            (outcome.code, outcome.stdout.as_str()),
-            (Some(0), "none\n"),
-            "{outcome}"
-        );
+        outcome.exits(0);
+        outcome.stdout_is("none\n");
     }
     assert_eq!(
         server.keys(),
@@ -137,7 +128,7 @@ fn extend_keeps_the_fence_of_a_lease() {
         assert!(longer.ends_with(&format!(":{fence}")), "{extended}");
         assert_eq!(status(&machine)["fence"], fence);
 
-        assert_eq!(machine.redsync(["unlock", "-q", longer]).code, Some(0));
+        machine.redsync(["unlock", "-q", longer]).exits(0);
         let next = json(&machine.lock(&format!("-q --json {LONG}")));
         assert!(next["fence"].as_u64().unwrap() > fence, "{next}");
     }
@@ -158,7 +149,7 @@ fn extend_adds_no_fence_to_a_lease() {
         (&extended["fence"], &extended["lease"]),
         (&Value::Null, &locked["lease"])
     );
-    assert_eq!(machine.redsync(["unlock", "-q", lease]).code, Some(0));
+    machine.redsync(["unlock", "-q", lease]).exits(0);
 }
 
 #[test]
@@ -195,12 +186,9 @@ fn status_shows_the_holders_fence() {
             "{answer}"
         );
 
-        assert_eq!(
-            machine
-                .redsync(["unlock", locked["lease"].as_str().unwrap()])
-                .code,
-            Some(0)
-        );
+        machine
+            .redsync(["unlock", locked["lease"].as_str().unwrap()])
+            .exits(0);
         let free = status(&machine);
         assert_eq!(
             (&free["fence"], &free["nodes"][0]["fence"]),
@@ -208,7 +196,7 @@ fn status_shows_the_holders_fence() {
             "{free}"
         );
         let free = machine.redsync(["status", "-q", "backup"]);
-        assert!(!free.stdout.contains("fence"), "{free}");
+        free.stdout_lacks("fence");
     }
 }
 
@@ -260,7 +248,7 @@ fn status_omits_the_fence_of_an_unfenced_lock() {
     let machine = Machine::with_nodes([&server]);
     machine.lock(&format!("--no-fence {LONG}"));
     let text = machine.redsync(["status", "backup"]);
-    assert!(!text.stdout.contains("fence"), "{text}");
+    text.stdout_lacks("fence");
     let answer = status(&machine);
     assert_eq!(
         (&answer["fence"], &answer["nodes"][0]["fence"]),
@@ -283,18 +271,10 @@ fn run_names_the_node_and_the_key_of_a_broken_counter() {
                 .for_each(|server| server.set(counter, "junk", None));
             for options in ["--try", "--wait 5s", ""] {
                 let outcome = machine.run_sh(&format!("{options} {name}"), "echo in");
-                assert_eq!(
-                    (outcome.code, outcome.stdout.as_str()),
-                    (Some(69), ""),
-                    "{outcome}"
-                );
+                outcome.exits(69);
+                outcome.stdout_is("");
                 assert_eq!(outcome.said().lines().count(), 1, "{outcome}");
-                assert!(
-                    outcome
-                        .stderr
-                        .contains(" is not a number, or has reached its maximum"),
-                    "{outcome}"
-                );
+                outcome.stderr_has(" is not a number, or has reached its maximum");
                 assert!(
                     servers
                         .iter()
@@ -302,15 +282,12 @@ fn run_names_the_node_and_the_key_of_a_broken_counter() {
                     "{outcome}"
                 );
                 let advice = format!("\n  delete the key '{counter}' if its value is damaged");
-                assert!(outcome.stderr.contains(&advice), "{outcome}");
+                outcome.stderr_has(&advice);
                 assert!(outcome.net < SOON, "{outcome}");
             }
             let without = machine.run_sh(&format!("--no-fence --try {name}"), "true");
-            assert_eq!(
-                (without.code, without.stderr.as_str()),
-                (Some(0), ""),
-                "{without}"
-            );
+            without.exits(0);
+            without.stderr_is("");
             servers
                 .iter()
                 .for_each(|server| drop(server.command(&["DEL", counter])));
@@ -327,11 +304,8 @@ fn run_tolerates_one_broken_counter_of_three() {
     let before = number(&machine.run_sh("backup", "echo $REDSYNC_FENCE").stdout);
     servers[1].set(COUNTER, "junk", None);
     let after = machine.run_sh("backup", "echo $REDSYNC_FENCE");
-    assert_eq!(
-        (after.code, after.stderr.as_str()),
-        (Some(0), ""),
-        "{after}"
-    );
+    after.exits(0);
+    after.stderr_is("");
     assert!(number(&after.stdout) > before, "{before}, and then {after}");
 }
 
@@ -343,12 +317,9 @@ fn a_node_keeps_a_counter_as_long_as_its_lock() {
     let lease = machine.lock("--expiry 1000h backup");
     assert!(server.pttl(COUNTER) > days(41), "a lock of 41 days");
     let outcome = machine.redsync(["extend", "--expiry", "2000h", &lease]);
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
     assert!(server.pttl(COUNTER) > days(83), "a lock of 83 days");
-    assert_eq!(
-        machine.redsync(["unlock", outcome.stdout.trim()]).code,
-        Some(0)
-    );
+    machine.redsync(["unlock", outcome.stdout.trim()]).exits(0);
     machine.lock("other");
     assert!((days(29)..=days(30)).contains(&server.pttl("{other}:redsync:fence")));
 }
@@ -369,26 +340,21 @@ fn the_documented_script_rejects_a_late_write_of_a_former_holder() {
             "-q backup",
             "echo present > present; exec ./publish present",
         );
-        assert_eq!(present.code, Some(0), "{present}");
+        present.exits(0);
 
         fs::write(go, "go\n").unwrap();
-        wait_until("it is refused", SOON, || {
-            former.stderr().contains("is stale")
-        });
+        former.wait_for_stderr("is stale");
         assert_eq!(machine.read("published"), "present\n");
         former.signal(Signal::CONT);
-        assert_eq!(former.outcome().code, Some(1));
+        former.outcome().exits(1);
 
         let script = "echo once > once; echo twice > twice; ./publish once && exec ./publish twice";
         let twice = machine.run_sh("-q backup", script);
-        assert_eq!(
-            (twice.code, &*machine.read("published")),
-            (Some(0), "twice\n"),
-            "{twice}"
-        );
+        twice.exits(0);
+        assert_eq!(&*machine.read("published"), "twice\n", "{twice}");
         let unfenced = machine.run_sh("-q --no-fence backup", "exec ./publish present");
         assert_ne!(unfenced.code, Some(0), "{unfenced}");
-        assert!(unfenced.stderr.contains("REDSYNC_FENCE"), "{unfenced}");
+        unfenced.stderr_has("REDSYNC_FENCE");
     }
 }
 

@@ -18,13 +18,11 @@ fn the_options_of_flock_mean_the_same() {
         ("-w .2 -E 9", 9),
     ] {
         let outcome = machine.run_sh(&format!("{options} prices"), "true");
-        assert_eq!(outcome.code, Some(code), "{options}: {outcome}");
+        outcome.exits(code);
     }
     let outcome = machine.run_sh("--timeout 1 prices", "true");
-    assert!(
-        outcome.code == Some(75) && outcome.took >= Duration::from_secs(1),
-        "{outcome}"
-    );
+    outcome.exits(75);
+    assert!(outcome.took >= Duration::from_secs(1), "{outcome}");
 }
 
 #[test]
@@ -36,13 +34,8 @@ fn a_line_without_a_subcommand_is_told_of_run() {
         "-w 5 backup -c true",
     ] {
         let outcome = machine.redsync(line.split(' '));
-        assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(
-            outcome
-                .stderr
-                .contains("`redsync run [OPTIONS] backup COMMAND`"),
-            "{outcome}"
-        );
+        outcome.exits(64);
+        outcome.stderr_has("`redsync run [OPTIONS] backup COMMAND`");
     }
     assert!(
         machine
@@ -65,17 +58,11 @@ fn a_name_may_begin_with_a_hyphen_after_two() {
         (&["--", "job", "--", "printenv", "REDSYNC_NAME"], "job\n"),
     ] {
         let outcome = machine.redsync([&["run"], words].concat());
-        assert_eq!(
-            (outcome.code, &*outcome.stdout),
-            (Some(0), name),
-            "{outcome}"
-        );
+        outcome.exits(0);
+        outcome.stdout_is(name);
     }
     // Here the name is missing.
-    assert_eq!(
-        machine.redsync(["run", "--", "echo", "true"]).code,
-        Some(64)
-    );
+    machine.redsync(["run", "--", "echo", "true"]).exits(64);
 }
 
 #[test]
@@ -91,10 +78,8 @@ fn an_option_that_redsync_lacks_names_its_counterpart() {
     ] {
         for option in options.split(' ') {
             let outcome = machine.redsync(["run", option, "job", "true"]);
-            assert!(
-                outcome.code == Some(64) && outcome.stderr.contains(advice),
-                "{option}: {outcome}"
-            );
+            outcome.exits(64);
+            outcome.stderr_has(advice);
         }
     }
 }

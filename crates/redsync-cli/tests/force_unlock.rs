@@ -35,26 +35,13 @@ fn force_takes_a_lock_and_its_holder_notices_at_the_next_renewal() {
     kill_process(watchdog, Signal::STOP).unwrap();
     let forced = machine.redsync(["unlock", "--force", "--yes", "backup"]);
     let since = Stopwatch::start();
-    assert_eq!(forced.code, Some(0), "{forced}");
-    assert!(
-        forced
-            .stdout
-            .starts_with("lock \"backup\" was taken from web-1 and is now free\n"),
-        "{forced}"
-    );
-    assert!(
-        forced
-            .stdout
-            .contains("keeps working until its next renewal, for at most a third of its expiry\n"),
-        "{forced}"
-    );
+    forced.exits(0);
+    forced.stdout_starts_with("lock \"backup\" was taken from web-1 and is now free\n");
+    forced.stdout_has("keeps working until its next renewal, for at most a third of its expiry\n");
     let stale_below = former + 1;
-    assert!(
-        forced.stdout.contains(&format!(
-            "writes with a fence below {stale_below} are stale"
-        )),
-        "{forced}"
-    );
+    forced.stdout_has(&format!(
+        "writes with a fence below {stale_below} are stale"
+    ));
 
     let status = member.wait().unwrap();
     _ = kill_process(watchdog, Signal::CONT);
@@ -66,13 +53,8 @@ fn force_takes_a_lock_and_its_holder_notices_at_the_next_renewal() {
         since.elapsed()
     );
     let outcome = holder.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("redsync: lock \"backup\" was lost, so redsync ended the command: "),
-        "{outcome}"
-    );
+    outcome.exits(74);
+    outcome.stderr_has("redsync: lock \"backup\" was lost, so redsync ended the command: ");
 
     let next = machine.run_sh("backup", "echo $REDSYNC_FENCE");
     let next: u64 = next.stdout.trim().parse().unwrap();
@@ -92,16 +74,11 @@ fn force_hands_the_lock_to_the_next_waiter() {
         wait_until("the second client waits", SOON, waits);
         let forced = machine.redsync(["unlock", "--force", "--yes", "backup"]);
         let begin = "lock \"backup\" was taken from web-1 and is now held by web-2, renewing (";
-        assert!(forced.stdout.starts_with(begin), "{forced}");
-        assert!(
-            forced
-                .stdout
-                .contains("the former holder does not renew, so it does not notice"),
-            "{forced}"
-        );
+        forced.stdout_starts_with(begin);
+        forced.stdout_has("the former holder does not renew, so it does not notice");
         machine.wait_for_file("in");
         let late = machine.redsync(["unlock", &lease]);
-        assert_eq!(late.code, Some(1), "{late}");
+        late.exits(1);
         drop(waiter);
     }
 }
@@ -112,11 +89,8 @@ fn force_needs_yes_without_a_terminal() {
     let machine = Machine::with_nodes([&server]);
     let lease = machine.lock("--owner web-1 --expiry 1h backup");
     let refused = machine.redsync(["unlock", "--force", "backup"]);
-    assert_eq!(
-        (refused.code, refused.stdout.as_str()),
-        (Some(64), ""),
-        "{refused}"
-    );
+    refused.exits(64);
+    refused.stdout_is("");
     let said = &refused.stderr;
     assert!(
         said.contains("lock \"backup\" is held by web-1 for another 59 min "),
@@ -126,7 +100,7 @@ fn force_needs_yes_without_a_terminal() {
         said.contains("to remove the lock, add --yes or run this at a terminal"),
         "{refused}"
     );
-    assert_eq!(machine.redsync(["unlock", &lease]).code, Some(0));
+    machine.redsync(["unlock", &lease]).exits(0);
 }
 
 #[test]
@@ -142,11 +116,8 @@ fn force_takes_locks_of_other_libraries() {
             (&"forced".into(), &Value::Null),
             "{forced}"
         );
-        assert_eq!(
-            (forced.code, server.get("backup")),
-            (Some(0), None),
-            "{forced}"
-        );
+        forced.exits(0);
+        assert_eq!(server.get("backup"), None, "{forced}");
         assert_eq!(
             server.keys(),
             Vec::<String>::new(),
@@ -160,33 +131,19 @@ fn force_fails_if_no_client_holds_the_lock() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
     let free = machine.redsync(["unlock", "--force", "--yes", "backup"]);
-    assert_eq!(free.code, Some(1), "{free}");
-    assert!(
-        free.stderr
-            .contains("lock \"backup\" is free; there is nothing to release"),
-        "{free}"
-    );
+    free.exits(1);
+    free.stderr_has("lock \"backup\" is free; there is nothing to release");
     for (server, token) in servers.iter().zip(["ann", "bob", "cem"]) {
         server.set("backup", token, Some(600_000));
     }
     let contended = machine.redsync(["unlock", "--force", "--yes", "backup"]);
-    assert_eq!(contended.code, Some(1), "{contended}");
-    assert!(
-        contended
-            .stderr
-            .contains("no client holds lock \"backup\" on a majority of nodes"),
-        "{contended}"
-    );
+    contended.exits(1);
+    contended.stderr_has("no client holds lock \"backup\" on a majority of nodes");
     servers[0].kill();
     servers[1].kill();
     let unknown = machine.redsync(["unlock", "--force", "--yes", "backup"]);
-    assert_eq!(unknown.code, Some(69), "{unknown}");
-    assert!(
-        unknown
-            .stderr
-            .contains("cannot tell who holds lock \"backup\": "),
-        "{unknown}"
-    );
+    unknown.exits(69);
+    unknown.stderr_has("cannot tell who holds lock \"backup\": ");
 }
 
 #[test]
@@ -195,41 +152,27 @@ fn force_refuses_a_lease_and_tokens_that_it_cannot_send() {
     let machine = Machine::with_nodes([&server]);
     let lease = machine.lock("--expiry 1h backup");
     let given = machine.redsync(["unlock", "--force", "--yes", &lease]);
-    assert_eq!(given.code, Some(64), "{given}");
-    assert!(
-        given
-            .stderr
-            .contains("--force takes a lock's name, but this is a lease"),
-        "{given}"
-    );
+    given.exits(64);
+    given.stderr_has("--force takes a lock's name, but this is a lease");
 
     server.set("long", &"t".repeat(600), Some(600_000));
     let long = machine.redsync(["unlock", "--force", "--yes", "long"]);
-    assert_eq!(long.code, Some(64), "{long}");
-    assert!(
-        long.stderr
-            .contains("invalid token: it has more than 512 bytes; the maximum is 512"),
-        "{long}"
-    );
+    long.exits(64);
+    long.stderr_has("invalid token: it has more than 512 bytes; the maximum is 512");
     server.command(&[
         "EVAL",
         "return redis.call('SET', 'binary', '\\255\\254', 'PX', '600000')",
         "0",
     ]);
     let binary = machine.redsync(["unlock", "--force", "--yes", "binary"]);
-    assert_eq!(binary.code, Some(64), "{binary}");
-    assert!(
-        binary
-            .said()
-            .contains("not valid UTF-8 and cannot be sent; delete the key by hand"),
-        "{binary}"
-    );
+    binary.exits(64);
+    binary.says("not valid UTF-8 and cannot be sent; delete the key by hand");
     assert!(server.get("long").is_some() && server.pttl("binary") > 0);
 }
 
 #[test]
 fn yes_requires_force() {
     let outcome = Machine::new().redsync(["unlock", "--yes", "backup"]);
-    assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(outcome.stderr.contains("--force"), "{outcome}");
+    outcome.exits(64);
+    outcome.stderr_has("--force");
 }

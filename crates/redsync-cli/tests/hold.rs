@@ -17,17 +17,12 @@ fn only_the_end_of_stdin_releases_the_lock() {
         "{held}"
     );
     holder.signal(Signal::TERM);
-    wait_until("it has seen the signal", SOON, || {
-        holder.stderr().contains("until stdin closes")
-    });
+    holder.wait_for_stderr("until stdin closes");
     assert_eq!(status(&machine)["holder"], held["token"]);
     drop(stdin);
     let outcome = holder.outcome();
-    assert_eq!(
-        (outcome.code, outcome.stdout.lines().count()),
-        (Some(0), 1),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    assert_eq!(outcome.stdout.lines().count(), 1, "{outcome}");
     assert_eq!(status(&machine)["state"], "free");
 }
 
@@ -61,13 +56,11 @@ fn the_line_release_releases_although_stdin_stays_open() {
         )
         .unwrap();
         holder.signal(Signal::TERM);
-        wait_until("it still holds", SOON, || {
-            holder.stderr().contains("holds lock")
-        });
+        holder.wait_for_stderr("holds lock");
         assert_eq!(status(&machine)["state"], "held");
         line.bytes()
             .for_each(|byte| stdin.write_all(&[byte]).unwrap());
-        assert_eq!(holder.outcome().code, Some(0));
+        holder.outcome().exits(0);
         assert_eq!(status(&machine)["state"], "free");
     }
 }
@@ -88,10 +81,8 @@ fn hold_reports_the_end_of_its_maximum_hold_as_a_loss() {
             .contains("maximum hold (--max-hold 3s)")
     );
     let outcome = holder.outcome();
-    assert!(
-        outcome.code == Some(74) && outcome.took.as_millis() > 2_500,
-        "{outcome}"
-    );
+    outcome.exits(74);
+    assert!(outcome.took.as_millis() > 2_500, "{outcome}");
 }
 
 #[test]
@@ -102,18 +93,16 @@ fn a_waiter_leaves_the_queue_when_stdin_closes() {
     wait_until("it waits", SOON, || status(&machine)["waiting"] == 1);
     drop(stdin);
     let outcome = waiter.outcome();
-    assert_eq!((outcome.code, &*outcome.stdout), (Some(1), ""), "{outcome}");
+    outcome.exits(1);
+    outcome.stdout_is("");
     wait_until("it has left", SOON, || status(&machine)["waiting"] == 0);
 }
 
 #[test]
 fn hold_refuses_a_stdin_that_ends_by_itself() {
     let outcome = Machine::new().redsync(["hold", "job"]);
-    assert_eq!(
-        (outcome.code, &*outcome.stdout),
-        (Some(64), ""),
-        "{outcome}"
-    );
+    outcome.exits(64);
+    outcome.stdout_is("");
 }
 
 #[test]
@@ -129,11 +118,8 @@ fn hold_reports_each_risk_and_the_loss_before_the_lease_ends() {
     server.kill();
     assert!(event(&holder, "lost")["valid_for_ms"].as_u64() > Some(0));
     let outcome = holder.outcome();
-    assert_eq!(
-        (outcome.code, outcome.stdout.matches("at_risk").count()),
-        (Some(74), 2),
-        "{outcome}"
-    );
+    outcome.exits(74);
+    assert_eq!(outcome.stdout.matches("at_risk").count(), 2, "{outcome}");
 }
 
 #[test]
@@ -144,7 +130,7 @@ fn hold_reports_a_loss_that_only_the_release_shows() {
     machine.redsync(["unlock", "--force", "--yes", "job"]);
     drop(stdin);
     assert_eq!(event(&holder, "lost")["valid_for_ms"], 0);
-    assert_eq!(holder.outcome().code, Some(74));
+    holder.outcome().exits(74);
 }
 
 #[test]
@@ -156,10 +142,8 @@ fn a_failed_release_does_not_fail_finished_work() {
     server.kill();
     drop(stdin);
     let outcome = holder.outcome();
-    assert!(
-        outcome.code == Some(0) && outcome.stderr.contains("may stay taken"),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    outcome.stderr_has("may stay taken");
 }
 
 #[test]
@@ -169,7 +153,7 @@ fn a_lock_delay_keeps_the_lock_closed_unless_the_program_says_that_it_is_done() 
             "(until [ -s held ]; do sleep 0.02; done; {last}) | $redsync hold --lock-delay 1m job > held && $redsync run --try job true"
         );
         let outcome = crate::support::finish(&mut Machine::new().shell(&script));
-        assert_eq!(outcome.code, Some(code), "{outcome}");
+        outcome.exits(code);
     }
 }
 

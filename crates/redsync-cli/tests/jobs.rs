@@ -36,14 +36,8 @@ fn check(machine: &Machine, patterns: &str) -> Option<i32> {
 fn a_failure_shows_first_with_its_machine_and_exit_code_but_without_its_command() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    assert_eq!(
-        once(&machine, "--owner web-1", "bill", "true").code,
-        Some(0)
-    );
-    assert_eq!(
-        once(&machine, "--owner web-2", "dump", "echo secret; exit 3").code,
-        Some(3)
-    );
+    once(&machine, "--owner web-1", "bill", "true").exits(0);
+    once(&machine, "--owner web-2", "dump", "echo secret; exit 3").exits(3);
 
     let table = machine.redsync(["jobs"]).stdout;
     let lines: Vec<&str> = table.lines().collect();
@@ -77,7 +71,7 @@ fn a_failure_shows_first_with_its_machine_and_exit_code_but_without_its_command(
             .iter()
             .all(|key| !server.get(key).unwrap().contains("secret"))
     );
-    assert_eq!(machine.redsync(["ls"]).stdout, "");
+    machine.redsync(["ls"]).stdout_is("");
     assert!(
         !machine
             .redsync(["ls", "--json", "--all"])
@@ -99,9 +93,9 @@ fn a_wrong_password_says_that_the_jobs_cannot_be_listed() {
 
     let outcome = machine.redsync(["jobs"]);
 
-    assert_eq!(outcome.code, Some(77), "{outcome}");
+    outcome.exits(77);
     let cause = "redsync: no quorum to list the jobs: ";
-    assert!(outcome.stderr.starts_with(cause), "{outcome}");
+    outcome.stderr_starts_with(cause);
 }
 
 #[test]
@@ -181,10 +175,8 @@ fn a_job_whose_key_holds_other_data_hides_no_other_job() {
     for words in ["jobs", "jobs --check bill dump", "jobs --prometheus"] {
         let outcome = machine.redsync(words.split(' '));
 
-        assert!(
-            outcome.stdout.contains("dump") && outcome.stderr.contains("bill"),
-            "{outcome}"
-        );
+        outcome.stdout_has("dump");
+        outcome.stderr_has("bill");
         assert!(outcome.code > Some(1), "{outcome}");
     }
 }
@@ -262,10 +254,8 @@ fn only_schedules_that_are_likely_mistakes_are_refused() {
         ("@every 5m", "--every"),
     ] {
         let outcome = machine.redsync(["schedule", schedule]);
-        assert!(
-            outcome.code == Some(64) && outcome.stderr.contains(said),
-            "{schedule}: {outcome}"
-        );
+        outcome.exits(64);
+        outcome.stderr_has(said);
     }
 
     for schedule in [
@@ -309,13 +299,10 @@ fn a_skip_because_of_another_schedule_is_said_once_under_quiet() {
 
     let [first, second] = [(); 2].map(|()| once(&machine, "-q", "job", "echo ran"));
 
-    assert!(
-        first.code == Some(0)
-            && first.stdout.is_empty()
-            && first.stderr.contains("under another schedule"),
-        "{first}"
-    );
-    assert!(!second.stderr.contains("schedule"), "{second}");
+    first.exits(0);
+    first.stdout_is("");
+    first.stderr_has("under another schedule");
+    second.stderr_lacks("schedule");
 }
 
 #[test]
@@ -324,8 +311,6 @@ fn a_scheduled_call_that_gives_up_during_an_outage_names_wait() {
 
     let outcome = once(&machine, "--expiry 1s", "job", "true");
 
-    assert!(
-        outcome.code == Some(69) && outcome.stderr.contains("--wait"),
-        "{outcome}"
-    );
+    outcome.exits(69);
+    outcome.stderr_has("--wait");
 }

@@ -41,7 +41,7 @@ fn lead_ends_its_command_when_the_leadership_is_lost_and_starts_it_again() {
         running.stderr()
     );
     running.signal(Signal::TERM);
-    assert_eq!(running.outcome().code, Some(143));
+    running.outcome().exits(143);
     assert_eq!(terms().len(), 2);
 }
 
@@ -59,17 +59,10 @@ fn a_command_that_fails_on_one_machine_moves_to_another() {
 
     sound.wait_for_file("pid");
     let leader = sound.redsync(["leader", "scheduler"]);
-    assert_eq!(
-        (leader.code, leader.stdout.as_str()),
-        (Some(0), "sound\n"),
-        "{leader}"
-    );
+    leader.exits(0);
+    leader.stdout_is("sound\n");
     // It writes this after its release.
-    wait_until("the first one says why", SOON, || {
-        first
-            .stderr()
-            .contains("the command has ended (exit status: 3)")
-    });
+    first.wait_for_stderr("the command has ended (exit status: 3)");
     // The first candidate campaigns again.
     wait_until("it waits", SOON, || server.waiting("scheduler") == 1);
     drop(second);
@@ -84,7 +77,7 @@ fn what_a_command_leaves_running_ends_before_the_next_candidate_leads() {
     let machine = Machine::new();
     let first = lead(&machine, "--once", "sleep 60 & echo $! > worker; exit 3");
     let worker = machine.wait_for_file("worker");
-    assert_eq!(first.outcome().code, Some(3));
+    first.outcome().exits(3);
     assert!(!is_alive(&worker));
 }
 
@@ -148,21 +141,18 @@ fn lead_survives_an_outage_of_the_nodes() {
 fn a_signal_ends_a_candidate_in_its_pause() {
     let machine = Machine::new();
     let running = lead(&machine, "", "exit 3");
-    wait_until("it pauses", SOON, || {
-        running.stderr().contains("campaigns again in")
-    });
+    running.wait_for_stderr("campaigns again in");
 
     running.signal(Signal::TERM);
 
-    assert_eq!(running.outcome().code, Some(143));
+    running.outcome().exits(143);
 }
 
 #[test]
 fn lead_once_passes_on_the_commands_exit_code() {
     let server = RedisServer::start();
     for machine in [Machine::new(), Machine::with_nodes([&server])] {
-        let outcome = lead(&machine, "--once", "exit 3").outcome();
-        assert_eq!(outcome.code, Some(3), "{outcome}");
+        lead(&machine, "--once", "exit 3").outcome().exits(3);
     }
     assert_eq!(locks_on(&server), Vec::<String>::new());
 }
@@ -171,8 +161,7 @@ fn lead_once_passes_on_the_commands_exit_code() {
 fn lead_refuses_options_under_which_two_commands_could_run() {
     let machine = Machine::new();
     for options in ["--no-fence", "--on-lost warn"] {
-        let outcome = lead(&machine, options, "true").outcome();
-        assert_eq!(outcome.code, Some(64), "{outcome}");
+        lead(&machine, options, "true").outcome().exits(64);
     }
 }
 
@@ -181,21 +170,15 @@ fn leader_prints_the_owner_of_the_leader() {
     let server = RedisServer::start();
     for machine in [Machine::new(), Machine::with_nodes([&server])] {
         let vacant = machine.redsync(["leader", "api"]);
-        assert_eq!(
-            (vacant.code, vacant.stdout.as_str()),
-            (Some(1), ""),
-            "{vacant}"
-        );
+        vacant.exits(1);
+        vacant.stdout_is("");
 
         let lead = "$redsync lead --once --owner 10.0.0.7:8080 api -- $redsync leader";
         let text = finish(&mut machine.shell(&format!("{lead} api")));
-        assert_eq!(text.stdout, "10.0.0.7:8080\n", "{text}");
+        text.stdout_is("10.0.0.7:8080\n");
         let json = finish(&mut machine.shell(&format!("{lead} --json api")));
-        assert!(
-            json.stdout.contains(r#""leader":"10.0.0.7:8080""#),
-            "{json}"
-        );
-        assert!(json.stdout.contains(r#""state":"led""#), "{json}");
+        json.stdout_has(r#""leader":"10.0.0.7:8080""#);
+        json.stdout_has(r#""state":"led""#);
     }
 }
 
@@ -203,11 +186,8 @@ fn leader_prints_the_owner_of_the_leader() {
 fn leader_exits_with_69_if_no_majority_answers() {
     let machine = Machine::with_urls("redis://127.0.0.1:1");
     let outcome = machine.redsync(["leader", "api"]);
-    assert_eq!(
-        (outcome.code, outcome.stdout.as_str()),
-        (Some(69), ""),
-        "{outcome}"
-    );
+    outcome.exits(69);
+    outcome.stdout_is("");
 }
 
 #[test]
@@ -215,15 +195,9 @@ fn leader_exits_with_77_if_the_server_refuses_the_password() {
     let server = RedisServer::builder().password("sesame").start();
     let url = format!("redis://127.0.0.1:{}", server.port());
     let outcome = Machine::with_urls(&url).redsync(["leader", "api"]);
-    assert_eq!(
-        (outcome.code, outcome.stdout.as_str()),
-        (Some(77), ""),
-        "{outcome}"
-    );
-    assert!(
-        outcome.stderr.contains("the server requires a password"),
-        "{outcome}"
-    );
+    outcome.exits(77);
+    outcome.stdout_is("");
+    outcome.stderr_has("the server requires a password");
 }
 
 #[test]
@@ -251,9 +225,7 @@ fn quiet_reports_the_end_of_a_command_only_if_it_has_failed() {
 
     let running = lead(&machine, "-q", "[ -e ran ] && exit 3; touch ran");
 
-    wait_until("it reports the failure", SOON, || {
-        running.stderr().contains("(exit status: 3)")
-    });
+    running.wait_for_stderr("(exit status: 3)");
     assert!(
         !running.stderr().contains("(exit status: 0)"),
         "{}",

@@ -16,13 +16,8 @@ fn lock_status_extend_and_unlock_share_a_lease() {
         assert!(lease.starts_with("redsync:8000:orders%3A42:"), "{lease}");
 
         let status = machine.redsync(["status", "orders:42"]);
-        assert_eq!(status.code, Some(0), "{status}");
-        assert!(
-            status
-                .stdout
-                .starts_with("orders:42 is held by web-2:311 for another "),
-            "{status}"
-        );
+        status.exits(0);
+        status.stdout_starts_with("orders:42 is held by web-2:311 for another ");
         let fence = lease.rsplit(':').next().unwrap();
         let first_line = status.stdout.lines().next().unwrap();
         assert!(
@@ -31,22 +26,20 @@ fn lock_status_extend_and_unlock_share_a_lease() {
         );
 
         let extended = machine.redsync(["extend", &lease, "--expiry", "1h"]);
-        assert_eq!(extended.code, Some(0), "{extended}");
+        extended.exits(0);
         let longer = extended.stdout.trim();
         assert_eq!(longer, lease.replace(":8000:", ":3600000:"));
         let status = machine.redsync(["status", "orders:42"]);
-        assert!(status.stdout.contains("for another 59 min 5"), "{status}");
+        status.stdout_has("for another 59 min 5");
 
         let unlocked = machine.redsync(["unlock", longer]);
-        assert_eq!(
-            (unlocked.code, unlocked.stdout.as_str()),
-            (Some(0), ""),
-            "{unlocked}"
-        );
+        unlocked.exits(0);
+        unlocked.stdout_is("");
         let status = machine.redsync(["status", "orders:42"]);
+        status.exits(0);
         assert_eq!(
-            (status.code, status.stdout.lines().next()),
-            (Some(0), Some("orders:42 is free")),
+            status.stdout.lines().next(),
+            Some("orders:42 is free"),
             "{status}"
         );
     }
@@ -58,16 +51,13 @@ fn extend_and_unlock_read_a_lease_from_stdin_as_text_or_json() {
     let machine = Machine::with_nodes([&server]);
     let pipe = "$redsync lock backup | $redsync extend - | $redsync unlock -";
     let outcome = finish(&mut machine.shell(pipe));
-    assert_eq!(
-        (outcome.code, outcome.stdout.as_str()),
-        (Some(0), ""),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    outcome.stdout_is("");
     assert_eq!(locks_on(&server), Vec::<String>::new());
 
     let pipe = "$redsync lock backup --json | $redsync extend --json --expiry 1m - | $redsync unlock --json -";
     let outcome = finish(&mut machine.shell(pipe));
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
     assert_eq!(
         json(&outcome.stdout),
         serde_json::json!({ "name": "backup", "outcome": "released" })
@@ -77,8 +67,8 @@ fn extend_and_unlock_read_a_lease_from_stdin_as_text_or_json() {
     let outcome = finish(
         &mut machine.shell("$redsync lock backup --try 2>/dev/null; exec $redsync unlock -"),
     );
-    assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(outcome.stderr.contains("no lease on stdin"), "{outcome}");
+    outcome.exits(64);
+    outcome.stderr_has("no lease on stdin");
 }
 
 #[test]
@@ -111,12 +101,11 @@ fn a_lock_without_an_extension_expires() {
     let machine = Machine::new();
     // The store has a quarter of this time for each answer, also to `extend` and `unlock`.
     let lease = machine.lock("--expiry 1500ms backup");
-    let next = machine.run_sh("--wait 10s backup", "true");
-    assert_eq!(next.code, Some(0), "{next}");
+    machine.run_sh("--wait 10s backup", "true").exits(0);
     for command in ["extend", "unlock"] {
         let late = machine.redsync([command, &lease]);
-        assert_eq!(late.code, Some(1), "{late}");
-        assert!(late.stderr.contains("it has expired"), "{late}");
+        late.exits(1);
+        late.stderr_has("it has expired");
     }
 }
 
@@ -124,15 +113,10 @@ fn a_lock_without_an_extension_expires() {
 fn a_second_unlock_reports_that_the_lease_is_not_there() {
     let machine = Machine::new();
     let lease = machine.lock("backup");
-    assert_eq!(machine.redsync(["unlock", &lease]).code, Some(0));
+    machine.redsync(["unlock", &lease]).exits(0);
     let again = machine.redsync(["unlock", "--quiet", &lease]);
-    assert_eq!(again.code, Some(1), "{again}");
-    assert!(
-        again
-            .stderr
-            .starts_with("redsync: cannot release lock \"backup\": its lease was not found"),
-        "{again}"
-    );
+    again.exits(1);
+    again.stderr_starts_with("redsync: cannot release lock \"backup\": its lease was not found");
 }
 
 #[test]
@@ -143,12 +127,9 @@ fn extend_and_unlock_leave_another_clients_lock_alone() {
     server.set("backup", "stranger", Some(60_000));
     for command in ["extend", "unlock"] {
         let outcome = machine.redsync([command, &lease]);
-        assert_eq!(
-            (outcome.code, outcome.stdout.as_str()),
-            (Some(1), ""),
-            "{outcome}"
-        );
-        assert!(outcome.stderr.contains("it is now held by"), "{outcome}");
+        outcome.exits(1);
+        outcome.stdout_is("");
+        outcome.stderr_has("it is now held by");
         assert_eq!(server.get("backup").as_deref(), Some("stranger"));
     }
     assert!(server.pttl("backup") > 50_000);
@@ -163,7 +144,7 @@ fn every_command_exits_with_69_if_its_node_is_unreachable() {
         vec!["status", "backup"],
     ] {
         let outcome = machine.redsync(&command);
-        assert_eq!(outcome.code, Some(69), "{command:?}: {outcome}");
+        outcome.exits(69);
         let said = format!("{}{}", outcome.stdout, outcome.stderr);
         assert!(
             said.contains("redis://127.0.0.1:1: cannot connect"),
@@ -194,7 +175,7 @@ fn lock_releases_the_lock_if_it_cannot_print_the_lease() {
         if outcome.stderr.contains("cannot write to stdout") {
             assert_eq!(locks_on(&server), Vec::<String>::new(), "{outcome}");
         }
-        assert!(!outcome.stderr.contains("panic"), "{outcome}");
+        outcome.stderr_lacks("panic");
     }
 }
 
@@ -206,7 +187,7 @@ fn lock_takes_no_lock_if_stdout_is_closed() {
             for options in ["", "--json"] {
                 let script = format!("exec $redsync lock {options} --expiry 1h backup {closing}");
                 let outcome = finish(&mut machine.shell(&script));
-                assert_eq!(outcome.code, Some(1), "{script}: {outcome}");
+                outcome.exits(1);
                 let is_reported = outcome.stderr.contains(
                     "stdout is closed, so the lease would be lost; redsync did not take the lock",
                 );
@@ -217,8 +198,7 @@ fn lock_takes_no_lock_if_stdout_is_closed() {
                 );
             }
         }
-        let next = machine.run_sh("--try backup", "true");
-        assert_eq!(next.code, Some(0), "{next}");
+        machine.run_sh("--try backup", "true").exits(0);
     }
 }
 
@@ -228,7 +208,7 @@ fn lock_accepts_dev_null_for_its_lease() {
     for output in ["> /dev/null", "> /dev/null 2>&1 < /dev/null", "1<> lease"] {
         let outcome =
             finish(&mut machine.shell(&format!("exec $redsync lock --expiry 1s backup {output}")));
-        assert_eq!(outcome.code, Some(0), "{output}: {outcome}");
+        outcome.exits(0);
         let rival = machine.run_sh("--try backup", "true");
         assert_eq!(rival.code, Some(75), "{output}: {rival}");
         assert_eq!(
@@ -247,21 +227,13 @@ fn unlock_and_extend_stop_reading_a_line_that_is_too_long() {
         // A line without an end.
         let outcome =
             finish(&mut machine.shell(&format!("yes x | tr -d '\\n' | $redsync {command} -")));
-        assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(
-            outcome
-                .stderr
-                .contains("longer than 64 KiB, so it is not a lease"),
-            "{outcome}"
-        );
+        outcome.exits(64);
+        outcome.stderr_has("longer than 64 KiB, so it is not a lease");
         assert!(outcome.stderr.len() < 400, "{outcome}");
         let outcome =
             finish(&mut machine.shell(&format!("printf '\\377\\n' | $redsync {command} -")));
-        assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(
-            outcome.stderr.contains("cannot read a lease from stdin"),
-            "{outcome}"
-        );
+        outcome.exits(64);
+        outcome.stderr_has("cannot read a lease from stdin");
     }
     // The longest possible name.
     let lease = machine.lock(&format!("--json {}", "ä".repeat(512)));
@@ -270,23 +242,20 @@ fn unlock_and_extend_stop_reading_a_line_that_is_too_long() {
             .shell("echo \"$lease\" | $redsync unlock -")
             .env("lease", lease),
     );
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
 }
 
 #[test]
 fn status_joins_the_words_of_an_owner() {
     let machine = Machine::new();
     let outcome = machine.redsync(["lock", "-q", "--owner", " nightly  job of web-2 ", "backup"]);
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
     let status = machine.redsync(["status", "backup"]);
-    assert!(
-        status.stdout.contains("held by nightly-job-of-web-2"),
-        "{status}"
-    );
+    status.stdout_has("held by nightly-job-of-web-2");
     for owner in ["", "  ", "a\u{1b}[31m", &"x".repeat(129)] {
         let outcome = machine.redsync(["lock", "--owner", owner, "another"]);
-        assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(outcome.stderr.contains("invalid owner"), "{outcome}");
+        outcome.exits(64);
+        outcome.stderr_has("invalid owner");
         assert!(!outcome.stderr.contains('\u{1b}'), "{outcome}");
     }
 }
@@ -309,21 +278,18 @@ fn a_low_limit_of_open_files_is_an_error_and_no_panic() {
                     .shell(&script)
                     .env("XDG_STATE_HOME", machine.path(&limit.to_string())),
             );
-            assert!(!outcome.stderr.contains("panicked"), "{script}: {outcome}");
+            outcome.stderr_lacks("panicked");
             match outcome.code {
                 Some(0) => worked += 1,
                 code => {
                     assert_eq!(code, Some(1), "{script}: {outcome}");
-                    assert!(
-                        outcome.stderr.contains("raise the limit (ulimit -n)"),
-                        "{script}: {outcome}"
-                    );
+                    outcome.stderr_has("raise the limit (ulimit -n)");
                 }
             }
         }
         let help =
             finish(&mut machine.shell(&format!("ulimit -n {limit} && exec $redsync --help")));
-        assert_eq!(help.code, Some(0), "{help}");
+        help.exits(0);
     }
     assert!(worked > 3, "{worked}");
 }
@@ -374,24 +340,16 @@ fn status_shows_the_answer_of_each_node() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
     let free = machine.redsync(["status", "backup"]);
-    assert!(
-        free.stdout
-            .starts_with("backup is free\n  redis://127.0.0.1:"),
-        "{free}"
-    );
+    free.stdout_starts_with("backup is free\n  redis://127.0.0.1:");
     assert_eq!(free.stdout.matches(": free\n").count(), 3, "{free}");
 
     machine.lock_on_all(&servers, "--owner web-2 backup");
     servers[2].kill();
     let held = machine.redsync(["status", "backup"]);
-    assert_eq!(held.code, Some(0), "{held}");
-    assert!(
-        held.stdout
-            .starts_with("backup is held by web-2 for another "),
-        "{held}"
-    );
+    held.exits(0);
+    held.stdout_starts_with("backup is held by web-2 for another ");
     assert_eq!(held.stdout.matches("held by web-2").count(), 3, "{held}");
-    assert!(held.stdout.contains("cannot connect"), "{held}");
+    held.stdout_has("cannot connect");
 
     let outcome = machine.redsync(["status", "--json", "backup"]);
     let status = json(&outcome.stdout);
@@ -427,13 +385,8 @@ fn status_shows_the_answer_of_each_node() {
 
     servers[1].kill();
     let unknown = machine.redsync(["status", "backup"]);
-    assert_eq!(unknown.code, Some(69), "{unknown}");
-    assert!(
-        unknown
-            .stdout
-            .starts_with("backup: state unknown, 2 of 3 nodes failed\n"),
-        "{unknown}"
-    );
+    unknown.exits(69);
+    unknown.stdout_starts_with("backup: state unknown, 2 of 3 nodes failed\n");
 }
 
 #[test]
@@ -442,11 +395,7 @@ fn status_reports_a_key_that_never_expires() {
     let machine = Machine::with_nodes([&server]);
     server.set("backup", "somebody", None);
     let text = machine.redsync(["status", "backup"]);
-    assert!(
-        text.stdout
-            .starts_with("backup is held by token somebody forever"),
-        "{text}"
-    );
+    text.stdout_starts_with("backup is held by token somebody forever");
     let status = json(&machine.redsync(["status", "--json", "backup"]).stdout);
     assert_eq!(
         (&status["expires"], &status["time_left_ms"]),
@@ -459,9 +408,9 @@ fn a_lease_outlives_the_process_that_took_it() {
     let machine = Machine::new();
     let lease = machine.lock("--expiry 1m backup");
     let rival = machine.run_sh("--wait 1s backup", "true");
-    assert_eq!(rival.code, Some(75), "{rival}");
+    rival.exits(75);
     assert!(rival.net < Duration::from_secs(5), "{rival}");
-    assert_eq!(machine.redsync(["unlock", &lease]).code, Some(0));
+    machine.redsync(["unlock", &lease]).exits(0);
 }
 
 #[test]

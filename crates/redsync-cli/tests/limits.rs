@@ -18,7 +18,7 @@ fn run_ends_a_command_at_its_maximum_hold_and_says_so() {
         );
         let pid = machine.wait_for_file("pid");
         let outcome = running.outcome();
-        assert_eq!(outcome.code, Some(74), "{outcome}");
+        outcome.exits(74);
         let line = crate::support::as_worded_here(
             "redsync: lock \"backup\" reached its maximum hold (--max-hold 3s), so redsync ended the command\n",
         );
@@ -38,8 +38,8 @@ fn run_kills_a_command_at_its_maximum_hold_before_another_client_holds() {
     let running = machine.start_sh("--expiry 6s --max-hold 6s backup", script);
     let pid = machine.wait_for_file("pid");
     let next = machine.run_sh("backup", &format!("! kill -0 {pid}"));
-    assert_eq!(next.code, Some(0), "{next}");
-    assert_eq!(running.outcome().code, Some(74));
+    next.exits(0);
+    running.outcome().exits(74);
 }
 
 #[test]
@@ -48,11 +48,8 @@ fn what_a_command_starts_to_clean_up_gets_no_sigterm() {
     // than the trap.
     let script = "trap 'timeout 60 sleep 0.2 && echo cleaned; exit' TERM; for i in $(seq 200); do sleep 60 & done; wait";
     let outcome = Machine::new().run_sh("-q --expiry 12s --max-hold 12s backup", script);
-    assert_eq!(
-        (outcome.code, outcome.stdout.as_str()),
-        (Some(74), "cleaned\n"),
-        "{outcome}"
-    );
+    outcome.exits(74);
+    outcome.stdout_is("cleaned\n");
 }
 
 #[test]
@@ -67,11 +64,8 @@ fn on_lost_warn_lets_a_command_outlive_its_maximum_hold() {
     wait_until("it says so", SOON, || running.stderr() == line);
     fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!(
-        (outcome.code, outcome.stderr.as_str()),
-        (Some(5), line),
-        "{outcome}"
-    );
+    outcome.exits(5);
+    outcome.stderr_is(line);
 }
 
 #[test]
@@ -92,17 +86,14 @@ fn sigcont_does_not_extend_the_maximum_hold() {
     });
     running.signal(Signal::CONT);
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
+    outcome.exits(74);
     // With an extension, the command would end 2.6 s after the lock was taken, or later.
     let took = held_since.elapsed();
     assert!(
         took < Duration::from_millis(2400),
         "it took {took:?}: {outcome}"
     );
-    assert!(
-        outcome.stderr.contains("reached its maximum hold"),
-        "{outcome}"
-    );
+    outcome.stderr_has("reached its maximum hold");
 }
 
 #[test]
@@ -116,13 +107,10 @@ fn run_reports_a_loss_before_the_maximum_hold_as_a_loss() {
     machine.wait_for_file("pid");
     server.set("backup", "another client's token", None);
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(
-        outcome.stderr.contains(&crate::support::as_worded_here(
-            "was lost, so redsync ended the command: "
-        )),
-        "{outcome}"
-    );
+    outcome.exits(74);
+    outcome.stderr_has(&crate::support::as_worded_here(
+        "was lost, so redsync ended the command: ",
+    ));
 }
 
 #[test]
@@ -140,8 +128,8 @@ fn run_refuses_a_maximum_hold_below_the_expiry() {
         ("--max-hold 5 backup", "5 has no unit"),
     ] {
         let outcome = machine.run_sh(options, "echo ran > ran");
-        assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(outcome.said().contains(message), "{outcome}");
+        outcome.exits(64);
+        outcome.says(message);
         assert!(!machine.path("ran").exists());
     }
 }
@@ -180,8 +168,8 @@ fn the_timeout_factor_sets_the_time_for_a_nodes_answer() {
             ][..],
         ] {
             let outcome = machine.redsync(command);
-            assert_eq!(outcome.code, Some(69), "{outcome}");
-            assert!(outcome.stderr.contains(words), "{outcome}");
+            outcome.exits(69);
+            outcome.stderr_has(words);
         }
     }
 }
@@ -204,11 +192,9 @@ fn run_and_lock_refuse_an_invalid_timeout_factor() {
             let option = format!("--timeout-factor={factor}");
             let outcome =
                 machine.redsync([*command, &option].into_iter().chain(rest.iter().copied()));
-            assert_eq!(outcome.code, Some(64), "{outcome}");
-            assert!(
-                outcome.said().contains(message) && outcome.stderr.contains("--timeout-factor"),
-                "{outcome}"
-            );
+            outcome.exits(64);
+            outcome.says(message);
+            outcome.stderr_has("--timeout-factor");
         }
     }
 }

@@ -14,9 +14,8 @@ fn a_lock_stays_closed_for_the_delay_after_redsync_ended_its_command() {
         let options = "-q --expiry 1s --max-hold 1s --lock-delay 2s mail";
         let began = Instant::now();
         let lost = machine.run_sh(options, "exec sleep 60");
-        assert_eq!(lost.code, Some(74), "{lost}");
-        let next = machine.run_sh("-q mail", "true");
-        assert_eq!(next.code, Some(0), "{next}");
+        lost.exits(74);
+        machine.run_sh("-q mail", "true").exits(0);
         assert!(
             began.elapsed() > Duration::from_millis(2_900),
             "closed for {:?}",
@@ -44,14 +43,10 @@ fn a_release_opens_a_lock_with_a_delay_at_once() {
     let machine = Machine::new();
     let lease = machine.lock("-q --lock-delay 1h mail");
     let extended = machine.redsync(["extend", &lease]);
-    assert!(
-        extended.stdout.starts_with("redsync:8000+3600000:mail:"),
-        "{extended}"
-    );
-    assert_eq!(machine.redsync(["unlock", &lease]).code, Some(0));
-    assert_eq!(
-        machine.run_sh("-q --lock-delay 1h --try mail", "true").code,
-        Some(0)
-    );
-    assert_eq!(machine.run_sh("-q --try mail", "true").code, Some(0));
+    extended.stdout_starts_with("redsync:8000+3600000:mail:");
+    machine.redsync(["unlock", &lease]).exits(0);
+    machine
+        .run_sh("-q --lock-delay 1h --try mail", "true")
+        .exits(0);
+    machine.run_sh("-q --try mail", "true").exits(0);
 }

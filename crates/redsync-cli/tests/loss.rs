@@ -14,13 +14,8 @@ fn run_ends_a_command_whose_lock_another_client_took_and_leaves_the_lock_alone()
     machine.wait_for_file("pid");
     server.set("backup", "another client's token", None);
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("redsync: lock \"backup\" was lost, so redsync ended the command"),
-        "{outcome}"
-    );
+    outcome.exits(74);
+    outcome.stderr_has("redsync: lock \"backup\" was lost, so redsync ended the command");
     assert_eq!(
         server.get("backup").as_deref(),
         Some("another client's token")
@@ -45,8 +40,7 @@ fn run_kills_a_command_at_once_if_another_client_holds_its_lock() {
         "the command lived for {took:?}; {}",
         running.stderr()
     );
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
+    running.outcome().exits(74);
 }
 
 #[test]
@@ -59,8 +53,7 @@ fn run_sends_sigterm_first_while_the_lock_is_still_held() {
     machine.wait_for_file("pid");
     server.pause();
     assert_eq!(machine.wait_for_file("term"), "term");
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
+    running.outcome().exits(74);
 }
 
 #[test]
@@ -82,13 +75,8 @@ fn run_kills_a_command_after_sigterm_even_if_a_late_renewal_succeeds() {
         signalled.elapsed() < Duration::from_secs(4),
         "the command lived on; {outcome}"
     );
-    assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("could not be renewed in time, so redsync ended the command"),
-        "{outcome}"
-    );
+    outcome.exits(74);
+    outcome.stderr_has("could not be renewed in time, so redsync ended the command");
 }
 
 #[test]
@@ -103,17 +91,13 @@ fn on_lost_warn_sends_no_signal_and_warns_once() {
         let running = machine.start_sh("--on-lost warn --expiry 1s backup", &script);
         let pid = machine.wait_for_file("pid");
         server.set("backup", "another client's token", None);
-        wait_until("it warns", SOON, || {
-            running
-                .stderr()
-                .contains("the command continues without it: ")
-        });
+        running.wait_for_stderr("the command continues without it: ");
         assert!(is_alive(&pid));
         std::fs::write(go, "go\n").unwrap();
         let outcome = running.outcome();
-        assert_eq!(outcome.code, Some(code), "{outcome}");
+        outcome.exits(code);
         assert_eq!(outcome.stderr.lines().count(), 1, "{outcome}");
-        assert!(outcome.stderr.contains("it is now held by"), "{outcome}");
+        outcome.stderr_has("it is now held by");
         assert_eq!(machine.read("done"), "done\n", "{outcome}");
         assert!(!machine.path("term").exists(), "{outcome}");
         assert_eq!(
@@ -134,9 +118,7 @@ fn on_lost_warn_lets_a_command_outlive_hung_servers() {
     );
     machine.wait_for_file("pid");
     servers.iter().for_each(RedisServer::pause);
-    wait_until("it warns", SOON, || {
-        running.stderr().contains("was lost; the command continues")
-    });
+    running.wait_for_stderr("was lost; the command continues");
     assert!(
         running.stderr().contains("did not answer within"),
         "{}",
@@ -144,7 +126,7 @@ fn on_lost_warn_lets_a_command_outlive_hung_servers() {
     );
     std::fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
+    outcome.exits(74);
     assert_eq!(outcome.stderr.lines().count(), 1, "{outcome}");
 }
 
@@ -156,8 +138,7 @@ fn run_kills_a_command_that_ignores_sigterm_and_its_children() {
     let running = machine.start_sh("--expiry 1s backup", script);
     let grandchild = machine.wait_for_file("grandchild");
     server.flushall();
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
+    running.outcome().exits(74);
     wait_until("the grandchild is gone", SOON, || !is_alive(&grandchild));
 }
 
@@ -170,8 +151,7 @@ fn run_kills_children_that_outlive_the_command_after_a_loss() {
     let running = machine.start_sh("--expiry 1s backup", script);
     let grandchild = machine.wait_for_file("grandchild");
     server.flushall();
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
+    running.outcome().exits(74);
     wait_until("the grandchild is gone", SOON, || !is_alive(&grandchild));
 }
 
@@ -186,11 +166,9 @@ fn run_ends_an_orphan_in_another_session_after_a_loss() {
     server.flushall();
     let outcome = running.outcome();
     let is_left = is_alive(&outside);
-    assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(
-        !is_left && outcome.stderr.contains("so redsync ended the command"),
-        "{outcome}"
-    );
+    outcome.exits(74);
+    assert!(!is_left, "{outcome}");
+    outcome.stderr_has("so redsync ended the command");
 }
 
 #[test]
@@ -210,7 +188,7 @@ fn run_spares_processes_that_are_older_than_the_command() {
         Signal::KILL,
     )
     .unwrap();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
+    outcome.exits(74);
     assert!(is_left, "{outcome}");
 }
 
@@ -237,13 +215,10 @@ fn the_command_ends_before_its_lock_expires_if_every_server_hangs() {
         running.stderr()
     );
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(
-        outcome.stderr.contains(&crate::support::as_worded_here(
-            "could not be renewed in time, so redsync ended the command: no quorum"
-        )),
-        "{outcome}"
-    );
+    outcome.exits(74);
+    outcome.stderr_has(&crate::support::as_worded_here(
+        "could not be renewed in time, so redsync ended the command: no quorum",
+    ));
     assert!(
         ["did not answer within", "sends nothing within"]
             .iter()
@@ -273,11 +248,8 @@ fn the_lock_survives_a_short_outage_of_every_server() {
     });
     std::fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!(
-        (outcome.code, outcome.stderr.as_str()),
-        (Some(3), ""),
-        "{outcome}"
-    );
+    outcome.exits(3);
+    outcome.stderr_is("");
 }
 
 #[test]
@@ -302,11 +274,8 @@ fn the_lock_survives_a_rolling_restart_of_servers_without_persistence() {
     }
     std::fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!(
-        (outcome.code, outcome.stderr.as_str()),
-        (Some(0), ""),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    outcome.stderr_is("");
 }
 
 #[test]
@@ -319,11 +288,8 @@ fn run_reports_a_loss_that_only_the_release_reveals() {
     server.flushall();
     std::fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(
-        outcome.stderr.contains("was lost while the command ran"),
-        "{outcome}"
-    );
+    outcome.exits(74);
+    outcome.stderr_has("was lost while the command ran");
 }
 
 #[test]
@@ -338,7 +304,7 @@ fn on_lost_warn_keeps_the_commands_code_if_only_the_release_reveals_a_loss() {
         server.flushall();
         std::fs::write(go, "go\n").unwrap();
         let outcome = running.outcome();
-        assert_eq!(outcome.code, Some(code), "{outcome}");
+        outcome.exits(code);
         assert_eq!(
             outcome
                 .stderr
@@ -363,11 +329,6 @@ fn run_reports_a_failed_release_and_keeps_the_commands_code() {
     server.kill();
     std::fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(4), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("lock \"backup\" may stay taken until it expires"),
-        "{outcome}"
-    );
+    outcome.exits(4);
+    outcome.stderr_has("lock \"backup\" may stay taken until it expires");
 }

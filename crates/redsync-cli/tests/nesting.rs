@@ -14,13 +14,9 @@ fn run_and_lock_refuse_a_lock_that_an_enclosing_run_holds() {
             "$redsync run -q 'a \"b]' -- sh -c '$redsync run -q other -- $redsync run -q \"a \\\"b]\" -- true'",
         ] {
             let outcome = finish(&mut machine.shell(script));
-            assert_eq!(outcome.code, Some(64), "{script}: {outcome}");
-            assert!(
-                outcome.stderr.contains(
-                    "is held by an enclosing `redsync run`: waiting for it would deadlock"
-                ),
-                "{script}: {outcome}"
-            );
+            outcome.exits(64);
+            outcome
+                .stderr_has("is held by an enclosing `redsync run`: waiting for it would deadlock");
             assert_eq!(outcome.stderr.lines().count(), 1, "{script}: {outcome}");
         }
     }
@@ -34,8 +30,7 @@ fn an_inner_run_may_take_the_same_name_on_other_nodes() {
         "$redsync run -q backup -- $redsync run -q other -- true",
         "env -u REDSYNC_NODES $redsync run -q backup -- env REDSYNC_NODES=$REDSYNC_NODES $redsync run -q backup -- true",
     ] {
-        let outcome = finish(&mut machine.shell(script));
-        assert_eq!(outcome.code, Some(0), "{script}: {outcome}");
+        finish(&mut machine.shell(script)).exits(0);
     }
 }
 
@@ -45,7 +40,7 @@ fn an_inner_try_reports_that_the_lock_is_taken() {
     let outcome = finish(
         &mut machine.shell("$redsync run -q backup -- $redsync run -q --try backup -- true"),
     );
-    assert_eq!(outcome.code, Some(75), "{outcome}");
+    outcome.exits(75);
 }
 
 #[test]
@@ -53,11 +48,8 @@ fn an_inner_run_may_wait_with_a_limit() {
     let machine = Machine::new();
     let script = "$redsync run -q backup -- $redsync run --wait 1s backup -- true";
     let outcome = finish(&mut machine.shell(script));
-    assert_eq!(outcome.code, Some(75), "{outcome}");
-    assert!(
-        outcome.stderr.contains("lock \"backup\" is held by "),
-        "{outcome}"
-    );
+    outcome.exits(75);
+    outcome.stderr_has("lock \"backup\" is held by ");
 }
 
 #[test]
@@ -69,19 +61,16 @@ fn a_process_that_outlived_its_lock_may_wait_for_it() {
     command
         .env("REDSYNC_NAME", "backup")
         .env("REDSYNC_TOKEN", "an older token");
-    let outcome = finish(&mut command);
-    assert_eq!(outcome.code, Some(75), "{outcome}");
+    finish(&mut command).exits(75);
 }
 
 #[test]
 fn redsync_detects_a_deadlock_without_redsync_held() {
     let machine = Machine::new();
     let script = "$redsync run -q backup -- env -u REDSYNC_HELD $redsync run -q backup -- true";
-    let outcome = finish(&mut machine.shell(script));
-    assert_eq!(outcome.code, Some(64), "{outcome}");
+    finish(&mut machine.shell(script)).exits(64);
     let unset = "$redsync run -q backup -- env -u REDSYNC_HELD -u REDSYNC_TOKEN $redsync run -q --wait 1s backup -- true";
-    let outcome = finish(&mut machine.shell(unset));
-    assert_eq!(outcome.code, Some(75), "{outcome}");
+    finish(&mut machine.shell(unset)).exits(75);
 }
 
 #[test]
@@ -96,9 +85,7 @@ fn an_outer_run_ends_the_command_of_an_inner_run() {
     server.flushall();
     let outcome = running.outcome();
     let is_left = is_alive(&pid);
-    assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(
-        !is_left && outcome.stderr.contains("so redsync ended the command"),
-        "{outcome}"
-    );
+    outcome.exits(74);
+    assert!(!is_left, "{outcome}");
+    outcome.stderr_has("so redsync ended the command");
 }

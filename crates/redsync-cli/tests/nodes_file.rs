@@ -146,11 +146,9 @@ fn doctor_names_the_file_and_warns_if_all_can_read_its_password() {
             server.url(),
             &format!("chmod {mode} nodes; $redsync doctor {quiet}"),
         );
-        assert_eq!(outcome.code, Some(code), "{outcome}");
-        assert!(
-            outcome.stdout.starts_with("nodes from nodes\n") && !outcome.stdout.contains("hunter2"),
-            "{outcome}"
-        );
+        outcome.exits(code);
+        outcome.stdout_starts_with("nodes from nodes\n");
+        outcome.stdout_lacks("hunter2");
         assert_eq!(
             outcome.stdout.contains("chmod 0640 nodes"),
             code == 1,
@@ -166,12 +164,10 @@ fn once_and_lead_without_nodes_say_so_each_time() {
     for command in ["once --every 1h", "lead --once"] {
         for (machine, notes) in [(&alone, 1), (&alone, 1), (&in_fleet, 0)] {
             let outcome = machine.redsync(format!("{command} job true").split_whitespace());
+            outcome.exits(0);
             assert_eq!(
-                (
-                    outcome.code,
-                    outcome.stderr.matches("this machine only").count()
-                ),
-                (Some(0), notes),
+                outcome.stderr.matches("this machine only").count(),
+                notes,
                 "{outcome}"
             );
         }
@@ -198,10 +194,8 @@ fn the_settings_of_the_file_apply_to_its_nodes_as_people_write_them() {
         assert!(server.pttl("prod:job") > 0, "{line}: {outcome}");
         let shown = "settings: REDSYNC_PREFIX=\"prod:\", REDSYNC_RESTART_GUARD=off, REDSYNC_MAX_EXPIRY=30s, \
                      REDSYNC_CONFIRM_GRANTS=on\n";
-        assert!(
-            outcome.stderr.contains(shown) && outcome.stdout.contains(shown),
-            "{outcome}"
-        );
+        outcome.stderr_has(shown);
+        outcome.stdout_has(shown);
         assert_eq!(
             outcome.code,
             Some(64),
@@ -278,10 +272,8 @@ fn a_lock_that_has_lost_its_prefix_says_so_once() {
 fn unlock_with_another_prefix_does_not_claim_that_the_lease_has_ended() {
     let machine = Machine::new();
     let outcome = machine.redsync(["unlock", &machine.lock("--prefix prod: job")]);
-    assert!(
-        outcome.code == Some(1) && outcome.stderr.contains("with another --prefix"),
-        "{outcome}"
-    );
+    outcome.exits(1);
+    outcome.stderr_has("with another --prefix");
 }
 
 /// Runs `script` on a machine whose file `nodes` has these bytes.
@@ -331,10 +323,7 @@ fn doctor_shows_a_suspect_line_and_keeps_its_exit_code() {
     let plain = with_file(server.url(), "$redsync doctor -q");
     let suspect = with_file(format!("; {}", server.url()), "$redsync doctor -q");
 
-    assert!(
-        suspect.stdout.contains("nodes: line 1: a semicolon"),
-        "{suspect}"
-    );
+    suspect.stdout_has("nodes: line 1: a semicolon");
     assert_eq!(suspect.code, plain.code, "{suspect}");
 }
 
@@ -352,5 +341,5 @@ fn a_signal_ends_the_wait_for_a_file_that_is_a_pipe() {
 
     running.signal(Signal::TERM);
 
-    assert_eq!(running.outcome().code, Some(143));
+    running.outcome().exits(143);
 }

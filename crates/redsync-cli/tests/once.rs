@@ -28,9 +28,9 @@ fn a_daily_command_runs_every_day_when_clocks_change() {
     };
     for hours_since in [0, 24, 23, 24, 25, 24] {
         age(&server, hours_since);
-        assert_eq!(once().code, Some(0));
+        once().exits(0);
         // Another machine starts it three minutes later.
-        assert_eq!(once().code, Some(0));
+        once().exits(0);
     }
     assert_eq!(machine.read("log").lines().count(), 6);
 }
@@ -44,30 +44,16 @@ fn a_skipped_command_names_the_machine_that_ran_it() {
         machine.redsync(words.split_whitespace())
     };
     let first = once("");
-    assert_eq!(
-        (first.code, first.stderr.as_str()),
-        (Some(0), ""),
-        "{first}"
-    );
+    first.exits(0);
+    first.stderr_is("");
 
     let second = once("");
 
-    assert_eq!(
-        (second.code, second.stdout.as_str()),
-        (Some(0), ""),
-        "{second}"
-    );
-    assert!(
-        second
-            .stderr
-            .starts_with("redsync: \"backup\" ran on web-1:311 "),
-        "{second}"
-    );
-    assert!(
-        second.stderr.contains(" ago (")
-            && second.stderr.contains("; it is due again in 23 h 59 min"),
-        "{second}"
-    );
+    second.exits(0);
+    second.stdout_is("");
+    second.stderr_starts_with("redsync: \"backup\" ran on web-1:311 ");
+    second.stderr_has(" ago (");
+    second.stderr_has("; it is due again in 23 h 59 min");
     assert_eq!(second.stderr.lines().count(), 1, "{second}");
     let event: serde_json::Value = serde_json::from_str(&once("--json").stderr).unwrap();
     assert_eq!(
@@ -79,7 +65,7 @@ fn a_skipped_command_names_the_machine_that_ran_it() {
         (86_000_000..=86_400_000).contains(&event["due_in_ms"].as_u64().unwrap()),
         "{event}"
     );
-    assert_eq!(once("--quiet").stderr, "");
+    once("--quiet").stderr_is("");
 }
 
 #[test]
@@ -93,36 +79,19 @@ fn unknown_says_what_happens_after_all_nodes_have_lost_their_data() {
         machine.redsync(words.split_whitespace())
     };
     let refused = once("");
-    assert_eq!(
-        (refused.code, refused.stdout.as_str()),
-        (Some(69), ""),
-        "{refused}"
-    );
-    assert!(
-        refused
-            .stderr
-            .contains("pass --unknown run to run it now, or --unknown skip"),
-        "{refused}"
-    );
+    refused.exits(69);
+    refused.stdout_is("");
+    refused.stderr_has("pass --unknown run to run it now, or --unknown skip");
     let skipped = once("--unknown skip --skipped 9");
-    assert_eq!(
-        (skipped.code, skipped.stdout.as_str()),
-        (Some(9), ""),
-        "{skipped}"
-    );
-    assert!(
-        skipped
-            .stderr
-            .contains("the nodes may have forgotten that it has run"),
-        "{skipped}"
-    );
+    skipped.exits(9);
+    skipped.stdout_is("");
+    skipped.stderr_has("the nodes may have forgotten that it has run");
     let guessed = once("-q --unknown run");
-    assert!(
-        guessed.stdout == "ran\n" && guessed.stderr.contains("may have run already"),
-        "{guessed}"
-    );
+    guessed.stdout_is("ran\n");
+    guessed.stderr_has("may have run already");
     let known = once("-q --unknown run");
-    assert_eq!((known.stdout.as_str(), known.stderr.as_str()), ("", ""));
+    known.stdout_is("");
+    known.stderr_is("");
 }
 
 #[test]
@@ -133,8 +102,9 @@ fn a_refusal_that_is_certain_comes_at_once() {
         // The lock would come only after its expiry.
         let words = format!("once {options} --every 999d --expiry 5m backup true");
         let refused = machine.redsync(words.split_whitespace());
-        assert!(refused.code == Some(69) && refused.net < SOON, "{refused}");
-        assert!(refused.stderr.contains("3 of 3 nodes are new"), "{refused}");
+        refused.exits(69);
+        assert!(refused.net < SOON, "{refused}");
+        refused.stderr_has("3 of 3 nodes are new");
     }
 }
 
@@ -152,14 +122,11 @@ fn a_waiter_leaves_when_its_period_is_over_unless_it_has_a_wait() {
 
     let left = machine.redsync(["once", "--every", "1s", "sync", "echo", "ran"]);
 
-    assert_eq!((left.code, left.stdout.as_str()), (Some(75), ""), "{left}");
-    assert!(
-        left.stderr
-            .contains("held its lock for a whole period of 1 s"),
-        "{left}"
-    );
-    assert_eq!(machine.redsync(["unlock", lease.trim()]).code, Some(0));
-    assert_eq!(patient.outcome().stdout, "ran\n");
+    left.exits(75);
+    left.stdout_is("");
+    left.stderr_has("held its lock for a whole period of 1 s");
+    machine.redsync(["unlock", lease.trim()]).exits(0);
+    patient.outcome().stdout_is("ran\n");
 }
 
 #[test]
@@ -167,10 +134,8 @@ fn a_name_without_room_for_a_mark_is_refused_before_the_wait() {
     let (machine, name) = (Machine::new(), "n".repeat(1_010));
     machine.lock(&format!("--expiry 1h {name}"));
     let outcome = machine.redsync(["once", "--every", "1h", &name, "true"]);
-    assert!(
-        outcome.code == Some(64) && outcome.stderr.contains("it has 1010 bytes"),
-        "{outcome}"
-    );
+    outcome.exits(64);
+    outcome.stderr_has("it has 1010 bytes");
 }
 
 #[test]
@@ -189,16 +154,8 @@ fn status_says_when_a_job_last_ran() {
 
         let status = machine.redsync(["status", "report[1]"]);
 
-        assert!(
-            status
-                .stdout
-                .contains(" is free\n  the job last ran on web-1:311 "),
-            "{status}"
-        );
-        assert!(
-            status.stdout.contains("; it is due again in 23 h 5"),
-            "{status}"
-        );
+        status.stdout_has(" is free\n  the job last ran on web-1:311 ");
+        status.stdout_has("; it is due again in 23 h 5");
         assert!(
             !machine
                 .redsync(["status", "report*"])
@@ -216,10 +173,10 @@ fn once_skips_a_command_that_has_run_and_says_so_by_its_exit_code() {
             let words = format!("once -q --every 24000h {options} report");
             machine.redsync(words.split_whitespace().chain(["-c", script]))
         };
-        assert_eq!(once("", "echo failed >> log; exit 4").code, Some(4));
-        assert_eq!(once("--skipped 9", "echo done >> log").code, Some(0));
-        assert_eq!(once("", "echo again >> log").code, Some(0));
-        assert_eq!(once("--skipped 9", "echo again >> log").code, Some(9));
+        once("", "echo failed >> log; exit 4").exits(4);
+        once("--skipped 9", "echo done >> log").exits(0);
+        once("", "echo again >> log").exits(0);
+        once("--skipped 9", "echo again >> log").exits(9);
         assert_eq!(machine.read("log"), "failed\ndone\n");
         assert_eq!(
             machine.run_sh("-q --try report", "true").code,
@@ -242,8 +199,8 @@ fn at_most_once_does_not_repeat_a_command_that_failed() {
         "-c",
         "echo sent >> log; exit 4",
     ];
-    assert_eq!(machine.redsync(once).code, Some(4));
-    assert_eq!(machine.redsync(once).code, Some(0));
+    machine.redsync(once).exits(4);
+    machine.redsync(once).exits(0);
     assert_eq!(machine.read("log"), "sent\n");
 }
 
@@ -259,7 +216,7 @@ fn an_operator_can_let_a_command_run_again() {
         "-c",
         "echo ran >> log",
     ];
-    assert_eq!(machine.redsync(once).code, Some(0));
+    machine.redsync(once).exits(0);
     let listed = machine.redsync(["ls", "report:done:*"]);
     let mark = listed
         .stdout
@@ -271,7 +228,7 @@ fn an_operator_can_let_a_command_run_again() {
         Some(0),
         "{listed}"
     );
-    assert_eq!(machine.redsync(once).code, Some(0));
+    machine.redsync(once).exits(0);
     assert_eq!(machine.read("log"), "ran\nran\n");
 }
 
@@ -279,23 +236,16 @@ fn an_operator_can_let_a_command_run_again() {
 fn once_needs_a_period_in_whole_seconds() {
     let machine = Machine::new();
     let outcome = machine.redsync(["once", "--every", "1500ms", "report", "true"]);
-    assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("invalid period: 1.5s is not a whole number of seconds"),
-        "{outcome}"
-    );
-    assert_eq!(machine.redsync(["once", "report", "true"]).code, Some(64));
+    outcome.exits(64);
+    outcome.stderr_has("invalid period: 1.5s is not a whole number of seconds");
+    machine.redsync(["once", "report", "true"]).exits(64);
 }
 
 #[test]
 fn a_mistyped_option_gets_a_suggestion_of_its_own_command() {
     let outcome = Machine::new().redsync(["once", "--evry", "24h", "job", "true"]);
-    assert!(
-        outcome.stderr.contains("'--every'") && outcome.stderr.contains("once --help"),
-        "{outcome}"
-    );
+    outcome.stderr_has("'--every'");
+    outcome.stderr_has("once --help");
 }
 
 #[test]
@@ -303,15 +253,10 @@ fn a_long_wait_does_not_sit_out_the_doubt_of_new_servers() {
     let servers = redsync_testkit::servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let outcome = machine.redsync("once --every 2400h --wait 2400h job echo ran".split(' '));
-    assert_eq!(
-        (outcome.code, &*outcome.stdout),
-        (Some(69), ""),
-        "{outcome}"
-    );
+    outcome.exits(69);
+    outcome.stdout_is("");
     // A short doubt ends within the wait, or with its period. The run is a guess either way.
     let outcome = machine.redsync("once -q --every 9s --expiry 5s job echo ran".split(' '));
-    assert!(
-        outcome.stdout == "ran\n" && outcome.stderr.contains("may have run already"),
-        "{outcome}"
-    );
+    outcome.stdout_is("ran\n");
+    outcome.stderr_has("may have run already");
 }

@@ -16,17 +16,14 @@ fn a_lease_is_listed_extended_and_released_under_its_prefix() {
 
     assert!(server.get("p:job").is_some());
     assert!(with("p:", &["ls"]).stdout.starts_with("job "));
-    assert_eq!(with("q:", &["ls"]).stdout, "");
+    with("q:", &["ls"]).stdout_is("");
     let wrong = with("q:", &["unlock", &lease]);
     assert!(
         wrong.code != Some(0) && wrong.stderr.contains("with the prefix \"q:\""),
         "{wrong}"
     );
-    assert_eq!(with("p:", &["extend", &lease]).code, Some(0));
-    assert_eq!(
-        with("q:", &["unlock", "--prefix", "p:", &lease]).code,
-        Some(0)
-    );
+    with("p:", &["extend", &lease]).exits(0);
+    with("q:", &["unlock", "--prefix", "p:", &lease]).exits(0);
     assert_eq!(server.get("p:job"), None);
 }
 
@@ -41,7 +38,7 @@ fn a_nested_command_inherits_the_innermost_prefix() {
     let outcome = machine.run_sh("--prefix p: a", &inner);
 
     assert!(server.get("q:c").is_some(), "{outcome}");
-    assert!(outcome.stderr.contains("would deadlock"), "{outcome}");
+    outcome.stderr_has("would deadlock");
 }
 
 #[test]
@@ -51,13 +48,8 @@ fn a_waiter_behind_other_data_says_so() {
 
     let outcome = Machine::with_nodes([&server]).run_sh("-q --prefix p: --wait 3s orders", "true");
 
-    assert_eq!(outcome.code, Some(75), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("the key \"p:orders\" seems to be no lock"),
-        "{outcome}"
-    );
+    outcome.exits(75);
+    outcome.stderr_has("the key \"p:orders\" seems to be no lock");
 }
 
 #[test]
@@ -67,12 +59,9 @@ fn a_try_on_other_data_says_so_and_does_not_show_it() {
 
     let outcome = Machine::with_nodes([&server]).run_sh("--json --try orders", "true");
 
-    assert_eq!(outcome.code, Some(75), "{outcome}");
-    assert!(
-        outcome.stderr.contains(r#""warning":"no_lock""#),
-        "{outcome}"
-    );
-    assert!(!outcome.stderr.contains("secret"), "{outcome}");
+    outcome.exits(75);
+    outcome.stderr_has(r#""warning":"no_lock""#);
+    outcome.stderr_lacks("secret");
     let error: serde_json::Value =
         serde_json::from_str(outcome.stderr.lines().last().unwrap()).unwrap();
     assert_eq!(error["nodes"][0]["error"], "taken", "{outcome}");
@@ -101,13 +90,8 @@ fn a_try_without_a_fence_notices_a_key_that_never_expires() {
 
     let outcome = Machine::with_nodes([&server]).run_sh("--no-fence --try orders", "true");
 
-    assert!(
-        outcome
-            .stderr
-            .contains("the key \"orders\" seems to be no lock"),
-        "{outcome}"
-    );
-    assert!(!outcome.stderr.contains("secret"), "{outcome}");
+    outcome.stderr_has("the key \"orders\" seems to be no lock");
+    outcome.stderr_lacks("secret");
 }
 
 #[test]
@@ -118,7 +102,8 @@ fn a_quiet_try_is_silent_behind_a_simple_lock_that_expires() {
         for options in ["-q --try job", "-q --no-fence --try job"] {
             let outcome = Machine::with_nodes([&server]).run_sh(options, "true");
 
-            assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(75), ""));
+            outcome.exits(75);
+            outcome.stderr_is("");
         }
     }
 }

@@ -12,17 +12,17 @@ use rustix::process::{Pid, Signal, kill_process};
 fn run_passes_on_the_commands_output_and_exit_code() {
     let machine = Machine::new();
     let outcome = machine.run_sh("--quiet backup", "echo out; echo err >&2; exit 3");
-    assert_eq!(outcome.code, Some(3), "{outcome}");
-    assert_eq!(outcome.stdout, "out\n", "{outcome}");
-    assert_eq!(outcome.stderr, "err\n", "{outcome}");
+    outcome.exits(3);
+    outcome.stdout_is("out\n");
+    outcome.stderr_is("err\n");
 }
 
 #[test]
 fn run_locks_on_this_machine_without_nodes() {
     let machine = Machine::new();
     let outcome = machine.run_sh("backup", "true");
-    assert_eq!(outcome.code, Some(0), "{outcome}");
-    assert!(outcome.stderr.contains("on this machine only"), "{outcome}");
+    outcome.exits(0);
+    outcome.stderr_has("on this machine only");
     let directory = machine.path("state/redsync");
     assert_eq!(
         fs::metadata(&directory).unwrap().permissions().mode() & 0o777,
@@ -35,11 +35,8 @@ fn run_locks_on_this_machine_without_nodes() {
 fn run_prints_nothing_with_nodes() {
     let server = RedisServer::start();
     let outcome = Machine::with_nodes([&server]).run_sh("backup", "true");
-    assert_eq!(
-        (outcome.code, outcome.stderr.as_str()),
-        (Some(0), ""),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    outcome.stderr_is("");
     assert_eq!(locks_on(&server), Vec::<String>::new());
 }
 
@@ -47,15 +44,9 @@ fn run_prints_nothing_with_nodes() {
 fn run_exits_with_127_for_a_missing_command_and_releases_the_lock() {
     let machine = Machine::new();
     let outcome = machine.redsync(["run", "backup", "--", "no-such-command-anywhere"]);
-    assert_eq!(outcome.code, Some(127), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("redsync: command \"no-such-command-anywhere\" not found"),
-        "{outcome}"
-    );
-    let next = machine.run_sh("--try backup", "true");
-    assert_eq!(next.code, Some(0), "{next}");
+    outcome.exits(127);
+    outcome.stderr_has("redsync: command \"no-such-command-anywhere\" not found");
+    machine.run_sh("--try backup", "true").exits(0);
 }
 
 #[test]
@@ -64,11 +55,10 @@ fn run_exits_with_126_for_a_file_that_it_cannot_execute_and_releases_the_lock() 
     fs::write(machine.path("script"), "#!/bin/sh\n").unwrap();
     for command in ["./script", "/"] {
         let outcome = machine.redsync(["run", "backup", "--", command]);
-        assert_eq!(outcome.code, Some(126), "{outcome}");
-        assert!(outcome.stderr.contains("cannot execute"), "{outcome}");
+        outcome.exits(126);
+        outcome.stderr_has("cannot execute");
     }
-    let next = machine.run_sh("--try backup", "true");
-    assert_eq!(next.code, Some(0), "{next}");
+    machine.run_sh("--try backup", "true").exits(0);
 }
 
 #[test]
@@ -82,12 +72,10 @@ fn run_reports_a_command_that_it_cannot_start_once() {
         ] {
             let text =
                 machine.redsync(["run", "-q", "--on-lost", on_lost, "backup", "--", command]);
-            assert_eq!(text.code, Some(code), "{text}");
+            text.exits(code);
             assert_eq!(text.stderr.lines().count(), 1, "{text}");
-            assert!(
-                text.stderr.starts_with("redsync: c") && text.stderr.contains(command),
-                "{text}"
-            );
+            text.stderr_starts_with("redsync: c");
+            text.stderr_has(command);
             let json = machine.redsync([
                 "run",
                 "-q",
@@ -98,7 +86,7 @@ fn run_reports_a_command_that_it_cannot_start_once() {
                 "--",
                 command,
             ]);
-            assert_eq!(json.code, Some(code), "{json}");
+            json.exits(code);
             let said: serde_json::Value = serde_json::from_str(&json.stderr).expect("one object");
             assert_eq!(
                 (&said["error"], &said["nodes"]),
@@ -124,7 +112,7 @@ fn the_command_inherits_the_same_signal_actions_as_without_redsync() {
             .into_iter()
             .chain(signals);
         let outcome = machine.redsync(arguments);
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        outcome.exits(0);
         assert_eq!(
             signal_masks(&outcome.stdout),
             signal_masks(&plain.stdout),
@@ -156,8 +144,7 @@ fn the_command_finds_the_lock_in_its_environment() {
     assert_eq!(seen, format!("orders:42 {token}"));
     assert!(token.ends_with("@nightly"), "{token}");
     fs::write(go, "go\n").unwrap();
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    running.outcome().exits(0);
 }
 
 #[test]
@@ -186,12 +173,12 @@ fn run_forwards_a_signal_and_exits_with_the_commands_code() {
 fn run_exits_with_128_plus_the_signal_that_killed_the_command() {
     let machine = Machine::new();
     let killed = machine.run_sh("backup", "kill -KILL $$");
-    assert_eq!(killed.code, Some(137), "{killed}");
+    killed.exits(137);
     let running = machine.start_sh("backup", "echo ready > ready; exec sleep 60");
     machine.wait_for_file("ready");
     running.signal(Signal::TERM);
     let terminated = running.outcome();
-    assert_eq!(terminated.code, Some(143), "{terminated}");
+    terminated.exits(143);
 }
 
 #[test]
@@ -201,8 +188,7 @@ fn run_forwards_a_signal_to_the_commands_children() {
     let grandchild = machine.wait_for_file("grandchild");
     assert!(is_alive(&grandchild));
     running.signal(Signal::TERM);
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(143), "{outcome}");
+    running.outcome().exits(143);
     wait_until("the grandchild is gone", SOON, || !is_alive(&grandchild));
 }
 
@@ -222,8 +208,7 @@ fn run_keeps_signals_ignored_for_nohup() {
     .unwrap();
     assert!(running.is_running());
     fs::write(go, "go\n").unwrap();
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(5), "{outcome}");
+    running.outcome().exits(5);
 }
 
 #[test]
@@ -247,7 +232,7 @@ fn run_renews_the_lock_of_a_command_that_runs_longer_than_the_expiry() {
             std::thread::sleep(std::time::Duration::from_millis(100));
         }
         let outcome = running.outcome();
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        outcome.exits(0);
         assert!(refused >= 5, "only {refused} rivals came");
         assert!(
             !machine.path("early").exists(),

@@ -49,7 +49,7 @@ fn a_time_runs_once_with_its_id_and_status_shows_it_without_a_scan() {
         serde_json::from_str(&machine.redsync(["status", "--json", "job"]).stdout).unwrap();
     assert_eq!(status["last_run"]["scheduled"], 1_078_012_800);
     server.command(&["ACL", "SETUSER", "default", "+scan"]);
-    assert_eq!(machine.redsync(["ls"]).stdout, "");
+    machine.redsync(["ls"]).stdout_is("");
 }
 
 #[test]
@@ -96,10 +96,8 @@ fn a_wrong_schedule_is_a_usage_error_that_names_the_field() {
                 .command([&["once"], words, &["job", "true"]].concat())
                 .env("TZ", zone),
         );
-        assert!(
-            outcome.code == Some(64) && outcome.stderr.contains(said),
-            "{words:?}: {outcome}"
-        );
+        outcome.exits(64);
+        outcome.stderr_has(said);
     }
 }
 
@@ -108,16 +106,10 @@ fn a_doubt_refuses_a_payment_and_a_skip_on_a_guess_is_said_under_quiet() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let refused = once(&machine, "-q --at-most-once", "echo paid");
-    assert_eq!(
-        (refused.code, &*refused.stdout),
-        (Some(69), ""),
-        "{refused}"
-    );
-    assert!(
-        refused.said().contains("for this scheduled time")
-            && refused.said().contains("--unknown run"),
-        "{refused}"
-    );
+    refused.exits(69);
+    refused.stdout_is("");
+    refused.says("for this scheduled time");
+    refused.says("--unknown run");
 
     let by_period = machine
         .redsync("once -q --at-most-once --unknown skip --every 24h job echo paid".split(' '));
@@ -125,13 +117,9 @@ fn a_doubt_refuses_a_payment_and_a_skip_on_a_guess_is_said_under_quiet() {
         once(&machine, "-q --at-most-once --unknown skip", "echo paid"),
         by_period,
     ] {
-        assert_eq!((skipped.code, &*skipped.stdout), (Some(0), ""), "{skipped}");
-        assert!(
-            skipped
-                .stderr
-                .contains("is skipped, because you passed --unknown skip"),
-            "{skipped}"
-        );
+        skipped.exits(0);
+        skipped.stdout_is("");
+        skipped.stderr_has("is skipped, because you passed --unknown skip");
     }
 }
 
@@ -151,10 +139,7 @@ fn quiet_reports_a_skip_on_a_guess_once_for_each_run() {
         .each_ref()
         .map(|call| call.stderr.contains("is skipped"));
     assert_eq!(reports, [true, true, false, false], "{calls:?}");
-    assert!(
-        without_quiet.stderr.contains("is skipped"),
-        "{without_quiet}"
-    );
+    without_quiet.stderr_has("is skipped");
 }
 
 #[test]
@@ -185,10 +170,8 @@ fn a_waiter_gives_up_at_the_next_time() {
     let machine = Machine::new();
     let _holder = machine.hold("job");
     let outcome = machine.redsync(["once", "--schedule", "*/2 * * * * *", "job", "true"]);
-    assert!(
-        outcome.code == Some(75) && outcome.stderr.contains("until the next scheduled time"),
-        "{outcome}"
-    );
+    outcome.exits(75);
+    outcome.stderr_has("until the next scheduled time");
 }
 
 #[test]
@@ -218,7 +201,7 @@ fn a_job_whose_record_is_forced_is_due_again() {
 
     for record in ["job:done:at:0", &daily] {
         let outcome = machine.redsync(["unlock", "--force", "--yes", record]);
-        assert!(outcome.stdout.contains("the job is due again"), "{outcome}");
+        outcome.stdout_has("the job is due again");
     }
 
     assert_eq!(
@@ -238,11 +221,8 @@ fn a_pipe_is_refused_as_the_time_zone() {
             .env("TZ", pipe),
     );
 
-    assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(
-        outcome.stderr.contains("in TZ is not a regular file"),
-        "{outcome}"
-    );
+    outcome.exits(64);
+    outcome.stderr_has("in TZ is not a regular file");
 }
 
 #[test]
@@ -257,7 +237,7 @@ fn a_schedule_without_its_at_sign_or_its_quotes_gets_a_hint() {
         ("schedule 30 2 a.txt a.txt a.txt", "quotes"),
     ] {
         let outcome = machine.redsync(line.split(' '));
-        assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(outcome.stderr.contains(hint), "{outcome}");
+        outcome.exits(64);
+        outcome.stderr_has(hint);
     }
 }

@@ -16,11 +16,8 @@ fn up_to_k_commands_run_at_a_time_and_each_knows_its_slot() {
             for _ in 0..6 {
                 scope.spawn(|| {
                     let outcome = machine.run_sh("-q --slots 3 render", script);
-                    assert_eq!(
-                        (outcome.code, outcome.stderr.as_str()),
-                        (Some(0), ""),
-                        "{outcome}"
-                    );
+                    outcome.exits(0);
+                    outcome.stderr_is("");
                 });
             }
         });
@@ -53,25 +50,15 @@ fn a_command_may_take_several_slots_and_others_give_up() {
         "{outcome}"
     );
     assert_eq!([one, two, other], ["0", "75", "64"], "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("semaphore \"render\" does not have enough free slots"),
-        "{outcome}"
-    );
-    assert!(
-        outcome
-            .stderr
-            .contains("is in use with a slot count of 3, not 4"),
-        "{outcome}"
-    );
+    outcome.stderr_has("semaphore \"render\" does not have enough free slots");
+    outcome.stderr_has("is in use with a slot count of 3, not 4");
 }
 
 #[test]
 fn a_nested_command_without_slots_does_not_see_the_slot_of_the_enclosing_one() {
     let script = "$redsync run -q --slots 2 render -- $redsync run -q other -c 'echo \"slot ${REDSYNC_SLOT-none}\"'";
     let outcome = finish(&mut Machine::new().shell(script));
-    assert_eq!(outcome.stdout, "slot none\n", "{outcome}");
+    outcome.stdout_is("slot none\n");
 }
 
 #[test]
@@ -80,13 +67,8 @@ fn run_refuses_to_wait_for_slots_that_enclosing_commands_hold() {
     let script =
         "$redsync run -q --slots 2 render -- $redsync run -q --slots 2 --permits 2 render -- true";
     let outcome = finish(&mut machine.shell(script));
-    assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("hold 1 of the 2 slots of \"render\""),
-        "{outcome}"
-    );
+    outcome.exits(64);
+    outcome.stderr_has("hold 1 of the 2 slots of \"render\"");
 }
 
 #[test]
@@ -100,43 +82,30 @@ fn status_shows_each_slot_and_who_waits() {
         machine.path("running").exists()
     });
     let alone = machine.redsync(["status", "--json", "render"]);
-    assert!(alone.stdout.contains("\"state\":\"held\""), "{alone}");
+    alone.stdout_has("\"state\":\"held\"");
     let waiter = machine.start_sh("-v --owner bob --slots 1 render", "echo done");
-    wait_until("it says why it waits", SOON, || {
-        waiter.stderr().contains("not enough of 1 slots are free")
-    });
+    waiter.wait_for_stderr("not enough of 1 slots are free");
 
     let behind = machine.start_sh("-v --owner cem --slots 1 render", "true");
-    wait_until("it says behind whom it waits", SOON, || {
-        behind.stderr().contains("behind bob")
-    });
+    behind.wait_for_stderr("behind bob");
 
     let status = machine.redsync(["status", "render"]);
     let json = machine.redsync(["status", "--json", "--exit-code", "render"]);
 
-    assert!(
-        status.stdout.starts_with(
-            "render: 1 of 1 slots are taken; bob waits for one; behind it, 1 waiter: cem\n"
-        ),
-        "{status}"
+    status.stdout_starts_with(
+        "render: 1 of 1 slots are taken; bob waits for one; behind it, 1 waiter: cem\n",
     );
-    assert!(
-        status.stdout.contains("\n  slot 0: held by ann, renewing"),
-        "{status}"
-    );
-    assert_eq!(json.code, Some(0), "{json}");
-    assert!(
-        json.stdout.contains("\"slots\":[{") && json.stdout.contains("\"owner\":\"ann\""),
-        "{json}"
-    );
+    status.stdout_has("\n  slot 0: held by ann, renewing");
+    json.exits(0);
+    json.stdout_has("\"slots\":[{");
+    json.stdout_has("\"owner\":\"ann\"");
     std::fs::write(machine.path("go"), "\n").unwrap();
-    assert_eq!(holder.outcome().code, Some(0));
-    assert_eq!(waiter.outcome().stdout, "done\n");
-    assert_eq!(behind.outcome().code, Some(0));
-    assert_eq!(
-        machine.redsync(["status", "--exit-code", "render"]).code,
-        Some(1)
-    );
+    holder.outcome().exits(0);
+    waiter.outcome().stdout_is("done\n");
+    behind.outcome().exits(0);
+    machine
+        .redsync(["status", "--exit-code", "render"])
+        .exits(1);
 }
 
 #[test]
@@ -150,17 +119,15 @@ fn a_killed_waiter_keeps_others_from_free_slots_for_a_few_seconds_only() {
     );
     machine.wait_for_file("running");
     let waiter = machine.start_sh("-v --expiry 60s --slots 1 render", "true");
-    wait_until("it is behind the door", SOON, || {
-        waiter.stderr().contains("not enough of 1 slots are free")
-    });
+    waiter.wait_for_stderr("not enough of 1 slots are free");
     waiter.signal(Signal::KILL);
     waiter.outcome();
     std::fs::write(machine.path("go"), "\n").unwrap();
-    assert_eq!(holder.outcome().code, Some(0));
+    holder.outcome().exits(0);
 
     let next = machine.run_sh("--expiry 60s --wait 30s --slots 1 render", "true");
 
-    assert_eq!(next.code, Some(0), "{next}");
+    next.exits(0);
 }
 
 #[test]
@@ -174,8 +141,8 @@ fn slots_are_refused_where_they_make_no_sense() {
         &["run", "--slots", "0", "a", "--", "true"],
     ] {
         let outcome = Machine::new().redsync(arguments);
-        assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(outcome.stderr.contains("slots"), "{outcome}");
+        outcome.exits(64);
+        outcome.stderr_has("slots");
     }
 }
 
@@ -184,20 +151,10 @@ fn a_plain_holder_that_keeps_waiters_from_free_slots_is_named() {
     let machine = Machine::new();
     machine.lock("--owner ann --expiry 1h render");
     let refused = machine.run_sh("--expiry 1m --wait 2s --slots 2 render", "true");
-    assert_eq!(refused.code, Some(75), "{refused}");
-    assert!(
-        refused
-            .stderr
-            .contains("has free slots, but ann holds the lock of this name"),
-        "{refused}"
-    );
+    refused.exits(75);
+    refused.stderr_has("has free slots, but ann holds the lock of this name");
     let status = machine.redsync(["status", "render"]);
-    assert!(
-        status
-            .stdout
-            .contains("0 of 2 slots are taken; ann holds the lock of this name"),
-        "{status}"
-    );
+    status.stdout_has("0 of 2 slots are taken; ann holds the lock of this name");
 }
 
 #[test]
@@ -216,15 +173,11 @@ fn a_waiter_knows_its_place_and_never_waits_behind_itself() {
             && servers[0].get("render").is_none()
     });
     let first = start("--json -v");
-    wait_until("the first has spoken", SOON, || {
-        first.stderr().contains("\"place\"")
-    });
+    first.wait_for_stderr("\"place\"");
 
     let second = start("--json -v");
 
-    wait_until("the second has spoken", SOON, || {
-        second.stderr().contains("\"place\"")
-    });
+    second.wait_for_stderr("\"place\"");
     assert!(
         second.stderr().contains("\"place\":1"),
         "{}",

@@ -16,11 +16,8 @@ fn the_command_runs_under_all_locks_and_knows_their_fences() {
         let mut command =
             machine.shell("exec $redsync run -q c --and b --and a -- sh -c \"$script\"");
         let outcome = finish(command.env("script", script));
-        assert_eq!(
-            (outcome.code, outcome.stderr.as_str()),
-            (Some(0), ""),
-            "{outcome}"
-        );
+        outcome.exits(0);
+        outcome.stderr_is("");
         let lines: Vec<&str> = outcome.stdout.lines().collect();
         let [taken, known, status] = lines[..] else {
             panic!("{outcome}")
@@ -47,10 +44,8 @@ fn an_inner_command_does_not_see_the_fences_of_the_outer_locks() {
     let machine = Machine::new();
     let script = "$redsync run -q a --and b -- $redsync run -q --no-fence c -- env";
     let outcome = finish(&mut machine.shell(script));
-    assert!(
-        outcome.code == Some(0) && !outcome.stdout.contains("REDSYNC_FENCE"),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    outcome.stdout_lacks("REDSYNC_FENCE");
 }
 
 #[test]
@@ -60,28 +55,20 @@ fn run_does_not_start_the_command_while_one_lock_is_taken() {
     let held = machine.hold("b");
 
     let tried = machine.redsync(["run", "--try", "a", "--and", "b", "--", "echo", "ran"]);
-    assert_eq!(
-        (tried.code, tried.stdout.as_str()),
-        (Some(75), ""),
-        "{tried}"
-    );
-    assert!(tried.stderr.contains("lock \"b\" is held by"), "{tried}");
+    tried.exits(75);
+    tried.stdout_is("");
+    tried.stderr_has("lock \"b\" is held by");
     assert_eq!(locks_on(&server), ["b"]);
 
     let waiting = machine.start([
         "run", "-v", "a", "--and", "b", "--and", "c", "--", "echo", "ran",
     ]);
-    wait_until("it says what it waits for", SOON, || {
-        waiting.stderr().contains("still waiting for lock \"b\"")
-    });
+    waiting.wait_for_stderr("still waiting for lock \"b\"");
     assert_eq!(waiting.stdout(), "");
     drop(held);
     let outcome = waiting.outcome();
-    assert_eq!(
-        (outcome.code, outcome.stdout.as_str()),
-        (Some(0), "ran\n"),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    outcome.stdout_is("ran\n");
     assert!(locks_on(&server).is_empty());
 }
 
@@ -94,11 +81,8 @@ fn run_refuses_a_lock_of_any_enclosing_run() {
         "$redsync run -q a -- $redsync run -q b --and a -- true",
     ] {
         let outcome = finish(&mut machine.shell(script));
-        assert_eq!(outcome.code, Some(64), "{script}: {outcome}");
-        assert!(
-            outcome.stderr.contains("would deadlock"),
-            "{script}: {outcome}"
-        );
+        outcome.exits(64);
+        outcome.stderr_has("would deadlock");
     }
 }
 
@@ -115,8 +99,8 @@ fn run_ends_the_command_if_one_of_its_locks_is_lost() {
     server.command(&["DEL", "b"]);
 
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(outcome.stderr.contains("lock \"b\""), "{outcome}");
+    outcome.exits(74);
+    outcome.stderr_has("lock \"b\"");
     assert!(locks_on(&server).is_empty());
 }
 
@@ -131,11 +115,8 @@ fn commands_that_name_their_locks_in_different_orders_do_not_deadlock() {
                 for _ in 0..10 {
                     let options = format!("--quiet {names}");
                     let outcome = machine.run_sh(&options, "n=$(cat f); n=$((n+1)); echo $n > f");
-                    assert_eq!(
-                        (outcome.code, outcome.stderr.as_str()),
-                        (Some(0), ""),
-                        "{outcome}"
-                    );
+                    outcome.exits(0);
+                    outcome.stderr_is("");
                 }
             });
         }
@@ -147,10 +128,10 @@ fn commands_that_name_their_locks_in_different_orders_do_not_deadlock() {
 fn at_least_keeps_all_locks_closed_after_a_short_command() {
     let machine = Machine::new();
     let first = machine.run_sh("-q --at-least 1h a --and b", "true");
-    assert_eq!(first.code, Some(0), "{first}");
+    first.exits(0);
     for name in ["a", "b"] {
         let second = machine.run_sh(&format!("-q --try {name}"), "true");
-        assert_eq!(second.code, Some(75), "{name}: {second}");
+        second.exits(75);
     }
 }
 
@@ -160,7 +141,7 @@ fn all_locks_stay_closed_for_the_lock_delay_after_redsync_ended_the_command() {
     let machine = Machine::with_nodes([&server]);
     let options = "-q --expiry 1s --max-hold 1s --lock-delay 1h a --and b";
     let lost = machine.run_sh(options, "exec sleep 60");
-    assert_eq!(lost.code, Some(74), "{lost}");
+    lost.exits(74);
     for name in ["a", "b"] {
         assert!(server.pttl(name) > 3_500_000, "{name} is open");
     }
@@ -175,7 +156,7 @@ fn the_command_gets_the_warning_signal_if_its_locks_are_at_risk() {
         "-q --expiry 6s --max-hold 6s --warn-signal USR1 a --and b",
         script,
     );
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
     assert_eq!(machine.read("log"), "warned\n");
 }
 
@@ -183,6 +164,6 @@ fn the_command_gets_the_warning_signal_if_its_locks_are_at_risk() {
 fn once_refuses_a_second_lock() {
     let outcome =
         Machine::new().redsync(["once", "--every", "1h", "a", "--and", "b", "--", "true"]);
-    assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(outcome.stderr.contains("--and is for `run`"), "{outcome}");
+    outcome.exits(64);
+    outcome.stderr_has("--and is for `run`");
 }

@@ -13,40 +13,21 @@ fn commands_that_read_run_together_and_one_that_writes_runs_alone() {
         );
         wait_until("a command reads", SOON, || machine.path("reads").exists());
         let beside = machine.run_sh("-q --shared --try prices", "echo beside");
-        assert_eq!(
-            (beside.code, beside.stdout.as_str()),
-            (Some(0), "beside\n"),
-            "{beside}"
-        );
+        beside.exits(0);
+        beside.stdout_is("beside\n");
         let writer = machine.run_sh("--try prices", "echo writes");
-        assert_eq!(
-            (writer.code, writer.stdout.as_str()),
-            (Some(75), ""),
-            "{writer}"
-        );
-        assert!(writer.stderr.contains("held by readers"), "{writer}");
+        writer.exits(75);
+        writer.stdout_is("");
+        writer.stderr_has("held by readers");
         let status = machine.redsync(["status", "-q", "prices"]);
-        assert!(
-            status
-                .stdout
-                .starts_with("prices is held by readers (free in "),
-            "{status}"
-        );
-        assert!(
-            status.stdout.contains("; 1 reader: web-1 \"report\"\n"),
-            "{status}"
-        );
+        status.stdout_starts_with("prices is held by readers (free in ");
+        status.stdout_has("; 1 reader: web-1 \"report\"\n");
         let status = machine.redsync(["status", "-q", "--json", "prices"]);
-        assert!(status.stdout.contains("\"owner\":\"web-1\""), "{status}");
+        status.stdout_has("\"owner\":\"web-1\"");
         let list = machine.redsync(["ls", "-q", "prices"]);
-        assert!(
-            list.stdout.starts_with("prices  readers  shared  free in "),
-            "{list}"
-        );
+        list.stdout_starts_with("prices  readers  shared  free in ");
         let waiter = machine.start_sh("-v prices", "true");
-        wait_until("a writer learns that readers may stay", SOON, || {
-            waiter.stderr().contains(" unless renewed")
-        });
+        waiter.wait_for_stderr(" unless renewed");
         drop(reader);
     }
 }
@@ -58,13 +39,10 @@ fn a_shared_lease_is_extended_and_released_by_its_line() {
         machine.lock("-q --shared prices"),
         machine.lock("-q --shared prices"),
     );
-    assert_eq!(
-        machine
-            .redsync(["extend", "-q", &one, "--expiry", "1m"])
-            .code,
-        Some(0)
-    );
-    assert_eq!(machine.redsync(["unlock", "-q", &one]).code, Some(0));
+    machine
+        .redsync(["extend", "-q", &one, "--expiry", "1m"])
+        .exits(0);
+    machine.redsync(["unlock", "-q", &one]).exits(0);
     assert_eq!(
         machine
             .redsync(["status", "-q", "--exit-code", "prices"])
@@ -72,13 +50,10 @@ fn a_shared_lease_is_extended_and_released_by_its_line() {
         Some(0),
         "another still reads"
     );
-    assert_eq!(machine.redsync(["unlock", "-q", &other]).code, Some(0));
-    assert_eq!(
-        machine
-            .redsync(["status", "-q", "--exit-code", "prices"])
-            .code,
-        Some(1)
-    );
+    machine.redsync(["unlock", "-q", &other]).exits(0);
+    machine
+        .redsync(["status", "-q", "--exit-code", "prices"])
+        .exits(1);
 }
 
 #[test]
@@ -89,13 +64,8 @@ fn an_operator_takes_a_lock_from_all_readers() {
         machine.lock("-q --shared prices"),
     ];
     let forced = machine.redsync(["unlock", "--force", "--yes", "prices"]);
-    assert_eq!(forced.code, Some(0), "{forced}");
-    assert!(
-        forced
-            .stdout
-            .contains("was taken from readers and is now free"),
-        "{forced}"
-    );
+    forced.exits(0);
+    forced.stdout_has("was taken from readers and is now free");
     for lease in leases {
         assert_ne!(
             machine.redsync(["extend", "-q", &lease]).code,
@@ -115,13 +85,11 @@ fn shared_is_refused_where_it_would_mislead_or_deadlock() {
     ];
     for words in words {
         let refused = machine.redsync(words.split(' '));
-        assert_eq!(refused.code, Some(64), "{refused}");
-        assert!(refused.stderr.contains("--shared"), "{refused}");
+        refused.exits(64);
+        refused.stderr_has("--shared");
     }
     // The reader waits for the writer, and the writer for the reader.
     let nested = finish(&mut machine.shell("$redsync run -q --shared a -- $redsync run a true"));
-    assert!(
-        nested.code == Some(64) && nested.stderr.contains("would deadlock"),
-        "{nested}"
-    );
+    nested.exits(64);
+    nested.stderr_has("would deadlock");
 }

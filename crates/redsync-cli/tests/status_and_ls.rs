@@ -14,14 +14,10 @@ fn status_shows_the_holder_its_request_time_and_whether_it_renews() {
         machine.wait_for_file("held");
         let text = machine.redsync(["status", "backup"]);
         let begin = "backup is held by web-1:20, renewing (free in ";
-        assert!(
-            text.stdout.starts_with(begin) && text.stdout.contains(" unless renewed), requested "),
-            "{text}"
-        );
-        assert!(
-            text.stdout.contains(" s ago (20") && text.stdout.contains("Z)"),
-            "{text}"
-        );
+        text.stdout_starts_with(begin);
+        text.stdout_has(" unless renewed), requested ");
+        text.stdout_has(" s ago (20");
+        text.stdout_has("Z)");
         let json = object(&machine.redsync(["status", "--json", "backup"]));
         assert_eq!(
             (&json["state"], &json["renews"], &json["owner"]),
@@ -39,12 +35,8 @@ fn status_shows_the_holder_its_request_time_and_whether_it_renews() {
 
         machine.lock("--owner web-2:7 --expiry 1h report");
         let text = machine.redsync(["status", "report"]);
-        assert!(
-            text.stdout
-                .starts_with("report is held by web-2:7 for another 59 min "),
-            "{text}"
-        );
-        assert!(text.stdout.contains(", not renewing, requested "), "{text}");
+        text.stdout_starts_with("report is held by web-2:7 for another 59 min ");
+        text.stdout_has(", not renewing, requested ");
         assert_eq!(
             object(&machine.redsync(["status", "--json", "report"]))["renews"],
             false
@@ -58,15 +50,9 @@ fn status_omits_unknown_facts_of_another_librarys_lock() {
     let machine = Machine::with_nodes([&server]);
     server.set("backup", "q1Zx+/b4u0r3o0B3m9nD3A==", Some(60_000));
     let text = machine.redsync(["status", "backup"]);
-    assert!(
-        text.stdout
-            .starts_with("backup is held by token q1Zx+/b4u0r3o0B3… for another 5"),
-        "{text}"
-    );
-    assert!(
-        !text.stdout.contains("renewing") && !text.stdout.contains("requested"),
-        "{text}"
-    );
+    text.stdout_starts_with("backup is held by token q1Zx+/b4u0r3o0B3… for another 5");
+    text.stdout_lacks("renewing");
+    text.stdout_lacks("requested");
     let json = object(&machine.redsync(["status", "--json", "backup"]));
     for member in ["since_ms", "since", "renews", "owner"] {
         assert_eq!(json[member], Value::Null, "{member}");
@@ -87,18 +73,15 @@ fn status_exit_code_reports_the_state() {
         ("contended", 75, "contended"),
     ] {
         let plain = machine.redsync(["status", name]);
-        assert_eq!(plain.code, Some(0), "{plain}");
+        plain.exits(0);
         let json = machine.redsync(["status", "--exit-code", "--json", name]);
-        assert_eq!(
-            (json.code, object(&json)["state"].clone()),
-            (Some(code), state.into()),
-            "{json}"
-        );
+        json.exits(code);
+        assert_eq!(object(&json)["state"], state, "{json}");
     }
     servers[0].kill();
     servers[1].kill();
     let unknown = machine.redsync(["status", "--exit-code", "held"]);
-    assert_eq!(unknown.code, Some(69), "{unknown}");
+    unknown.exits(69);
 }
 
 #[test]
@@ -117,10 +100,10 @@ fn a_failed_status_exit_code_differs_from_every_answer() {
         ),
     ] {
         let outcome = finish(&mut machine.shell(script));
-        assert_eq!(outcome.code, Some(71), "{script}: {outcome}");
-        assert!(outcome.stderr.contains(said), "{script}: {outcome}");
+        outcome.exits(71);
+        outcome.stderr_has(said);
         let plain = finish(&mut machine.shell(&script.replace(" --exit-code", "")));
-        assert_eq!(plain.code, Some(1), "{script}: {plain}");
+        plain.exits(1);
     }
 }
 
@@ -141,7 +124,7 @@ fn status_does_not_claim_renewal_if_max_hold_is_one_expiry() {
     ] {
         machine.wait_for_file(name);
         let text = machine.redsync(["status", "-q", name]);
-        assert!(text.stdout.contains(said), "{text}");
+        text.stdout_has(said);
         let json = object(&machine.redsync(["status", "-q", "--json", name]));
         assert_eq!(json["renews"], name == "longer", "{json}");
     }
@@ -152,18 +135,11 @@ fn status_reports_a_free_lock_as_withheld_after_a_restart() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let text = machine.redsync(["status", "--exit-code", "backup"]);
-    assert!(
-        text.stdout
-            .starts_with("backup is free, but cannot be taken yet"),
-        "{text}"
-    );
-    assert_eq!(text.code, Some(75), "{text}");
+    text.stdout_starts_with("backup is free, but cannot be taken yet");
+    text.exits(75);
     let json = machine.redsync(["status", "--json", "backup"]);
-    assert_eq!(
-        (object(&json)["state"].clone(), json.code),
-        ("withheld".into(), Some(0)),
-        "{json}"
-    );
+    assert_eq!(object(&json)["state"], "withheld", "{json}");
+    json.exits(0);
 }
 
 #[test]
@@ -171,11 +147,9 @@ fn ls_prints_one_line_for_each_held_lock() {
     let nodes = servers(3);
     for machine in [Machine::new(), Machine::with_nodes(&nodes)] {
         let none = machine.redsync(["ls", "--quiet"]);
-        assert_eq!(
-            (none.code, none.stdout.as_str(), none.stderr.as_str()),
-            (Some(0), "", ""),
-            "{none}"
-        );
+        none.exits(0);
+        none.stdout_is("");
+        none.stderr_is("");
         assert!(
             machine
                 .redsync(["ls"])
@@ -183,11 +157,7 @@ fn ls_prints_one_line_for_each_held_lock() {
                 .contains("redsync: no lock is held; redsync asked ")
         );
         let none = machine.redsync(["ls", "nightly-*"]);
-        assert!(
-            none.stderr
-                .contains("redsync: no held lock matches; redsync asked "),
-            "{none}"
-        );
+        none.stderr_has("redsync: no held lock matches; redsync asked ");
 
         let _holder = machine.start_sh(
             "--owner web-1:20 nightly-a",
@@ -205,7 +175,8 @@ fn ls_prints_one_line_for_each_held_lock() {
 
         let text = machine.redsync(["ls", "nightly-*"]);
         let lines: Vec<&str> = text.stdout.lines().collect();
-        assert_eq!((text.code, lines.len()), (Some(0), 2), "{text}");
+        text.exits(0);
+        assert_eq!(lines.len(), 2, "{text}");
         assert!(
             lines[0].starts_with("nightly-a   web-1:20  requested ")
                 && lines[0].contains("  renewing (")
@@ -297,17 +268,12 @@ fn ls_shows_the_marks_of_jobs_only_on_request() {
 
     let plain = machine.redsync(["ls"]);
 
-    assert!(
-        plain.stdout.is_empty() && plain.stderr.contains("no lock is held"),
-        "{plain}"
-    );
+    plain.stdout_is("");
+    plain.stderr_has("no lock is held");
     for request in ["report:done:*", "--all", "-v"] {
         let marks = machine.redsync(["ls", request]);
-        assert!(
-            marks.stdout.starts_with("report:done:3600:")
-                && marks.stdout.contains("  ran on web-1 "),
-            "{marks}"
-        );
+        marks.stdout_starts_with("report:done:3600:");
+        marks.stdout_has("  ran on web-1 ");
     }
     assert!(
         machine
@@ -326,7 +292,7 @@ fn one_long_name_does_not_widen_the_other_lines_of_ls() {
 
     let text = machine.redsync(["ls"]);
 
-    assert!(text.stdout.starts_with("a   "), "{text}");
+    text.stdout_starts_with("a   ");
     assert_eq!(
         text.stdout.lines().filter(|line| line.len() < 200).count(),
         2,
@@ -353,7 +319,7 @@ fn ls_hides_other_keys_and_all_shows_possible_locks() {
 
     let names = |arguments: &[&str]| -> Vec<String> {
         let outcome = machine.redsync(arguments);
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        outcome.exits(0);
         let first = |line: &str| line.split_once("  ").unwrap().0.to_owned();
         outcome.stdout.lines().map(first).collect()
     };
@@ -381,14 +347,9 @@ fn ls_shows_contended_locks_only_with_verbose() {
         (Some(0), ""),
         "{lease}: {quiet}"
     );
-    assert!(
-        quiet
-            .stderr
-            .contains("redsync: 1 name has leases on a minority of nodes only; -v shows them"),
-        "{quiet}"
-    );
+    quiet.stderr_has("redsync: 1 name has leases on a minority of nodes only; -v shows them");
     let all = machine.redsync(["ls", "-v"]);
-    assert_eq!(all.stdout, "backup  contended: web-1, web-2\n", "{all}");
+    all.stdout_is("backup  contended: web-1, web-2\n");
     let json = object(&machine.redsync(["ls", "--json"]));
     assert_eq!(
         (&json["locks"][0]["state"], &json["locks"][0]["holder"]),
@@ -403,23 +364,18 @@ fn ls_needs_a_majority_and_reports_failed_nodes() {
     machine.lock_on_all(&servers, "--expiry 1h backup");
     servers[0].kill();
     let outcome = machine.redsync(["ls"]);
-    assert_eq!(
-        (outcome.code, outcome.stdout.lines().count()),
-        (Some(0), 1),
-        "{outcome}"
-    );
-    assert!(outcome.stderr.contains(&servers[0].url()), "{outcome}");
+    outcome.exits(0);
+    assert_eq!(outcome.stdout.lines().count(), 1, "{outcome}");
+    outcome.stderr_has(&servers[0].url());
     servers[1].kill();
     let outcome = machine.redsync(["ls"]);
-    assert_eq!(
-        (outcome.code, outcome.stdout.as_str()),
-        (Some(69), ""),
-        "{outcome}"
-    );
+    outcome.exits(69);
+    outcome.stdout_is("");
     let json = machine.redsync(["ls", "--json"]);
+    json.exits(69);
     assert_eq!(
-        (json.code, object(&json)["failed"].as_array().unwrap().len()),
-        (Some(69), 2),
+        object(&json)["failed"].as_array().unwrap().len(),
+        2,
         "{json}"
     );
 }
@@ -435,25 +391,15 @@ fn ls_escapes_control_characters_in_names_and_owners() {
         Some(600_000),
     );
     let outcome = machine.redsync(["ls"]);
-    assert!(
-        outcome
-            .stdout
-            .starts_with(r"$'\033[31mred\r\n'  web\u{1b}]0;x\u{7}  "),
-        "{outcome}"
-    );
+    outcome.stdout_starts_with(r"$'\033[31mred\r\n'  web\u{1b}]0;x\u{7}  ");
     assert_eq!(outcome.stdout.lines().count(), 1, "{outcome}");
 }
 
 #[test]
 fn ls_refuses_an_empty_pattern_with_64() {
     let outcome = Machine::new().redsync(["ls", ""]);
-    assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("invalid pattern: it is empty; * matches every name"),
-        "{outcome}"
-    );
+    outcome.exits(64);
+    outcome.stderr_has("invalid pattern: it is empty; * matches every name");
 }
 
 #[test]
@@ -466,10 +412,8 @@ fn ls_searches_many_keys_without_blocking_the_server() {
     machine.lock("--expiry 1h backup");
     let before = server.command_counts(["keys", "scan", "evalsha"]);
     let outcome = machine.redsync(["ls"]);
-    assert!(
-        outcome.stdout.starts_with("backup  ") && outcome.code == Some(0),
-        "{outcome}"
-    );
+    outcome.stdout_starts_with("backup  ");
+    outcome.exits(0);
     let after = server.command_counts(["keys", "scan", "evalsha"]);
     assert!(
         after[0] == before[0] && after[1] >= before[1] + 5,
@@ -487,7 +431,8 @@ fn version_shows_what_a_bug_report_needs() {
     for flag in ["--version", "-V"] {
         let outcome = machine.redsync([flag]);
         let lines: Vec<&str> = outcome.stdout.lines().collect();
-        assert_eq!((outcome.code, lines.len()), (Some(0), 2), "{outcome}");
+        outcome.exits(0);
+        assert_eq!(lines.len(), 2, "{outcome}");
         assert!(
             lines[0].starts_with(concat!("redsync ", env!("CARGO_PKG_VERSION"), " (")),
             "{outcome}"

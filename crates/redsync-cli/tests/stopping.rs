@@ -46,11 +46,8 @@ fn redsync_and_its_command_stop_and_continue_together() {
     }
     fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!(
-        (outcome.code, outcome.stderr.as_str()),
-        (Some(3), ""),
-        "{outcome}"
-    );
+    outcome.exits(3);
+    outcome.stderr_is("");
 }
 
 #[test]
@@ -72,8 +69,7 @@ fn run_stops_a_command_and_its_children_even_if_they_ignore_sigtstp() {
         !processes.iter().any(|pid| is_stopped(pid))
     });
     running.signal(Signal::TERM);
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(143), "{outcome}");
+    running.outcome().exits(143);
 }
 
 #[test]
@@ -97,13 +93,8 @@ fn a_stopped_command_whose_lock_expired_never_continues() {
     server.set("backup", "another client's token", None);
     running.signal(Signal::CONT);
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("lock \"backup\" was lost, so redsync ended the command"),
-        "{outcome}"
-    );
+    outcome.exits(74);
+    outcome.stderr_has("lock \"backup\" was lost, so redsync ended the command");
     assert_eq!(machine.read("stamps"), stamps);
     assert_eq!(
         server.get("backup").as_deref(),
@@ -130,14 +121,10 @@ fn on_lost_warn_continues_a_stopped_command_whose_lock_expired() {
         locks_on(&server).is_empty()
     });
     running.signal(Signal::CONT);
-    wait_until("it warns", SOON, || {
-        running
-            .stderr()
-            .contains("the command continues without it")
-    });
+    running.wait_for_stderr("the command continues without it");
     fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(3), "{outcome}");
+    outcome.exits(3);
     assert_eq!(outcome.stderr.lines().count(), 1, "{outcome}");
 }
 
@@ -167,6 +154,5 @@ fn run_exits_with_the_code_of_a_command_that_ends_at_sigtstp() {
             Signal::TSTP,
         );
     }
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(4), "{outcome}");
+    running.outcome().exits(4);
 }

@@ -56,11 +56,8 @@ fn each_source_of_nodes_takes_the_forms_of_other_clients() {
         finish(ls().env("REDSYNC_NODES_FILE", machine.path("nodes"))),
     ] {
         let listed: Value = serde_json::from_str(&outcome.stdout).unwrap_or_default();
-        assert_eq!(
-            (outcome.code, &listed["asked"]),
-            (Some(0), &json!(shown)),
-            "{outcome}"
-        );
+        outcome.exits(0);
+        assert_eq!(&listed["asked"], &json!(shown), "{outcome}");
     }
 }
 
@@ -95,5 +92,5 @@ fn the_advice_for_several_hosts_in_one_node_option_works() {
         .replace("HOST2", &two);
     let followed = machine.redsync(line.split_whitespace());
 
-    assert_eq!(followed.code, Some(0), "{followed}");
+    followed.exits(0);
 }

@@ -17,14 +17,9 @@ fn try_exits_at_once_and_names_the_holder() {
     );
     machine.wait_for_file("held");
     let outcome = machine.run_sh("--try backup", "echo in");
-    assert_eq!(outcome.code, Some(75), "{outcome}");
-    assert_eq!(outcome.stdout, "", "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("redsync: lock \"backup\" is held by web-2:311"),
-        "{outcome}"
-    );
+    outcome.exits(75);
+    outcome.stdout_is("");
+    outcome.stderr_has("redsync: lock \"backup\" is held by web-2:311");
     assert!(outcome.net < Duration::from_secs(3), "{outcome}");
 }
 
@@ -34,8 +29,8 @@ fn wait_exits_after_its_time() {
     for machine in [Machine::new(), Machine::with_nodes([&server])] {
         let _holder = machine.hold("backup");
         let outcome = machine.run_sh("--wait 1.2s backup", "echo in");
-        assert_eq!(outcome.code, Some(75), "{outcome}");
-        assert!(outcome.stderr.contains("(waited 1."), "{outcome}");
+        outcome.exits(75);
+        outcome.stderr_has("(waited 1.");
         let range = Duration::from_millis(1200)..Duration::from_secs(4);
         assert!(range.contains(&outcome.took), "{outcome}");
     }
@@ -46,14 +41,11 @@ fn run_waits_without_limit_by_default() {
     let machine = Machine::new();
     let holder = machine.hold("backup");
     let mut waiter = machine.start_sh("-v backup", "echo in > in; exit 5");
-    wait_until("the waiter has started", SOON, || {
-        waiter.stderr().contains("this machine only")
-    });
+    waiter.wait_for_stderr("this machine only");
     assert!(waiter.is_running());
     assert!(!machine.path("in").exists());
     holder.signal(Signal::TERM);
-    let outcome = waiter.outcome();
-    assert_eq!(outcome.code, Some(5), "{outcome}");
+    waiter.outcome().exits(5);
 }
 
 #[test]
@@ -61,22 +53,11 @@ fn unreachable_nodes_give_69_and_not_75() {
     let machine = Machine::with_urls("redis://127.0.0.1:1");
     for options in ["--try backup", "--wait 700ms backup"] {
         let outcome = machine.run_sh(options, "echo in");
-        assert_eq!(outcome.code, Some(69), "{options}: {outcome}");
-        assert_eq!(outcome.stdout, "", "{outcome}");
-        assert!(
-            outcome.stderr.contains("no quorum to take lock \"backup\""),
-            "{outcome}"
-        );
-        assert!(
-            outcome.stderr.contains("\n  run `redsync doctor`"),
-            "{outcome}"
-        );
-        assert!(
-            outcome
-                .stderr
-                .contains("redis://127.0.0.1:1: cannot connect"),
-            "{outcome}"
-        );
+        outcome.exits(69);
+        outcome.stdout_is("");
+        outcome.stderr_has("no quorum to take lock \"backup\"");
+        outcome.stderr_has("\n  run `redsync doctor`");
+        outcome.stderr_has("redis://127.0.0.1:1: cannot connect");
         assert_eq!(outcome.stderr.lines().count(), 2, "{outcome}");
         assert!(outcome.net < Duration::from_secs(4), "{outcome}");
     }
@@ -88,16 +69,11 @@ fn run_tolerates_an_unreachable_minority() {
     let machine = Machine::with_nodes(&servers);
     servers[1].kill();
     let outcome = machine.run_sh("--try --expiry 40s backup", "exit 6");
-    assert_eq!(outcome.code, Some(6), "{outcome}");
+    outcome.exits(6);
     servers[2].kill();
     let outcome = machine.run_sh("--try --expiry 40s backup", "exit 6");
-    assert_eq!(outcome.code, Some(69), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("2 of 3 nodes failed, but 2 must answer"),
-        "{outcome}"
-    );
+    outcome.exits(69);
+    outcome.stderr_has("2 of 3 nodes failed, but 2 must answer");
 }
 
 #[test]
@@ -129,12 +105,9 @@ fn a_signal_ends_the_wait_and_redsync_leaves_no_lease_behind() {
             });
             waiter.signal(signal);
             let outcome = waiter.outcome();
-            assert_eq!(outcome.code, Some(code), "{outcome}");
-            assert_eq!(
-                (outcome.stdout.as_str(), outcome.stderr.as_str()),
-                ("", ""),
-                "{outcome}"
-            );
+            outcome.exits(code);
+            outcome.stdout_is("");
+            outcome.stderr_is("");
         }
     }
     assert!(holder.is_running());
@@ -166,8 +139,7 @@ fn a_signal_ends_the_wait_for_a_hung_server_and_redsync_releases_a_late_grant() 
         || queued_at(server.port()) > 0,
     );
     waiter.signal(Signal::TERM);
-    let outcome = waiter.outcome();
-    assert_eq!(outcome.code, Some(143), "{outcome}");
+    waiter.outcome().exits(143);
     // From then on, the server would grant the attempt for an hour. It is paused, so no event shows
     // the expiry of the other lease.
     thread::sleep((other_lease + Duration::from_millis(100)).saturating_sub(began.elapsed()));
@@ -220,10 +192,8 @@ fn assert_ends_at_term(machine: &Machine, port: u16) {
     let signalled = Stopwatch::start();
     waiter.signal(Signal::TERM);
     let outcome = waiter.outcome();
-    assert!(
-        outcome.code == Some(143) && signalled.net() < limit,
-        "{outcome}"
-    );
+    outcome.exits(143);
+    assert!(signalled.net() < limit, "{outcome}");
 }
 
 #[test]
@@ -236,8 +206,8 @@ fn run_refuses_a_server_that_is_listed_twice() {
         "redis://127.0.0.1:1"
     );
     let outcome = Machine::with_urls(&twice).run_sh("--try backup", "true");
-    assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(outcome.stderr.contains("are the same server"), "{outcome}");
+    outcome.exits(64);
+    outcome.stderr_has("are the same server");
     assert_eq!(locks_on(&server), Vec::<String>::new());
 }
 
@@ -252,8 +222,8 @@ fn run_finds_a_duplicate_server_beside_a_hung_one() {
         servers[1].url()
     );
     let outcome = Machine::with_urls(&twice).run_sh("--try backup", "true");
-    assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(outcome.stderr.contains("are the same server"), "{outcome}");
+    outcome.exits(64);
+    outcome.stderr_has("are the same server");
     assert_eq!(locks_on(&servers[0]), Vec::<String>::new());
 }
 
@@ -271,8 +241,8 @@ fn run_waits_for_a_slow_server_to_identify_itself() {
     thread::sleep(Duration::from_millis(550));
     server.resume();
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(64), "{outcome}");
-    assert!(outcome.stderr.contains("are the same server"), "{outcome}");
+    outcome.exits(64);
+    outcome.stderr_has("are the same server");
 }
 
 #[test]
@@ -335,7 +305,7 @@ fn verbose_reports_the_holder_from_the_start_of_the_wait() {
     // The position in the queue is missing if the waiter has none yet.
     let reports = |options: &str| {
         let waiter = machine.run_sh(options, "true");
-        assert_eq!(waiter.code, Some(75), "{waiter}");
+        waiter.exits(75);
         let is_report = |line: &str| {
             line.contains("waiting for lock") && line.contains("held by web-1:20, renewing (")
         };
@@ -352,9 +322,9 @@ fn a_name_that_holds_a_list_gets_the_advice_to_rename_and_not_to_run_doctor() {
 
     let run = Machine::with_nodes([&server]).run_sh("--try job", "true");
 
-    assert!(run.stderr.contains("WRONGTYPE"), "{run}");
-    assert!(run.stderr.contains("use another name or --prefix"), "{run}");
-    assert!(!run.stderr.contains("doctor"), "{run}");
+    run.stderr_has("WRONGTYPE");
+    run.stderr_has("use another name or --prefix");
+    run.stderr_lacks("doctor");
 }
 
 #[test]

@@ -12,8 +12,7 @@ fn the_command_gets_the_signal_once_while_renewal_fails() {
     let running = machine.start_sh("--expiry 6s --warn-signal usr1 backup", script);
     machine.wait_for_file("pid");
     server.pause();
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
+    running.outcome().exits(74);
     assert_eq!(machine.read("log"), "warned\nended\n");
 }
 
@@ -30,17 +29,14 @@ fn the_command_can_go_on_after_a_late_renewal() {
     server.resume();
     wait_until("the lock is renewed", SOON, || server.pttl("backup") > 7000);
     std::fs::write(machine.path("done"), "").unwrap();
-    assert_eq!(running.outcome().code, Some(0));
+    running.outcome().exits(0);
 }
 
 #[test]
 fn run_refuses_a_signal_that_no_command_can_handle() {
     for signal in ["KILL", "STOP", "9", "nonsense"] {
         let outcome = Machine::new().run_sh(&format!("--warn-signal {signal} backup"), "true");
-        assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(
-            outcome.stderr.contains("it is none of HUP, INT"),
-            "{outcome}"
-        );
+        outcome.exits(64);
+        outcome.stderr_has("it is none of HUP, INT");
     }
 }

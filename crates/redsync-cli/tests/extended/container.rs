@@ -40,8 +40,7 @@ fn redsync_reaps_orphans() {
         done
         [ $$ -lt 20 ] || exit 8
         exit 3"#;
-    let outcome = start_as_first(&machine, script).outcome();
-    assert_eq!(outcome.code, Some(3), "{outcome}");
+    start_as_first(&machine, script).outcome().exits(3);
 }
 
 #[test]
@@ -68,8 +67,7 @@ fn redsync_reaps_orphans_without_proc() {
         children.split_whitespace().count() == 1
     });
     fs::write(go, "go\n").unwrap();
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(3), "{outcome}");
+    running.outcome().exits(3);
 }
 
 #[test]
@@ -77,8 +75,7 @@ fn redsync_reaps_orphans_without_proc() {
 fn redsync_keeps_the_commands_status_among_many_orphans() {
     let machine = Machine::new();
     let script = "n=0; while [ $n -lt 150 ]; do (sh -c : &); n=$((n + 1)); done; exit 5";
-    let outcome = start_as_first(&machine, script).outcome();
-    assert_eq!(outcome.code, Some(5), "{outcome}");
+    start_as_first(&machine, script).outcome().exits(5);
 }
 
 #[test]
@@ -111,8 +108,7 @@ fn a_signal_ends_the_wait_of_the_first_process() {
         status.stdout.contains("\"waiting\":1")
     });
     kill_process(first_of(&running), Signal::TERM).unwrap();
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(143), "{outcome}");
+    running.outcome().exits(143);
 }
 
 #[test]
@@ -127,8 +123,7 @@ fn redsync_reaps_inherited_children_while_it_waits() {
         !Path::new("/proc").join(&inherited).exists()
     });
     running.signal(Signal::TERM);
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(143), "{outcome}");
+    running.outcome().exits(143);
 }
 
 #[test]

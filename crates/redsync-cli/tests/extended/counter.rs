@@ -30,11 +30,8 @@ fn count(machine: &Machine) {
                 for _ in 0..rounds {
                     let outcome =
                         machine.run_sh("--quiet counter", "n=$(cat f); n=$((n+1)); echo $n > f");
-                    assert_eq!(
-                        (outcome.code, outcome.stderr.as_str()),
-                        (Some(0), ""),
-                        "{outcome}"
-                    );
+                    outcome.exits(0);
+                    outcome.stderr_is("");
                 }
             });
         }
@@ -54,7 +51,7 @@ fn other_processes_continue_after_the_expiry_of_a_killed_holder() {
                 for _ in 0..5 {
                     let outcome =
                         machine.run_sh("--quiet counter", "n=$(cat f); n=$((n+1)); echo $n > f");
-                    assert_eq!(outcome.code, Some(0), "{outcome}");
+                    outcome.exits(0);
                 }
             });
         }

@@ -79,7 +79,7 @@ fn an_error_names_the_primary_of_the_sentinels_also_if_it_refuses_the_login() {
 
     let named = format!("the sentinels name {} as the primary", primary.address());
     assert_says(&outcome.stderr, &[&named, "wrong user or password"]);
-    assert_eq!(outcome.code, Some(77), "{outcome}");
+    outcome.exits(77);
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_denied_info_is_called_a_missing_permission() {
 
     let doctor = machine.redsync(["doctor"]);
     assert_says(&doctor.stdout, &["fix: ACL SETUSER shop +info"]);
-    assert!(!doctor.stdout.contains("proxy"), "{doctor}");
+    doctor.stdout_lacks("proxy");
 
     let guarded = machine.redsync([&["--restart-guard", "on"], &TRY[..]].concat());
     assert_says(fix(&guarded), &["+info"]);
@@ -115,8 +115,8 @@ fn a_replica_is_called_a_replica_and_not_a_restarted_server() {
     assert_says(&machine.redsync(["doctor"]).stdout, &["redis+sentinel://"]);
 
     let job = machine.redsync(["once", "--try", "--every", "1h", "name", "true"]);
-    assert!(!job.stderr.contains("restarted"), "{job}");
-    assert!(job.stderr.contains("is a replica\n"), "{job}");
+    job.stderr_lacks("restarted");
+    job.stderr_has("is a replica\n");
 
     let guarded = Machine::with_urls(&format!("{}?failover=on", replicas[0].url()));
     assert_says(fix(&guarded.redsync(TRY)), &["redis+sentinel://"]);
@@ -153,7 +153,7 @@ fn a_default_user_that_may_only_run_loaded_scripts_still_locks() {
 
     let outcome = machine.redsync(TRY);
 
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
     assert_eq!(locks_on(&server), [""; 0]);
 }
 
@@ -181,7 +181,7 @@ fn a_refused_url_is_not_blamed_on_a_password_that_it_lacks() {
     ] {
         let outcome = Machine::with_urls(url).redsync(TRY);
         assert_says(&outcome.stderr, &[advice]);
-        assert!(!outcome.stderr.contains("password"), "{outcome}");
+        outcome.stderr_lacks("password");
     }
 
     let server = RedisServer::builder()
@@ -191,7 +191,7 @@ fn a_refused_url_is_not_blamed_on_a_password_that_it_lacks() {
     let doctor =
         Machine::with_urls(&format!("redis://shop:@{}", server.address())).redsync(["doctor"]);
     assert_says(&doctor.stdout, &["a user but no password"]);
-    assert!(!doctor.stdout.contains("percent"), "{doctor}");
+    doctor.stdout_lacks("percent");
 }
 
 #[test]
@@ -213,12 +213,12 @@ fn an_unexpanded_variable_is_named_as_such_and_not_shown() {
         let outcome = Machine::with_urls(&url).redsync(TRY);
         assert_says(&outcome.stderr, &["a variable that was not expanded"]);
         for hidden in ["SECRET", "hunter2", "percent"] {
-            assert!(!outcome.stderr.contains(hidden), "{url}: {outcome}");
+            outcome.stderr_lacks(hidden);
         }
     }
 
     let wrong = Machine::with_urls(&format!("redis://:pa$word@{address}")).redsync(TRY);
-    assert!(!wrong.stderr.contains("variable"), "{wrong}");
+    wrong.stderr_lacks("variable");
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn a_password_that_looks_like_a_variable_still_locks() {
     let server = RedisServer::builder().password("$SECRET").start();
     let outcome =
         Machine::with_urls(&format!("redis://:$SECRET@{}", server.address())).redsync(TRY);
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
 }
 
 #[test]
@@ -250,8 +250,8 @@ fn lead_warns_even_if_quiet_when_it_stops_what_a_command_left_behind() {
     let lead = |script| machine.redsync(["lead", "-q", "--once", "name", "-c", script]);
 
     assert_says(&lead("sleep 60 &").stderr, &["left behind", "foreground"]);
-    assert_eq!(lead("sleep 0.1 & wait").stderr, "");
-    assert_eq!(machine.run_sh("name", "sleep 1 &").stderr, "");
+    lead("sleep 0.1 & wait").stderr_is("");
+    machine.run_sh("name", "sleep 1 &").stderr_is("");
 
     let stopped = machine.start(["lead", "name", "-c", "sleep 60 & echo > up; wait"]);
     machine.wait_for_file("up");
@@ -287,10 +287,7 @@ fn a_server_without_scripts_grants_no_lock() {
     assert_eq!([server.keys(), restricted.keys()].concat(), [""; 0]);
 
     restricted.command(&["ACL", "SETUSER", "default", "+eval", "+evalsha"]);
-    assert_eq!(
-        Machine::with_nodes([&restricted]).redsync(TRY).code,
-        Some(0)
-    );
+    Machine::with_nodes([&restricted]).redsync(TRY).exits(0);
 }
 
 #[test]
@@ -315,7 +312,8 @@ fn a_lease_after_many_other_lines_is_found() {
     let script = "{ yes | head -n 30000; $redsync lock name; } | $redsync unlock -";
     let outcome = finish(&mut machine.shell(script));
 
-    assert_eq!((outcome.code, locks_on(&server)), (Some(0), Vec::new()));
+    outcome.exits(0);
+    assert_eq!(locks_on(&server), Vec::<String>::new());
 }
 
 #[test]
@@ -326,9 +324,9 @@ fn a_job_whose_name_is_too_long_for_the_list_runs_with_a_warning() {
     for (bytes, is_listed) in [(996, true), (997, false)] {
         let name = "y".repeat(bytes);
         let quiet = machine.redsync(["once", "-q", "--schedule", "@daily", &name, "true"]);
-        assert!(!quiet.stderr.contains("`redsync jobs`"), "{quiet}");
+        quiet.stderr_lacks("`redsync jobs`");
         let once = machine.redsync(["once", "--schedule", "@daily", &name, "true"]);
-        assert_eq!(once.code, Some(0), "{once}");
+        once.exits(0);
         assert_eq!(once.stderr.contains("`redsync jobs`"), !is_listed, "{once}");
     }
 }
@@ -339,7 +337,7 @@ fn a_prefix_of_one_numbered_lock_is_not_expected_of_another() {
     let machine = Machine::with_nodes([&server]);
     machine.redsync(["run", "--prefix", "prod:", "shard1", "true"]);
 
-    assert_eq!(machine.redsync(["run", "shard2", "true"]).stderr, "");
+    machine.redsync(["run", "shard2", "true"]).stderr_is("");
     assert_says(
         &machine.redsync(["run", "shard1", "true"]).stderr,
         &["no prefix now"],

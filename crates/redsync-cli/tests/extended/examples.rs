@@ -28,7 +28,7 @@ fn every_example_succeeds_and_releases_its_lock() {
     };
     for example in all() {
         let outcome = site.run(&example.script());
-        assert_eq!(outcome.code, Some(0), "{example:?}: {outcome}");
+        outcome.exits(0);
         let (mut said, mut complaints) = (outcome.stdout.clone(), Vec::new());
         for line in outcome.stderr.lines().filter(|line| !is_about_store(line)) {
             match line.contains("no held lock matches") {
@@ -54,7 +54,7 @@ fn every_example_passes_on_its_commands_failure() {
         .filter(|example| !example.stubs().is_empty())
     {
         let outcome = site.run(&format!("export STUB_EXIT=3\n{}", example.script()));
-        assert_eq!(outcome.code, Some(3), "{example:?}: {outcome}");
+        outcome.exits(3);
         assert_eq!(site.take_log(), example.stubs()[..1], "{example:?}");
         site.assert_free(&example);
         tried += 1;
@@ -75,7 +75,7 @@ fn no_example_runs_its_command_while_another_client_holds_the_lock() {
             "{}redsync lock -q --owner rival {nodes} {name}",
             example.setup
         ));
-        assert_eq!(held.code, Some(0), "{example:?}: {held}");
+        held.exits(0);
         let unlock = format!(
             "{}redsync unlock {nodes} '{}'",
             example.setup,
@@ -87,8 +87,8 @@ fn no_example_runs_its_command_while_another_client_holds_the_lock() {
         if gives_up {
             let outcome = site.run(&shortly(&example.script()));
             let code = if example.text.contains("-E 0") { 0 } else { 75 };
-            assert_eq!(outcome.code, Some(code), "{example:?}: {outcome}");
-            assert!(!outcome.stderr.contains("lease"), "{example:?}: {outcome}");
+            outcome.exits(code);
+            outcome.stderr_lacks("lease");
             assert_eq!(site.take_log(), [""; 0], "{example:?}");
             assert_eq!(site.run(&unlock).code, Some(0), "{example:?}");
         } else {
@@ -123,8 +123,8 @@ fn the_lock_example_fails_if_its_lease_expires_too_early() {
             .replace("--expiry 1h", "--expiry 1500ms")
             .replace("./deploy", "sleep 2"),
     );
-    assert_eq!(outcome.code, Some(1), "{outcome}");
-    assert!(outcome.stderr.contains("it has expired"), "{outcome}");
+    outcome.exits(1);
+    outcome.stderr_has("it has expired");
 }
 
 #[test]

@@ -172,7 +172,7 @@ fn a_subcommand_lists_the_variables_that_it_sets() {
              $redsync {line} --node sqlite://$PWD/locks.db --prefix p: a -- env"
         );
         let outcome = finish(&mut Machine::new().shell(&script));
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        outcome.exits(0);
 
         let help = help(line.split(' ').next().unwrap(), "--help");
         let listed = section(&help, "Variables set for the command:");
@@ -224,8 +224,7 @@ fn examples_work_in_the_situation_that_their_heading_describes() {
             let script = format!("redsync() {{ '{program}' \"$@\"; }}\n{setup}\n{example}\n");
             fs::write(machine.path("example"), script).unwrap();
 
-            let outcome = finish(&mut machine.shell("bash -e example"));
-            assert_eq!(outcome.code, Some(0), "{example}: {outcome}");
+            finish(&mut machine.shell("bash -e example")).exits(0);
         }
     }
 }
@@ -237,7 +236,7 @@ fn help(command: &str, flag: &str) -> String {
             .command(line.split_whitespace())
             .env("COLUMNS", "80"),
     );
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
     outcome.stdout
 }
 

@@ -20,7 +20,7 @@ fn assert_not_delayed(machine: &Machine) {
         let locked = machine.redsync(["lock", "--timeout-factor", "0.25", "name"]);
         let unlocked = machine.redsync(["unlock", locked.stdout.trim()]);
         for (are_fast, outcome) in are_fast.iter_mut().zip([ran, locked, unlocked]) {
-            assert_eq!(outcome.code, Some(0), "{outcome}");
+            outcome.exits(0);
             *are_fast += u32::from(outcome.net < limit);
         }
     }
@@ -70,8 +70,7 @@ fn run_releases_a_slow_node_without_waiting_for_its_answer() {
         servers[2].get("name").is_some()
     });
     std::fs::write(machine.path("go"), "\n").unwrap();
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    running.outcome().exits(0);
     wait_until("all nodes are released", Duration::from_secs(2), || {
         servers.iter().all(|server| server.get("name").is_none())
     });
@@ -97,14 +96,11 @@ fn unlock_and_the_mark_of_once_reach_a_far_node() {
             vec!["unlock", &lease]
         };
         let outcome = machine.redsync(words);
-        assert_eq!(
-            (outcome.code, servers[2].get("name")),
-            (Some(0), None),
-            "{outcome}"
-        );
+        outcome.exits(0);
+        assert_eq!(servers[2].get("name"), None, "{outcome}");
     }
     let outcome = machine.redsync(["once", "--every", "1h", "job", "true"]);
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
     let marks = |server: &RedisServer| {
         server
             .keys()
@@ -131,13 +127,11 @@ fn run_reports_a_duplicate_server_that_answers_late_and_ignores_its_vote() {
     let running = machine.start_sh("name", "echo > started; read line < go");
     machine.wait_for_file("started");
     proxy.pass();
-    wait_until("redsync reports the duplicate", SOON, || {
-        running.stderr().contains("is the same server as another")
-    });
+    running.wait_for_stderr("is the same server as another");
     proxy.delay(Duration::from_millis(150));
     std::fs::write(machine.path("go"), "\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
     // If the remaining server voted twice, it would be a majority.
     servers[1].pause();
     let outcome = machine.redsync(["run", "--try", "name", "--", "true"]);
@@ -158,10 +152,7 @@ fn run_refuses_a_duplicate_server_that_answers_just_after_the_majority() {
 
     let outcome = machine.redsync(["run", "name", "--", "echo", "ran"]);
 
-    assert_eq!(
-        (outcome.code, outcome.stdout.as_str()),
-        (Some(64), ""),
-        "{outcome}"
-    );
-    assert!(outcome.stderr.contains("are the same server"), "{outcome}");
+    outcome.exits(64);
+    outcome.stdout_is("");
+    outcome.stderr_has("are the same server");
 }

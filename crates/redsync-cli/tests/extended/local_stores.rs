@@ -26,21 +26,16 @@ fn note() -> String {
 fn redsync_reports_the_scope_once_for_each_store_and_with_verbose() {
     let machine = Machine::new();
     let quiet = machine.run_sh("--quiet backup", "true");
-    assert_eq!(
-        (quiet.code, quiet.stderr.as_str()),
-        (Some(0), ""),
-        "{quiet}"
-    );
+    quiet.exits(0);
+    quiet.stderr_is("");
     let first = machine.run_sh("backup", "true");
-    assert_eq!((first.code, first.stderr), (Some(0), note()));
+    first.exits(0);
+    assert_eq!(first.stderr, note());
     let second = machine.run_sh("other", "true");
-    assert_eq!(
-        (second.code, second.stderr.as_str()),
-        (Some(0), ""),
-        "{second}"
-    );
+    second.exits(0);
+    second.stderr_is("");
     let asked = machine.run_sh("-v backup", "true");
-    assert!(asked.stderr.contains(&note()), "{asked}");
+    asked.stderr_has(&note());
     let mut command = machine.command(["run", "backup", "--", "true"]);
     let another_store = finish(command.env("XDG_STATE_HOME", machine.path("elsewhere")));
     assert_eq!(another_store.stderr, note());
@@ -63,7 +58,7 @@ fn redsync_warns_of_a_store_on_a_network_file_system_and_uses_it() {
         let mut command =
             machine.shell("exec unshare --user --map-root-user --mount sh -c \"$script\"");
         let outcome = finish(command.env("script", script).env("SYSTEM", system));
-        assert!(outcome.stdout.starts_with("ran\nagain\n"), "{outcome}");
+        outcome.stdout_starts_with("ran\nagain\n");
         let warning = format!(
             "is on a network file system ({system}), where two machines could hold the same lock"
         );
@@ -71,12 +66,7 @@ fn redsync_warns_of_a_store_on_a_network_file_system_and_uses_it() {
             [&outcome.stderr, &outcome.stdout].map(|output| output.matches(&warning).count());
         // At the first use, and by `doctor`.
         assert_eq!(told, [usize::from(is_shared); 2], "{outcome}");
-        assert!(
-            outcome
-                .stdout
-                .ends_with(if is_shared { "code 1\n" } else { "code 0\n" }),
-            "{outcome}"
-        );
+        outcome.stdout_ends_with(if is_shared { "code 1\n" } else { "code 0\n" });
     }
 }
 
@@ -86,7 +76,7 @@ fn status_names_the_local_store() {
     let path = machine.path("state/redsync/locks.db");
     let text = machine.redsync(["status", "-q", "backup"]);
     let line = format!("store of user {} only: {}", user_name(), path.display());
-    assert!(text.stdout.contains(&line), "{text}");
+    text.stdout_has(&line);
     let json = machine.redsync(["status", "-q", "--json", "backup"]);
     let value: serde_json::Value = serde_json::from_str(&json.stdout).unwrap();
     assert_eq!(value["store"]["scope"], "user");
@@ -110,10 +100,10 @@ fn an_empty_list_of_nodes_exits_with_64_and_takes_no_local_lock() {
             vec!["run", "--json", "backup", "--", "touch", "ran"],
         ] {
             let outcome = finish(machine.command(&arguments).env("REDSYNC_NODES", list));
-            assert_eq!(outcome.code, Some(64), "{list:?}: {outcome}");
+            outcome.exits(64);
             let said = "REDSYNC_NODES is set but names no node; set it to URLs, such as redis://HOST1,redis://HOST2,\
                         redis://HOST3, or unset it to lock on this machine only";
-            assert!(outcome.said().contains(said), "{list:?}: {outcome}");
+            outcome.says(said);
         }
     }
     assert!(!machine.path("ran").exists());
@@ -128,7 +118,7 @@ fn an_empty_list_of_nodes_exits_with_64_and_takes_no_local_lock() {
         "true",
     ];
     let outcome = finish(machine.command(named).env("REDSYNC_NODES", ""));
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
 }
 
 #[test]
@@ -150,7 +140,7 @@ fn commas_semicolons_blanks_and_newlines_separate_nodes() {
         // Fails if redsync misses a node of the list.
         let lease = machine.lock_on_all(&servers, "backup");
         let unlocked = machine.redsync(["unlock", &lease]);
-        assert_eq!(unlocked.code, Some(0), "{unlocked}");
+        unlocked.exits(0);
     }
 }
 
@@ -174,16 +164,11 @@ fn nodes_may_stand_in_quotes_and_after_a_byte_order_mark() {
             assert!(!locks_on(server).is_empty(), "{list:?}");
         }
         let unlocked = machine.redsync(["unlock", &lease]);
-        assert_eq!(unlocked.code, Some(0), "{unlocked}");
+        unlocked.exits(0);
     }
     let cut_off = Machine::with_urls(&format!("\"{a},")).redsync(["status", "backup"]);
-    assert_eq!(cut_off.code, Some(64), "{cut_off}");
-    assert!(
-        cut_off
-            .stderr
-            .contains("REDSYNC_NODES: it has an unclosed quote"),
-        "{cut_off}"
-    );
+    cut_off.exits(64);
+    cut_off.stderr_has("REDSYNC_NODES: it has an unclosed quote");
 }
 
 #[test]
@@ -194,14 +179,9 @@ fn a_host_without_a_scheme_exits_with_64() {
         "redis://db-1 db-2",
     ] {
         let outcome = Machine::with_urls(list).redsync(["status", "backup"]);
-        assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(
-            outcome
-                .stderr
-                .contains("write a scheme before each: redis://HOST1,redis://HOST2"),
-            "{outcome}"
-        );
-        assert!(!outcome.stderr.contains("hunter2"), "{outcome}");
+        outcome.exits(64);
+        outcome.stderr_has("write a scheme before each: redis://HOST1,redis://HOST2");
+        outcome.stderr_lacks("hunter2");
     }
 }
 
@@ -210,12 +190,8 @@ fn machine_and_nodes_exclude_each_other_and_options_override_the_environment() {
     let machine = Machine::new();
     let url = format!("sqlite://{}", machine.path("named.db").display());
     let both = machine.redsync(["status", "--machine", "--node", &url, "backup"]);
-    assert_eq!(both.code, Some(64), "{both}");
-    assert!(
-        both.stderr
-            .contains("--machine and --node cannot be used together"),
-        "{both}"
-    );
+    both.exits(64);
+    both.stderr_has("--machine and --node cannot be used together");
 
     let mut command = machine.command(["status", "backup"]);
     let contradictory = finish(
@@ -223,17 +199,12 @@ fn machine_and_nodes_exclude_each_other_and_options_override_the_environment() {
             .env("REDSYNC_NODES", &url)
             .env("REDSYNC_MACHINE", "1"),
     );
-    assert_eq!(contradictory.code, Some(64), "{contradictory}");
-    assert!(
-        contradictory
-            .stderr
-            .contains("REDSYNC_NODES and REDSYNC_MACHINE are both set"),
-        "{contradictory}"
-    );
+    contradictory.exits(64);
+    contradictory.stderr_has("REDSYNC_NODES and REDSYNC_MACHINE are both set");
 
     let mut command = machine.command(["run", "-q", "--node", &url, "backup", "--", "true"]);
     let option = finish(command.env("REDSYNC_MACHINE", "1"));
-    assert_eq!(option.code, Some(0), "{option}");
+    option.exits(0);
     assert!(machine.path("named.db").exists());
 
     for value in ["yes", "2", "1 1"] {
@@ -242,8 +213,8 @@ fn machine_and_nodes_exclude_each_other_and_options_override_the_environment() {
                 .command(["status", "backup"])
                 .env("REDSYNC_MACHINE", value),
         );
-        assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(outcome.stderr.contains("it must be 1 or 0"), "{outcome}");
+        outcome.exits(64);
+        outcome.stderr_has("it must be 1 or 0");
     }
     for value in ["", "0"] {
         let outcome = finish(
@@ -251,8 +222,8 @@ fn machine_and_nodes_exclude_each_other_and_options_override_the_environment() {
                 .command(["status", "-q", "backup"])
                 .env("REDSYNC_MACHINE", value),
         );
-        assert_eq!(outcome.code, Some(0), "{outcome}");
-        assert!(outcome.stdout.contains("store of user"), "{outcome}");
+        outcome.exits(0);
+        outcome.stdout_has("store of user");
     }
 }
 
@@ -263,14 +234,11 @@ fn a_shared_file_gets_its_mode_with_any_umask() {
         "umask 077; exec \"$redsync\" run -q --node \"sqlite://$PWD/locks.db?mode=0660\" backup -- stat -c %a \
          locks.db locks.db-wal locks.db-shm",
     ));
-    assert_eq!(
-        (outcome.code, outcome.stdout.as_str()),
-        (Some(0), "660\n660\n660\n"),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    outcome.stdout_is("660\n660\n660\n");
     let refused = machine.redsync(["status", "--node", "sqlite:///locks.db?mode=0777", "backup"]);
-    assert_eq!(refused.code, Some(64), "{refused}");
-    assert!(refused.stderr.contains("0600, 0660 or 0666"), "{refused}");
+    refused.exits(64);
+    refused.stderr_has("0600, 0660 or 0666");
 }
 
 #[test]
@@ -301,12 +269,12 @@ fn redsync_does_not_create_a_missing_home() {
     let script = "mount -t tmpfs home /root || exit 99; \
                   XDG_STATE_HOME= HOME=$PWD/nobody/home $redsync run backup -- true; echo code $?; ls -A /root";
     let outcome = privately(&machine, script);
-    assert!(outcome.stdout.contains("code 0\n.local\n"), "{outcome}");
+    outcome.stdout_has("code 0\n.local\n");
     let said = format!(
         "ignoring HOME: there is no directory {}; local locks are in /root/.local/state/redsync",
         home.display()
     );
-    assert!(outcome.stderr.contains(&said), "{outcome}");
+    outcome.stderr_has(&said);
     assert!(!machine.path("nobody").exists());
 }
 
@@ -461,11 +429,8 @@ fn users_who_start_together_create_one_store() {
                   'n=$(cat count); echo $((n + 1)) > count' & done; }; \
                   echo 0 > count; chmod 666 count; count nobody; count root; count second; wait; cat count";
     let outcome = privately(&machine, script);
-    assert_eq!(
-        (outcome.stdout.as_str(), outcome.stderr.as_str()),
-        ("24\n", ""),
-        "{outcome}"
-    );
+    outcome.stdout_is("24\n");
+    outcome.stderr_is("");
 }
 
 #[test]
@@ -475,11 +440,8 @@ fn a_user_who_locks_run_lock_keeps_nobody_from_creating_the_store() {
         &Machine::new(),
         "flock /run/lock ./redsync run -q --machine n -- echo ran",
     );
-    assert_eq!(
-        (outcome.stdout.as_str(), outcome.stderr.as_str()),
-        ("ran\n", ""),
-        "{outcome}"
-    );
+    outcome.stdout_is("ran\n");
+    outcome.stderr_is("");
 }
 
 #[test]
@@ -614,5 +576,5 @@ fn options_and_variables_override_the_file() {
     let machine = Machine::new();
     fs::write(machine.path("nodes"), "").unwrap();
     let outcome = finish(machine.shell(script).env("REDSYNC_NODES_FILE", "nodes"));
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
 }

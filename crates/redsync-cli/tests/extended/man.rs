@@ -181,12 +181,7 @@ fn the_units_of_durations_are_in_the_help_of_each_command_that_takes_one() {
                     .into_iter()
                     .filter(|word| !word.is_empty()),
             );
-            assert!(
-                outcome
-                    .stdout
-                    .contains("DUR is a number with a unit (ms, s, m, h or d)"),
-                "{command}: {outcome}"
-            );
+            outcome.stdout_has("DUR is a number with a unit (ms, s, m, h or d)");
         }
     }
 }

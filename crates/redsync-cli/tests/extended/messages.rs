@@ -13,9 +13,9 @@ fn a_long_expiry_is_refused_with_the_documented_phrase_and_the_commands_option()
         "true",
     );
 
-    assert_eq!(outcome.code, Some(64), "{outcome}");
+    outcome.exits(64);
     for phrase in ["longer than max_expiry", "raise --max-expiry"] {
-        assert!(outcome.stderr.contains(phrase), "{outcome}");
+        outcome.stderr_has(phrase);
     }
 }
 
@@ -26,7 +26,8 @@ fn a_refusal_by_young_servers_names_the_option_that_prolongs_it() {
     for option in ["--expiry", "--lock-delay", "--max-expiry"] {
         let outcome = machine.redsync(["lock", "--try", option, "1h", "deploy"]);
         let lines: Vec<&str> = outcome.stderr.lines().collect();
-        assert_eq!((outcome.code, lines.len()), (Some(69), 2), "{outcome}");
+        outcome.exits(69);
+        assert_eq!(lines.len(), 2, "{outcome}");
         assert!(
             lines[0].contains(&format!("because of {option},")) && lines[1].contains("shorter"),
             "{outcome}"
@@ -43,10 +44,8 @@ fn a_refusal_says_that_a_server_may_only_be_new_to_redsync() {
     let server = RedisServer::start();
     let machine = Machine::with_urls(&format!("{}?failover=1s", server.url())).with_restart_guard();
     let outcome = machine.run_sh("--try job", "true");
-    assert!(
-        outcome.code == Some(69) && outcome.stderr.contains("has not used before"),
-        "{outcome}"
-    );
+    outcome.exits(69);
+    outcome.stderr_has("has not used before");
 }
 
 #[test]
@@ -63,11 +62,8 @@ fn a_refusal_names_the_line_of_the_nodes_file() {
                 .command([command])
                 .env("REDSYNC_NODES_FILE", "nodes"),
         );
-        assert_eq!(outcome.code, Some(64), "{outcome}");
-        assert!(
-            outcome.stderr.starts_with("redsync: nodes: line 4: "),
-            "{outcome}"
-        );
+        outcome.exits(64);
+        outcome.stderr_starts_with("redsync: nodes: line 4: ");
     }
 }
 
@@ -91,12 +87,9 @@ fn calls_that_take_no_lock_check_no_expiry() {
         );
         assert_eq!(outcome.code, Some(0), "{words:?}: {outcome}");
     }
-    assert_eq!(
-        machine
-            .redsync(["run", "--try", "long", "--and", "job", "true"])
-            .code,
-        Some(0)
-    );
+    machine
+        .redsync(["run", "--try", "long", "--and", "job", "true"])
+        .exits(0);
 }
 
 #[test]
@@ -148,10 +141,8 @@ fn each_variable_may_have_blanks_and_quotes_around_it() {
             command.env(variable, form.replace('X', value));
         }
         let outcome = finish(&mut command);
-        assert!(
-            outcome.stderr.contains("named.db") && outcome.stderr.contains("max_expiry (5s)"),
-            "{outcome}"
-        );
+        outcome.stderr_has("named.db");
+        outcome.stderr_has("max_expiry (5s)");
     }
 }
 
@@ -180,10 +171,8 @@ fn limits_are_checked_before_any_node_is_asked() {
         (&many, "257 nodes, but the maximum is 256"),
     ] {
         let outcome = machine.redsync(words);
-        assert!(
-            outcome.code == Some(64) && outcome.stderr.contains(cause),
-            "{outcome}"
-        );
+        outcome.exits(64);
+        outcome.stderr_has(cause);
         assert!(
             outcome.net < Duration::from_millis(2500),
             "a connection takes 3 s to fail: {outcome}"
@@ -220,10 +209,8 @@ fn a_usage_error_hides_a_password_that_it_would_quote_or_cut() {
         let url = format!("redis://:{password}@127.0.0.1:1");
         for line in ["X status job", "run X", "run job -c true X", "run -- X job"] {
             let outcome = machine.redsync(line.split(' ').map(|word| word.replace('X', &url)));
-            assert!(
-                outcome.code == Some(64) && !outcome.stderr.contains("hunter"),
-                "{line}: {outcome}"
-            );
+            outcome.exits(64);
+            outcome.stderr_lacks("hunter");
         }
     }
 }

@@ -119,7 +119,7 @@ fn the_watchdog_kills_stubborn_processes_before_another_client_holds() {
     let beside =
         format!("for pid in {pid} {grandchild}; do {runs} && echo beside > beside; done; :");
     let next = machine.run_sh("backup", &beside);
-    assert_eq!(next.code, Some(0), "{next}");
+    next.exits(0);
     assert!(
         !machine.path("beside").exists(),
         "the next client held the lock beside an old process"
@@ -327,8 +327,7 @@ fn redsync_reaps_orphans_while_the_command_runs() {
         !fs::exists(format!("/proc/{orphan}")).unwrap()
     });
     fs::write(go, "go\n").unwrap();
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    running.outcome().exits(0);
 }
 
 #[test]
@@ -352,8 +351,7 @@ fn the_watchdog_spares_background_processes_of_a_finished_command() {
     let (left, far) = (machine.wait_for_file("left"), machine.wait_for_file("far"));
     let watchdog = watchdog_of(&running);
     fs::write(go, "go\n").unwrap();
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(3), "{outcome}");
+    running.outcome().exits(3);
     wait_until("the watchdog is gone", SOON, || !is_alive(&watchdog));
     for left in [left, far] {
         assert!(
@@ -370,7 +368,7 @@ fn the_watchdog_does_not_keep_the_callers_pipe_open() {
     // `$(…)` ends when all processes have closed the pipe.
     let script = "out=$($redsync run -q backup -- sh -c 'echo $$ > pid; echo out' 2>&1 3>&1); echo \"$out\" > seen";
     let outcome = Running::start(&mut machine.shell(script)).outcome();
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
     assert_eq!(machine.read("seen"), "out\n");
 }
 
@@ -474,12 +472,9 @@ fn run_starts_its_command_after_its_own_file_was_deleted() {
     let holder = machine.hold("backup");
     let mut command = machine.shell("exec ./redsync run -v backup -- echo mine > mine");
     let waiter = Running::start(&mut command);
-    wait_until("the waiter has started", SOON, || {
-        waiter.stderr().contains("this machine only")
-    });
+    waiter.wait_for_stderr("this machine only");
     fs::remove_file(machine.path("redsync")).unwrap();
     drop(holder);
-    let outcome = waiter.outcome();
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    waiter.outcome().exits(0);
     assert_eq!(machine.read("mine"), "mine\n");
 }

@@ -104,8 +104,8 @@ fn a_text_without_a_certain_lease_is_refused_with_its_cause() {
         ("\u{feff}".to_owned(), "the lease is empty"),
     ] {
         let outcome = machine.redsync(["unlock", &text]);
-        assert_eq!(outcome.code, Some(64), "{text}: {outcome}");
-        assert!(outcome.stderr.contains(cause), "{text}: {outcome}");
+        outcome.exits(64);
+        outcome.stderr_has(cause);
     }
 }
 
@@ -122,7 +122,7 @@ fn a_name_that_ls_or_status_prints_works_as_input() {
     ];
     for name in names {
         let locked = machine.redsync(["lock", "-q", "--expiry", "1h", "--", name]);
-        assert_eq!(locked.code, Some(0), "{locked}");
+        locked.exits(0);
     }
     let listed = machine.redsync(["ls"]);
     let shown: Vec<&str> = listed
@@ -133,19 +133,11 @@ fn a_name_that_ls_or_status_prints_works_as_input() {
     assert_eq!(shown, names, "{listed}");
     for name in shown {
         let status = machine.redsync(["status", "--", name]);
-        assert!(
-            status.stdout.starts_with(&format!("{name} is held by ")),
-            "{status}"
-        );
+        status.stdout_starts_with(&format!("{name} is held by "));
     }
     let hint = machine.redsync(["status", "-dash"]);
-    assert!(
-        hint.code == Some(64)
-            && hint
-                .stderr
-                .contains("write -- before a name that begins with -"),
-        "{hint}"
-    );
+    hint.exits(64);
+    hint.stderr_has("write -- before a name that begins with -");
 }
 
 #[test]
@@ -160,7 +152,8 @@ fn a_lease_in_place_of_a_name_is_noticed() {
         &["ls", &lease],
     ] {
         let outcome = machine.redsync(words);
-        assert!(outcome.code == Some(0) && has_hint(&outcome), "{outcome}");
+        outcome.exits(0);
+        assert!(has_hint(&outcome), "{outcome}");
     }
 }
 
@@ -170,18 +163,10 @@ fn blanks_and_quotes_in_a_name_are_no_news_for_cron() {
     let machine = Machine::with_nodes([&server]);
     for name in ["stage ", "\"stage\""] {
         let quiet = machine.redsync(["run", name, "true"]);
-        assert_eq!(
-            (quiet.code, quiet.stderr.as_str()),
-            (Some(0), ""),
-            "{quiet}"
-        );
+        quiet.exits(0);
+        quiet.stderr_is("");
         let verbose = machine.redsync(["-v", "run", name, "true"]);
-        assert!(
-            verbose
-                .stderr
-                .contains(&format!("lock {name:?} is not lock \"stage\"")),
-            "{verbose}"
-        );
+        verbose.stderr_has(&format!("lock {name:?} is not lock \"stage\""));
     }
 }
 
@@ -211,7 +196,7 @@ fn a_command_that_cannot_start_says_what_is_missing() {
         ("./missing", "command \"./missing\" not found\n"),
     ] {
         let outcome = machine.redsync(["run", "-q", "job", command]);
-        assert_eq!(outcome.code, Some(127), "{outcome}");
-        assert!(outcome.stderr.contains(cause), "{outcome}");
+        outcome.exits(127);
+        outcome.stderr_has(cause);
     }
 }

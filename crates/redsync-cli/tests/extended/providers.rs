@@ -83,7 +83,7 @@ fn refuses_at_once_for_lack_of_scripts(machine: &Machine) {
 
 fn shows_the_holder(machine: &Machine, provider: Provider) {
     let rival = machine.run_sh("--expiry 5m --try job", "true");
-    assert_eq!(rival.code, Some(75), "{rival}");
+    rival.exits(75);
     let status = succeeded(machine.redsync(["status", "--json", "job"]));
     assert_eq!(
         (&object(&status)["state"], &object(&status)["owner"]),
@@ -99,14 +99,16 @@ fn shows_the_holder(machine: &Machine, provider: Provider) {
     let ls = machine.redsync(["ls"]);
     if provider == Provider::Twemproxy {
         // It has no SCAN. An empty list would be a lie.
-        assert_eq!((ls.code, ls.stdout.as_str()), (Some(69), ""), "{ls}");
-        assert!(ls.stderr.contains("SCAN"), "{ls}");
+        ls.exits(69);
+        ls.stdout_is("");
+        ls.stderr_has("SCAN");
     } else {
         let is_listed = ls
             .stdout
             .lines()
             .any(|line| line.starts_with("job ") && line.contains("ann"));
-        assert!(ls.code == Some(0) && is_listed, "{ls}");
+        ls.exits(0);
+        assert!(is_listed, "{ls}");
     }
 }
 
@@ -130,7 +132,7 @@ fn readers_share_the_lock_between_writers(machine: &Machine, waiting: Waiting<'_
     machine.wait_for_file("reader-1");
     let second = hold(machine, "reader-2", "--shared book");
     let status = succeeded(machine.redsync(["status", "book"]));
-    assert!(status.stdout.contains("2 readers"), "{status}");
+    status.stdout_has("2 readers");
 
     let writer = queue(machine, waiting, "next-writer", "book");
     release(machine, "reader-1", first);
@@ -211,7 +213,7 @@ fn fence(machine: &Machine, who: &str) -> u64 {
 
 #[track_caller]
 fn succeeded(outcome: Outcome) -> Outcome {
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
     outcome
 }
 

@@ -25,8 +25,7 @@ fn waiters_get_the_lock_in_the_order_of_arrival() {
             .collect();
         holder.signal(Signal::TERM);
         for waiter in waiters {
-            let outcome = waiter.outcome();
-            assert_eq!(outcome.code, Some(0), "{outcome}");
+            waiter.outcome().exits(0);
         }
         assert_eq!(machine.read("order"), "1\n2\n3\n");
         assert_eq!(
@@ -49,14 +48,13 @@ fn try_does_not_overtake_a_waiter() {
         let waiter = queue(&machine, "w1", "true");
         stop(&waiter);
         holder.signal(Signal::TERM);
-        assert_eq!(holder.outcome().code, Some(143));
+        holder.outcome().exits(143);
         // The stopped waiter has the lock already, although it does not know yet.
         let rival = machine.run_sh(&format!("--try {LONG}"), "true");
-        assert_eq!(rival.code, Some(75), "{rival}");
-        assert!(rival.stderr.contains("held by w1"), "{rival}");
+        rival.exits(75);
+        rival.stderr_has("held by w1");
         waiter.signal(Signal::CONT);
-        let outcome = waiter.outcome();
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        waiter.outcome().exits(0);
     }
 }
 
@@ -72,12 +70,11 @@ fn barging_lets_the_next_caller_take_the_lock() {
         let waiter = queue(&machine, "w1", "true");
         stop(&waiter);
         holder.signal(Signal::TERM);
-        assert_eq!(holder.outcome().code, Some(143));
+        holder.outcome().exits(143);
         let rival = machine.run_sh(&format!("--try {LONG}"), "true");
-        assert_eq!(rival.code, Some(0), "{rival}");
+        rival.exits(0);
         waiter.signal(Signal::CONT);
-        let outcome = waiter.outcome();
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        waiter.outcome().exits(0);
     }
 }
 
@@ -95,12 +92,11 @@ fn unlock_decides_about_barging_for_a_lock_taken_by_lock() {
                     .chain(options.split_whitespace())
                     .chain([&*lease]),
             );
-            assert_eq!(unlocked.code, Some(0), "{unlocked}");
+            unlocked.exits(0);
             let rival = machine.run_sh(&format!("--try {LONG}"), "true");
             assert_eq!(rival.code, code, "{options:?}: {rival}");
             waiter.signal(Signal::CONT);
-            let outcome = waiter.outcome();
-            assert_eq!(outcome.code, Some(0), "{outcome}");
+            waiter.outcome().exits(0);
         }
     }
 }
@@ -126,7 +122,7 @@ fn status_names_the_waiters_in_order() {
         let _second = queue(&machine, "web-3:7", "true");
         let _third = queue(&machine, "db-1:99", "true");
         let all = machine.redsync(["status", "-q", "backup"]);
-        assert_eq!(all.code, Some(0), "{all}");
+        all.exits(0);
         assert!(
             first_line(&all.stdout).ends_with("; 3 waiters: web-1:20, web-3:7, db-1:99"),
             "{all}"
@@ -203,11 +199,7 @@ fn status_reports_a_node_with_a_different_queue() {
         first_line(&text.stdout).ends_with("; 2 waiters: web-1:20, web-3:7"),
         "{text}"
     );
-    assert!(
-        text.stdout
-            .contains(&format!("\n  {}: free; no waiters\n", servers[2].url())),
-        "{text}"
-    );
+    text.stdout_has(&format!("\n  {}: free; no waiters\n", servers[2].url()));
     assert_eq!(text.stdout.matches("waiters").count(), 2, "{text}");
     servers[2].kill();
     let nodes = &status(&machine)["nodes"];
@@ -247,8 +239,7 @@ fn a_killed_waiter_does_not_delay_the_next_one() {
         holder.signal(Signal::TERM);
         // The dead waiter's place would last for an hour.
         assert_eq!(machine.wait_for_file("mine"), "mine");
-        let outcome = next.outcome();
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        next.outcome().exits(0);
     }
     assert!(servers.iter().all(|server| locks_on(server).is_empty()));
 }
@@ -264,8 +255,7 @@ fn an_interrupted_waiter_leaves_the_queue() {
         let _holder = hold(&machine);
         let (first, _second) = (queue(&machine, "w1", "true"), queue(&machine, "w2", "true"));
         first.signal(Signal::INT);
-        let outcome = first.outcome();
-        assert_eq!(outcome.code, Some(130), "{outcome}");
+        first.outcome().exits(130);
         assert_eq!(owners_in_queue(&machine), ["w2"]);
     }
 }
@@ -280,8 +270,8 @@ fn a_waiter_leaves_the_queue_at_the_end_of_its_wait() {
     ] {
         let _holder = hold(&machine);
         let outcome = machine.run_sh(&format!("--wait 500ms {LONG}"), "true");
-        assert_eq!(outcome.code, Some(75), "{outcome}");
-        assert!(outcome.stderr.contains("held by web-2:311"), "{outcome}");
+        outcome.exits(75);
+        outcome.stderr_has("held by web-2:311");
         assert_eq!(owners_in_queue(&machine), Vec::<String>::new());
     }
     assert!(servers.iter().all(|server| locks_on(server).is_empty()));
@@ -298,11 +288,11 @@ fn lock_waits_in_the_queue_and_unlock_hands_the_lock_over() {
         wait_until("it waits in the queue", SOON, || {
             owners_in_queue(&machine) == ["w1"]
         });
-        assert_eq!(machine.redsync(["unlock", &lease]).code, Some(0));
+        machine.redsync(["unlock", &lease]).exits(0);
         let outcome = waiter.outcome();
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        outcome.exits(0);
         let unlocked = machine.redsync(["unlock", outcome.stdout.trim()]);
-        assert_eq!(unlocked.code, Some(0), "{unlocked}");
+        unlocked.exits(0);
     }
 }
 
@@ -337,7 +327,7 @@ fn time_between_commands(machine: &Machine, round: usize) -> Duration {
     let stopwatch = Stopwatch::start();
     fs::write(pipe, "go\n").unwrap();
     for outcome in [holder.outcome(), waiter.outcome()] {
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        outcome.exits(0);
     }
     let [ended, began] =
         [ended, began].map(|name| machine.read(&name).trim().parse::<u64>().unwrap());

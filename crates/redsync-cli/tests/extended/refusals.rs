@@ -22,11 +22,8 @@ fn refused(machine: &Machine, code: i32) -> String {
     let locked = machine.redsync(["lock"].into_iter().chain(options.split(' ')));
     let tried = machine.run_sh("--try --expiry 60s job", "echo in");
     for outcome in [&ran, &locked, &tried] {
-        assert_eq!(
-            (outcome.code, outcome.stdout.as_str()),
-            (Some(code), ""),
-            "{outcome}"
-        );
+        outcome.exits(code);
+        outcome.stdout_is("");
         assert!(outcome.net < AT_ONCE, "{outcome}");
         assert_eq!(outcome.said().lines().count(), 1, "{outcome}");
         assert!(
@@ -89,8 +86,7 @@ fn a_wrong_password_exits_with_77_at_once() {
             &["ls"],
             &["unlock", "--force", "--yes", "job"],
         ] {
-            let outcome = machine.redsync(command);
-            assert_eq!(outcome.code, Some(code), "{command:?}: {outcome}");
+            machine.redsync(command).exits(code);
         }
     }
 }
@@ -114,8 +110,7 @@ fn run_exits_with_77_only_if_a_majority_refuses_the_password() {
         said.contains("2 of 3 nodes failed, but 2 must answer"),
         "{said}"
     );
-    let outcome = urls(1).run_sh("--try job", "exit 4");
-    assert_eq!(outcome.code, Some(4), "{outcome}");
+    urls(1).run_sh("--try job", "exit 4").exits(4);
 }
 
 #[test]
@@ -218,15 +213,15 @@ fn an_unusable_store_exits_with_73_at_once() {
             .env("XDG_STATE_HOME", machine.path("file"))
             .env_remove("REDSYNC_NODES"),
     );
-    assert_eq!(outcome.code, Some(73), "{outcome}");
-    assert!(outcome.stderr.contains("cannot create "), "{outcome}");
+    outcome.exits(73);
+    outcome.stderr_has("cannot create ");
 }
 
 #[test]
 fn an_unreachable_node_exits_with_69_after_one_expiry() {
     let machine = Machine::with_urls("redis://127.0.0.1:1");
     let outcome = machine.run_sh("--expiry 1s job", "true");
-    assert_eq!(outcome.code, Some(69), "{outcome}");
+    outcome.exits(69);
     assert!(outcome.took > Duration::from_millis(900), "{outcome}");
 }
 
@@ -244,7 +239,7 @@ fn json_errors_name_the_remedy() {
     .join(",");
     let mut command = machine.command(["run", "--json", "--expiry", "60s", "job", "--", "true"]);
     let outcome: Outcome = crate::support::finish(command.env("REDSYNC_NODES", urls));
-    assert_eq!(outcome.code, Some(77), "{outcome}");
+    outcome.exits(77);
     let said: Value = serde_json::from_str(outcome.stderr.lines().last().unwrap()).unwrap();
     assert_eq!(
         (&said["error"], &said["remedy"]),
@@ -262,7 +257,7 @@ fn run_refuses_a_url_with_a_hash_and_hides_its_password() {
         "rediss://db.example/#hunter2",
     ] {
         let outcome = Machine::with_urls(url).run_sh("--try job", "true");
-        assert_eq!(outcome.code, Some(64), "{outcome}");
+        outcome.exits(64);
         let scheme = url.split("://").next().unwrap();
         assert_eq!(
             outcome.said(),
@@ -292,30 +287,18 @@ fn redsync_escapes_and_shortens_foreign_values() {
             &said[..said.len().min(3_000)]
         );
     }
-    assert!(
-        status.stdout.contains(r"\u{1b}[31mred\u{7}\nsecondyyy"),
-        "{status}"
-    );
-    assert!(
-        refusal.stderr.contains("seems to be no lock") && !refusal.stderr.contains("31mred"),
-        "{refusal}"
-    );
+    status.stdout_has(r"\u{1b}[31mred\u{7}\nsecondyyy");
+    refusal.stderr_has("seems to be no lock");
+    refusal.stderr_lacks("31mred");
 }
 
 #[test]
 fn text_of_another_kind_gets_a_hint() {
     let machine = Machine::with_urls("redis://127.0.0.1:1");
     let two = machine.redsync(["status", "--node", "redis://a:19303,redis://b:19302", "job"]);
-    assert_eq!(two.code, Some(64), "{two}");
-    assert!(
-        two.said()
-            .contains("it contains more than one URL; name each node separately"),
-        "{two}"
-    );
+    two.exits(64);
+    two.says("it contains more than one URL; name each node separately");
     let name = machine.redsync(["unlock", "job"]);
-    assert_eq!(name.code, Some(64), "{name}");
-    assert!(
-        name.said().contains("run `redsync unlock --force NAME`"),
-        "{name}"
-    );
+    name.exits(64);
+    name.says("run `redsync unlock --force NAME`");
 }

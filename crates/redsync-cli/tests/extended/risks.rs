@@ -71,7 +71,7 @@ fn an_outage_is_no_change_of_a_risk() {
             .contains("allkeys-lru")
     );
     server.kill();
-    assert_eq!(machine.run_sh("-q --try job", "true").code, Some(69));
+    machine.run_sh("-q --try job", "true").exits(69);
     server.restart();
-    assert_eq!(machine.run_sh("-q job", "true").stderr, "");
+    machine.run_sh("-q job", "true").stderr_is("");
 }

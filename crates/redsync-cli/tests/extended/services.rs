@@ -75,13 +75,8 @@ fn a_standby_survives_a_reload_with_the_option_and_says_why_it_ends_without() {
         let standby = start_standby(&machine, name, "");
         standby.signal(signal);
         let outcome = standby.outcome();
-        assert_eq!(outcome.code, Some(128 + signal.as_raw()), "{outcome}");
-        assert!(
-            outcome
-                .stderr
-                .contains(&format!("{name} ends this standby")),
-            "{outcome}"
-        );
+        outcome.exits(128 + signal.as_raw());
+        outcome.stderr_has(&format!("{name} ends this standby"));
     }
 
     let standby = start_standby(&machine, "survivor", "--signal-command-only");
@@ -90,11 +85,8 @@ fn a_standby_survives_a_reload_with_the_option_and_says_why_it_ends_without() {
     }
     drop(leader);
     let outcome = standby.outcome();
-    assert_eq!(
-        (outcome.code, &*outcome.stdout),
-        (Some(0), "leads\n"),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    outcome.stdout_is("leads\n");
 }
 
 #[test]
@@ -115,11 +107,7 @@ fn quiet_does_not_hide_that_the_command_of_a_leader_fails() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let leader = machine.start(["lead", "-q", "job", "false"]);
-    wait_until("it says so", SOON, || {
-        leader
-            .stderr()
-            .contains("the command has ended (exit status: 1)")
-    });
+    leader.wait_for_stderr("the command has ended (exit status: 1)");
 }
 
 #[test]
@@ -136,18 +124,12 @@ fn the_variables_of_systemd_name_the_command_if_they_named_redsync() {
         );
         let outcome = finish(&mut machine.shell(&script));
         let pid = outcome.stdout.split(' ').next().unwrap();
-        assert_eq!(
-            outcome.stdout,
-            format!("{pid} {pid} 1 in socket\n"),
-            "{outcome}"
-        );
+        outcome.stdout_is(&format!("{pid} {pid} 1 in socket\n"));
     }
     let missing =
         finish(&mut machine.shell("export WATCHDOG_PID=$$; exec $redsync run job no-such-program"));
-    assert!(
-        missing.code == Some(127) && missing.stderr.contains("not found"),
-        "{missing}"
-    );
+    missing.exits(127);
+    missing.stderr_has("not found");
 }
 
 #[test]
@@ -218,10 +200,8 @@ fn a_password_file_that_comes_late_is_waited_for() {
     ));
     for options in ["", "--try", "--wait 300ms"] {
         let outcome = machine.run_sh(&format!("{options} job"), "true");
-        assert!(
-            outcome.code == Some(77) && outcome.stderr.contains("password_file="),
-            "{outcome}"
-        );
+        outcome.exits(77);
+        outcome.stderr_has("password_file=");
     }
     let waiters = [
         "run --wait 1m a",
@@ -230,15 +210,13 @@ fn a_password_file_that_comes_late_is_waited_for() {
     ]
     .map(|words| machine.start(words.split(' ').chain(["true"])));
     for waiter in &waiters {
-        wait_until("it waits", SOON, || {
-            waiter.stderr().contains("waiting for the password file")
-        });
+        waiter.wait_for_stderr("waiting for the password file");
     }
 
     fs::write(machine.path("token"), "secret").unwrap();
 
     for outcome in waiters.map(Running::outcome) {
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        outcome.exits(0);
     }
 }
 

@@ -86,7 +86,7 @@ fn run_warns_of_a_command_that_it_cannot_end_and_exits_soon_after_the_loss() {
     let took = paused.elapsed();
     let is_left = is_alive(&pid);
     kill(&pid);
-    assert_eq!(outcome.code, Some(74), "{outcome}");
+    outcome.exits(74);
     assert!(
         took < Duration::from_secs(12),
         "redsync ended {took:?} after its last renewal: {outcome}"
@@ -109,19 +109,15 @@ fn run_reports_how_long_a_command_ran_without_its_lock() {
         shared.start("run -q --expiry 1s backup -- root sh -c 'echo $$ > pid; read line < go'");
     let pid = shared.0.wait_for_file("pid");
     server.set("backup", "another client's token", None);
-    wait_until("it warns", SOON, || {
-        running
-            .stderr()
-            .contains("still runs: no permission to signal it")
-    });
+    running.wait_for_stderr("still runs: no permission to signal it");
     fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
+    outcome.exits(74);
     let claim = format!(
         "redsync: lock \"backup\" was lost, and the command (pid {pid}) ran without it for "
     );
     assert!(last_line(&outcome).starts_with(&claim), "{outcome}");
-    assert!(!outcome.stderr.contains("was ended"), "{outcome}");
+    outcome.stderr_lacks("was ended");
 }
 
 #[test]
@@ -145,7 +141,7 @@ fn run_finds_a_child_that_it_cannot_end() {
     assert!(is_alive(&child));
     let outcome = running.outcome();
     kill(&child);
-    assert_eq!(outcome.code, Some(74), "{outcome}");
+    outcome.exits(74);
     assert!(
         last_line(&outcome).contains(&format!("(pid {child}) still runs")),
         "{outcome}"
@@ -180,7 +176,7 @@ fn run_keeps_a_renewed_lock_until_a_command_that_it_cannot_end_has_ended() {
     wait_until("it warns", SOON, || running.stderr().contains(&warning));
     fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
+    outcome.exits(74);
     let claim =
         format!("and the command (pid {child}) ended by itself: no permission to signal it");
     assert!(last_line(&outcome).contains(&claim), "{outcome}");
@@ -203,8 +199,7 @@ fn run_reports_a_signal_that_it_cannot_forward() {
         wait_until("it says so", SOON, || running.stderr().contains(&warning));
     }
     fs::write(go, "go\n").unwrap();
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(3), "{outcome}");
+    running.outcome().exits(3);
 }
 
 #[test]
@@ -223,8 +218,7 @@ fn run_keeps_renewing_the_lock_of_a_command_that_it_cannot_stop() {
     wait_until("it says so", SOON, || running.stderr().contains(&warning));
     assert!(!is_stopped(&running.pid().as_raw_nonzero().to_string()));
     fs::write(go, "go\n").unwrap();
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(3), "{outcome}");
+    running.outcome().exits(3);
 }
 
 #[test]
@@ -237,28 +231,22 @@ fn run_warns_of_a_setuid_command_before_its_start() {
         let outcome = shared
             .start(&format!("run {options} backup -- root true"))
             .outcome();
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        outcome.exits(0);
         assert_eq!(outcome.stderr.contains(note), is_noted, "{outcome}");
     }
     // redsync searches PATH, as for sudo.
     let outcome = shared
         .start("PATH=.:$PATH; run backup -- setpriv --reuid 0 true")
         .outcome();
-    assert!(
-        outcome.stderr.contains("command \"setpriv\" runs as root"),
-        "{outcome}"
-    );
+    outcome.stderr_has("command \"setpriv\" runs as root");
     // Root may signal every process.
     let outcome = crate::support::finish(
         &mut shared
             .0
             .shell(&format!("exec ./redsync run backup -- {ROOT} true")),
     );
-    assert_eq!(
-        (outcome.code, outcome.stderr.as_str()),
-        (Some(0), ""),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    outcome.stderr_is("");
 }
 
 /// su(1) starts a new session, and so a new process group.
@@ -280,7 +268,7 @@ fn run_ends_a_command_that_su_moved_to_another_session() {
     let outcome = running.outcome();
 
     assert!(!is_alive(&pid), "{outcome}");
-    assert_eq!(outcome.code, Some(74), "{outcome}");
+    outcome.exits(74);
     assert!(
         last_line(&outcome).contains("so redsync ended the command"),
         "{outcome}"

@@ -11,11 +11,9 @@ fn a_lease_from_other_nodes_has_not_ended() {
     for machine in [Machine::new(), Machine::with_nodes([&other])] {
         for command in ["unlock", "extend"] {
             let text = machine.redsync([command, "-q", &lease]);
-            assert_eq!(text.code, Some(1), "{text}");
-            assert!(
-                text.stderr.contains("it is from other nodes") && !text.stderr.contains("ended"),
-                "{text}"
-            );
+            text.exits(1);
+            text.stderr_has("it is from other nodes");
+            text.stderr_lacks("ended");
             let json: Value =
                 serde_json::from_str(&machine.redsync([command, "-q", "--json", &lease]).stderr)
                     .unwrap();
@@ -48,13 +46,11 @@ fn an_answer_names_the_nodes_if_nothing_is_there() {
             &["ls"],
         ] {
             let answer = machine.redsync(words);
-            assert!(
-                answer.stderr.contains("redsync asked ") && answer.stderr.contains(place),
-                "{answer}"
-            );
+            answer.stderr_has("redsync asked ");
+            answer.stderr_has(place);
         }
         let status = machine.redsync(["status", "stage"]);
-        assert!(status.stdout.contains(place), "{status}");
+        status.stdout_has(place);
         let listed: Value =
             serde_json::from_str(&machine.redsync(["ls", "--json"]).stdout).unwrap();
         assert!(
@@ -76,7 +72,7 @@ fn names(script: &str, machine: &Machine, urls: [&str; 2]) -> Vec<String> {
             .env("here", urls[0])
             .env("there", urls[1]),
     );
-    assert_eq!(outcome.code, Some(0), "{script}: {outcome}");
+    outcome.exits(0);
     outcome
         .stdout
         .lines()
@@ -143,12 +139,10 @@ fn the_options_of_nodes_are_inherited_with_them() {
         )
     };
     let refused = inner("");
-    assert!(
-        refused.code == Some(64) && refused.stderr.contains("invalid expiry"),
-        "{refused}"
-    );
+    refused.exits(64);
+    refused.stderr_has("invalid expiry");
     let other = inner("--node $there");
-    assert_eq!(other.code, Some(0), "{other}");
+    other.exits(0);
 }
 
 #[test]
@@ -163,11 +157,8 @@ fn a_lease_of_this_users_store_is_released_under_a_run_on_servers() {
             .env("here", server.url())
             .env("lease", &lease),
     );
-    assert_eq!(
-        (outcome.code, outcome.stdout.trim()),
-        (Some(0), &*lease),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    assert_eq!(outcome.stdout.trim(), &*lease, "{outcome}");
 }
 
 #[test]
@@ -177,7 +168,7 @@ fn a_lock_that_has_lost_its_nodes_says_so_once() {
     let run = |environment: &str, name: &str| {
         let script = format!("{environment} $redsync run {name} -- true");
         let outcome = finish(machine.shell(&script).env("here", server.url()));
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        outcome.exits(0);
         outcome.stderr
     };
     assert_eq!(run("REDSYNC_NODES=$here", "backup-2026-12-24"), "");
@@ -212,14 +203,6 @@ fn a_lock_that_follows_the_run_around_it_to_other_nodes_says_so() {
     let script =
         "$redsync run disk -- true; $redsync run --node $here nightly -- $redsync run disk -- true";
     let outcome = finish(machine.shell(script).env("here", server.url()));
-    assert!(
-        outcome
-            .stderr
-            .contains("the enclosing `redsync run` uses these nodes"),
-        "{outcome}"
-    );
-    assert!(
-        !outcome.stderr.contains("is REDSYNC_NODES missing?"),
-        "{outcome}"
-    );
+    outcome.stderr_has("the enclosing `redsync run` uses these nodes");
+    outcome.stderr_lacks("is REDSYNC_NODES missing?");
 }

@@ -241,8 +241,7 @@ fn the_lock_is_renewed_until_the_rest_of_a_signalled_command_has_ended() {
     thread::sleep(Duration::from_secs(4));
     assert_eq!(locks_on(&server), ["backup"]);
     fs::write(done, "done\n").unwrap();
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(143), "{outcome}");
+    running.outcome().exits(143);
     assert!(locks_on(&server).is_empty());
 }
 
@@ -257,8 +256,7 @@ fn a_hang_up_ends_neither_redsync_nor_its_command_under_nohup() {
     send(&worker, Signal::HUP);
 
     fs::write(machine.path("done"), "").unwrap();
-    let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(3), "{outcome}");
+    running.outcome().exits(3);
 }
 
 /// Only a look before the end of its parent can find this worker, if the system has no subreapers.
@@ -292,12 +290,7 @@ fn the_watchdog_ends_an_orphan_of_a_redsync_that_stays_stopped() {
 
     running.signal(Signal::CONT);
     let outcome = running.outcome();
-    assert!(
-        !outcome
-            .stderr
-            .contains("except for any processes that this system hides"),
-        "{outcome}"
-    );
+    outcome.stderr_lacks("except for any processes that this system hides");
 }
 
 #[test]
@@ -338,7 +331,7 @@ fn the_watchdog_continues_a_command_if_a_later_deadline_arrives() {
     }
 
     fs::write(done, "done\n").unwrap();
-    assert_eq!(command.outcome().code, Some(3));
+    command.outcome().exits(3);
     assert!(watchdog.wait().unwrap().success());
 }
 
@@ -356,13 +349,8 @@ fn the_watchdog_kills_the_command_of_a_redsync_that_stays_stopped() {
 
     running.signal(Signal::CONT);
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(74), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("was lost, so redsync ended the command"),
-        "{outcome}"
-    );
+    outcome.exits(74);
+    outcome.stderr_has("was lost, so redsync ended the command");
 }
 
 #[test]
@@ -375,11 +363,8 @@ fn a_short_stop_of_redsync_does_not_disturb_the_command() {
             .process_group(0),
     )
     .outcome();
-    assert_eq!(
-        (outcome.code, outcome.stderr.as_str()),
-        (Some(3), ""),
-        "{outcome}"
-    );
+    outcome.exits(3);
+    outcome.stderr_is("");
 }
 
 /// Starts a command with a child, and a clean-up that begins with `start` and records whether it
@@ -487,8 +472,8 @@ fn the_interrupt_key_at_the_prompt_of_a_shell_spares_its_jobs() {
 fn the_local_store_names_the_mount_option_that_hides_the_boot_id() {
     let script = "exec unshare --pid --fork --mount sh -c 'mount -t proc -o subset=pid proc /proc && $redsync run backup true'";
     let outcome = Running::start(&mut Machine::new().shell(script)).outcome();
-    assert_eq!(outcome.code, Some(73), "{outcome}");
-    assert!(outcome.stderr.contains("ProcSubset=pid"), "{outcome}");
+    outcome.exits(73);
+    outcome.stderr_has("ProcSubset=pid");
 }
 
 #[test]
@@ -585,10 +570,8 @@ fn a_clean_up_in_another_session_gets_no_sigterm() {
         "trap 'sleep 0.4 && echo cleaned; exit' TERM; sleep 60 & while :; do wait; done",
     );
     let outcome = finish(&mut run);
-    assert_eq!(outcome.code, Some(74), "{outcome}");
+    outcome.exits(74);
     // The shell may get two signals: that of the wrapper, and that of redsync.
-    assert!(
-        outcome.stdout.starts_with("cleaned\n") && !outcome.stderr.contains("Terminated"),
-        "{outcome}"
-    );
+    outcome.stdout_starts_with("cleaned\n");
+    outcome.stderr_lacks("Terminated");
 }

@@ -14,35 +14,22 @@ fn try_exits_with_69_after_a_restart_and_names_the_nodes() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let outcome = machine.run_sh(&format!("--try {LONG}"), "echo in");
-    assert_eq!(
-        (outcome.code, outcome.stdout.as_str()),
-        (Some(69), ""),
-        "{outcome}"
-    );
+    outcome.exits(69);
+    outcome.stdout_is("");
     // Two of three nodes decide the result, so the message may omit the third.
     let named = servers
         .iter()
         .filter(|server| outcome.stderr.contains(&server.url()))
         .count();
     assert!(named >= 2, "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains(") recently restarted or took over, and cannot vote for up to "),
-        "{outcome}"
-    );
+    outcome.stderr_has(") recently restarted or took over, and cannot vote for up to ");
     let short = machine.run_sh("--try --expiry 10s backup", "echo in");
-    assert!(
-        short
-            .stderr
-            .contains("\n  try again after that time, or omit --try to wait"),
-        "{short}"
-    );
+    short.stderr_has("\n  try again after that time, or omit --try to wait");
 
     let json = machine.redsync([
         "run", "--json", "--try", "--expiry", "1h", "backup", "--", "true",
     ]);
-    assert_eq!(json.code, Some(69), "{json}");
+    json.exits(69);
     let said = object(&json.stderr);
     assert_eq!(
         (&said["error"], &said["nodes"][0]["error"]),
@@ -60,14 +47,11 @@ fn restarted_nodes_vote_at_once_without_the_restart_guard() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let outcome = machine.run_sh(&format!("--restart-guard off --try {LONG}"), "exit 4");
-    assert_eq!(
-        (outcome.code, outcome.stderr.as_str()),
-        (Some(4), ""),
-        "{outcome}"
-    );
+    outcome.exits(4);
+    outcome.stderr_is("");
     let mut command = machine.command(["lock", "--try", "other"]);
     let outcome = crate::support::finish(command.env("REDSYNC_RESTART_GUARD", "off"));
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
 }
 
 #[test]
@@ -75,13 +59,10 @@ fn a_single_restarted_node_votes_unless_the_restart_guard_is_on() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]).with_restart_guard();
     let outcome = machine.run_sh(&format!("--try {LONG}"), "exit 4");
-    assert_eq!(
-        (outcome.code, outcome.stderr.as_str()),
-        (Some(4), ""),
-        "{outcome}"
-    );
+    outcome.exits(4);
+    outcome.stderr_is("");
     let outcome = machine.run_sh(&format!("--restart-guard on --try {LONG}"), "exit 4");
-    assert_eq!(outcome.code, Some(69), "{outcome}");
+    outcome.exits(69);
 }
 
 #[test]
@@ -90,13 +71,13 @@ fn run_waits_for_restarted_nodes_and_says_so() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let outcome = machine.run_sh("--expiry 2s backup", "exit 4");
-    assert_eq!(outcome.code, Some(4), "{outcome}");
+    outcome.exits(4);
     assert!(
         began.elapsed() > Duration::from_secs(2),
         "they were up for less: {outcome}"
     );
     let note = "redsync: waiting for lock \"backup\": restarted nodes do not vote for another ";
-    assert!(outcome.stderr.starts_with(note), "{outcome}");
+    outcome.stderr_starts_with(note);
     assert!(
         servers
             .iter()
@@ -111,7 +92,7 @@ fn restarted_nodes_do_not_vote_for_as_long_as_the_lock_may_stay_closed() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let outcome = machine.run_sh("--wait 1s --expiry 2s --at-least 1h report", "true");
-    assert_eq!(outcome.code, Some(69), "{outcome}");
+    outcome.exits(69);
     let note = "redsync: waiting for lock \"report\": restarted nodes do not vote for another ";
     let time = outcome.stderr.strip_prefix(note).expect(&outcome.stderr);
     assert!(
@@ -125,12 +106,9 @@ fn quiet_hides_the_wait_for_restarted_nodes() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let outcome = machine.run_sh("--quiet --wait 1s --expiry 1h backup", "true");
-    assert_eq!(outcome.code, Some(69), "{outcome}");
+    outcome.exits(69);
     assert_eq!(outcome.said().lines().count(), 1, "{outcome}");
-    assert!(
-        outcome.stderr.starts_with("redsync: no quorum to take"),
-        "{outcome}"
-    );
+    outcome.stderr_starts_with("redsync: no quorum to take");
 }
 
 #[test]
@@ -138,18 +116,14 @@ fn status_names_restarted_nodes_and_when_they_vote_again() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let text = machine.redsync(["status", "backup"]);
-    assert_eq!(text.code, Some(0), "{text}");
-    assert!(
-        text.stdout
-            .starts_with("backup is free, but cannot be taken yet: too few nodes vote\n"),
-        "{text}"
-    );
+    text.exits(0);
+    text.stdout_starts_with("backup is free, but cannot be taken yet: too few nodes vote\n");
     for server in &servers {
         let line = format!(
             "\n  {}: free; restarted, does not vote for another ",
             server.url()
         );
-        assert!(text.stdout.contains(&line), "{text}");
+        text.stdout_has(&line);
     }
     let json = object(&machine.redsync(["status", "--json", "backup"]).stdout);
     assert_eq!(json["nodes"][2]["withheld"], true, "{json}");
@@ -159,10 +133,8 @@ fn status_names_restarted_nodes_and_when_they_vote_again() {
     );
 
     let off = machine.redsync(["status", "--restart-guard", "off", "backup"]);
-    assert!(
-        off.stdout.starts_with("backup is free\n") && !off.stdout.contains("vote"),
-        "{off}"
-    );
+    off.stdout_starts_with("backup is free\n");
+    off.stdout_lacks("vote");
     let json = object(
         &machine
             .redsync(["status", "--json", "--restart-guard", "off", "backup"])
@@ -182,16 +154,12 @@ fn status_checks_a_single_nodes_uptime_only_with_the_restart_guard() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]).with_restart_guard();
     let plain = machine.redsync(["status", "backup"]);
-    assert_eq!(
-        plain.stdout,
-        format!("backup is free\n  {} (from REDSYNC_NODES)\n", server.url()),
-        "{plain}"
-    );
+    plain.stdout_is(&format!(
+        "backup is free\n  {} (from REDSYNC_NODES)\n",
+        server.url()
+    ));
     let guarded = machine.redsync(["status", "--restart-guard", "on", "backup"]);
-    assert!(
-        guarded.stdout.contains("does not vote for another"),
-        "{guarded}"
-    );
+    guarded.stdout_has("does not vote for another");
 }
 
 #[test]
@@ -211,7 +179,7 @@ fn each_command_warns_once_of_a_node_that_drops_keys() {
                 .iter()
                 .chain([&evicting])
                 .for_each(RedisServer::flushall);
-            assert_eq!(outcome.code, Some(0), "{arguments}: {outcome}");
+            outcome.exits(0);
             assert!(
                 names(&outcome, &evicting) && outcome.stderr.lines().count() == 1,
                 "{arguments}: {outcome}"
@@ -238,13 +206,8 @@ fn run_reports_that_a_node_is_a_replica() {
     let primary = RedisServer::start();
     let replica = RedisServer::builder().replica_of(&primary).start();
     let outcome = Machine::with_nodes([&replica]).run_sh("--try backup", "true");
-    assert_eq!(outcome.code, Some(69), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("is unfit to hold locks: it is a replica of "),
-        "{outcome}"
-    );
+    outcome.exits(69);
+    outcome.stderr_has("is unfit to hold locks: it is a replica of ");
 }
 
 #[test]
@@ -256,7 +219,7 @@ fn a_hung_node_does_not_delay_health_warnings() {
     let limit = machine.less_than_a_time_out();
     let mut took = [(); 3].map(|()| {
         let outcome = machine.run_sh("--try --expiry 1m backup", "true");
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        outcome.exits(0);
         outcome.took
     });
     // The median counts, because a stall of the machine looks like a wait for the node.
@@ -277,7 +240,7 @@ fn a_hung_node_does_not_hide_warnings_about_others() {
     });
     std::fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
     assert!(names(&outcome, &evicting), "{outcome}");
 }
 
@@ -288,7 +251,7 @@ fn health_warnings_cost_no_extra_request() {
     let asked_by = |arguments: &[&str]| {
         let before = server.command_count("info");
         let outcome = machine.redsync(arguments);
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        outcome.exits(0);
         (
             server.command_count("info") - before,
             outcome.stdout.trim().to_owned(),
@@ -333,9 +296,9 @@ fn turning_the_restart_guard_off_removes_the_pause_after_a_failover() {
     let guarded = machine.run_sh(&format!("--restart-guard on {options}"), "true");
     let unguarded = machine.run_sh(&format!("--restart-guard off {options}"), "true");
 
-    assert_eq!(guarded.code, Some(69), "{guarded}");
-    assert!(guarded.stderr.contains("took over"), "{guarded}");
-    assert_eq!(unguarded.code, Some(0), "{unguarded}");
+    guarded.exits(69);
+    guarded.stderr_has("took over");
+    unguarded.exits(0);
 }
 
 #[test]
@@ -346,11 +309,8 @@ fn the_command_locks_on_the_primary_that_sentinels_name() {
     let outcome = machine.redsync(
         "--max-expiry 1s run --expiry 1s --timeout-factor 0.25 backup echo done".split(' '),
     );
-    assert_eq!(
-        (outcome.code, outcome.stdout.as_str()),
-        (Some(0), "done\n"),
-        "{outcome}"
-    );
+    outcome.exits(0);
+    outcome.stdout_is("done\n");
 }
 
 #[test]
@@ -362,5 +322,5 @@ fn doctor_notes_that_a_durable_server_can_fail_over_without_the_restart_guard() 
 
     let outcome = machine.redsync(["doctor", "--restart-guard", "off"]);
 
-    assert!(outcome.stdout.contains("it can fail over"), "{outcome}");
+    outcome.stdout_has("it can fail over");
 }

@@ -115,13 +115,10 @@ fn a_usage_error_exits_with_64_and_suggests_a_correction() {
         ),
     ] {
         let outcome = machine.redsync(arguments.split(' '));
-        assert_eq!(outcome.code, Some(64), "{arguments}: {outcome}");
-        assert!(outcome.said().contains(said), "{arguments}: {outcome}");
-        assert!(
-            outcome.stderr.starts_with("redsync: "),
-            "{arguments}: {outcome}"
-        );
-        assert_eq!(outcome.stdout, "", "{arguments}: {outcome}");
+        outcome.exits(64);
+        outcome.says(said);
+        outcome.stderr_starts_with("redsync: ");
+        outcome.stdout_is("");
         let said = outcome.said();
         let lines = said
             .lines()
@@ -130,20 +127,19 @@ fn a_usage_error_exits_with_64_and_suggests_a_correction() {
         assert_eq!(lines, 1, "{arguments}: {outcome}");
     }
     let nameless = machine.redsync(["run", "", "--", "true"]);
-    assert_eq!(nameless.code, Some(64), "{nameless}");
-    assert!(
-        nameless.stderr.contains("invalid name: it is empty"),
-        "{nameless}"
-    );
+    nameless.exits(64);
+    nameless.stderr_has("invalid name: it is empty");
 }
 
 #[test]
 fn redsync_prints_its_help_on_stdout_and_without_arguments_on_stderr() {
     let machine = Machine::new();
     let bare = machine.redsync::<&str>([]);
-    assert_eq!((bare.code, bare.stdout.as_str()), (Some(64), ""), "{bare}");
+    bare.exits(64);
+    bare.stdout_is("");
     let help = machine.redsync(["--help"]);
-    assert_eq!((help.code, help.stderr.as_str()), (Some(0), ""), "{help}");
+    help.exits(0);
+    help.stderr_is("");
     assert_eq!(bare.stderr, machine.redsync(["-h"]).stdout);
     for part in [
         "redsync run backup -- pg_dump",
@@ -153,8 +149,8 @@ fn redsync_prints_its_help_on_stdout_and_without_arguments_on_stderr() {
         assert!(help.stdout.contains(part), "no {part:?} in {help}");
     }
     let version = machine.redsync(["--version"]);
-    assert_eq!(version.code, Some(0), "{version}");
-    assert!(version.stdout.starts_with("redsync 0."), "{version}");
+    version.exits(0);
+    version.stdout_starts_with("redsync 0.");
 }
 
 #[test]
@@ -167,11 +163,8 @@ fn completions_and_the_manual_page_contain_the_commands() {
         "man",
     ] {
         let outcome = machine.redsync(arguments.split(' '));
-        assert_eq!(
-            (outcome.code, outcome.stderr.as_str()),
-            (Some(0), ""),
-            "{arguments}: {outcome}"
-        );
+        outcome.exits(0);
+        outcome.stderr_is("");
         for word in ["run", "unlock", "expiry", "barging", "fence"] {
             assert!(
                 outcome.stdout.contains(word),
@@ -216,7 +209,7 @@ fn run_reads_confirm_grants_from_the_environment() {
     for (value, code) in [("maybe", 64), ("on", 0), ("off", 0), ("", 0)] {
         let mut command = machine.command(["run", "-q", "backup", "--", "true"]);
         let outcome = finish(command.env("REDSYNC_CONFIRM_GRANTS", value));
-        assert_eq!(outcome.code, Some(code), "{value}: {outcome}");
+        outcome.exits(code);
         let said = "redsync: REDSYNC_CONFIRM_GRANTS is \"maybe\"; it must be on or off\n";
         assert_eq!(
             outcome.stderr,
@@ -232,21 +225,17 @@ fn an_invalid_switch_in_the_environment_exits_with_64_and_lists_the_values() {
     for value in ["maybe", "1", "o n"] {
         let mut command = machine.command(["run", "backup", "--", "true"]);
         let outcome = finish(command.env("REDSYNC_RESTART_GUARD", value));
-        assert_eq!(outcome.code, Some(64), "{outcome}");
+        outcome.exits(64);
         let said = format!("redsync: REDSYNC_RESTART_GUARD is {value:?}; it must be on or off\n");
         assert_eq!(outcome.stderr, said, "{outcome}");
         // The option overrides the variable, so redsync does not check the variable.
         let mut command =
             machine.command(["run", "-q", "--restart-guard", "on", "backup", "--", "true"]);
-        let outcome = finish(command.env("REDSYNC_RESTART_GUARD", value));
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        finish(command.env("REDSYNC_RESTART_GUARD", value)).exits(0);
     }
     let option = machine.redsync(["status", "--restart-guard", "maybe", "backup"]);
-    assert_eq!(option.code, Some(64), "{option}");
-    assert!(
-        option.stderr.contains("[possible values: on, off]"),
-        "{option}"
-    );
+    option.exits(64);
+    option.stderr_has("[possible values: on, off]");
 }
 
 #[test]
@@ -316,11 +305,8 @@ fn redsync_hides_a_password_in_a_misplaced_argument() {
             vec!["--json", url],
         ] {
             let outcome = machine.redsync(&arguments);
-            assert_eq!(outcome.code, Some(64), "{outcome}");
-            assert!(
-                !outcome.stderr.contains("hunter2"),
-                "{arguments:?}: {outcome}"
-            );
+            outcome.exits(64);
+            outcome.stderr_lacks("hunter2");
         }
     }
 }
@@ -329,11 +315,9 @@ fn redsync_hides_a_password_in_a_misplaced_argument() {
 fn run_hides_the_password_of_a_url_in_the_commands_place() {
     let outcome =
         Machine::new().redsync(["run", "-q", "backup", "redis://:hunter2@127.0.0.1", "true"]);
-    assert_eq!(outcome.code, Some(127), "{outcome}");
-    assert!(
-        outcome.stderr.contains("not found") && !outcome.stderr.contains("hunter2"),
-        "{outcome}"
-    );
+    outcome.exits(127);
+    outcome.stderr_has("not found");
+    outcome.stderr_lacks("hunter2");
 }
 
 #[test]
@@ -341,7 +325,7 @@ fn a_password_may_contain_a_percent_encoded_comma() {
     let server = RedisServer::builder().password("a,b@c").start();
     assert!(server.url().contains(":a%2Cb%40c@"), "{}", server.url());
     let outcome = Machine::with_nodes([&server]).run_sh("--try backup", "exit 3");
-    assert_eq!(outcome.code, Some(3), "{outcome}");
+    outcome.exits(3);
     assert!(Machine::new().redsync(["man"]).stdout.contains("%2C"));
 }
 
@@ -374,25 +358,17 @@ fn local_locks_follow_the_xdg_specification() {
     let machine = Machine::new();
     let mut command = machine.command(["lock", "backup"]);
     let outcome = finish(command.env("XDG_STATE_HOME", "relative"));
-    assert_eq!(outcome.code, Some(0), "{outcome}");
+    outcome.exits(0);
     assert!(machine.path(".local/state/redsync/locks.db").exists());
     assert!(!machine.path("relative").exists());
 
     let mut command = machine.command(["lock", "backup"]);
     let outcome = finish(command.env_remove("HOME").env_remove("XDG_STATE_HOME"));
-    assert_eq!(outcome.code, Some(73), "{outcome}");
-    assert!(
-        outcome.stderr.contains("neither HOME nor XDG_STATE_HOME"),
-        "{outcome}"
-    );
+    outcome.exits(73);
+    outcome.stderr_has("neither HOME nor XDG_STATE_HOME");
 
     let mut command = machine.command(["lock", "backup"]);
     let outcome = finish(command.env("XDG_STATE_HOME", "/dev/null/such"));
-    assert_eq!(outcome.code, Some(73), "{outcome}");
-    assert!(
-        outcome
-            .stderr
-            .contains("cannot create /dev/null/such/redsync"),
-        "{outcome}"
-    );
+    outcome.exits(73);
+    outcome.stderr_has("cannot create /dev/null/such/redsync");
 }

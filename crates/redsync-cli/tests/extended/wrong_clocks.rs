@@ -88,11 +88,8 @@ fn machines_with_wrong_clocks_run_a_job_exactly_once_in_each_period() {
         .collect();
     for host in hosts {
         let outcome = host.outcome();
-        assert_eq!(
-            (outcome.code, outcome.stderr.as_str()),
-            (Some(0), ""),
-            "{outcome}"
-        );
+        outcome.exits(0);
+        outcome.stderr_is("");
     }
 
     // Each span begins with a call. It ends when the job starts (`runs`), or when redsync exits

@@ -14,7 +14,7 @@ pub(crate) fn sound() -> ServerBuilder {
 #[track_caller]
 pub(crate) fn doctor(machine: &Machine) -> (Option<i32>, String) {
     let outcome = machine.redsync(["doctor"]);
-    assert_eq!(outcome.stderr, "", "{outcome}");
+    outcome.stderr_is("");
     (outcome.code, without_facts(&outcome.stdout))
 }
 

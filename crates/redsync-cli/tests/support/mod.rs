@@ -2,19 +2,21 @@
 #![allow(dead_code, reason = "each test file uses its part")]
 
 pub(crate) mod doctor;
+mod outcome;
 
 use std::borrow::Borrow;
 use std::ffi::OsStr;
-use std::fmt;
 use std::fs::{self, File};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use redsync_testkit::{RedisServer, Stopwatch, process_state, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+
+pub(crate) use self::outcome::Outcome;
 
 /// The deadline for an event. It is long, because a passing test never waits for it.
 pub(crate) const SOON: Duration = Duration::from_secs(20);
@@ -180,7 +182,7 @@ impl Machine {
     #[track_caller]
     pub(crate) fn lock(&self, options: &str) -> String {
         let outcome = self.redsync(["lock"].into_iter().chain(options.split_whitespace()));
-        assert_eq!(outcome.code, Some(0), "{outcome}");
+        outcome.exits(0);
         outcome.stdout.trim().to_owned()
     }
 
@@ -234,43 +236,9 @@ pub(crate) fn finish(command: &mut Command) -> Outcome {
     Running::start(command).outcome()
 }
 
-/// The exit status and the output of a process.
-#[derive(Debug)]
-pub(crate) struct Outcome {
-    pub(crate) code: Option<i32>,
-    pub(crate) status: ExitStatus,
-    pub(crate) stdout: String,
-    pub(crate) stderr: String,
-    pub(crate) took: Duration,
-    /// The same without the machine's stalls, for upper bounds.
-    pub(crate) net: Duration,
-}
-
-impl Outcome {
-    /// stderr with each message on one line: its cause, a semicolon, and its remedy.
-    pub(crate) fn said(&self) -> String {
-        self.stderr.replace("\n  ", "; ")
-    }
-}
-
-impl fmt::Display for Outcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            status,
-            stdout,
-            stderr,
-            took,
-            ..
-        } = self;
-        write!(
-            f,
-            "{status} after {took:?}\n--- stdout ---\n{stdout}\n--- stderr ---\n{stderr}"
-        )
-    }
-}
-
 /// A running `redsync`. Its output goes to files, so that it never blocks on the test.
 pub(crate) struct Running {
+    command: String,
     child: Option<Child>,
     directory: TempDir,
     began: Stopwatch,
@@ -288,6 +256,7 @@ impl Running {
             .spawn()
             .unwrap();
         Self {
+            command: format!("{command:?}"),
             child: Some(child),
             directory,
             began,
@@ -316,6 +285,13 @@ impl Running {
         self.output("stdout")
     }
 
+    #[track_caller]
+    pub(crate) fn wait_for_stderr(&self, text: &str) {
+        wait_until(&format!("stderr contains {text:?}"), SOON, || {
+            self.stderr().contains(text)
+        });
+    }
+
     /// Waits for the process to end.
     #[track_caller]
     pub(crate) fn outcome(mut self) -> Outcome {
@@ -340,6 +316,7 @@ impl Running {
         };
         let (took, net) = (self.began.elapsed(), self.began.net());
         Outcome {
+            command: self.command.clone(),
             code: status.code(),
             status,
             stdout: self.output("stdout"),

@@ -110,7 +110,7 @@ fn control_adding_two_nodes_at_once_gives_two_holders() {
 fn control_a_minimum_hold_does_not_outlast_two_steps_and_ls_shows_that() {
     let servers = servers(3);
     let paced = machine(&servers, &[0]).redsync(["run", "--at-least", "10m", "lock", "true"]);
-    assert_eq!(paced.code, Some(0), "{paced}");
+    paced.exits(0);
 
     let after_first_step = machine(&servers, &[0, 1]);
     assert_eq!(try_lock(&after_first_step, "lock"), Some(75));
@@ -161,8 +161,8 @@ fn a_lease_is_extended_and_released_with_the_nodes_that_took_it() {
     let lease = old.lock("--expiry 10m lock");
 
     assert_ne!(new.redsync(["extend", &lease]).code, Some(0));
-    assert_eq!(old.redsync(["extend", &lease]).code, Some(0));
-    assert_eq!(old.redsync(["unlock", &lease]).code, Some(0));
+    old.redsync(["extend", &lease]).exits(0);
+    old.redsync(["unlock", &lease]).exits(0);
 }
 
 #[test]
@@ -194,10 +194,8 @@ fn a_cluster_gets_a_new_shard() {
     fleet.finish();
     holder.signal(rustix::process::Signal::TERM);
     let ended = holder.outcome();
-    assert!(
-        !ended.stderr.contains("lost") && ended.code == Some(143),
-        "{ended}"
-    );
+    ended.stderr_lacks("lost");
+    ended.exits(143);
 }
 
 #[test]
@@ -209,7 +207,7 @@ fn control_a_holder_whose_slot_moves_to_an_empty_shard_loses_its_lock() {
     cluster.move_slot(cluster.slot_of("held"), new);
 
     let ended = holder.outcome();
-    assert_eq!(ended.code, Some(74), "{ended}");
+    ended.exits(74);
 }
 
 #[test]

@@ -213,11 +213,8 @@ fn the_rest_is_named_under_quiet_and_without_a_terminal_and_sigint_does_not_esca
 
     fs::write(machine.path("done"), "").unwrap();
     let outcome = running.outcome();
-    assert_eq!(
-        (outcome.code, outcome.stderr.lines().count()),
-        (Some(130), 1),
-        "{outcome}"
-    );
+    outcome.exits(130);
+    assert_eq!(outcome.stderr.lines().count(), 1, "{outcome}");
 }
 
 /// redsync leads the terminal's session, so it gets a hang-up first.
