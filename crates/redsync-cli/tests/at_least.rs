@@ -27,7 +27,7 @@ fn at_least_keeps_the_lock_closed_after_a_short_command() {
 }
 
 #[test]
-fn run_refuses_a_least_hold_beyond_the_maximum_hold() {
+fn run_refuses_a_minimum_hold_beyond_the_maximum_hold() {
     let outcome = Machine::new().run_sh("--at-least 1m --max-hold 10s report", "true");
     outcome.exits(64);
     outcome.stderr_has("--max-hold 10s is shorter than --at-least 60s");

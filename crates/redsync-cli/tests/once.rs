@@ -130,7 +130,7 @@ fn a_waiter_leaves_when_its_period_is_over_unless_it_has_a_wait() {
 }
 
 #[test]
-fn a_name_without_room_for_a_mark_is_refused_before_the_wait() {
+fn a_name_without_room_for_a_run_record_is_refused_before_the_wait() {
     let (machine, name) = (Machine::new(), "n".repeat(1_010));
     machine.lock(&format!("--expiry 1h {name}"));
     let outcome = machine.redsync(["once", "--every", "1h", &name, "true"]);
@@ -218,13 +218,13 @@ fn an_operator_can_let_a_command_run_again() {
     ];
     machine.redsync(once).exits(0);
     let listed = machine.redsync(["ls", "report:done:*"]);
-    let mark = listed
+    let record = listed
         .stdout
         .split_whitespace()
         .find(|word| word.starts_with("report:done:"))
         .unwrap();
     assert_eq!(
-        machine.redsync(["unlock", "--force", "--yes", mark]).code,
+        machine.redsync(["unlock", "--force", "--yes", record]).code,
         Some(0),
         "{listed}"
     );

@@ -158,7 +158,7 @@ fn a_plain_holder_that_keeps_waiters_from_free_slots_is_named() {
 }
 
 #[test]
-fn a_waiter_knows_its_place_and_never_waits_behind_itself() {
+fn a_waiter_knows_its_position_and_never_waits_behind_itself() {
     let servers = servers(1);
     let machine = Machine::with_nodes(&servers);
     let start =

@@ -260,7 +260,7 @@ fn ls_says_what_leases_mean_that_are_no_locks() {
 }
 
 #[test]
-fn ls_shows_the_marks_of_jobs_only_on_request() {
+fn ls_shows_the_run_records_of_jobs_only_on_request() {
     let machine = Machine::new();
     machine.redsync([
         "once", "--every", "1h", "--owner", "web-1", "report", "--", "true",
@@ -271,9 +271,9 @@ fn ls_shows_the_marks_of_jobs_only_on_request() {
     plain.stdout_is("");
     plain.stderr_has("no lock is held");
     for request in ["report:done:*", "--all", "-v"] {
-        let marks = machine.redsync(["ls", request]);
-        marks.stdout_starts_with("report:done:3600:");
-        marks.stdout_has("  ran on web-1 ");
+        let records = machine.redsync(["ls", request]);
+        records.stdout_starts_with("report:done:3600:");
+        records.stdout_has("  ran on web-1 ");
     }
     assert!(
         machine

@@ -77,7 +77,7 @@ fn run_releases_a_slow_node_without_waiting_for_its_answer() {
 }
 
 #[test]
-fn unlock_and_the_mark_of_once_reach_a_far_node() {
+fn unlock_and_the_run_record_of_once_reach_a_far_node() {
     let servers = servers(3);
     let proxy = Proxy::before(&servers[2]);
     let machine = Machine::with_urls(&format!(
@@ -101,7 +101,7 @@ fn unlock_and_the_mark_of_once_reach_a_far_node() {
     }
     let outcome = machine.redsync(["once", "--every", "1h", "job", "true"]);
     outcome.exits(0);
-    let marks = |server: &RedisServer| {
+    let records = |server: &RedisServer| {
         server
             .keys()
             .iter()
@@ -109,7 +109,7 @@ fn unlock_and_the_mark_of_once_reach_a_far_node() {
             .count()
     };
     assert!(
-        marks(&servers[2]) > 0 && marks(&servers[2]) == marks(&servers[0]),
+        records(&servers[2]) > 0 && records(&servers[2]) == records(&servers[0]),
         "{:?}",
         servers[2].keys()
     );

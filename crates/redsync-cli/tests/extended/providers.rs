@@ -160,7 +160,7 @@ fn runs_a_job_once(machine: &Machine) {
 
 /// Starts a client that writes its fence to the file `who`, and holds the lock until [`release`].
 ///
-/// As a waiter, it renews its place only after the test's deadline. So only a notice or polling
+/// As a waiter, it renews its entry only after the test's deadline. So only a notice or polling
 /// gets it the lock in time.
 fn start(machine: &Machine, who: &str, options: &str) -> Running {
     machine.fifo(&format!("{who}.end"));
@@ -222,5 +222,5 @@ fn object(outcome: &Outcome) -> Value {
     serde_json::from_str(&outcome.stdout).unwrap_or_else(|error| panic!("{error}: {outcome}"))
 }
 
-/// Enough for a busy machine, and far less than the 100 s after which a waiter renews its place.
+/// Enough for a busy machine, and far less than the 100 s after which a waiter renews its entry.
 const PROMPTLY: Duration = Duration::from_secs(10);

@@ -159,12 +159,12 @@ fn status_lists_the_waiters_as_json() {
         assert_eq!(answer["line"], answer["queue"], "the former name: {answer}");
         let owners: Vec<&str> = queue
             .iter()
-            .map(|place| place["owner"].as_str().unwrap())
+            .map(|entry| entry["owner"].as_str().unwrap())
             .collect();
         assert_eq!(owners, ["web-1:20", "web-3:7"]);
-        for (place, owner) in queue.iter().zip(owners) {
+        for (entry, owner) in queue.iter().zip(owners) {
             assert!(
-                place["token"]
+                entry["token"]
                     .as_str()
                     .unwrap()
                     .ends_with(&format!("@{owner}")),
@@ -173,7 +173,7 @@ fn status_lists_the_waiters_as_json() {
         }
         let since: Vec<u64> = queue
             .iter()
-            .map(|place| place["since_ms"].as_u64().unwrap())
+            .map(|entry| entry["since_ms"].as_u64().unwrap())
             .collect();
         // Plausible milliseconds since 1970.
         let (from, to) = (1_000_000_000_000, 4_000_000_000_000);
@@ -237,7 +237,7 @@ fn a_killed_waiter_does_not_delay_the_next_one() {
             },
         );
         holder.signal(Signal::TERM);
-        // The dead waiter's place would last for an hour.
+        // The dead waiter's queue entry would last for an hour.
         assert_eq!(machine.wait_for_file("mine"), "mine");
         next.outcome().exits(0);
     }
@@ -370,7 +370,7 @@ fn queue(machine: &Machine, owner: &str, script: &str) -> Running {
         let last = answer["queue"]
             .as_array()
             .and_then(|queue| queue.last())
-            .map(|place| place["owner"].clone());
+            .map(|entry| entry["owner"].clone());
         last == Some(owner.into())
             && nodes(&answer)
                 .iter()
@@ -394,7 +394,7 @@ fn owners_in_queue(machine: &Machine) -> Vec<String> {
     assert_eq!(answer["waiting"], queue.len(), "{answer}");
     queue
         .iter()
-        .map(|place| place["owner"].as_str().unwrap().to_owned())
+        .map(|entry| entry["owner"].as_str().unwrap().to_owned())
         .collect()
 }
 

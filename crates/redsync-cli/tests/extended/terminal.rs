@@ -203,7 +203,7 @@ fn redsync_escapes_control_characters_in_a_name() {
 }
 
 #[test]
-fn a_waiter_sees_its_own_place_among_waiters_with_the_same_label() {
+fn a_waiter_sees_its_own_queue_entry_among_waiters_with_the_same_label() {
     let servers = servers(3);
     for machine in [Machine::new(), Machine::with_nodes(&servers)] {
         let _holder = machine.start_sh(
