@@ -6,6 +6,7 @@
 mod support;
 
 mod changing_servers;
+mod completions;
 mod container;
 mod counter;
 mod diagnoses;

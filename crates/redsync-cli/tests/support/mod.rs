@@ -1,6 +1,7 @@
 //! Runs the `redsync` command in a test's own directory.
 #![allow(dead_code, reason = "each test file uses its part")]
 
+pub(crate) mod completions;
 pub(crate) mod doctor;
 mod outcome;
 
