@@ -277,11 +277,11 @@ fn only_schedules_that_are_likely_mistakes_are_refused() {
 fn a_zone_comes_from_the_system_and_else_from_the_bundled_database() {
     let machine = Machine::new();
     fs::create_dir_all(machine.path("zones/Europe")).unwrap();
-    fs::copy(
-        "/usr/share/zoneinfo/Asia/Tokyo",
-        machine.path("zones/Europe/Berlin"),
-    )
-    .expect("the system has time zones; install them with: apt-get install tzdata");
+    // A TZif file (RFC 8536) without transitions: the header, six counts, and one local time type.
+    let counts = [0, 0, 0, 0, 1, 4].map(u32::to_be_bytes).concat();
+    let offset = i32::to_be_bytes(9 * 3600);
+    let tokyo = [&b"TZif"[..], &[0; 16], &counts, &offset, b"\0\0JST\0"];
+    fs::write(machine.path("zones/Europe/Berlin"), tokyo.concat()).unwrap();
     let first_time = |schedule, zone| {
         let mut command = machine.command(["schedule", schedule]);
         finish(command.env("TZDIR", machine.path("zones")).env("TZ", zone)).stdout
