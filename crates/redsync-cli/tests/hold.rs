@@ -127,7 +127,9 @@ fn hold_reports_a_loss_that_only_the_release_shows() {
     let machine = Machine::new();
     let (holder, stdin) = start(&machine, "1h");
     event(&holder, "held");
-    machine.redsync(["unlock", "--force", "--yes", "job"]);
+    machine
+        .redsync(["unlock", "--force", "--yes", "job"])
+        .exits(0);
     drop(stdin);
     assert_eq!(event(&holder, "lost")["valid_for_ms"], 0);
     holder.outcome().exits(74);

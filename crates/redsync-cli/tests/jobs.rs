@@ -126,7 +126,7 @@ fn a_check_fails_for_trouble_for_a_vanished_job_and_without_nodes() {
     let machine = Machine::with_nodes([&server]);
     assert_eq!(check(&machine, ""), Some(1));
 
-    once(&machine, "", "bill", "true");
+    once(&machine, "", "bill", "true").exits(0);
     once(&machine, "", "dump", "false");
     let codes = ["", "bill", "b*", "bill dump", "bill sync", "bill s*"]
         .map(|patterns| check(&machine, patterns));
@@ -155,7 +155,7 @@ fn a_name_with_the_characters_of_a_pattern_finds_its_job_and_the_matches() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     for name in [r"App\Jobs\Mail", "send[eu]"] {
-        once(&machine, "", name, "true");
+        once(&machine, "", name, "true").exits(0);
         assert_eq!(check(&machine, name), Some(0), "{name}");
     }
 
@@ -168,7 +168,7 @@ fn a_job_whose_key_holds_other_data_hides_no_other_job() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     for name in ["bill", "dump"] {
-        once(&machine, "", name, "true");
+        once(&machine, "", name, "true").exits(0);
     }
     server.command(&["LPUSH", "bill", "other"]);
 
@@ -295,7 +295,9 @@ fn a_zone_comes_from_the_system_and_else_from_the_bundled_database() {
 #[test]
 fn a_skip_because_of_another_schedule_is_said_once_under_quiet() {
     let machine = Machine::new();
-    machine.redsync(["once", "--schedule", "@yearly", "job", "true"]);
+    machine
+        .redsync(["once", "--schedule", "@yearly", "job", "true"])
+        .exits(0);
 
     let [first, second] = [(); 2].map(|()| once(&machine, "-q", "job", "echo ran"));
 

@@ -1,6 +1,7 @@
 //! `lock`, `extend`, `unlock` and `status`.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -160,22 +161,19 @@ const LEASE: &str = "redsync:8000:backup:5f1c@web-2%3A311";
 fn lock_releases_the_lock_if_it_cannot_print_the_lease() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let full = machine.shell("exec $redsync lock --expiry 1h backup > /dev/full");
-    let closed = machine.shell("{ $redsync lock --expiry 1h backup; echo $? > code; } | true");
-    for (mut command, code) in [(full, Some(1)), (closed, None)] {
-        let outcome = finish(&mut command);
-        match code {
-            Some(code) => assert_eq!(outcome.code, Some(code), "{outcome}"),
-            // `true` may end before or after redsync writes. If redsync writes in time, it keeps
-            // the lock, which is correct.
-            None => wait_until("the pipeline is done", SOON, || {
-                !machine.read("code").is_empty()
-            }),
-        }
-        if outcome.stderr.contains("cannot write to stdout") {
-            assert_eq!(locks_on(&server), Vec::<String>::new(), "{outcome}");
-        }
-        outcome.stderr_lacks("panic");
+    let (reader, unread) = std::io::pipe().unwrap();
+    drop(reader);
+    // A child of another test keeps the reader open until it executes its program.
+    wait_until("the pipe is broken", SOON, || {
+        (&unread).write(b"x").is_err()
+    });
+    // The shell gets the pipe as its stdin.
+    for output in ["> /dev/full", ">&0"] {
+        let mut command = machine.shell(&format!("exec $redsync lock --expiry 1h backup {output}"));
+        let outcome = finish(command.stdin(unread.try_clone().unwrap()));
+        outcome.exits(1);
+        outcome.stderr_has("cannot write to stdout");
+        assert_eq!(locks_on(&server), Vec::<String>::new(), "{outcome}");
     }
 }
 

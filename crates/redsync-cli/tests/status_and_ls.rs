@@ -167,7 +167,7 @@ fn ls_prints_one_line_for_each_held_lock() {
         machine.lock("--owner web-2:7 --expiry 1h --no-fence nightly-bb");
         machine.lock("--expiry 1h other");
         let released = machine.lock("--expiry 1h released");
-        machine.redsync(["unlock", &released]);
+        machine.redsync(["unlock", &released]).exits(0);
         // `unlock` does not wait for a slow node, and `ls --json` would list the lease there.
         nodes
             .iter()
@@ -241,9 +241,11 @@ fn ls_shows_the_number_of_waiters() {
 #[test]
 fn ls_says_what_leases_mean_that_are_no_locks() {
     let machine = Machine::new();
-    machine.redsync(["once", "--every", "1h", "report", "--", "true"]);
+    machine
+        .redsync(["once", "--every", "1h", "report", "--", "true"])
+        .exits(0);
     let _holder = machine.hold("backup");
-    machine.redsync(["ask", "backup"]);
+    machine.redsync(["ask", "backup"]).exits(0);
 
     let text = machine.redsync(["ls"]);
 

@@ -241,7 +241,7 @@ fn help(command: &str, flag: &str) -> String {
 }
 
 /// Reads the subcommands from a completion script, so that one that the help omits is tested too.
-fn subcommands() -> BTreeSet<String> {
+pub(crate) fn subcommands() -> BTreeSet<String> {
     let script = Machine::new().redsync(["completions", "bash"]).stdout;
     let names: BTreeSet<String> = script
         .lines()

@@ -117,7 +117,7 @@ fn run_reports_how_long_a_command_ran_without_its_lock() {
         "redsync: lock \"backup\" was lost, and the command (pid {pid}) ran without it for "
     );
     assert!(last_line(&outcome).starts_with(&claim), "{outcome}");
-    outcome.stderr_lacks("was ended");
+    outcome.stderr_lacks("ended the command");
 }
 
 #[test]

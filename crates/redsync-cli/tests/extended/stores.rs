@@ -37,7 +37,7 @@ fn an_answer_names_the_nodes_if_nothing_is_there() {
     let path = local.path("state/redsync/locks.db");
     for (machine, place) in [(&local, path.to_str().unwrap()), (&remote, &server.url())] {
         let lease = machine.lock("-q stage");
-        machine.redsync(["unlock", &lease]);
+        machine.redsync(["unlock", &lease]).exits(0);
         for words in [
             &["unlock", &lease][..],
             &["extend", &lease],

@@ -1,9 +1,10 @@
 //! Unreliable nodes: recently restarted, or unfit to hold locks.
 
+use std::iter;
 use std::time::{Duration, Instant};
 
-use crate::support::{Machine, Outcome};
-use redsync_testkit::{Proxy, RedisServer, Sentinels, servers};
+use crate::support::{Machine, Outcome, SOON};
+use redsync_testkit::{Client, Proxy, RedisServer, Sentinels, servers};
 use serde_json::Value;
 
 /// Longer than any test, so that new servers do not vote until its end.
@@ -235,7 +236,7 @@ fn a_hung_node_does_not_hide_warnings_about_others() {
     others[0].pause();
     let go = machine.fifo("go");
     let running = machine.start_sh("--expiry 1m backup", "read line < go");
-    redsync_testkit::wait_until("redsync warns", crate::support::SOON, || {
+    redsync_testkit::wait_until("redsync warns", SOON, || {
         running.stderr().contains("unfit to hold locks")
     });
     std::fs::write(go, "go\n").unwrap();
@@ -248,21 +249,23 @@ fn a_hung_node_does_not_hide_warnings_about_others() {
 fn health_warnings_cost_no_extra_request() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let asked_by = |arguments: &[&str]| {
-        let before = server.command_count("info");
-        let outcome = machine.redsync(arguments);
-        outcome.exits(0);
-        (
-            server.command_count("info") - before,
-            outcome.stdout.trim().to_owned(),
-        )
+    let mut monitor = Client::connect(server.address()).unwrap();
+    monitor.ask(&["MONITOR"]).unwrap();
+    let mut requests = || {
+        server.command(&["ECHO", "the end"]);
+        iter::repeat_with(|| monitor.receive_within(SOON).unwrap().to_string())
+            .take_while(|line| !line.contains("the end"))
+            .filter(|line| !line.contains("[0 lua]"))
+            .collect::<Vec<_>>()
     };
-    let (with, lease) = asked_by(&["lock", "backup"]);
-    let (without, _) = asked_by(&["unlock", &lease]);
-    assert_eq!(
-        with, without,
-        "`lock` prints health warnings, `unlock` does not"
-    );
+
+    // `lock` prints health warnings, `unlock` does not.
+    let lease = machine.lock("backup");
+    let with = requests();
+    machine.redsync(["unlock", &lease]).exits(0);
+    let without = requests();
+
+    assert_eq!(with.len(), without.len(), "{with:#?} {without:#?}");
 }
 
 fn evicting() -> RedisServer {

@@ -1,5 +1,6 @@
 //! Usage errors, the help, and secrets that redsync never prints.
 
+use crate::help::subcommands;
 use crate::support::{Machine, finish};
 use redsync_testkit::RedisServer;
 
@@ -156,20 +157,20 @@ fn redsync_prints_its_help_on_stdout_and_without_arguments_on_stderr() {
 #[test]
 fn completions_and_the_manual_page_contain_the_commands() {
     let machine = Machine::new();
-    for arguments in [
-        "completions bash",
-        "completions zsh",
-        "completions fish",
-        "man",
+    for (arguments, entry) in [
+        ("completions bash", "redsync,NAME)"),
+        ("completions zsh", "\n(NAME)\n"),
+        ("completions fish", "-a \"NAME\""),
+        ("man", ".SS \"redsync NAME\""),
     ] {
         let outcome = machine.redsync(arguments.split(' '));
         outcome.exits(0);
         outcome.stderr_is("");
-        for word in ["run", "unlock", "expiry", "barging", "fence"] {
-            assert!(
-                outcome.stdout.contains(word),
-                "{arguments}: no {word} in {outcome}"
-            );
+        for command in subcommands() {
+            outcome.stdout_has(&entry.replace("NAME", &command));
+        }
+        for option in ["expiry", "barging", "fence"] {
+            outcome.stdout_has(option);
         }
     }
 }
