@@ -32,11 +32,12 @@ fn a_command_keeps_its_lock_through_a_failover_and_a_waiter_gets_it_in_its_turn(
             pair.second.pttl("backup") > 4_000
         });
     }
-    assert_eq!(pair.second.get("backup"), Some(token));
+    assert_eq!(pair.second.get("backup"), Some(token.clone()));
     assert_eq!(machine.read("waited"), "");
     assert!(holding.stderr().is_empty(), "{}", holding.stderr());
     std::fs::write(machine.path("end"), "\n").unwrap();
     holding.outcome().exits(0);
+    assert_ne!(pair.second.get("backup"), Some(token));
     machine.wait_for_file("waited");
     std::fs::write(machine.path("end-of-waiter"), "\n").unwrap();
     waiting.outcome().exits(0);

@@ -52,10 +52,18 @@ fn a_command_that_fails_on_one_machine_moves_to_another() {
         Machine::with_nodes([&server]),
         Machine::with_nodes([&server]),
     );
-    let first = lead(&broken, "--owner broken", "echo run >> runs; exit 3");
+    let first = lead(
+        &broken,
+        "--expiry 10m --owner broken",
+        "echo run >> runs; exit 3",
+    );
     broken.wait_for_file("runs");
 
-    let second = lead(&sound, "--owner sound", "echo $$ > pid; exec sleep 60");
+    let second = lead(
+        &sound,
+        "--expiry 10m --owner sound",
+        "echo $$ > pid; exec sleep 60",
+    );
 
     sound.wait_for_file("pid");
     let leader = sound.redsync(["leader", "scheduler"]);
@@ -207,7 +215,7 @@ fn leader_watch_prints_a_line_for_each_change() {
     let watching = machine.start(["leader", "--watch", "scheduler"]);
     wait_until("no candidate leads", SOON, || watching.stdout() == "\n");
 
-    let leader = lead(&machine, "--owner web-1", "exec sleep 60");
+    let leader = lead(&machine, "--expiry 10m --owner web-1", "exec sleep 60");
 
     wait_until("the leader is known", SOON, || {
         watching.stdout().ends_with("\nweb-1\n")

@@ -92,14 +92,10 @@ fn a_signal_ends_the_wait_and_redsync_leaves_no_lease_behind() {
         (Signal::HUP, 129),
         (Signal::QUIT, 131),
     ] {
-        for command in ["run", "lock"] {
-            let command = if command == "run" {
-                vec!["run", "backup", "--", "true"]
-            } else {
-                vec!["lock", "backup"]
-            };
+        // A queue entry that stays behind outlasts the test.
+        for command in ["run --expiry 1h backup true", "lock --expiry 1h backup"] {
             let sets = servers[0].command_count("set");
-            let waiter = machine.start(command);
+            let waiter = machine.start(command.split(' '));
             wait_until("the waiter has tried", SOON, || {
                 servers[0].command_count("set") > sets
             });

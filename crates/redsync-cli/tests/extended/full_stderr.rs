@@ -29,6 +29,7 @@ fn hold_renews_its_lock_and_exits_after_the_release() {
     assert!(!fcntl_getfl(&stderr).unwrap().contains(OFlags::NONBLOCK));
     hold.stdin.take().unwrap().write_all(b"release\n").unwrap();
     assert_eq!(exit_code(&mut hold), Some(0));
+    assert_eq!(server.get("job"), None);
 }
 
 #[test]

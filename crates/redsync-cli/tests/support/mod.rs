@@ -207,10 +207,12 @@ impl Machine {
         Duration::from_millis(900) + 4 * self.redsync(["--version"]).took
     }
 
-    /// Holds the lock with `redsync run` until the result is dropped.
+    /// Holds the lock with `redsync run` until the result is dropped. The lease outlasts the test,
+    /// so that only a release frees the lock.
     #[track_caller]
     pub(crate) fn hold(&self, name: &str) -> Running {
-        let running = self.start_sh(name, "echo $$ > held; exec sleep 60");
+        let options = format!("--expiry 10m {name}");
+        let running = self.start_sh(&options, "echo $$ > held; exec sleep 60");
         self.wait_for_file("held");
         running
     }

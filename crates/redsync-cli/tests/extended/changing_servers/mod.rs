@@ -163,6 +163,7 @@ fn a_lease_is_extended_and_released_with_the_nodes_that_took_it() {
     assert_ne!(new.redsync(["extend", &lease]).code, Some(0));
     old.redsync(["extend", &lease]).exits(0);
     old.redsync(["unlock", &lease]).exits(0);
+    assert_eq!(servers[0].get("lock"), None);
 }
 
 #[test]
@@ -201,7 +202,8 @@ fn a_cluster_gets_a_new_shard() {
 #[test]
 fn control_a_holder_whose_slot_moves_to_an_empty_shard_loses_its_lock() {
     let (mut cluster, operator) = cluster_in_use();
-    let holder = operator.hold("held");
+    let holder = operator.start_sh("held", "echo > held; exec sleep 60");
+    operator.wait_for_file("held");
     let new = cluster.add_primary();
 
     cluster.move_slot(cluster.slot_of("held"), new);
