@@ -136,8 +136,8 @@ fn lead_survives_an_outage_of_the_nodes() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     server.pause();
-    let mut running = lead(&machine, "--expiry 300ms", "echo $$ > pid; exec sleep 60");
-    wait_until("a campaign fails", SOON, || !running.stderr().is_empty());
+    let mut running = lead(&machine, "--wait 1s", "echo $$ > pid; exec sleep 60");
+    running.wait_for_stderr("no quorum");
     assert!(running.is_running(), "{}", running.stderr());
 
     server.resume();

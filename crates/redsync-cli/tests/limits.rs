@@ -1,7 +1,7 @@
 //! `--max-hold` and `--timeout-factor`.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::{Machine, SOON, is_alive, locks_on};
 use redsync_testkit::{Liar, Lie, RedisServer, Stage, wait_until};
@@ -72,27 +72,23 @@ fn on_lost_warn_lets_a_command_outlive_its_maximum_hold() {
 fn sigcont_does_not_extend_the_maximum_hold() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let running = machine.start_sh(
+    let mut running = machine.start_sh(
         "--expiry 2s --max-hold 2s backup",
         "echo $$ > pid; exec sleep 60",
     );
     machine.wait_for_file("pid");
-    // Counts from the command's start, because a busy machine delays it.
-    let held_since = Instant::now();
     // After SIGCONT, redsync normally extends the lock. Here, that would move its end to three
     // seconds.
     wait_until("half of it has passed", SOON, || {
         server.pttl("backup") < 1000
     });
     running.signal(Signal::CONT);
+    wait_until("redsync ends", SOON, || {
+        assert!(server.pttl("backup") < 1500, "the lock was extended");
+        !running.is_running()
+    });
     let outcome = running.outcome();
     outcome.exits(74);
-    // With an extension, the command would end 2.6 s after the lock was taken, or later.
-    let took = held_since.elapsed();
-    assert!(
-        took < Duration::from_millis(2400),
-        "it took {took:?}: {outcome}"
-    );
     outcome.stderr_has("reached its maximum hold");
 }
 

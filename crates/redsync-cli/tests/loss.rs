@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::support::{Machine, Running, SOON, is_alive, is_stopped};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 #[test]
@@ -31,10 +31,10 @@ fn run_kills_a_command_at_once_if_another_client_holds_its_lock() {
     let pid = machine.wait_for_file("pid");
     server.set("backup", "another client's token", None);
     // After SIGCONT, redsync checks the lock at once.
-    let looked = Instant::now();
+    let looked = Stopwatch::start();
     running.signal(Signal::CONT);
     wait_until("the command is gone", SOON, || !is_alive(&pid));
-    let took = looked.elapsed();
+    let took = looked.net();
     assert!(
         took < Duration::from_secs(1),
         "the command lived for {took:?}; {}",
@@ -61,18 +61,19 @@ fn run_kills_a_command_after_sigterm_even_if_a_late_renewal_succeeds() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let script = "trap 'echo term > term' TERM; echo $$ > pid; while :; do sleep 0.02; done";
-    let running = machine.start_sh("--expiry 6s backup", script);
+    // The renewal outwaits the pause, so that it needs no new connection afterwards.
+    let running = machine.start_sh("--expiry 6s --timeout-factor 0.9 backup", script);
     machine.wait_for_file("pid");
     server.pause();
     machine.wait_for_file("term");
-    let signalled = Instant::now();
+    let signalled = Stopwatch::start();
     server.resume();
     // More than the second that was left at SIGTERM.
     wait_until("the lock is renewed", SOON, || server.pttl("backup") > 3000);
     let outcome = running.outcome();
     // A sixth of the expiry, and some time for a busy machine.
     assert!(
-        signalled.elapsed() < Duration::from_secs(4),
+        signalled.net() < Duration::from_secs(4),
         "the command lived on; {outcome}"
     );
     outcome.exits(74);

@@ -31,8 +31,8 @@ fn wait_exits_after_its_time() {
         let outcome = machine.run_sh("--wait 1.2s backup", "echo in");
         outcome.exits(75);
         outcome.stderr_has("(waited 1.");
-        let range = Duration::from_millis(1200)..Duration::from_secs(4);
-        assert!(range.contains(&outcome.took), "{outcome}");
+        assert!(outcome.took >= Duration::from_millis(1200), "{outcome}");
+        assert!(outcome.net < Duration::from_secs(4), "{outcome}");
     }
 }
 
