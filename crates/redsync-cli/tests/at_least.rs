@@ -1,9 +1,7 @@
 //! `run --at-least`: the lock stays closed after a short command.
 
-use std::time::Duration;
-
 use crate::support::{Machine, SOON};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, secs, servers, wait_until};
 
 #[test]
 fn at_least_keeps_the_lock_closed_after_a_short_command() {
@@ -14,10 +12,7 @@ fn at_least_keeps_the_lock_closed_after_a_short_command() {
             "echo first >> ran; exit 4",
         );
         first.exits(4);
-        assert!(
-            first.net < Duration::from_secs(2),
-            "redsync waited: {first}"
-        );
+        assert!(first.net < secs(2), "redsync waited: {first}");
         let second = machine.run_sh("-q --try -E 9 report", "echo second >> ran");
         second.exits(9);
         let third = machine.run_sh("-q --expiry 1s report", "echo third >> ran");

@@ -1,12 +1,11 @@
 //! `redsync doctor` names what is wrong with each node, and its exit code says whether clients can
 //! take locks.
 
-use std::time::Duration;
-
 use crate::support::doctor::{doctor, in_json, sound, without_facts};
 use crate::support::{Machine, SOON, finish};
 use redsync_testkit::{
-    Cluster, Front, Provider, Proxy, Quirk, RedisServer, Sentinels, Stopwatch, servers, wait_until,
+    Cluster, Front, Provider, Proxy, Quirk, RedisServer, Sentinels, Stopwatch, secs, servers,
+    wait_until,
 };
 
 const SERVERS: &str = include_str!("../../../docs/servers.md");
@@ -266,11 +265,7 @@ fn a_black_hole_among_the_nodes_delays_the_answer_by_less_than_5_s() {
     );
     let began = Stopwatch::start();
     assert_eq!(in_json(&machine).1, ["error unreachable"]);
-    assert!(
-        began.net() < Duration::from_secs(5),
-        "{:?}",
-        began.elapsed()
-    );
+    assert!(began.net() < secs(5), "{:?}", began.elapsed());
 }
 
 #[test]

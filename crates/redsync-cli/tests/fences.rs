@@ -2,10 +2,9 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::time::Duration;
 
 use crate::support::{Machine, Outcome, SOON, finish};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, secs, servers, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -313,7 +312,7 @@ fn run_tolerates_one_broken_counter_of_three() {
 fn a_node_keeps_a_counter_as_long_as_its_lock() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let days = |days: u64| i64::try_from(Duration::from_secs(days * 86_400).as_millis()).unwrap();
+    let days = |days: u64| i64::try_from(secs(days * 86_400).as_millis()).unwrap();
     let lease = machine.lock("--expiry 1000h backup");
     assert!(server.pttl(COUNTER) > days(41), "a lock of 41 days");
     let outcome = machine.redsync(["extend", "--expiry", "2000h", &lease]);

@@ -1,10 +1,9 @@
 //! `unlock --force`: takes a lock from its holder.
 
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::time::Duration;
 
 use crate::support::{Machine, SOON, watchdog_of};
-use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, secs, servers, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -47,11 +46,7 @@ fn force_takes_a_lock_and_its_holder_notices_at_the_next_renewal() {
     _ = kill_process(watchdog, Signal::CONT);
     assert_eq!(status.signal(), Some(15));
     // A third of the expiry, and some time for a busy machine.
-    assert!(
-        since.net() < Duration::from_secs(4),
-        "it took {:?}",
-        since.elapsed()
-    );
+    assert!(since.net() < secs(4), "it took {:?}", since.elapsed());
     let outcome = holder.outcome();
     outcome.exits(74);
     outcome.stderr_has("redsync: lock \"backup\" was lost, so redsync ended the command: ");

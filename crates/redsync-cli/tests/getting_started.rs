@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use redsync_testkit::{RedisServer, wait_until};
+use redsync_testkit::{RedisServer, secs, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::Machine;
@@ -175,4 +175,4 @@ const CRON_GUIDE: &str = include_str!("../../../docs/guides/cron-job.md");
 /// Marks the end of a command's output.
 const END: &str = "END-OF-OUTPUT";
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = secs(60);

@@ -2,10 +2,9 @@
 //! leads.
 
 use std::os::unix::process::CommandExt;
-use std::time::Duration;
 
 use crate::support::{Machine, Running, SOON, finish, is_alive, is_stopped, locks_on};
-use redsync_testkit::{RedisServer, wait_until};
+use redsync_testkit::{RedisServer, secs, wait_until};
 use rustix::process::Signal;
 
 /// Starts a candidate with these options, and the shell text `script` as its command.
@@ -122,7 +121,7 @@ fn after_kill_9_of_the_leader_the_next_one_leads_within_the_expiry() {
             .is_some_and(|token| token.ends_with("@second"))
     };
     // The expiry, and a second for a busy machine.
-    wait_until("the next one leads", Duration::from_secs(2 + 1), leads);
+    wait_until("the next one leads", secs(2 + 1), leads);
     assert!(
         !is_alive(&command),
         "the former leader's command still runs"

@@ -3,10 +3,9 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::process::Stdio;
-use std::time::Duration;
 
 use crate::support::{Machine, Outcome, SOON, finish, locks_on};
-use redsync_testkit::{RedisServer, servers, wait_until};
+use redsync_testkit::{RedisServer, secs, servers, wait_until};
 use serde_json::Value;
 
 #[test]
@@ -407,7 +406,7 @@ fn a_lease_outlives_the_process_that_took_it() {
     let lease = machine.lock("--expiry 1m backup");
     let rival = machine.run_sh("--wait 1s backup", "true");
     rival.exits(75);
-    assert!(rival.net < Duration::from_secs(5), "{rival}");
+    assert!(rival.net < secs(5), "{rival}");
     machine.redsync(["unlock", &lease]).exits(0);
 }
 

@@ -1,10 +1,9 @@
 //! `--max-hold` and `--timeout-factor`.
 
 use std::fs;
-use std::time::Duration;
 
 use crate::support::{Machine, SOON, is_alive, locks_on};
-use redsync_testkit::{Liar, Lie, RedisServer, Stage, wait_until};
+use redsync_testkit::{Liar, Lie, RedisServer, Stage, ms, wait_until};
 use rustix::process::Signal;
 
 #[test]
@@ -24,7 +23,7 @@ fn run_ends_a_command_at_its_maximum_hold_and_says_so() {
         );
         assert_eq!(outcome.stderr, line, "{outcome}");
         assert!(!is_alive(&pid));
-        assert!(outcome.took >= Duration::from_millis(2500), "{outcome}");
+        assert!(outcome.took >= ms(2500), "{outcome}");
         assert_eq!(locks_on(&server), Vec::<String>::new());
     }
 }

@@ -1,9 +1,9 @@
 //! `--lock-delay`: a lock that its command has lost stays closed for a while.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::support::Machine;
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, ms};
 use rustix::process::Signal;
 
 #[test]
@@ -17,7 +17,7 @@ fn a_lock_stays_closed_for_the_delay_after_redsync_ended_its_command() {
         lost.exits(74);
         machine.run_sh("-q mail", "true").exits(0);
         assert!(
-            began.elapsed() > Duration::from_millis(2_900),
+            began.elapsed() > ms(2_900),
             "closed for {:?}",
             began.elapsed()
         );

@@ -1,9 +1,9 @@
 //! `redsync run` ends its command if the lock is lost, and exits with 74.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::support::{Machine, Running, SOON, is_alive, is_stopped};
-use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 #[test]
@@ -36,7 +36,7 @@ fn run_kills_a_command_at_once_if_another_client_holds_its_lock() {
     wait_until("the command is gone", SOON, || !is_alive(&pid));
     let took = looked.net();
     assert!(
-        took < Duration::from_secs(1),
+        took < secs(1),
         "the command lived for {took:?}; {}",
         running.stderr()
     );
@@ -72,10 +72,7 @@ fn run_kills_a_command_after_sigterm_even_if_a_late_renewal_succeeds() {
     wait_until("the lock is renewed", SOON, || server.pttl("backup") > 3000);
     let outcome = running.outcome();
     // A sixth of the expiry, and some time for a busy machine.
-    assert!(
-        signalled.net() < Duration::from_secs(4),
-        "the command lived on; {outcome}"
-    );
+    assert!(signalled.net() < secs(4), "the command lived on; {outcome}");
     outcome.exits(74);
     outcome.stderr_has("could not be renewed in time, so redsync ended the command");
 }
@@ -197,7 +194,7 @@ fn run_spares_processes_that_are_older_than_the_command() {
 fn the_command_ends_before_its_lock_expires_if_every_server_hangs() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers);
-    let expiry = Duration::from_secs(6);
+    let expiry = secs(6);
     // The command ignores SIGTERM. The subshell avoids vfork(2), during which a stopped dash does
     // not show as stopped.
     let script = "trap '' TERM; echo $$ > pid; while :; do (sleep 0.02); done";
@@ -242,7 +239,7 @@ fn the_lock_survives_a_short_outage_of_every_server() {
     servers.iter().for_each(RedisServer::pause);
     // No event marks an outage of this length: longer than the time between two renewals, shorter
     // than the expiry.
-    std::thread::sleep(Duration::from_millis(2500));
+    std::thread::sleep(ms(2500));
     servers.iter().for_each(RedisServer::resume);
     wait_until("the lock is extended again", SOON, || {
         servers[0].pttl("backup") > before - 1000

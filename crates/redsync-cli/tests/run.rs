@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use crate::support::{Machine, Running, SOON, finish, is_alive, locks_on};
-use redsync_testkit::{RedisServer, wait_until};
+use redsync_testkit::{RedisServer, ms, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 #[test]
@@ -229,7 +229,7 @@ fn run_renews_the_lock_of_a_command_that_runs_longer_than_the_expiry() {
                 _ => assert_eq!(rival.code, Some(0), "{rival}"),
             }
             // Leaves the processors to other tests. A lease that ended would stay free for longer.
-            std::thread::sleep(std::time::Duration::from_millis(100));
+            std::thread::sleep(ms(100));
         }
         let outcome = running.outcome();
         outcome.exits(0);

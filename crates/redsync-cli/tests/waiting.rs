@@ -2,10 +2,10 @@
 
 use std::fs;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::support::{Machine, SOON, locks_on};
-use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers, wait_until};
 use rustix::process::Signal;
 
 #[test]
@@ -20,7 +20,7 @@ fn try_exits_at_once_and_names_the_holder() {
     outcome.exits(75);
     outcome.stdout_is("");
     outcome.stderr_has("redsync: lock \"backup\" is held by web-2:311");
-    assert!(outcome.net < Duration::from_secs(3), "{outcome}");
+    assert!(outcome.net < secs(3), "{outcome}");
 }
 
 #[test]
@@ -31,8 +31,8 @@ fn wait_exits_after_its_time() {
         let outcome = machine.run_sh("--wait 1.2s backup", "echo in");
         outcome.exits(75);
         outcome.stderr_has("(waited 1.");
-        assert!(outcome.took >= Duration::from_millis(1200), "{outcome}");
-        assert!(outcome.net < Duration::from_secs(4), "{outcome}");
+        assert!(outcome.took >= ms(1200), "{outcome}");
+        assert!(outcome.net < secs(4), "{outcome}");
     }
 }
 
@@ -59,7 +59,7 @@ fn unreachable_nodes_give_69_and_not_75() {
         outcome.stderr_has("\n  run `redsync doctor`");
         outcome.stderr_has("redis://127.0.0.1:1: cannot connect");
         assert_eq!(outcome.stderr.lines().count(), 2, "{outcome}");
-        assert!(outcome.net < Duration::from_secs(4), "{outcome}");
+        assert!(outcome.net < secs(4), "{outcome}");
     }
 }
 
@@ -121,7 +121,7 @@ fn a_signal_ends_the_wait_and_redsync_leaves_no_lease_behind() {
 fn a_signal_ends_the_wait_for_a_hung_server_and_redsync_releases_a_late_grant() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let (other_lease, began) = (Duration::from_secs(3), Instant::now());
+    let (other_lease, began) = (secs(3), Instant::now());
     server.set("backup", "another client's token", Some(3000));
     let sets = server.command_count("set");
     let waiter = machine.start_sh("--expiry 1h backup", "true");
@@ -138,7 +138,7 @@ fn a_signal_ends_the_wait_for_a_hung_server_and_redsync_releases_a_late_grant() 
     waiter.outcome().exits(143);
     // From then on, the server would grant the attempt for an hour. It is paused, so no event shows
     // the expiry of the other lease.
-    thread::sleep((other_lease + Duration::from_millis(100)).saturating_sub(began.elapsed()));
+    thread::sleep((other_lease + ms(100)).saturating_sub(began.elapsed()));
     server.resume();
     wait_until("the server has read what was sent", SOON, || {
         queued_at(server.port()) == 0
@@ -234,7 +234,7 @@ fn run_waits_for_a_slow_server_to_identify_itself() {
     );
     let running = Machine::with_urls(&twice).start_sh("--try backup", "true");
     // The time is the point of this test: the server answers late, but within its second.
-    thread::sleep(Duration::from_millis(550));
+    thread::sleep(ms(550));
     server.resume();
     let outcome = running.outcome();
     outcome.exits(64);

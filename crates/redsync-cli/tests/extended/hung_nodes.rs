@@ -1,10 +1,9 @@
 //! A hung minority delays no command, and redsync still releases its lease on a slow node.
 
 use std::net::TcpListener;
-use std::time::Duration;
 
 use crate::support::{Machine, SOON};
-use redsync_testkit::{Proxy, RedisServer, servers, wait_until};
+use redsync_testkit::{Proxy, RedisServer, ms, secs, servers, wait_until};
 
 /// Fails if `run`, `lock` or `unlock` waits for a node's time-out.
 ///
@@ -61,7 +60,7 @@ fn a_silent_listener_delays_no_command() {
 fn run_releases_a_slow_node_without_waiting_for_its_answer() {
     let servers = servers(3);
     let proxy = Proxy::before(&servers[2]);
-    proxy.delay(Duration::from_millis(100));
+    proxy.delay(ms(100));
     let urls = format!("{},{},{}", servers[0].url(), servers[1].url(), proxy.url());
     let machine = Machine::with_urls(&urls);
     machine.fifo("go");
@@ -71,7 +70,7 @@ fn run_releases_a_slow_node_without_waiting_for_its_answer() {
     });
     std::fs::write(machine.path("go"), "\n").unwrap();
     running.outcome().exits(0);
-    wait_until("all nodes are released", Duration::from_secs(2), || {
+    wait_until("all nodes are released", secs(2), || {
         servers.iter().all(|server| server.get("name").is_none())
     });
 }
@@ -89,7 +88,7 @@ fn unlock_and_the_run_record_of_once_reach_a_far_node() {
     for is_forced in [false, true] {
         proxy.pass();
         let lease = machine.lock_on_all(&servers, "--expiry 1h name");
-        proxy.delay(Duration::from_millis(100));
+        proxy.delay(ms(100));
         let words = if is_forced {
             vec!["unlock", "--force", "--yes", "name"]
         } else {
@@ -128,7 +127,7 @@ fn run_reports_a_duplicate_server_that_answers_late_and_ignores_its_vote() {
     machine.wait_for_file("started");
     proxy.pass();
     running.wait_for_stderr("is the same server as another");
-    proxy.delay(Duration::from_millis(150));
+    proxy.delay(ms(150));
     std::fs::write(machine.path("go"), "\n").unwrap();
     let outcome = running.outcome();
     outcome.exits(0);
@@ -145,7 +144,7 @@ fn run_refuses_a_duplicate_server_that_answers_just_after_the_majority() {
     // redsync waits for the last node in proportion to the time that the majority took.
     let proxies = [(0, 100), (1, 100), (0, 110)].map(|(server, millis)| {
         let proxy = Proxy::before(&servers[server]);
-        proxy.delay(Duration::from_millis(millis));
+        proxy.delay(ms(millis));
         proxy
     });
     let machine = Machine::with_urls(&proxies.each_ref().map(Proxy::url).join(","));

@@ -1,10 +1,9 @@
 //! A lying server costs the command no memory, and does not keep it from locking on honest nodes.
 
 use std::fs;
-use std::time::Duration;
 
 use crate::support::Machine;
-use redsync_testkit::{Liar, Lie, RedisServer, Stage, servers};
+use redsync_testkit::{Liar, Lie, RedisServer, Stage, ms, servers};
 
 /// The command's limit for its peak memory, in KiB.
 const MOST: u64 = 64 * 1024;
@@ -79,7 +78,7 @@ fn status_uses_little_memory_beside_a_liar() {
                 break status;
             }
             // Samples the peak, which only grows.
-            std::thread::sleep(Duration::from_millis(5));
+            std::thread::sleep(ms(5));
         };
         assert!(status.success(), "{name}: {status}");
         assert!(most < MOST, "{name}: {most} KiB");

@@ -1,10 +1,9 @@
 //! Refusals name their cause, are short, and are safe to paste.
 
 use std::fs;
-use std::time::Duration;
 
 use crate::support::{Machine, finish};
-use redsync_testkit::{RedisServer, servers};
+use redsync_testkit::{RedisServer, ms, servers};
 
 #[test]
 fn a_long_expiry_is_refused_with_the_documented_phrase_and_the_commands_option() {
@@ -174,7 +173,7 @@ fn limits_are_checked_before_any_node_is_asked() {
         outcome.exits(64);
         outcome.stderr_has(cause);
         assert!(
-            outcome.net < Duration::from_millis(2500),
+            outcome.net < ms(2500),
             "a connection takes 3 s to fail: {outcome}"
         );
     }

@@ -8,11 +8,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::support::{Machine, Running, SOON, is_alive, kill_outright, watchdog_of};
-use redsync_testkit::{RedisServer, process_state, wait_until};
+use redsync_testkit::{RedisServer, process_state, secs, wait_until};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 /// The kernel signals at once. The rest is for a busy machine.
-const AT_ONCE: Duration = Duration::from_secs(1);
+const AT_ONCE: Duration = secs(1);
 
 #[test]
 #[cfg_attr(

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::time::Duration;
 
-use redsync_testkit::{Kvrocks, Provider, Stopwatch, Twemproxy, wait_until};
+use redsync_testkit::{Kvrocks, Provider, Stopwatch, Twemproxy, secs, wait_until};
 use serde_json::Value;
 
 use crate::support::{Machine, Outcome, Running, SOON};
@@ -223,4 +223,4 @@ fn object(outcome: &Outcome) -> Value {
 }
 
 /// Enough for a busy machine, and far less than the 100 s after which a waiter renews its entry.
-const PROMPTLY: Duration = Duration::from_secs(10);
+const PROMPTLY: Duration = secs(10);

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use crate::support::{Machine, Running, SOON, ended_by, is_stopped, locks_on};
-use redsync_testkit::{RedisServer, Stopwatch, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, ms, servers, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -309,7 +309,7 @@ fn the_next_command_starts_at_once() {
             .collect();
         took.sort();
         // A waiter that no node notifies looks once a second.
-        assert!(took[2] < Duration::from_millis(250), "it took {took:?}");
+        assert!(took[2] < ms(250), "it took {took:?}");
     }
 }
 

@@ -7,11 +7,11 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use crate::support::{Machine, Outcome};
-use redsync_testkit::{RedisServer, servers};
+use redsync_testkit::{RedisServer, ms, secs, servers};
 use serde_json::Value;
 
 /// Far less than the expiry (1 min) and the wait (1 h) of these calls.
-const AT_ONCE: Duration = Duration::from_secs(10);
+const AT_ONCE: Duration = secs(10);
 
 /// Takes the lock with `run`, `lock` and `--try`. All must exit at once with this code. Returns the
 /// error of `run`.
@@ -222,7 +222,7 @@ fn an_unreachable_node_exits_with_69_after_one_expiry() {
     let machine = Machine::with_urls("redis://127.0.0.1:1");
     let outcome = machine.run_sh("--expiry 1s job", "true");
     outcome.exits(69);
-    assert!(outcome.took > Duration::from_millis(900), "{outcome}");
+    assert!(outcome.took > ms(900), "{outcome}");
 }
 
 #[test]

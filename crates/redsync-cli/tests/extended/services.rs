@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
 
-use redsync_testkit::{RedisServer, wait_until};
+use redsync_testkit::{RedisServer, ms, wait_until};
 use rustix::process::Signal;
 
 use crate::support::{Machine, Running, SOON, finish};
@@ -162,7 +162,7 @@ fn the_interrupt_key_ends_a_loop_of_bash() {
         let mut terminal = Terminal::start(&machine, "exec bash loop");
         terminal.wait_for(sign);
         // Until the command has the terminal, macOS cannot tell the key from kill(2).
-        std::thread::sleep(std::time::Duration::from_millis(200));
+        std::thread::sleep(ms(200));
         terminal.press("\u{3}");
         assert_eq!(
             terminal.status().signal(),

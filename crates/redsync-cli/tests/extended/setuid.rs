@@ -4,10 +4,10 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::support::{Machine, Outcome, Running, SOON, is_alive, is_stopped, kill_outright};
-use redsync_testkit::{RedisServer, wait_until};
+use redsync_testkit::{RedisServer, ms, secs, wait_until};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 /// A machine with a setuid program that makes its caller root. An ordinary user may use all files.
@@ -77,10 +77,7 @@ fn run_warns_of_a_command_that_it_cannot_end_and_exits_soon_after_the_loss() {
     wait_until("it warns", SOON, || running.stderr().contains(&warning));
     let after = paused.elapsed();
     // The lock ends 32 ms before its expiry. The rest is for a busy machine.
-    assert!(
-        after < Duration::from_millis(3500),
-        "warned after {after:?}"
-    );
+    assert!(after < ms(3500), "warned after {after:?}");
     assert!(is_alive(&pid));
     let outcome = running.outcome();
     let took = paused.elapsed();
@@ -88,7 +85,7 @@ fn run_warns_of_a_command_that_it_cannot_end_and_exits_soon_after_the_loss() {
     kill(&pid);
     outcome.exits(74);
     assert!(
-        took < Duration::from_secs(12),
+        took < secs(12),
         "redsync ended {took:?} after its last renewal: {outcome}"
     );
     assert!(is_left, "{outcome}");
@@ -135,9 +132,7 @@ fn run_finds_a_child_that_it_cannot_end() {
     let warning =
         format!("is lost, but the command (pid {child}) still runs: no permission to signal it");
     wait_until("it warns", SOON, || running.stderr().contains(&warning));
-    wait_until("the shell is gone", Duration::from_secs(2), || {
-        !is_alive(&pid)
-    });
+    wait_until("the shell is gone", secs(2), || !is_alive(&pid));
     assert!(is_alive(&child));
     let outcome = running.outcome();
     kill(&child);

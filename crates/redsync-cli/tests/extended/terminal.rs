@@ -6,10 +6,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Duration;
 
 use crate::support::{Machine, SOON, is_stopped};
-use redsync_testkit::{RedisServer, install_command, servers, wait_until};
+use redsync_testkit::{RedisServer, install_command, ms, servers, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::tcgetpgrp;
@@ -104,7 +103,7 @@ impl Terminal {
                 self.screen()
             );
             // Polls, because a change of the screen is no event.
-            thread::sleep(Duration::from_millis(5));
+            thread::sleep(ms(5));
         }
     }
 

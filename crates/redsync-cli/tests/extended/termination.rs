@@ -14,7 +14,7 @@ use crate::support::{
     Machine, Running, SOON, finish, is_alive, is_stopped, kill_outright, locks_on, run_arguments,
 };
 use crate::terminal::Terminal;
-use redsync_testkit::{RedisServer, children_of, process_state, wait_until};
+use redsync_testkit::{RedisServer, children_of, ms, process_state, secs, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// What happens to the first redsync.
@@ -199,7 +199,7 @@ fn wait_until_the_watchdog_has_scanned(server: &RedisServer, name: &str) {
     let (mut renewals, mut left) = (0, i64::MAX);
     wait_until("the lock is renewed twice", SOON, || {
         // Sixteen threads that poll at the usual rate would take much of a small machine.
-        thread::sleep(Duration::from_millis(100));
+        thread::sleep(ms(100));
         let before = std::mem::replace(&mut left, server.command(&["PTTL", name]).int());
         renewals += u32::from(left > before);
         renewals == 2
@@ -238,7 +238,7 @@ fn the_lock_is_renewed_until_the_rest_of_a_signalled_command_has_ended() {
     running.signal(Signal::TERM);
 
     // No event marks that the first lease would have run out.
-    thread::sleep(Duration::from_secs(4));
+    thread::sleep(secs(4));
     assert_eq!(locks_on(&server), ["backup"]);
     fs::write(done, "done\n").unwrap();
     running.outcome().exits(143);
@@ -404,7 +404,7 @@ fn a_clean_up_gets_no_sigterm() {
 #[test]
 fn a_clean_up_gets_no_sigterm_from_a_watchdog_that_is_on_time() {
     /// The manual's 80 ms, less two ticks of the clock that stamps the start of a process.
-    const ON_TIME: Duration = Duration::from_millis(60);
+    const ON_TIME: Duration = ms(60);
     let is_spared = |start| {
         let machine = Machine::new();
         let (running, child) = start_with_clean_up(&machine, start);
@@ -529,7 +529,7 @@ fn the_command_of_an_inner_redsync_gets_one_sigterm() {
     signal("STOP");
     running.signal(Signal::TERM);
     // No event marks that a signal has not come.
-    thread::sleep(Duration::from_millis(300));
+    thread::sleep(ms(300));
     let early = machine.read("log");
     signal("CONT");
     let outcome = running.outcome();

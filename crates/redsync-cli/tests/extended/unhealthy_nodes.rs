@@ -1,10 +1,10 @@
 //! Unreliable nodes: recently restarted, or unfit to hold locks.
 
 use std::iter;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::support::{Machine, Outcome, SOON};
-use redsync_testkit::{Client, Proxy, RedisServer, Sentinels, servers};
+use redsync_testkit::{Client, Proxy, RedisServer, Sentinels, ms, secs, servers};
 use serde_json::Value;
 
 /// Longer than any test, so that new servers do not vote until its end.
@@ -74,7 +74,7 @@ fn run_waits_for_restarted_nodes_and_says_so() {
     let outcome = machine.run_sh("--expiry 2s backup", "exit 4");
     outcome.exits(4);
     assert!(
-        began.elapsed() > Duration::from_secs(2),
+        began.elapsed() > secs(2),
         "they were up for less: {outcome}"
     );
     let note = "redsync: waiting for lock \"backup\": restarted nodes do not vote for another ";
@@ -169,8 +169,7 @@ fn each_command_warns_once_of_a_node_that_drops_keys() {
     let others = servers(2);
     // No command waits for a slow minority, so the unfit node must answer first.
     let far = [Proxy::before(&others[0]), Proxy::before(&others[1])];
-    far.iter()
-        .for_each(|proxy| proxy.delay(Duration::from_millis(30)));
+    far.iter().for_each(|proxy| proxy.delay(ms(30)));
     let several = Machine::with_urls(&[far[0].url(), far[1].url(), evicting.url()].join(","));
     let single = Machine::with_nodes([&evicting]);
     for machine in [&several, &single] {

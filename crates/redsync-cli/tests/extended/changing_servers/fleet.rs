@@ -11,16 +11,16 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use redsync::{Error, ErrorKind, Fence, Redsync};
-use redsync_testkit::wait_until;
+use redsync_testkit::{ms, secs, wait_until};
 use tokio::time::sleep;
 
 const CLIENTS: usize = 3;
 const SLOTS: u32 = 2;
-const MINIMUM_HOLD: Duration = Duration::from_secs(2);
+const MINIMUM_HOLD: Duration = secs(2);
 pub(super) const JOB: &str = "job";
 const SCHEDULE: &str = "*/2 * * * * *";
 /// Longer than the pause of a new server.
-pub(super) const PATIENCE: Duration = Duration::from_secs(90);
+pub(super) const PATIENCE: Duration = secs(90);
 
 pub(super) struct Fleet {
     clients: Vec<Client>,
@@ -149,14 +149,14 @@ impl Program<'_> {
                 // A caller may fail to get a lock. A holder must not fail to keep one.
                 Err(error) if error.kind() == ErrorKind::Lost => self.ledger.violate(error),
                 // The pause between two calls.
-                _ => sleep(Duration::from_millis(50)).await,
+                _ => sleep(ms(50)).await,
             }
         }
     }
 
     async fn hold_lock(self) -> Result<(), Error> {
         let mutex = self.locks.mutex("lock").fenced();
-        let guard = mutex.wait(Duration::from_secs(3)).lock().await?;
+        let guard = mutex.wait(secs(3)).lock().await?;
         let work = &self.ledger.lock;
         work.check_fence(guard.fence(), self.ledger);
         guard.run(work.perform(1, 30, self.ledger)).await?;
@@ -179,7 +179,7 @@ impl Program<'_> {
 
     /// A term lasts for longer than a third of the expiry, so the leader renews its lock.
     async fn lead(self) -> Result<(), Error> {
-        let election = self.locks.election("leader").wait(Duration::from_secs(3));
+        let election = self.locks.election("leader").wait(secs(3));
         let leadership = election.campaign().await?;
         let work = &self.ledger.leader;
         work.check_fence(leadership.term(), self.ledger);
@@ -193,11 +193,7 @@ impl Program<'_> {
             self.ledger.each_slot[slot as usize].check_fence(fence, self.ledger);
             self.ledger.slots.perform(SLOTS, 200, self.ledger)
         };
-        semaphore
-            .fenced()
-            .wait(Duration::from_secs(3))
-            .run(work)
-            .await
+        semaphore.fenced().wait(secs(3)).run(work).await
     }
 
     async fn call_job(self) -> Result<(), Error> {
@@ -258,7 +254,7 @@ impl Work {
             ledger.violate(format!("more than {most_holders} held one name"));
         }
         // The work takes time, so that a second holder would overlap it.
-        sleep(Duration::from_millis(millis)).await;
+        sleep(ms(millis)).await;
         self.holders.fetch_sub(1, SeqCst);
         self.done.fetch_add(1, SeqCst);
     }

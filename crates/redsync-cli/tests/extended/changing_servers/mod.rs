@@ -3,9 +3,9 @@
 
 mod fleet;
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
-use redsync_testkit::{Cluster, RedisServer, servers, wait_until};
+use redsync_testkit::{Cluster, RedisServer, ms, secs, servers, wait_until};
 use serde_json::Value;
 
 use self::fleet::{Fleet, JOB, PATIENCE};
@@ -234,7 +234,7 @@ fn an_old_primary_that_gets_a_slot_may_pause_and_then_grants_again() {
 
 /// Starts a cluster with the default `cluster-node-timeout`, and waits until it grants locks.
 fn cluster_in_use() -> (Cluster, Machine) {
-    let cluster = Cluster::with_node_timeout(Duration::from_secs(15));
+    let cluster = Cluster::with_node_timeout(secs(15));
     let operator = Machine::with_urls(&cluster.url()).with_restart_guard();
     await_end_of_pause(&operator);
     (cluster, operator)
@@ -244,7 +244,7 @@ fn await_end_of_pause(operator: &Machine) -> Outcome {
     let doctor = || operator.redsync(["doctor", "-v"]);
     wait_until("each primary grants locks", PATIENCE, || {
         // Each call starts a process and several connections.
-        std::thread::sleep(Duration::from_millis(500));
+        std::thread::sleep(ms(500));
         let text = doctor().stdout;
         let primaries = text.matches("keeps its marker").count();
         primaries > 0 && text.matches(", and grants locks").count() == primaries

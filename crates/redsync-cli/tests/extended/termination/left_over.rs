@@ -3,9 +3,8 @@
 
 use std::fs;
 use std::thread::sleep;
-use std::time::Duration;
 
-use redsync_testkit::wait_until;
+use redsync_testkit::{ms, wait_until};
 use rustix::process::Signal;
 
 use super::send;
@@ -231,7 +230,7 @@ fn at_terminal(machine: &Machine, subcommand: &str, script: &str) -> Terminal {
 fn settled_daemon(machine: &Machine) -> String {
     let daemon = machine.wait_for_file("daemon");
     // In steps, so that a stall of the machine lengthens the wait as it delays redsync's looks.
-    (0..25).for_each(|_| sleep(Duration::from_millis(100)));
+    (0..25).for_each(|_| sleep(ms(100)));
     daemon
 }
 
