@@ -173,15 +173,14 @@ fn a_waiter_knows_its_position_and_never_waits_behind_itself() {
             && servers[0].get("render").is_none()
     });
     let first = start("--json -v");
+    wait_until("the first waits for a slot", SOON, || {
+        servers[0].get("render").is_some()
+    });
     first.wait_for_stderr("\"place\"");
 
     let second = start("--json -v");
 
-    second.wait_for_stderr("\"place\"");
-    assert!(
-        second.stderr().contains("\"place\":1"),
-        "{}",
-        second.stderr()
-    );
+    // With a slow server, the first line comes before the queue entry.
+    second.wait_for_stderr("\"place\":1");
     assert!(!first.stderr().contains("behind"), "{}", first.stderr());
 }
