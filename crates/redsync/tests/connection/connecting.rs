@@ -395,6 +395,23 @@ async fn a_duplicate_server_that_answers_late_does_not_vote() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_first_grant_of_an_unidentified_duplicate_server_does_not_count() {
+    let servers = redsync_testkit::servers(2);
+    let proxy = Proxy::before(&servers[0]);
+    proxy.hold();
+    let urls = [servers[0].url(), servers[1].url(), proxy.url()];
+    let builder = Redsync::builder().restart_guard(false).urls(urls);
+    let redsync = builder.connect().await.unwrap();
+    servers[1].set("name", "another", None);
+    proxy.pass();
+
+    let mutex = redsync.mutex("name").timeout_factor(0.25);
+    let tried = mutex.try_lock().await;
+
+    assert!(!matches!(tried, Ok(Some(_))), "one server voted twice");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_empty_list_of_urls_is_refused() {
     let error = Redsync::connect([""; 0]).await.unwrap_err();
 

@@ -5,6 +5,7 @@
 use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use crate::support::delayed_node::settle;
@@ -51,6 +52,14 @@ fn gate(node: &Scripted) -> Arc<Semaphore> {
     let permits = Arc::clone(&gate);
     node.applies_after(Kind::LOCK, move || Arc::clone(&permits).acquire_owned());
     gate
+}
+
+/// Advances the clock in steps, so that background tasks run in between.
+async fn pass(clock: &DrivenClock, time: Duration) {
+    for _ in 0..100 {
+        clock.advance(time / 100);
+        settle().await;
+    }
 }
 
 // Protocol §2.
@@ -206,6 +215,40 @@ async fn the_client_releases_a_lease_granted_after_the_release() {
 }
 
 #[tokio::test]
+async fn the_client_retries_a_release_for_most_of_the_expiry() {
+    let (clock, nodes, redsync) = client_for(1);
+    let guard = redsync.mutex("name").held().await;
+    nodes[0].disconnects(&[Kind::Release]);
+    drop(guard);
+    pass(&clock, EXPIRY / 2).await;
+    assert!(!is_free(&nodes[0]).await);
+
+    nodes[0].answers(&[Kind::Release]);
+    pass(&clock, EXPIRY / 2 - ms(200)).await;
+
+    assert!(is_free(&nodes[0]).await);
+}
+
+#[tokio::test]
+async fn the_client_releases_again_if_its_release_overtook_an_unanswered_request() {
+    let (clock, nodes, redsync) = client_for(3);
+    let (sender, delayed) = std::sync::mpsc::channel();
+    nodes[0].on(Kind::LOCK, move |_, apply| {
+        sender.send(apply).unwrap();
+        std::future::pending()
+    });
+    drop(redsync.mutex("name").held().await);
+    pass(&clock, EXPIRY / 8).await;
+    assert!(nodes[0].count(Kind::Release) > 0);
+
+    delayed.try_recv().unwrap().await.unwrap();
+    assert!(!is_free(&nodes[0]).await);
+    pass(&clock, EXPIRY / 2).await;
+
+    assert!(is_free(&nodes[0]).await);
+}
+
+#[tokio::test]
 async fn a_failed_extension_releases_nothing() {
     let (_, nodes, redsync) = client_for(3);
     let guard = redsync.mutex("name").held().await;
@@ -225,6 +268,19 @@ async fn a_failed_extension_releases_nothing() {
         node.answers(Kind::ALL);
     }
     guard.extend().await.expect("the second extension succeeds");
+}
+
+#[tokio::test]
+async fn a_failed_renewal_releases_nothing() {
+    let (clock, nodes, redsync) = client_for(1);
+    let guard = redsync.mutex("name").held().await;
+    nodes[0].disconnects(&[Kind::Extend]);
+
+    pass(&clock, EXPIRY * 3 / 4).await;
+
+    assert!(nodes[0].count(Kind::Extend) > 0);
+    assert_eq!(nodes[0].count(Kind::Release), 0);
+    assert!(guard.is_valid());
 }
 
 #[tokio::test]
@@ -289,6 +345,29 @@ async fn the_clock_reports_a_loss_while_no_node_answers() {
 
     assert!(lost.is_finished(), "the signal completed late");
     assert!(!guard.is_valid());
+}
+
+#[tokio::test]
+async fn the_lost_signal_wakes_its_task_while_no_renewal_task_runs() {
+    struct Wakes(AtomicUsize);
+    impl Wake for Wakes {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+    let (clock, _, redsync) = client_for(1);
+    let guard = redsync.mutex("name").held().await;
+    let wakes = Arc::new(Wakes(AtomicUsize::new(0)));
+    let waker = Waker::from(Arc::clone(&wakes));
+    let mut context = Context::from_waker(&waker);
+    let mut lost = Box::pin(guard.lost());
+    assert!(lost.as_mut().poll(&mut context).is_pending());
+
+    // Nothing is awaited, so the runtime's only thread runs no other task.
+    clock.advance(guard.remaining());
+
+    assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
+    assert!(lost.as_mut().poll(&mut context).is_ready());
 }
 
 #[tokio::test]
@@ -387,6 +466,20 @@ async fn a_guard_is_lost_when_a_majority_lost_its_leases() {
             "the client must not retake the lease"
         );
     }
+}
+
+#[tokio::test]
+async fn a_guard_that_expires_right_after_an_extension_retakes_no_lease() {
+    let (clock, nodes, redsync) = client_for(3);
+    nodes[0].refuses_connection(Kind::LOCK);
+    let guard = redsync.mutex("name").held().await;
+    guard.extend().await.unwrap();
+
+    // The task that retakes the missing lease has not run yet.
+    clock.advance(EXPIRY);
+    settle().await;
+
+    assert_eq!(nodes[0].count(Kind::Extend), 0);
 }
 
 #[tokio::test]

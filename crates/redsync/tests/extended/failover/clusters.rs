@@ -447,6 +447,24 @@ async fn a_holder_keeps_its_lock_when_its_primary_hangs_and_a_replica_takes_over
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn silence_alone_makes_the_client_find_the_successor_of_a_hung_primary() {
+    let cluster = Cluster::start();
+    let node = RedisNode::open(&cluster.url()).unwrap();
+    let name = redsync::LockName::new("name").unwrap();
+    node.inspect(&name).await.unwrap();
+    let primary = cluster.owner(cluster.slot_of("name"));
+    cluster.server(primary).pause();
+    cluster.await_failover(primary);
+
+    // A node sets no deadline for its requests, so no error prompts the search.
+    let ended = timeout(DEADLINE, node.inspect(&name)).await;
+
+    let fault = ended.expect("the client asks the cluster").unwrap_err();
+    assert!(fault.to_string().contains("has taken its place"), "{fault}");
+    node.inspect(&name).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(
     not(target_os = "linux"),
     ignore = "needs Linux: the address 127.0.0.2"

@@ -163,7 +163,9 @@ async fn every_waiter_gets_the_lock_although_every_node_restarted() {
         let holds = Arc::new(Mutex::new(Vec::new()));
         let mut waits = Vec::new();
         for number in 0..CALLERS {
-            let mutex = clients[number % clients.len()].mutex("name").expiry(EXPIRY);
+            let mutex = clients[number % clients.len()]
+                .mutex("name")
+                .expiry(2 * EXPIRY);
             let holds = Arc::clone(&holds);
             waits.push(tokio::spawn(async move {
                 let guard = mutex.held().await;
