@@ -94,16 +94,16 @@ fn a_signal_ends_the_wait_and_redsync_leaves_no_lease_behind() {
     ] {
         // A queue entry that stays behind outlasts the test.
         for command in ["run --expiry 1h backup true", "lock --expiry 1h backup"] {
-            let sets = servers[0].command_count("set");
             let waiter = machine.start(command.split(' '));
-            wait_until("the waiter has tried", SOON, || {
-                servers[0].command_count("set") > sets
+            wait_until("it is in the queue", SOON, || {
+                servers[0].waiting("backup") == 1
             });
             waiter.signal(signal);
             let outcome = waiter.outcome();
             outcome.exits(code);
             outcome.stdout_is("");
             outcome.stderr_is("");
+            wait_until("it has left", SOON, || servers[0].waiting("backup") == 0);
         }
     }
     assert!(holder.is_running());
@@ -123,10 +123,10 @@ fn a_signal_ends_the_wait_for_a_hung_server_and_redsync_releases_a_late_grant() 
     let machine = Machine::with_nodes([&server]);
     let (other_lease, began) = (secs(3), Instant::now());
     server.set("backup", "another client's token", Some(3000));
-    let sets = server.command_count("set");
     let waiter = machine.start_sh("--expiry 1h backup", "true");
-    wait_until("the waiter has tried", SOON, || {
-        server.command_count("set") > sets
+    // Early in its wait, redsync also sends requests that are no attempts.
+    wait_until("the waiter is in the queue, and idle", SOON, || {
+        server.waiting("backup") == 1 && server.pttl("backup") < 1800
     });
     server.pause();
     wait_until(
