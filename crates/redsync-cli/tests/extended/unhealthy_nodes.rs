@@ -255,6 +255,8 @@ fn health_warnings_cost_no_extra_request() {
         iter::repeat_with(|| monitor.receive_within(SOON).unwrap().to_string())
             .take_while(|line| !line.contains("the end"))
             .filter(|line| !line.contains("[0 lua]"))
+            // The two commands need different scripts.
+            .filter(|line| !line.contains(r#""SCRIPT" "LOAD""#))
             .collect::<Vec<_>>()
     };
 

@@ -159,7 +159,7 @@ fn completions_and_the_manual_page_contain_the_commands() {
     let machine = Machine::new();
     for (arguments, entry) in [
         ("completions bash", "redsync,NAME)"),
-        ("completions zsh", "\n(NAME)\n"),
+        ("completions zsh", "'NAME:"),
         ("completions fish", "-a \"NAME\""),
         ("man", ".SS \"redsync NAME\""),
     ] {
