@@ -123,10 +123,10 @@ fn a_signal_ends_the_wait_for_a_hung_server_and_redsync_releases_a_late_grant() 
     let machine = Machine::with_nodes([&server]);
     let (other_lease, began) = (secs(3), Instant::now());
     server.set("backup", "another client's token", Some(3000));
+    let sets = server.command_count("set");
     let waiter = machine.start_sh("--expiry 1h backup", "true");
-    // Early in its wait, redsync also sends requests that are no attempts.
-    wait_until("the waiter is in the queue, and idle", SOON, || {
-        server.waiting("backup") == 1 && server.pttl("backup") < 1800
+    wait_until("the waiter has tried", SOON, || {
+        server.command_count("set") > sets
     });
     server.pause();
     wait_until(
