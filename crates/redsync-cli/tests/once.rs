@@ -73,9 +73,8 @@ fn unknown_says_what_happens_after_all_nodes_have_lost_their_data() {
     let servers = servers(3);
     let machine = Machine::with_nodes(&servers).with_restart_guard();
     let once = |options: &str| {
-        let words = format!(
-            "once {options} --every 999d --expiry 500ms --timeout-factor 0.5 backup echo ran"
-        );
+        let words =
+            format!("once {options} --every 999d --expiry 1s --timeout-factor 0.5 backup echo ran");
         machine.redsync(words.split_whitespace())
     };
     let refused = once("");
