@@ -7,7 +7,7 @@ use redsync::Redsync;
 use redsync::redis::{RedisNode, RedisRs, RedisRsPushes};
 use redsync_testkit::{Front, Quirk, RedisServer, Stopwatch, ms, secs, servers, wait_until};
 
-use crate::support::{DEADLINE, Held, assert_contains, assert_taken, connect, soon};
+use crate::support::{DEADLINE, Held, assert_contains, assert_taken, before_expiry, connect, soon};
 
 /// An expiry with which no lease ends, and no waiter sends a heartbeat, before a test's deadline.
 const LONG: Duration = secs(120);
@@ -53,7 +53,7 @@ async fn hand_over(
 
     holder.unlock().await.unwrap();
 
-    let next = soon(waiter).await.unwrap();
+    let next = before_expiry(waiter).await.unwrap();
     next.unlock().await.unwrap();
 }
 

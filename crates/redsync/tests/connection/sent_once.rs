@@ -1,7 +1,6 @@
 //! Requests on breaking connections: a server receives each at most once, and the client releases
 //! leases of cancelled calls.
 
-use std::collections::BTreeSet;
 use std::slice;
 
 use crate::support::route::Route;
@@ -100,28 +99,16 @@ async fn the_client_does_not_repeat_a_request_after_a_reset() {
 async fn the_client_sends_each_request_once_when_replies_are_dropped() {
     let route = Route::open().await;
     let mutex = route.redsync.mutex("name");
-    let log_all = ["CONFIG", "SET", "slowlog-log-slower-than", "0"];
-    route.server.command(&log_all);
+    // A first lock sends a second SET as a probe.
+    mutex.held().await.unlock().await.unwrap();
+    let before = route.server.command_count("set");
     route.proxy.drop_replies();
 
     mutex.try_lock().await.expect_err("no reply comes");
 
     route.proxy.pass();
     settle(&route.redsync).await;
-    // After it has replaced the silent connection, the client may try again with a new token.
-    let log = route.server.command(&["SLOWLOG", "GET", "128"]);
-    let tokens: Vec<&str> = log
-        .array()
-        .iter()
-        .map(|entry| entry.array()[3].array())
-        .filter(|words| words[0].text() == "SET")
-        .map(|words| words[2].text())
-        .collect();
-    let distinct: BTreeSet<_> = tokens.iter().collect();
-    assert!(
-        !tokens.is_empty() && distinct.len() == tokens.len(),
-        "{tokens:?}"
-    );
+    assert_eq!(route.server.command_count("set"), before + 1);
 }
 
 /// An expiry of one minute, so that a key that disappears was released. The request deadline is

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::{DEADLINE, Held, RELEASE_DEADLINE, assert_contains, client_for, soon};
+use crate::support::{DEADLINE, Held, assert_contains, client_for, soon, wait_for_release};
 use redsync::{ErrorKind, Mutex, Redsync};
-use redsync_testkit::{Proxy, RedisServer, Stopwatch, secs, wait_until};
+use redsync_testkit::{Client, Proxy, RedisServer, Stopwatch, secs, wait_until};
 
 /// A primary with a replica, and a client that wants the replica to confirm its leases.
 struct Pair {
@@ -45,19 +45,20 @@ async fn a_failover_right_after_a_grant_keeps_the_lease() {
     let holder = pair.mutex("name").renew(false).held().await;
     let waiter = tokio::spawn(pair.mutex("name").lock());
     wait_until("it waits", DEADLINE, || pair.primary.waiting("name") == 1);
+    // Only the handover is missing on the replica.
+    let mut client = Client::connect(pair.primary.address()).unwrap();
+    client.ask(&["SET", "last", ""]).unwrap();
+    client.send(&["WAIT", "1", "0"]).unwrap();
+    client.receive_within(DEADLINE).unwrap();
     pair.replica.pause();
     let asked = pair.primary.command_count("wait");
 
     holder.unlock().await.unwrap();
 
-    wait_until(
-        "the waiter asks for the replica again",
-        2 * RELEASE_DEADLINE,
-        || {
-            assert!(!waiter.is_finished(), "the replica lacks the lease");
-            pair.primary.command_count("wait") >= asked + 2
-        },
-    );
+    wait_for_release("the waiter asks for the replica again", || {
+        assert!(!waiter.is_finished(), "the replica lacks the lease");
+        pair.primary.command_count("wait") >= asked + 2
+    });
     pair.replica.resume();
     let guard = soon(waiter).await.unwrap().unwrap();
     pair.primary.kill();
@@ -77,7 +78,7 @@ async fn a_lease_that_no_replica_confirms_does_not_count_and_the_error_says_so()
         &["only 0 of 1 replicas have confirmed the lease"],
     );
     assert!(began.net() < DEADLINE, "{:?}", began.elapsed());
-    wait_until("the lease is released", RELEASE_DEADLINE, || {
+    wait_for_release("the lease is released", || {
         pair.primary.get("name").is_none()
     });
 

@@ -377,20 +377,20 @@ async fn the_client_releases_a_late_grant_whose_vote_is_withheld() {
     wait_until_empty(&servers);
 }
 
-/// An uptime of 2 s, less a second for rounding, just exceeds the quarantine for this expiry. Half
+/// An uptime of 4 s, less a second for rounding, just exceeds the quarantine for this expiry. Half
 /// of it outlasts a stall of the machine.
-const SHORT: Duration = ms(900);
+const SHORT: Duration = ms(2_900);
 
 /// Returns a replica whose uptime exceeds the quarantine for `SHORT`.
 fn replica_past_quarantine(primary: &RedisServer) -> RedisServer {
     let replica = RedisServer::builder().replica_of(primary).start();
-    wait_until("the uptime exceeds 2 s", DEADLINE, || {
+    wait_until("the uptime exceeds 4 s", DEADLINE, || {
         let info = replica.info("server");
         let uptime = info
             .lines()
             .find_map(|line| line.strip_prefix("uptime_in_seconds:"))
             .unwrap();
-        uptime.trim().parse::<u64>().unwrap() >= 2
+        uptime.trim().parse::<u64>().unwrap() >= 4
     });
     replica
 }

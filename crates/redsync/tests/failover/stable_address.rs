@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{DEADLINE, Held, assert_contains, client_for};
+use crate::support::{DEADLINE, Held, assert_contains, before_expiry, client_for};
 use redsync::{Mutex, Redsync};
 use redsync_testkit::{Pair, secs, wait_until};
 
@@ -108,7 +108,7 @@ async fn waiters_get_the_lock_in_order_after_a_failover() {
         },
     );
     guard.unlock().await.unwrap();
-    let (guard, first) = waiting.await.unwrap().unwrap();
+    let (guard, first) = before_expiry(waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
     let (guard, second) = behind.await.unwrap().unwrap();
     guard.unlock().await.unwrap();
@@ -147,7 +147,13 @@ async fn a_waiter_on_the_demoted_server_receives_no_grant_that_the_new_primary_t
     assert!(leases.is_valid());
     assert!(!waiting.is_finished(), "two clients hold the lock");
     leases.unlock().await.unwrap();
-    waiting.await.unwrap().unwrap().unlock().await.unwrap();
+    before_expiry(waiting)
+        .await
+        .unwrap()
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

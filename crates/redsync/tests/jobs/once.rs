@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant as StdInstant};
 
+use crate::support::calendar::Calendar;
 use crate::support::stores::Stores;
 use crate::support::{DEADLINE, Held, assert_contains, connect, guarded_client};
 use redsync::clock::{Clock, Instant, Sleep, SystemClock};
@@ -133,11 +134,11 @@ async fn callers_that_ask_all_the_time_get_a_turn_in_each_period() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_job_is_due_early_if_nobody_has_called_it_for_long() {
     const PERIOD: Duration = secs(6);
-    let servers = servers(3);
-    let redsync = connect(&servers).await;
+    let calendar = Calendar::new();
+    let redsync = calendar.client(&calendar.nodes(3));
     let run = async |name: &'static str, skipped_after: Option<Duration>| {
         let job = redsync.once(name, PERIOD);
         job.begin()
@@ -147,7 +148,7 @@ async fn a_job_is_due_early_if_nobody_has_called_it_for_long() {
             .finish()
             .await
             .unwrap();
-        let began = StdInstant::now();
+        let began = tokio::time::Instant::now();
         if let Some(skipped_after) = skipped_after {
             tokio::time::sleep(skipped_after).await;
             assert!(job.begin().await.unwrap().is_none(), "{name}");

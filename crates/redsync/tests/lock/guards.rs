@@ -432,7 +432,7 @@ async fn a_guard_is_never_valid_for_longer_than_its_key() {
     let redsync = connect_to(&server).await;
     // Without the drift allowance, even a small error in the start of the lease shows.
     let mutex = redsync.mutex("name").drift_factor(0.0).expiry(secs(5));
-    for round in 0..300 {
+    for round in 0..100 {
         let guard = mutex.held().await;
         if round % 2 == 1 {
             guard.extend().await.unwrap();

@@ -241,7 +241,7 @@ async fn force_unlock_ends_only_the_inspected_holder() {
 #[tokio::test]
 async fn force_unlock_works_on_nodes_that_cannot_raise_their_counters() {
     let (redsync, nodes) = nodes_with_stale_lists();
-    let guard = redsync.mutex("name").fenced().held().await;
+    let guard = redsync.mutex("name").expiry(secs(2)).fenced().held().await;
     for node in &nodes {
         node.on(&[Kind::Extend], |request, apply| match request.is_fenced {
             false => apply,

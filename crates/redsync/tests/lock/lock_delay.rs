@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::support::stores::Stores;
-use crate::support::{Held, assert_matches, client_for, connect};
+use crate::support::{Held, assert_matches, before_expiry, client_for, connect};
 use redsync::{Error, Lease, Mutex, Redsync};
 use redsync_testkit::{ms, secs, servers};
 
@@ -14,7 +14,7 @@ fn delayed(redsync: &Redsync) -> Mutex {
     redsync
         .mutex("mail")
         .expiry(EXPIRY)
-        .timeout_factor(0.5)
+        .timeout_factor(0.9)
         .lock_delay(DELAY)
 }
 
@@ -87,7 +87,7 @@ async fn a_waiter_that_gets_the_lock_by_a_hand_over_has_its_own_delay() {
     }
 
     guard.unlock().await.unwrap();
-    let next = waiting.await.unwrap().unwrap();
+    let next = before_expiry(waiting).await.unwrap().unwrap();
 
     assert!(next.remaining() <= secs(8));
     let long = servers

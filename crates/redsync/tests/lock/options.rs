@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex as StdMutex};
 use std::time::Duration;
 
 use crate::support::{
-    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, assert_free, assert_matches, both_ways,
-    connect, connect_to, driven, timed_both_ways, wait_until_empty,
+    DEADLINE, Held, assert_contains, assert_free, assert_matches, both_ways, connect, connect_to,
+    driven, timed_both_ways, wait_for_release, wait_until_empty,
 };
 use redsync::{Error, ErrorKind, LockOptions, Mutex, NodeError, Redsync, Wait};
 use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
@@ -376,7 +376,7 @@ async fn a_cancelled_wait_returns_cancelled_and_leaves_only_the_holders_key() {
 
         assert_matches!(&error, Error::Cancelled { name, .. } if name.as_str() == "name");
         assert_eq!(error.to_string(), "waiting for lock \"name\" was cancelled");
-        wait_until("only the holder's key is left", RELEASE_DEADLINE, || {
+        wait_for_release("only the holder's key is left", || {
             server.keys() == ["name"]
         });
         assert_eq!(server.get("name").as_deref(), Some("5f1c@other:1"));

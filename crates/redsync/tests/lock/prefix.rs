@@ -4,7 +4,9 @@ use redsync::inspect::Search;
 use redsync::{ErrorKind, Redsync};
 use redsync_testkit::{RedisServer, secs};
 
-use crate::support::{DEADLINE, Held, assert_contains, assert_free, assert_taken, soon};
+use crate::support::{
+    DEADLINE, Held, assert_contains, assert_free, assert_taken, before_expiry, soon,
+};
 
 fn client(url: &str, prefix: &str) -> Redsync {
     Redsync::builder()
@@ -74,7 +76,13 @@ async fn a_waiter_with_a_prefix_hears_of_the_hand_over() {
 
         holder.unlock().await.unwrap();
 
-        soon(waiter).await.unwrap().unwrap().unlock().await.unwrap();
+        before_expiry(waiter)
+            .await
+            .unwrap()
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
     }
 }
 

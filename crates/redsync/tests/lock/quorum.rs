@@ -254,7 +254,7 @@ async fn two_rivals_with_one_of_two_nodes_each_settle_who_wins() {
     };
     let ann = client_for([direct(first), after_the_rival(second, &both)]);
     let bob = client_for([after_the_rival(first, &both), direct(second)]);
-    let (ann, bob) = (ann.mutex("name"), bob.mutex("name"));
+    let [ann, bob] = [ann, bob].map(|client| client.mutex("name").timeout_factor(0.25));
 
     let (took, (ann, bob)) = timed(async { tokio::join!(ann.try_lock(), bob.try_lock()) }).await;
 

@@ -34,11 +34,11 @@ async fn settle() {
 
 /// Advances the clock from sleeper to sleeper until `task` ends.
 async fn run_to_end<T>(clock: &DrivenClock, task: JoinHandle<T>) -> T {
-    let began = std::time::Instant::now();
+    let mut steps = 0..100_000;
     settle().await;
     while !task.is_finished() {
         assert!(
-            began.elapsed() < DEADLINE,
+            steps.next().is_some(),
             "the task never ends, at {:?}",
             clock.now()
         );

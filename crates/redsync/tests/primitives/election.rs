@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::support::stores::Stores;
-use crate::support::{DEADLINE, Held, assert_matches, connect, connect_to, soon};
+use crate::support::{DEADLINE, Held, assert_matches, before_expiry, connect, connect_to, soon};
 use redsync::inspect::{LeaderState, Observer};
 use redsync::{Election, ErrorKind, Fence, Leadership, Wait};
 use redsync_testkit::{RedisServer, ms, secs, servers};
@@ -128,7 +128,7 @@ async fn the_work_of_a_lost_leader_ends_before_another_leads_and_starts_anew() {
         );
         assert_eq!(starts.load(Ordering::SeqCst), 1);
         leadership.resign().await.unwrap();
-        soon(leading).await.unwrap().unwrap();
+        before_expiry(leading).await.unwrap().unwrap();
         let ended = ended.lock().unwrap();
         assert!(
             starts.load(Ordering::SeqCst) == 2 && ended[0].0 < ended[1].0,
@@ -171,7 +171,9 @@ async fn a_cancelled_leader_ends_its_work_before_it_releases_the_lock() {
             "{}: {ended:?}",
             stores.kind
         );
-        let leadership = soon(second.election("scheduler").campaign()).await.unwrap();
+        let leadership = before_expiry(second.election("scheduler").campaign())
+            .await
+            .unwrap();
         assert!(leadership.guard().is_valid());
     }
 }
@@ -388,6 +390,7 @@ fn a_program_without_async_leads_and_observes() {
     );
     assert_eq!(leadership.run(|_| "led").unwrap(), "led");
     leadership.resign().unwrap();
+    assert_eq!(server.get("scheduler"), None);
     assert_eq!(observer.next().unwrap(), LeaderState::Vacant);
 }
 

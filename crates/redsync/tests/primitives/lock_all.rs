@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{
-    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, connect, connect_to, keys_on,
+    DEADLINE, Held, assert_contains, before_expiry, connect, connect_to, keys_on, wait_for_release,
     wait_until_empty,
 };
 use redsync::clock::{Clock, DrivenClock};
@@ -105,7 +105,7 @@ async fn a_waiting_caller_keeps_only_the_locks_before_the_taken_one() {
         });
 
         assert!(ann.mutex("a").try_lock().await.unwrap().is_none());
-        wait_until("the later lock is free", RELEASE_DEADLINE, || {
+        wait_for_release("the later lock is free", || {
             servers.iter().all(|it| it.get("c").is_none())
         });
         let later = ann.mutex("c").fail_fast(false).wait(DEADLINE).held().await;
@@ -114,7 +114,7 @@ async fn a_waiting_caller_keeps_only_the_locks_before_the_taken_one() {
             servers.iter().all(|server| server.waiting("c") == 1)
         });
         later.unlock().await.unwrap();
-        let guards = waiting.await.unwrap();
+        let guards = before_expiry(waiting).await.unwrap();
         assert!(guards.is_valid() && guards.iter().len() == 3);
         guards.unlock().await.unwrap();
         wait_until_empty(&servers);
@@ -168,15 +168,13 @@ async fn a_lock_that_is_lost_during_the_wait_is_acquired_again() {
     wait_until("the caller waits for the lost lock", DEADLINE, || {
         server.waiting("a") == 1
     });
-    wait_until(
-        "the caller has left the other queue",
-        RELEASE_DEADLINE,
-        || server.waiting("b") == 0,
-    );
+    wait_for_release("the caller has left the other queue", || {
+        server.waiting("b") == 0
+    });
     server.command(&["DEL", "a"]);
     taken.unlock().await.unwrap();
 
-    let guards = waiting.await.unwrap();
+    let guards = before_expiry(waiting).await.unwrap();
     for guard in &guards {
         assert_eq!(
             server.get(guard.name().as_str()).as_deref(),
@@ -248,21 +246,21 @@ async fn a_call_that_fails_or_is_cancelled_leaves_nothing() {
             "{name} is held"
         );
     }
-    wait_until("nothing is left", RELEASE_DEADLINE, || !is_left());
+    wait_for_release("nothing is left", || !is_left());
     for wait in [Wait::tries(1), Wait::tries(2), Wait::up_to(SHORT_WAIT)] {
         let error = three().wait(wait).lock().await.unwrap_err();
         assert_eq!(
             (error.kind(), error.name().unwrap().as_str()),
             (ErrorKind::Taken, "b")
         );
-        wait_until("nothing is left", RELEASE_DEADLINE, || !is_left());
+        wait_for_release("nothing is left", || !is_left());
     }
     let waiting = tokio::spawn(all(three()));
     wait_until("the caller waits", DEADLINE, || {
         servers.iter().all(|server| server.waiting("b") == 1)
     });
     waiting.abort();
-    wait_until("nothing is left", RELEASE_DEADLINE, || !is_left());
+    wait_for_release("nothing is left", || !is_left());
 
     taken.unlock().await.unwrap();
     three()
@@ -305,7 +303,12 @@ async fn a_caller_that_would_wait_for_itself_gets_an_error() {
         server.waiting("b") == 1
     });
     held.unlock().await.unwrap();
-    waiting.await.unwrap().unlock().await.unwrap();
+    before_expiry(waiting)
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use crate::support::seed::seed;
 use crate::support::{
-    DEADLINE, Held as _, RELEASE_DEADLINE, assert_contains, assert_free, assert_matches,
-    assert_taken, cluster, connect, connect_to, soon, wait_until_empty,
+    DEADLINE, Held as _, assert_contains, assert_free, assert_matches, assert_taken, before_expiry,
+    cluster, connect, connect_to, soon, wait_for_release, wait_until_empty,
 };
 use rand::RngExt;
 use redsync::node::{MemoryNode, SqliteNode};
@@ -47,7 +47,7 @@ async fn one_release_lets_all_waiting_readers_in() {
 
         writer.unlock().await.unwrap();
 
-        soon(readers.join_all()).await;
+        before_expiry(readers.join_all()).await;
         // Each release returns at a majority, and not all at the same one.
         assert!(ours.drain(DEADLINE).await && theirs.drain(DEADLINE).await);
         assert_free(&ours.rw_mutex("name").write()).await;
@@ -84,7 +84,7 @@ async fn readers_of_later_versions_hold_a_lock_together() {
 
     writer.unlock().await.unwrap();
 
-    soon(readers.join_all()).await;
+    before_expiry(readers.join_all()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -102,13 +102,13 @@ async fn a_cluster_hands_a_lock_over_to_readers() {
             assert!(Instant::now() < end, "the reader waits");
         }
         writer.unlock().await.unwrap();
-        let reader = soon(reader).await.unwrap();
+        let reader = before_expiry(reader).await.unwrap();
         let other = lock.read().held().await;
         reader.extend().await.unwrap();
         reader.unlock().await.unwrap();
         other.unlock().await.unwrap();
     }
-    wait_until("only counters are left", RELEASE_DEADLINE, || {
+    wait_for_release("only counters are left", || {
         server.keys().iter().all(|key| key.ends_with(":fence"))
     });
 }
@@ -136,10 +136,10 @@ async fn a_writer_waits_only_for_the_readers_before_it() {
         });
         first.unlock().await.unwrap();
 
-        let writer = soon(writer).await.unwrap();
+        let writer = before_expiry(writer).await.unwrap();
         assert!(!late.is_finished(), "the reader is beside the writer");
         writer.unlock().await.unwrap();
-        soon(late).await.unwrap().unlock().await.unwrap();
+        before_expiry(late).await.unwrap().unlock().await.unwrap();
     }
 }
 
@@ -194,7 +194,7 @@ async fn a_dead_reader_costs_its_own_expiry() {
 
     other.unlock().await.unwrap();
 
-    let (_writer, held) = soon(writer).await.unwrap();
+    let (_writer, held) = before_expiry(writer).await.unwrap();
     assert!(
         held - died >= EXPIRY,
         "the writer held beside a reader after {:?}",
@@ -353,7 +353,7 @@ async fn processes_of_one_machine_read_together_and_write_alone() {
 
     writer.unlock().await.unwrap();
 
-    soon(readers.join_all()).await;
+    before_expiry(readers.join_all()).await;
     assert_free(&theirs.rw_mutex("name").write()).await;
 }
 

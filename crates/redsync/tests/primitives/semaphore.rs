@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{
-    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, client_for, client_on, cluster, connect,
-    connect_to, default_client, keys_on, soon, timed,
+    DEADLINE, Held, assert_contains, before_expiry, client_for, client_on, cluster, connect,
+    connect_to, default_client, keys_on, soon, timed, wait_for_release,
 };
 use rand::RngExt;
 use redsync::clock::TokioClock;
@@ -146,15 +146,11 @@ async fn callers_get_permits_in_the_order_of_arrival() {
         let mut held = vec![held[0].held().await, held[1].held().await];
         // The holders leave the door and the queues in the background. Their places must not count
         // as a caller's.
-        wait_until(
-            "the door is free and nobody waits",
-            RELEASE_DEADLINE,
-            || {
-                keys_on(&servers)
-                    .iter()
-                    .all(|(_, key)| key != "render" && !key.ends_with(":line"))
-            },
-        );
+        wait_for_release("the door is free and nobody waits", || {
+            keys_on(&servers)
+                .iter()
+                .all(|(_, key)| key != "render" && !key.ends_with(":line"))
+        });
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut waiting = JoinSet::new();
         for number in 0..5 {
@@ -279,7 +275,7 @@ async fn several_permits_are_acquired_all_or_none() {
         );
         two.release().await.unwrap();
 
-        let all = soon(waiting).await.unwrap();
+        let all = before_expiry(waiting).await.unwrap();
         assert_eq!(all.slots().collect::<Vec<_>>(), [0, 1, 2]);
         all.release().await.unwrap();
         ann.semaphore("render", 3)
@@ -338,7 +334,12 @@ async fn in_a_cluster_all_keys_of_a_semaphore_are_in_one_slot_of_it() {
             .collect();
         assert_eq!(slots.len(), 1, "{:?}", server.keys());
         held.release().await.unwrap();
-        soon(waiting).await.unwrap().release().await.unwrap();
+        before_expiry(waiting)
+            .await
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
         server.flushall();
     }
 }
@@ -597,7 +598,7 @@ async fn a_free_slot_takes_one_round_trip() {
     // The first call also connects. The second one finds the mark.
     semaphore.held().await.release().await.unwrap();
     let free = || server.get("render").is_none() && server.get("{render}:redsync:slot:0").is_none();
-    wait_until("the door and the slot are free", RELEASE_DEADLINE, free);
+    wait_for_release("the door and the slot are free", free);
     proxy.delay(LATENCY);
 
     let began = Stopwatch::start();
@@ -641,16 +642,14 @@ async fn a_caller_that_gives_up_leaves_only_the_capacity_lease() {
     wait_until("the caller waits", DEADLINE, queues);
     waiting.abort();
 
-    wait_until("nobody waits", RELEASE_DEADLINE, || {
-        left().is_empty() && !queues()
-    });
+    wait_for_release("nobody waits", || left().is_empty() && !queues());
     all.release().await.unwrap();
     let slots = || {
         keys_on(&servers)
             .into_iter()
             .any(|(_, key)| key.contains(":slot:"))
     };
-    wait_until("all slots are free", RELEASE_DEADLINE, || !slots());
+    wait_for_release("all slots are free", || !slots());
 }
 
 #[tokio::test(flavor = "multi_thread")]

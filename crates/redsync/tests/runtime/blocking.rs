@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::{
-    DEADLINE, RELEASE_DEADLINE, assert_contains, assert_matches, wait_until_empty,
+    DEADLINE, RELEASE_DEADLINE, assert_contains, assert_matches, wait_for_release, wait_until_empty,
 };
 use redsync::blocking::Redsync;
 use redsync::inspect::LockState;
@@ -70,9 +70,7 @@ fn several_locks_are_taken_extended_and_released_together() {
     guards.unlock().unwrap();
 
     let is_held = |server: &RedisServer| server.get("a").is_some() || server.get("b").is_some();
-    wait_until("no lock is left", RELEASE_DEADLINE, || {
-        !servers.iter().any(is_held)
-    });
+    wait_for_release("no lock is left", || !servers.iter().any(is_held));
 }
 
 #[test]

@@ -196,6 +196,7 @@ async fn completed_work_is_dropped_before_its_lock_is_released() {
     let locks = connect_to(&server).await;
 
     locks.mutex("a").run(ChecksOnDrop(&server)).await.unwrap();
+    assert_eq!(server.get("a"), None);
     let all = locks.lock_all(["a"]).fenced();
     all.run(|_| ChecksOnDrop(&server)).await.unwrap();
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::support::{DEADLINE, Held, assert_contains, client_for};
+use crate::support::{DEADLINE, Held, assert_contains, before_expiry, client_for};
 use redsync::{Error, Redsync, Remedy};
 use redsync_testkit::{Front, Proxy, Quirk, RedisServer, secs, wait_until};
 
@@ -32,7 +32,7 @@ async fn a_proxy_without_resp3_keeps_locks_and_waiters_ask_it() {
     let fence = first.fence();
     first.extend().await.unwrap();
     first.unlock().await.unwrap();
-    let second = waiting.await.unwrap().unwrap();
+    let second = before_expiry(waiting).await.unwrap().unwrap();
     assert!(second.fence() > fence);
     second.unlock().await.unwrap();
 }

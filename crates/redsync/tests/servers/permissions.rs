@@ -8,7 +8,8 @@ use tokio::time::timeout;
 
 use crate::documentation::files;
 use crate::support::{
-    DEADLINE, Held, assert_contains, assert_free, assert_taken, client_for, cluster, soon,
+    DEADLINE, Held, assert_contains, assert_free, assert_taken, before_expiry, client_for, cluster,
+    soon,
 };
 
 const SERVERS: &str = include_str!("../../../../docs/servers.md");
@@ -65,7 +66,7 @@ async fn hand_over(first: &Redsync, second: &Redsync, name: &str) -> Duration {
     }
     let released = Instant::now();
     holder.unlock().await.unwrap();
-    let (guard, acquired_at) = soon(waiter).await.unwrap();
+    let (guard, acquired_at) = before_expiry(waiter).await.unwrap();
     guard.unlock().await.unwrap();
     acquired_at.saturating_duration_since(released)
 }
@@ -168,7 +169,7 @@ async fn the_documented_permissions_suffice_for_fenced_locks() {
         tokio::task::yield_now().await;
     }
     holder.unlock().await.unwrap();
-    let next = soon(waiter).await.unwrap();
+    let next = before_expiry(waiter).await.unwrap();
     assert!(next.fence() > fence);
     assert_eq!(
         server.command_count("publish"),
@@ -242,7 +243,7 @@ async fn the_documented_permissions_suffice_for_readers() {
         tokio::task::yield_now().await;
     }
     writer.unlock().await.unwrap();
-    let one = soon(waiter).await.unwrap();
+    let one = before_expiry(waiter).await.unwrap();
     let other = first.rw_mutex("lock:a").read().held().await;
     one.extend().await.unwrap();
     one.unlock().await.unwrap();
@@ -261,7 +262,7 @@ async fn the_documented_permissions_suffice_for_barging() {
         tokio::task::yield_now().await;
     }
     holder.unlock().await.unwrap();
-    soon(waiter).await.unwrap().unlock().await.unwrap();
+    before_expiry(waiter).await.unwrap().unlock().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -281,7 +282,12 @@ async fn the_documented_permissions_suffice_for_semaphores() {
         tokio::task::yield_now().await;
     }
     both.release().await.unwrap();
-    soon(waiter).await.unwrap().release().await.unwrap();
+    before_expiry(waiter)
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,11 +5,10 @@
 
 use std::fmt::Debug;
 use std::panic::Location;
-use std::pin::pin;
-use std::time::Duration;
+use std::time::Instant;
 
 use redsync::{Guard, Guards, LockAll, MaybeFence, Mutex, Permit, Semaphore};
-use redsync_testkit::Stopwatch;
+use redsync_testkit::wait_until;
 use tokio::time::timeout;
 
 use super::{DEADLINE, RELEASE_DEADLINE};
@@ -64,28 +63,22 @@ pub(crate) fn assert_taken<F: MaybeFence>(mutex: &Mutex<F>) -> impl Future<Outpu
 /// needs [`before_expiry`].
 #[track_caller]
 pub(crate) fn soon<T>(event: impl Future<Output = T>) -> impl Future<Output = T> {
-    within(DEADLINE, event)
+    succeeds(timeout(DEADLINE, event))
 }
 
 /// Awaits an `event` that follows a release, for at most [`RELEASE_DEADLINE`].
 #[track_caller]
 pub(crate) fn before_expiry<T>(event: impl Future<Output = T>) -> impl Future<Output = T> {
-    within(RELEASE_DEADLINE, event)
+    succeeds(timeout(RELEASE_DEADLINE, event))
 }
 
+/// Polls a `condition` that a release makes true, for at most [`RELEASE_DEADLINE`].
 #[track_caller]
-fn within<T>(deadline: Duration, event: impl Future<Output = T>) -> impl Future<Output = T> {
-    let caller = Location::caller();
-    async move {
-        let (began, mut event) = (Stopwatch::start(), pin!(event));
-        match timeout(deadline, &mut event).await {
-            Ok(output) => output,
-            // The machine's stalls do not count.
-            Err(_) => timeout(began.stalled(), event)
-                .await
-                .unwrap_or_else(|_| panic!("{caller}: not within {deadline:?}")),
-        }
-    }
+pub(crate) fn wait_for_release(what: &str, mut condition: impl FnMut() -> bool) {
+    let began = Instant::now();
+    let is_late = || began.elapsed() > RELEASE_DEADLINE;
+    wait_until(what, DEADLINE, || is_late() || condition());
+    assert!(!is_late(), "not before the lease may expire: {what}");
 }
 
 #[track_caller]

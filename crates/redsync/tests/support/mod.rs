@@ -29,15 +29,15 @@ use redsync_testkit::{RedisServer, Stopwatch, secs, wait_until};
 
 #[allow(unused_imports, reason = "each test program uses a part of them")]
 pub(crate) use self::checks::{
-    Held, assert_free, assert_matches, assert_taken, before_expiry, soon,
+    Held, assert_free, assert_matches, assert_taken, before_expiry, soon, wait_for_release,
 };
 
 /// How long a test waits for an event on a busy machine.
 pub(crate) const DEADLINE: Duration = secs(10);
 
-/// How long a test waits for a release. A renewed lease with the default expiry has over 5 s left,
-/// so its expiry cannot pass for a release.
-pub(crate) const RELEASE_DEADLINE: Duration = secs(3);
+/// How long a test waits for a release, including the machine's stalls. A renewed lease with the
+/// default expiry has more time left, so its expiry cannot pass for a release.
+pub(crate) const RELEASE_DEADLINE: Duration = secs(5);
 
 /// Connects a new [`Redsync`] to all `servers`. The restart guard is off, because the testkit's
 /// servers have just started.
@@ -129,7 +129,7 @@ pub(crate) fn keys_on(servers: &[RedisServer]) -> Vec<(usize, String)> {
 /// Waits until all keys on all servers are released.
 #[track_caller]
 pub(crate) fn wait_until_empty(servers: &[RedisServer]) {
-    wait_until("no key is left on any server", RELEASE_DEADLINE, || {
+    wait_for_release("no key is left on any server", || {
         keys_on(servers).is_empty()
     });
 }

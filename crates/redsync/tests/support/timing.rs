@@ -10,7 +10,7 @@ use redsync::{Guard, Lost};
 use redsync_testkit::{ms, wait_until};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use super::{DEADLINE, RELEASE_DEADLINE};
+use super::{DEADLINE, wait_for_release};
 
 /// The expiry of a guard that a test expects to be renewed. A renewal is due every half second, and
 /// may be a second late.
@@ -49,11 +49,7 @@ pub(crate) fn assert_done_after(end: impl FnOnce(), is_done: impl Fn() -> bool) 
     let took = began.elapsed();
     match took < END_WAIT {
         true => assert!(is_done(), "the drop has waited for only {took:?}"),
-        false => wait_until(
-            "the releases have come to an end",
-            RELEASE_DEADLINE,
-            is_done,
-        ),
+        false => wait_for_release("the releases have come to an end", is_done),
     }
 }
 

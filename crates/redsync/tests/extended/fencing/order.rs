@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::runtimes::current_thread;
 use crate::support::{
-    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, client_for, connect, soon,
+    DEADLINE, Held, assert_contains, before_expiry, client_for, connect, soon, wait_for_release,
 };
 
 const COUNTER: &str = "{name}:redsync:fence";
@@ -271,7 +271,7 @@ async fn a_hand_over_supplies_a_fence() {
             sleep(ms(1)).await;
         }
         holder.unlock().await.unwrap();
-        let next = soon(waiting).await.unwrap();
+        let next = before_expiry(waiting).await.unwrap();
         assert!(fence < next.fence());
         next.unlock().await.unwrap();
     }
@@ -298,7 +298,7 @@ async fn an_unfenced_holder_hands_over_to_a_fenced_waiter() {
                 .unwrap();
             next.unlock().await.unwrap();
             // `unlock` returns at a majority, and the next holder needs every node.
-            redsync_testkit::wait_until("every node is free", RELEASE_DEADLINE, || {
+            redsync_testkit::wait_for_release("every node is free", || {
                 servers.iter().all(|server| server.get("name").is_none())
             });
         }

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::{
-    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, assert_matches, assert_near_floor, connect,
-    connect_to, timed, timed_both_ways, wait_until_empty,
+    DEADLINE, Held, assert_contains, assert_matches, assert_near_floor, connect, connect_to, timed,
+    timed_both_ways, wait_for_release, wait_until_empty,
 };
 use redsync::node::FaultKind;
 use redsync::{Error, LockOptions, Mutex, NodeError, Operation, Redsync, Wait};
-use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -34,7 +34,7 @@ async fn a_lock_works_with_two_of_five_nodes_killed() {
     guard.extend().await.unwrap();
     guard.unlock().await.unwrap();
 
-    wait_until("the survivors are free", RELEASE_DEADLINE, || {
+    wait_for_release("the survivors are free", || {
         [1, 2, 4]
             .iter()
             .all(|&node| servers[node].keys().is_empty())

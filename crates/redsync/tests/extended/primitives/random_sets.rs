@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::runtimes::current_thread;
 use crate::support::seed::seed;
-use crate::support::{DEADLINE, RELEASE_DEADLINE, client_for, keys_on};
+use crate::support::{DEADLINE, client_for, keys_on, wait_for_release};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -50,7 +50,7 @@ fn random_sets_of_many_processes_neither_deadlock_nor_overlap() {
                 .filter(|(_, key)| !key.ends_with(":fence"))
                 .count()
         };
-        wait_until("no lock is left", RELEASE_DEADLINE, || locks() == 0);
+        wait_for_release("no lock is left", || locks() == 0);
     }
 }
 

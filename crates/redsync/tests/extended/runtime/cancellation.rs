@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use crate::support::runtimes::current_thread;
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{
-    DEADLINE, DEFAULT_FACTOR, Held, RELEASE_DEADLINE, both_ways, client_for, connect, connect_to,
-    keys_on, wait_until_empty,
+    DEADLINE, DEFAULT_FACTOR, Held, both_ways, client_for, connect, connect_to, keys_on,
+    wait_for_release, wait_until_empty,
 };
 use redsync::node::MemoryNode;
 use redsync::{Redsync, Wait};
@@ -83,7 +83,9 @@ async fn an_attempt_dropped_at_any_poll_leaves_no_key() {
         let redsync = connect(&servers).await;
         let mut abandoned = 0;
         for polls in (0..16).cycle().take(200) {
-            let mutex = redsync.mutex(format!("{abandoned} after {polls}"));
+            let mutex = redsync
+                .mutex(format!("{abandoned} after {polls}"))
+                .expiry(secs(600));
             match poll_up_to(mutex.lock(), polls).await {
                 Some(locked) => locked.unwrap().unlock().await.unwrap(),
                 None => abandoned += 1,
@@ -134,7 +136,7 @@ async fn a_wait_dropped_at_any_instant_leaves_the_holder_alone() {
     }
     // On a busy machine, the client may miss an answer. It then repeats the release with growing
     // pauses.
-    wait_until("no place in the queue is left", RELEASE_DEADLINE, || {
+    wait_for_release("no place in the queue is left", || {
         keys_on(&servers)
             .iter()
             .map(|(_, key)| key)
@@ -164,7 +166,7 @@ async fn the_first_wait_of_a_client_dropped_at_any_instant_leaves_no_queue_entry
 
     // On a busy machine, the client may miss an answer. It then repeats the release with growing
     // pauses.
-    wait_until("no place in the queue is left", RELEASE_DEADLINE, || {
+    wait_for_release("no place in the queue is left", || {
         keys_on(&servers)
             .iter()
             .map(|(_, key)| key)

@@ -11,14 +11,14 @@ use std::{env, io, thread};
 use redsync::clock::DrivenClock;
 use redsync::node::MemoryNode;
 use redsync::{Mutex, Redsync};
-use redsync_testkit::{ChildTest, RedisServer, child_test, ms, secs, servers, wait_until};
+use redsync_testkit::{ChildTest, RedisServer, child_test, ms, secs, servers};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::support::warnings::all_warnings;
-use crate::support::{Held, RELEASE_DEADLINE, client_for, connect_to, soon};
+use crate::support::{Held, client_for, connect_to, soon, wait_for_release};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Ending {
@@ -191,11 +191,7 @@ fn check_row(
             // The exit waits for the release.
             Stage::Exit => assert!(is_free(), "{what}: the lock outlives the process"),
             _ if stage >= free_from => {
-                wait_until(
-                    &format!("{what}: free at {stage:?}"),
-                    RELEASE_DEADLINE,
-                    is_free,
-                );
+                wait_for_release(&format!("{what}: free at {stage:?}"), is_free);
             }
             _ => {
                 // Time for a release that must not come.
@@ -417,9 +413,7 @@ async fn cut_off_work_keeps_its_lock_for_20_ms() {
     })
     .await;
 
-    wait_until("the lock is released", RELEASE_DEADLINE, || {
-        server.get("name").is_none()
-    });
+    wait_for_release("the lock is released", || server.get("name").is_none());
     assert!(cut.elapsed() >= ms(20), "{:?}", cut.elapsed());
 }
 

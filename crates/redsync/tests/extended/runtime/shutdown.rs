@@ -11,7 +11,7 @@ use crate::support::timing::{
     END_WAIT, RENEWED, assert_done_after, await_later_ends, await_renewals, lost_on_time,
 };
 use crate::support::warnings::{all_warnings, warnings_during};
-use crate::support::{DEADLINE, Held, RELEASE_DEADLINE, connect, connect_to};
+use crate::support::{DEADLINE, Held, connect, connect_to, wait_for_release};
 use redsync::clock::{Clock, DrivenClock, SystemClock};
 use redsync::{Guard, blocking};
 use redsync_testkit::{
@@ -178,9 +178,7 @@ fn a_guard_dropped_after_its_runtime_is_released_while_another_runtime_idles() {
 
         drop(guard);
 
-        wait_until("the lock is released", RELEASE_DEADLINE, || {
-            server.get("name").is_none()
-        });
+        wait_for_release("the lock is released", || server.get("name").is_none());
     }
 }
 

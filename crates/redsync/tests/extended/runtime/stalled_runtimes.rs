@@ -11,8 +11,8 @@ use std::time::Duration;
 use crate::support::runtimes::{current_thread, in_memory, multi_thread};
 use crate::support::timing::{RENEWED, await_renewals, lost_on_time};
 use crate::support::{
-    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, assert_matches, client_for, connect,
-    connect_to, soon,
+    DEADLINE, Held, assert_contains, assert_matches, client_for, connect, connect_to, soon,
+    wait_for_release,
 };
 use redsync::clock::{Clock, SystemClock};
 use redsync::node::{MemoryNode, Node, Succession};
@@ -90,9 +90,7 @@ fn unlocking_outside_any_runtime_still_releases() {
 fn unlocking_outside_any_runtime_ends_renewal() {
     let server = RedisServer::start();
     let (_runtime, _) = unlock_without_runtime(secs(1) / 2, &server);
-    wait_until("the key is gone", RELEASE_DEADLINE, || {
-        server.get("name").is_none()
-    });
+    wait_for_release("the key is gone", || server.get("name").is_none());
     let asked = server.command_count("evalsha");
 
     // Long enough for two renewals.

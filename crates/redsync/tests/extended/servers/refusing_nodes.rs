@@ -8,7 +8,7 @@ use redsync::{Error, ErrorKind, Fence, Guard, Lease, NodeError, Redsync, Remedy,
 use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 
 use crate::support::{
-    DEADLINE, Held, RELEASE_DEADLINE, assert_contains, connect, connect_to, soon, with_causes,
+    DEADLINE, Held, assert_contains, connect, connect_to, soon, wait_for_release, with_causes,
 };
 
 /// Returns the error text of the only node.
@@ -579,11 +579,9 @@ async fn hand_over_with_counters(
 ) -> Result<Guard<Fence>, Error> {
     let redsync = connect(servers).await;
     // A node that the holder misses would grant the waiter a lease, and no place.
-    wait_until(
-        "the last holder has left every node",
-        RELEASE_DEADLINE,
-        || servers.iter().all(|server| server.get("name").is_none()),
-    );
+    wait_for_release("the last holder has left every node", || {
+        servers.iter().all(|server| server.get("name").is_none())
+    });
     let holder = redsync.mutex("name").fail_fast(false).held().await;
     let next = redsync.mutex("name").fenced();
     let waiting = tokio::spawn(async move { next.lock().await });
@@ -679,7 +677,7 @@ async fn a_fenced_lock_is_refused_if_a_majority_of_counters_is_invalid() {
                 kept().eq(before),
                 "{command:?}: the server must keep the invalid value"
             );
-            wait_until("the lock is released", RELEASE_DEADLINE, || {
+            wait_for_release("the lock is released", || {
                 servers.iter().all(|server| server.get("name").is_none())
             });
             // Waits for all nodes, because one that still has this lease would not name its counter
@@ -706,7 +704,7 @@ async fn a_fenced_waiter_releases_a_lock_whose_counters_are_all_invalid() {
                 .unwrap_err();
 
             assert_names_invalid_counters(&error, &servers);
-            wait_until("the lock is released", RELEASE_DEADLINE, || {
+            wait_for_release("the lock is released", || {
                 servers.iter().all(|server| server.get("name").is_none())
             });
         }
