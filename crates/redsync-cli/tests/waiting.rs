@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::thread;
+use std::time::Instant;
 
 use crate::support::{Machine, SOON, locks_on};
 use redsync_testkit::{Proxy, RedisServer, Stopwatch, ms, secs, servers, wait_until};
@@ -116,7 +117,7 @@ fn a_signal_ends_the_wait_and_redsync_leaves_no_lease_behind() {
 }
 
 #[test]
-fn a_signal_ends_the_wait_for_a_hung_server_and_redsync_releases_a_late_grant() {
+fn a_signal_releases_a_grant_that_the_waiter_has_not_heard_of() {
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
     let machine = Machine::with_urls(&proxy.url());
@@ -133,6 +134,38 @@ fn a_signal_ends_the_wait_for_a_hung_server_and_redsync_releases_a_late_grant() 
 
     waiter.outcome().exits(143);
     wait_until("the grant is undone", SOON, || locks_on(&server).is_empty());
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
+fn a_signal_ends_the_wait_for_a_hung_server_and_no_lock_is_taken_later() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let (other_lease, began) = (secs(3), Instant::now());
+    server.set("backup", "another client's token", Some(3000));
+    let sets = server.command_count("set");
+    let waiter = machine.start_sh("--expiry 1h backup", "true");
+    wait_until("the waiter has tried", SOON, || {
+        server.command_count("set") > sets
+    });
+    server.pause();
+    wait_until(
+        "the next attempt is in the paused server's queue",
+        SOON,
+        || queued_at(server.port()) > 0,
+    );
+    waiter.signal(Signal::TERM);
+    waiter.outcome().exits(143);
+    // From then on, the server would grant the attempt for an hour. It is paused, so no event shows
+    // the expiry of the other lease.
+    thread::sleep((other_lease + ms(100)).saturating_sub(began.elapsed()));
+    server.resume();
+    wait_until("the server has read what was sent", SOON, || {
+        queued_at(server.port()) == 0
+    });
+    wait_until("the attempt is undone", SOON, || {
+        locks_on(&server).is_empty()
+    });
 }
 
 /// The number of bytes that the server at this port has not read yet, from the kernel's tables.

@@ -22,6 +22,8 @@ fn no_other_module_asks_for_the_system() {
             for line in text
                 .lines()
                 .filter(|line| !line.trim_start().starts_with("//"))
+                // A test may need one system.
+                .filter(|line| !line.starts_with("#[cfg(all(test, "))
             {
                 let mut words = line.split(|letter: char| !letter.is_alphanumeric());
                 let has_condition =

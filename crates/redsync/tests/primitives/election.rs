@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::support::calendar::Calendar;
+use crate::support::scripted::Kind;
 use crate::support::stores::Stores;
 use crate::support::{DEADLINE, Held, assert_matches, before_expiry, connect, connect_to, soon};
 use redsync::inspect::{LeaderState, Observer};
@@ -202,25 +204,20 @@ async fn a_leader_that_resigns_hands_over_to_the_next_candidate() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_outage_does_not_end_a_candidate() {
-    let server = RedisServer::start();
-    let redsync = connect_to(&server).await;
-    let election = redsync
-        .election("scheduler")
-        .expiry(ms(200))
-        .timeout_factor(0.5);
-    server.pause();
-    assert_eq!(
-        election.campaign().await.unwrap_err().kind(),
-        ErrorKind::NoQuorum
-    );
+    let calendar = Calendar::new();
+    let nodes = calendar.nodes(1);
+    let election = calendar.client(&nodes).election("scheduler");
+    nodes[0].hangs(Kind::ALL);
+    let error = election.campaign().await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::NoQuorum);
     let leading = tokio::spawn(async move { election.lead(async |_| "led").await });
     // Longer than a campaign lasts without an answer.
-    sleep(ms(600)).await;
+    sleep(secs(24)).await;
     assert!(!leading.is_finished());
 
-    server.resume();
+    nodes[0].answers(Kind::ALL);
 
     assert_eq!(soon(leading).await.unwrap().unwrap(), "led");
 }

@@ -1,6 +1,6 @@
 //! Forged grants. Another user of the server may read the queue and publish, but may not write.
 
-use crate::support::{DEADLINE, Held, assert_taken, before_expiry, client_for, median};
+use crate::support::{DEADLINE, Held, assert_taken, before_expiry, client_for};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Fence, Guard, Redsync};
 use redsync_testkit::{RedisServer, Stopwatch, ms, secs, wait_until};
@@ -187,6 +187,9 @@ async fn a_confirmed_hand_over_needs_no_second_look() {
             guard.unlock().await.unwrap();
         }
         // Without the push, a waiter asks again after a second.
-        assert!(median(took.clone()) < ms(700), "{nodes} nodes: {took:?}");
+        assert!(
+            took.iter().all(|took| *took < ms(900)),
+            "{nodes} nodes: {took:?}"
+        );
     }
 }

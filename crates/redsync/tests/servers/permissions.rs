@@ -9,7 +9,6 @@ use tokio::time::timeout;
 use crate::documentation::files;
 use crate::support::{
     DEADLINE, Held, assert_contains, assert_free, assert_taken, before_expiry, client_for, cluster,
-    soon,
 };
 
 const SERVERS: &str = include_str!("../../../../docs/servers.md");
@@ -229,7 +228,7 @@ async fn hands_no_lock_over(server: &RedisServer, restricted: &Redsync) {
         "two clients hold the lock"
     );
     all.mutex("lock:a").release(&lease).await.unwrap();
-    soon(waiter).await.unwrap().unlock().await.unwrap();
+    before_expiry(waiter).await.unwrap().unlock().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

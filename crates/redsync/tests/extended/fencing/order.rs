@@ -298,7 +298,7 @@ async fn an_unfenced_holder_hands_over_to_a_fenced_waiter() {
                 .unwrap();
             next.unlock().await.unwrap();
             // `unlock` returns at a majority, and the next holder needs every node.
-            redsync_testkit::wait_for_release("every node is free", || {
+            wait_for_release("every node is free", || {
                 servers.iter().all(|server| server.get("name").is_none())
             });
         }

@@ -13,7 +13,7 @@ use crate::support::runtimes::current_thread;
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{
     DEADLINE, DEFAULT_FACTOR, Held, both_ways, client_for, connect, connect_to, keys_on,
-    wait_for_release, wait_until_empty,
+    wait_until_empty,
 };
 use redsync::node::MemoryNode;
 use redsync::{Redsync, Wait};
@@ -130,13 +130,17 @@ async fn a_wait_dropped_at_any_instant_leaves_the_holder_alone() {
     let redsync = connect(&servers).await;
     let held = redsync.mutex("name").fail_fast(false).held().await;
     for time in instants() {
-        for waiting in both_ways(&redsync.mutex("name"), Wait::forever(), ms(1)) {
+        for waiting in both_ways(
+            &redsync.mutex("name").expiry(secs(600)),
+            Wait::forever(),
+            ms(1),
+        ) {
             assert!(within(waiting.lock(), time).await.is_none());
         }
     }
     // On a busy machine, the client may miss an answer. It then repeats the release with growing
     // pauses.
-    wait_for_release("no place in the queue is left", || {
+    wait_until("no queue entry is left", DEADLINE, || {
         keys_on(&servers)
             .iter()
             .map(|(_, key)| key)
@@ -161,12 +165,13 @@ async fn the_first_wait_of_a_client_dropped_at_any_instant_leaves_no_queue_entry
     for time in instants() {
         // A new client: the nodes do not have its listener yet.
         let redsync = connect(&servers).await;
-        assert!(within(redsync.mutex("name").lock(), time).await.is_none());
+        let mutex = redsync.mutex("name").expiry(secs(600));
+        assert!(within(mutex.lock(), time).await.is_none());
     }
 
     // On a busy machine, the client may miss an answer. It then repeats the release with growing
     // pauses.
-    wait_for_release("no place in the queue is left", || {
+    wait_until("no queue entry is left", DEADLINE, || {
         keys_on(&servers)
             .iter()
             .map(|(_, key)| key)
