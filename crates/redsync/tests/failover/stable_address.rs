@@ -110,7 +110,7 @@ async fn waiters_get_the_lock_in_order_after_a_failover() {
     guard.unlock().await.unwrap();
     let (guard, first) = before_expiry(waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
-    let (guard, second) = behind.await.unwrap().unwrap();
+    let (guard, second) = before_expiry(behind).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
     assert!(first < second);
 }
