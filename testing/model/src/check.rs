@@ -8,7 +8,7 @@ use stateright::{Checker, HasDiscoveries, Model, Path, UniformChooser};
 use crate::acknowledgement::{self, Acknowledgement};
 use crate::at_least::{self, AtLeast};
 use crate::configuration::Search;
-use crate::failover::{self, Deployment};
+use crate::failover::{self, Deployment, Resharding};
 use crate::once::{self, Once};
 use crate::restart::{self, Restart};
 use crate::rules::Rule;
@@ -72,6 +72,7 @@ pub fn configurations(is_quick: bool) -> Vec<&'static str> {
         .map(|schedule| (schedule.name, true));
     let all = worlds
         .chain(deployments)
+        .chain(Resharding::ALL.map(|world| (world.name, world.is_quick)))
         .chain(others)
         .chain(semaphores)
         .chain(jobs)
@@ -97,6 +98,9 @@ fn search(name: &str, broken: Option<Rule>, threads: usize, seed: u64) -> Option
     }
     if let Some(deployment) = failover::named(name, broken) {
         return Some(run(&deployment, threads, seed));
+    }
+    if let Some(cluster) = Resharding::named(name, broken) {
+        return Some(run(&cluster, threads, seed));
     }
     if let Some(once) = once::named(name, broken) {
         return Some(run(&once, threads, seed));
@@ -156,6 +160,17 @@ impl Searched for Deployment {
 
     fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
         failover::steps(path)
+    }
+}
+
+impl Searched for Resharding {
+    fn title(&self) -> (&'static str, &'static str) {
+        (self.name, self.words)
+    }
+
+    fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
+        let steps = path.into_actions();
+        steps.iter().map(|step| format!("{step:?}")).collect()
     }
 }
 

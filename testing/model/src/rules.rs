@@ -142,6 +142,25 @@ rules! {
         "a grant that replicas acknowledge counts once all of them have it", "it counts once one of two has it";
     WaitsFollowAWrite, "wait-without-a-write", in "replicas",
         "a waiter writes something before it sends WAIT", "it sends WAIT alone, which looks at an older write";
+    // A slot that moves.
+    ImportersAreJudged, "importer-ignored", in "reshard-old",
+        "a grant after ASK is judged by the importer's marker too", "only the owner's marker counts";
+    ContestedPrimariesAreNotTrusted, "slot-seen-while-contested", in "reshard-new",
+        "a client remembers who served a slot only if that primary had no rival", "it remembers any";
+    TheSamePrimaryHasTheSameRun, "same-primary-any-run", in "reshard-new",
+        "a primary that has kept a slot has the same run id", "the replication id is enough";
+    SlotsComeFromAnotherMember, "arrival-unseen", in "reshard-new",
+        "the client saw the slot come from another member", "any member that shows no promotion is trusted";
+    NewOwnersRanBeforeTheMove, "restart-after-arrival", in "reshard-new",
+        "the new owner's process ran before the slot came", "it may have loaded the slot from its disk";
+    FormerOwnersGiveSlotsUp, "former-owners-unasked", in "reshard-new",
+        "each former owner has redirected the client, or names the same owner", "the client does not ask them";
+    NewOwnersWereNeverPromoted, "promoted-new-owner", in "reshard-old",
+        "a slot's new owner shows no promotion", "it may be a promoted replica";
+    NewOwnersHaveRunForLong, "restarted-new-owner", in "reshard-old",
+        "its process has run for the cut-off time", "its uptime is ignored";
+    NewOwnersKeepTheirBacklog, "freed-backlog", in "reshard-old",
+        "it keeps its backlog for the cut-off time", "freeing it may have hidden a promotion";
     // Tries at the same moment.
     SplitVotesAreSettled, "split-is-taken", in "simultaneous-tries",
         "a try asks again if only later callers keep it from a majority", "it reports that the lock is taken";

@@ -248,10 +248,15 @@ impl Progress {
         if self == Self::Ended { self } else { next }
     }
 
+    /// Returns true if the lease may never have reached the new primary.
+    pub fn may_be_left_behind(self) -> bool {
+        self == Self::Unknown
+    }
+
     /// Returns true if the client starts to carry a lease that a new primary lacks, although it
     /// takes writes.
     pub fn was_left_behind(self, on_former: ProbedLease) -> bool {
-        self == Self::Unknown && on_former.is_own()
+        self.may_be_left_behind() && on_former.is_own()
     }
 
     /// Returns true if the client carries the lease while a new primary refuses writes.

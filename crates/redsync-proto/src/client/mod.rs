@@ -8,6 +8,7 @@ pub mod overload;
 pub(crate) mod quarantine;
 pub(crate) mod quorum;
 pub(crate) mod race;
+pub mod resharding;
 pub(crate) mod retry;
 pub mod timetable;
 pub(crate) mod validity;

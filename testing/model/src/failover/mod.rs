@@ -61,13 +61,16 @@
 //! | `guard` | what a client believes |
 //! | `step` | what can happen next, and what it changes |
 //! | `trace` | the steps in words |
+//! | `resharding` | several such primaries, and a slot that moves between them |
 
 mod deployment;
 mod guard;
 mod predecessor;
+mod resharding;
 mod state;
 mod step;
 mod trace;
 
 pub(crate) use self::deployment::{Deployment, all, named};
+pub(crate) use self::resharding::Resharding;
 pub(crate) use self::trace::steps;
