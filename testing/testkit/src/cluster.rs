@@ -1,12 +1,13 @@
 //! A Redis Cluster.
 
 use std::ops::RangeInclusive;
+use std::process::Command;
 use std::time::Duration;
 
 use crate::builder::Mode;
 use crate::builder::ServerBuilder;
 use crate::wait::wait_for_agreement;
-use crate::{RedisServer, Reply, wait_until};
+use crate::{RedisServer, Reply, install_command, wait_until};
 
 /// A cluster of three primaries, which own a third of the slots each, and a replica of each of
 /// them.
@@ -69,6 +70,12 @@ impl Cluster {
     #[track_caller]
     pub fn add_primary(&mut self) -> usize {
         let new = self.builder.start();
+        self.manage(&format!(
+            "add-node {} {}",
+            new.address(),
+            self.server(0).address()
+        ));
+        // Faster than gossip.
         for other in &self.servers {
             let port = other.port().to_string();
             succeed(&new, &["CLUSTER", "MEET", "127.0.0.1", &port]);
@@ -84,6 +91,40 @@ impl Cluster {
         });
         self.servers.push(new);
         self.servers.len() - 1
+    }
+
+    /// Runs `redis-cli --cluster` with `arguments`, separated by blanks. The program is the one
+    /// that comes with the servers.
+    #[track_caller]
+    pub fn manage(&self, arguments: &str) {
+        let server = self.builder.binary_or_default();
+        let name = server.file_name().unwrap_or_default().to_string_lossy();
+        let program = server.with_file_name(name.replace("server", "cli"));
+        let run = |words: &[&str]| {
+            let output = Command::new(&program).arg("--cluster").args(words).output();
+            let output = output.unwrap_or_else(|error| {
+                panic!(
+                    "{program:?}: {error}; run: {}",
+                    install_command("redis-server")
+                )
+            });
+            let said =
+                String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+            (output.status.success(), said)
+        };
+
+        // The program refuses to begin while the members disagree.
+        let first = self.server(0).address();
+        wait_until("the members agree", DEADLINE, || run(&["check", &first]).0);
+        let words: Vec<&str> = arguments.split(' ').chain(["--cluster-yes"]).collect();
+
+        let (has_succeeded, said) = run(&words);
+        assert!(has_succeeded, "{arguments}: {said}");
+    }
+
+    /// The id of a server in the cluster.
+    pub fn id(&self, number: usize) -> String {
+        id(self.server(number))
     }
 
     /// `redis+cluster://127.0.0.1:PORT,127.0.0.1:PORT,…`, with the ports of all servers.
@@ -131,24 +172,22 @@ impl Cluster {
     /// else key by key. Returns when all servers know it.
     #[track_caller]
     pub fn move_slot(&self, slot: u16, to: usize) {
-        let (source, number, target) = (
-            self.server(self.owner(slot)),
-            slot.to_string(),
-            id(self.server(to)),
-        );
-        let at_once = [
-            "CLUSTER",
-            "MIGRATESLOTS",
-            "SLOTSRANGE",
-            &number,
-            &number,
-            "NODE",
-            &target,
-        ];
-        match source.accepts(&at_once) {
-            true => wait_until("the slot has moved", DEADLINE, || self.owner(slot) == to),
-            false => self.begin_move(slot, to).finish(),
+        if !self.move_atomically(slot..=slot, to) {
+            self.begin_move(slot, to).finish();
         }
+    }
+
+    /// Moves some slots of one primary to another at once. Returns false if the servers cannot.
+    #[track_caller]
+    pub fn move_atomically(&self, slots: RangeInclusive<u16>, to: usize) -> bool {
+        let ((first, last), target) = (slots.into_inner(), self.id(to));
+        let command = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {target}");
+        let words: Vec<&str> = command.split(' ').collect();
+        let has_begun = self.server(self.owner(first)).accepts(&words);
+        if has_begun {
+            wait_until("the slots have moved", DEADLINE, || self.owner(last) == to);
+        }
+        has_begun
     }
 
     /// Begins to move a slot to another primary. The test decides when each key moves.

@@ -1,6 +1,6 @@
 //! Runs `redsync doctor`, and reads its output.
 
-use redsync_testkit::{RedisServer, ServerBuilder};
+use redsync_testkit::{RedisServer, ServerBuilder, ms, secs, wait_until};
 use serde_json::Value;
 
 use super::{Machine, Outcome};
@@ -58,4 +58,17 @@ pub(crate) fn in_json(machine: &Machine) -> (Value, Vec<String>) {
 #[track_caller]
 pub(crate) fn object(outcome: &Outcome) -> Value {
     serde_json::from_str(&outcome.stdout).unwrap_or_else(|error| panic!("{error}: {outcome}"))
+}
+
+/// Runs `doctor -v` until each primary of a cluster grants locks.
+pub(crate) fn await_end_of_pause(operator: &Machine) -> Outcome {
+    let doctor = || operator.redsync(["doctor", "-v"]);
+    wait_until("each primary grants locks", secs(90), || {
+        // Each call starts a process and several connections.
+        std::thread::sleep(ms(500));
+        let text = doctor().stdout;
+        let primaries = text.matches("keeps its marker").count();
+        primaries > 0 && text.matches(", and grants locks").count() == primaries
+    });
+    doctor()
 }

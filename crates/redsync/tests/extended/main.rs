@@ -16,6 +16,7 @@ mod failover {
     mod clusters;
     mod missing_server_features;
     mod planned;
+    mod resharding;
     mod sentinels;
 }
 

@@ -5,10 +5,11 @@ mod fleet;
 
 use std::time::UNIX_EPOCH;
 
-use redsync_testkit::{Cluster, RedisServer, ms, secs, servers, wait_until};
+use redsync_testkit::{Cluster, RedisServer, secs, servers, wait_until};
 use serde_json::Value;
 
 use self::fleet::{Fleet, JOB, PATIENCE};
+use crate::support::doctor::await_end_of_pause;
 use crate::support::{Machine, Outcome};
 
 #[test]
@@ -200,7 +201,7 @@ fn a_cluster_gets_a_new_shard() {
 }
 
 #[test]
-fn control_a_holder_whose_slot_moves_to_an_empty_shard_loses_its_lock() {
+fn control_a_holder_whose_slot_moves_to_a_server_that_has_just_started_loses_its_lock() {
     let (mut cluster, operator) = cluster_in_use();
     let holder = operator.start_sh("held", "echo > held; exec sleep 60");
     operator.wait_for_file("held");
@@ -238,18 +239,6 @@ fn cluster_in_use() -> (Cluster, Machine) {
     let operator = Machine::with_urls(&cluster.url()).with_restart_guard();
     await_end_of_pause(&operator);
     (cluster, operator)
-}
-
-fn await_end_of_pause(operator: &Machine) -> Outcome {
-    let doctor = || operator.redsync(["doctor", "-v"]);
-    wait_until("each primary grants locks", PATIENCE, || {
-        // Each call starts a process and several connections.
-        std::thread::sleep(ms(500));
-        let text = doctor().stdout;
-        let primaries = text.matches("keeps its marker").count();
-        primaries > 0 && text.matches(", and grants locks").count() == primaries
-    });
-    doctor()
 }
 
 fn numbers_after(words: &str, doctor: &Outcome) -> Vec<u16> {

@@ -21,7 +21,7 @@ async fn connect(cluster: &Cluster) -> Redsync {
 
 /// Makes all servers look as if they had not failed over for an hour, so that the first lock does
 /// not wait.
-async fn settle(cluster: &Cluster) {
+pub(super) async fn settle(cluster: &Cluster) {
     let redsync = connect(cluster).await;
     // Each primary gets its marker when the client connects to it.
     for number in 0..30 {

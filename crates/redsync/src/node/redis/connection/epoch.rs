@@ -20,7 +20,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::predecessor::{Predecessor, Predecessors};
+use super::predecessor::{Predecessor, Predecessors, parse_incarnation};
 use super::sentinel::{LEFT_WITHIN, Sentinels};
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::config::account::Account;
@@ -39,6 +39,7 @@ use crate::node::redis::wire::{ErrorReply, RequestError, Value};
 use crate::node::{NodeFault, Remedy, Uptime};
 use crate::protocol;
 use crate::protocol::failover::Epoch;
+use crate::protocol::resharding::Primary;
 use crate::protocol::words::Message;
 use crate::protocol::words::clean;
 use crate::sync::Mutex;
@@ -51,8 +52,10 @@ pub(crate) struct PrimaryEpoch {
     /// Present if sentinels name this server, and may name another.
     pub(crate) sentinels: Option<Arc<Sentinels>>,
     /// How long a former primary that is cut off may go on granting.
-    cut_off: Duration,
-    endpoint: Endpoint,
+    pub(crate) cut_off: Duration,
+    pub(crate) endpoint: Endpoint,
+    /// True if the server has redirected the first request for the marker.
+    pub(super) began_without_marker: bool,
     predecessors: Arc<Predecessors>,
     /// The start of the epoch. `None` if the server did not report it.
     known: Mutex<Option<EpochStart>>,
@@ -61,6 +64,8 @@ pub(crate) struct PrimaryEpoch {
 #[derive(Debug)]
 struct EpochStart {
     text: Vec<u8>,
+    /// The primary that the text names.
+    primary: Primary<Arc<str>>,
     /// The latest instant at which the epoch can have begun.
     at: Instant,
     /// When the script last ran. This clock also counts while the machine sleeps.
@@ -80,8 +85,13 @@ impl EpochStart {
         // The reply took some time, so the marker is at least this old.
         let age = Duration::from_micros(u64::try_from(*micros).ok()?);
         let at = now.checked_sub(age).unwrap_or_else(|| earliest(now));
+        let named = parse_incarnation(text);
         Some(Self {
             text: text.clone(),
+            primary: Primary {
+                run: named.run.into(),
+                history: named.history.into(),
+            },
             at,
             checked_at: sent,
         })
@@ -245,6 +255,7 @@ impl PrimaryEpoch {
                     }
                 }
                 _ => {
+                    epoch.began_without_marker = has_moved(&reply);
                     epoch.record_refresh(&reply, sent);
                     return Ok(epoch);
                 }
@@ -261,6 +272,7 @@ impl PrimaryEpoch {
         Self {
             key,
             has_counters: true,
+            began_without_marker: false,
             sentinels: None,
             cut_off,
             endpoint,
@@ -439,6 +451,13 @@ impl PrimaryEpoch {
             .map(|start| start.epoch(self.cut_off))
     }
 
+    /// Returns the primary that the marker names, and its epoch.
+    pub(crate) fn primary(&self) -> Option<(Primary<Arc<str>>, Epoch)> {
+        let known = self.known.lock();
+        let start = known.as_ref()?;
+        Some((start.primary.clone(), start.epoch(self.cut_off)))
+    }
+
     /// Records that this primary was seen: it has replied to a request that was sent at `sent`.
     ///
     /// SAFETY RULE (protocol §10): nothing is recorded while the epoch is contested. After the next
@@ -549,7 +568,7 @@ fn unguarded(reason: impl Into<Message>, remedy: Option<Remedy>) -> NodeFault {
 }
 
 /// Reads the only setting in a reply to `CONFIG GET`. `None` if the server does not show it.
-fn parse_setting(reply: &Value) -> Option<u32> {
+pub(crate) fn parse_setting(reply: &Value) -> Option<u32> {
     let Value::Array(parts) = reply else {
         return None;
     };

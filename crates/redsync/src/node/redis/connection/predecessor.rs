@@ -13,6 +13,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::protocol::Instant;
 use crate::protocol::failover::{FormerPrimary, Incarnation};
+use crate::protocol::resharding::Primary;
 use crate::sync::Mutex;
 
 /// The predecessor of a node, or of each shard of a cluster, by the key of its marker.
@@ -61,6 +62,18 @@ impl Predecessors {
         self.0.lock().get(key).cloned()
     }
 
+    /// Returns the latest record of `primary`, whichever key its marker had.
+    pub(crate) fn find(&self, primary: &Primary<Arc<str>>) -> Option<Arc<Predecessor>> {
+        let known = self.0.lock();
+        let records = known.values().filter(|record| {
+            let Incarnation { run, history, .. } = record.incarnation();
+            run == &*primary.run && history == &*primary.history
+        });
+        records
+            .min_by_key(|record| record.observed().unseen)
+            .cloned()
+    }
+
     /// Returns any of them. The primaries of a cluster have the same settings.
     pub(crate) fn any(&self) -> Option<Arc<Predecessor>> {
         self.0.lock().values().next().cloned()
@@ -83,18 +96,8 @@ pub(crate) struct Predecessor {
 }
 
 impl Predecessor {
-    /// Reads the marker's text, `RUN_ID:REPLICATION_ID:ELECTIONS STAMP`.
     pub(crate) fn incarnation(&self) -> Incarnation<&str> {
-        let mut fields = std::str::from_utf8(&self.marker)
-            .unwrap_or_default()
-            .split([':', ' ']);
-        let mut next = || fields.next().unwrap_or_default();
-        Incarnation {
-            run: next(),
-            history: next(),
-            elections: next(),
-            resets: "",
-        }
+        parse_incarnation(&self.marker)
     }
 
     /// Returns the observations, with their present ages.
@@ -124,5 +127,19 @@ impl Predecessor {
         observed.grow_older(elapsed);
 
         action(observed, now)
+    }
+}
+
+/// Reads a marker's text, `RUN_ID:REPLICATION_ID:ELECTIONS STAMP`.
+pub(super) fn parse_incarnation(marker: &[u8]) -> Incarnation<&str> {
+    let mut fields = std::str::from_utf8(marker)
+        .unwrap_or_default()
+        .split([':', ' ']);
+    let mut next = || fields.next().unwrap_or_default();
+    Incarnation {
+        run: next(),
+        history: next(),
+        elections: next(),
+        resets: "",
     }
 }

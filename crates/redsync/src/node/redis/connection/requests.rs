@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::capabilities::Probe;
 use super::epoch::PrimaryEpoch;
@@ -23,6 +24,7 @@ use crate::node::{Applied, NodeFault};
 use crate::protocol::LockName;
 
 use super::reconnecting::ReconnectingConnection;
+use crate::protocol::failover::Epoch;
 
 impl ReconnectingConnection {
     /// Sends `command` once; see [`Client::execute`](crate::redis::Client::execute).
@@ -60,11 +62,14 @@ impl ReconnectingConnection {
     }
 
     /// Follows an ASK redirection: sends `command` to the member of a cluster that is importing its
-    /// slot.
-    pub(crate) async fn exchange_with_asking(&self, command: Command) -> Result<Value, NodeFault> {
+    /// slot. Also returns that member's epoch after the reply.
+    pub(crate) async fn exchange_with_asking(
+        &self,
+        command: Command,
+    ) -> Result<(Value, Option<Epoch>), NodeFault> {
         let mut connection = self.connection().await?;
         if let Some(refusal) = self.refresh_epoch(&mut connection).await? {
-            return Ok(refusal);
+            return Ok((refusal, None));
         }
 
         // ASKING applies only to the next command, so both are sent together.
@@ -74,10 +79,13 @@ impl ReconnectingConnection {
                 .send_all([&Command::new("ASKING"), &command]);
             Exchange::sent(&self.shared, Arc::clone(&connection), reply)
         };
-        match &connection.epoch {
-            Some(epoch) => self.exchange_with_epoch(&connection, epoch, request).await,
-            None => request().await,
-        }
+        let Some(epoch) = &connection.epoch else {
+            return Ok((request().await?, None));
+        };
+        let value = self
+            .exchange_with_epoch(&connection, epoch, request)
+            .await?;
+        Ok((value, Some(epoch.present())))
     }
 
     /// Refreshes the epoch if it is stale. Returns the server's error if the server must not grant
@@ -108,11 +116,21 @@ impl ReconnectingConnection {
         epoch.record_refresh(&reply, asked);
 
         if has_moved(&reply) {
-            self.shared.replace(connection, None);
+            self.relocate_marker(connection, epoch);
             *connection = self.connection().await?;
             return Ok(None);
         }
         Ok(matches!(reply, Value::Error(_)).then_some(reply))
+    }
+
+    /// Replaces a connection whose marker is not on its server, so that the next one chooses again.
+    ///
+    /// No choice works while the server has no slot, or while the marker's slot is half moved. A
+    /// reconnect for each request would then exceed the rate limit, and fail all renewals.
+    fn relocate_marker(&self, connection: &Arc<Connection>, epoch: &PrimaryEpoch) {
+        if !epoch.began_without_marker || connection.since.elapsed() >= RELOCATE_INTERVAL {
+            self.shared.replace(connection, None);
+        }
     }
 
     /// True if the next reply of the server might have to wait for the sentinels.
@@ -184,7 +202,7 @@ impl ReconnectingConnection {
             let reply = begin(epoch.refresh_command()).await.unwrap_or(Value::Nil);
             epoch.record_refresh(&reply, asked);
             if has_moved(&reply) {
-                self.shared.replace(connection, None);
+                self.relocate_marker(connection, epoch);
             }
         }
 
@@ -274,3 +292,6 @@ impl ReconnectingConnection {
         replicas.confirm(self).await
     }
 }
+
+/// How often the client looks for a slot for the marker while there is none.
+const RELOCATE_INTERVAL: Duration = Duration::from_millis(250);

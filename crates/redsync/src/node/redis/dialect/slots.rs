@@ -132,6 +132,13 @@ impl SlotMap {
             .any(|(_, _, primary)| primary.address == *address)
     }
 
+    /// Returns the primary that keeps `slot`.
+    pub(crate) fn owner(&self, slot: u16) -> Option<&HostAndPort> {
+        let mut ranges = self.ranges.iter();
+        let (_, _, primary) = ranges.find(|(first, last, _)| (*first..=*last).contains(&slot))?;
+        Some(&primary.address)
+    }
+
     /// Returns the slot for the marker key of the server `id`. All clients choose the same: the
     /// first of its slots in a scrambled order. So a slot that moves hardly ever changes the
     /// choice. `None` if the server has no slots.

@@ -7,6 +7,9 @@
 //! A hung primary sends no redirection. So while a request has no reply, the client polls the other
 //! members for the slot map.
 
+mod resharding;
+mod slot_records;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
@@ -16,6 +19,8 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use tokio::time::{sleep, timeout};
 
+use self::slot_records::SlotRecords;
+use crate::clock::{Clock, SystemClock};
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::{Address, Members, Target};
 use crate::node::redis::config::endpoint::Endpoint;
@@ -48,6 +53,7 @@ struct Topology {
     servers: BTreeMap<HostAndPort, Arc<ReconnectingConnection>>,
     /// The primary that keeps each slot. Empty until the first refresh.
     owners: Vec<Option<HostAndPort>>,
+    records: SlotRecords,
     /// All members in the latest slot map, including replicas.
     known_members: Vec<HostAndPort>,
     /// Identifies the cluster: the smallest server id. It is the same on all clients, and a
@@ -58,6 +64,25 @@ struct Topology {
     /// When the slot map was last refreshed, and the fault if that failed.
     refreshed_at: Option<Instant>,
     refresh_fault: Option<NodeFault>,
+}
+
+impl Topology {
+    fn owner(&self, slot: u16) -> Option<&HostAndPort> {
+        self.owners.get(usize::from(slot))?.as_ref()
+    }
+
+    /// Gives `slot` to `owner`, and adds the change to the slot's history.
+    fn set_owner(&mut self, slot: u16, owner: Option<HostAndPort>) {
+        let Some(present) = self.owners.get_mut(usize::from(slot)) else {
+            return;
+        };
+        let former = std::mem::replace(present, owner);
+        if former != *present
+            && let Some(history) = self.records.history(slot)
+        {
+            history.record_change(former, present.as_ref());
+        }
+    }
 }
 
 impl Cluster {
@@ -95,6 +120,7 @@ impl Cluster {
 
         while moves < MAX_MOVES {
             let (address, server) = self.server(slot).await?;
+            let sent = SystemClock.now();
             let value = match self
                 .unless_replaced(slot, &address, server.exchange(command.clone()))
                 .await
@@ -115,13 +141,7 @@ impl Cluster {
 
             let value = match parse_redirect(&value, &address) {
                 Some(("MOVED", slot, owner)) => {
-                    match owner {
-                        Redirected::To(owner) => self.record_move(slot, &owner),
-                        // The redirection names no host, but the slot map does.
-                        Redirected::Unnamed(_) => {
-                            self.apply_slots(self.fetch_slots(&address).await?);
-                        }
-                    }
+                    self.follow_move(slot, &address, owner).await?;
                     if command.effect() == Effect::Queues {
                         // The waiter's subscription is on the former server, so the caller must
                         // subscribe and enter again.
@@ -133,11 +153,18 @@ impl Cluster {
                     moves += 1;
                     continue;
                 }
-                Some(("ASK", _, importer)) => self.ask(&importer, &command).await?.unwrap_or(value),
+                Some(("ASK", slot, importer)) => {
+                    self.ask(slot, &importer, &command).await?.unwrap_or(value)
+                }
                 _ => value,
             };
 
             let Value::Error(error) = &value else {
+                if command.effect() != Effect::None
+                    && let Some((slot, connection)) = slot.zip(server.current())
+                {
+                    self.record_sight(slot, &address, &connection, sent);
+                }
                 return server.shared.read(value);
             };
             match error.code() {
@@ -174,12 +201,16 @@ impl Cluster {
     /// is unknown.
     async fn ask(
         &self,
+        slot: u16,
         importer: &Redirected,
         command: &Command,
     ) -> Result<Option<Value>, NodeFault> {
         for server in self.redirect_servers(importer) {
-            let value = server.exchange_with_asking(command.clone()).await?;
+            let (value, epoch) = server.exchange_with_asking(command.clone()).await?;
             if !has_moved(&value) {
+                if let Some(epoch) = epoch {
+                    self.topology.lock().records.record_importer(slot, epoch);
+                }
                 return Ok(Some(value));
             }
         }
@@ -281,7 +312,7 @@ impl Cluster {
     ) -> Option<(HostAndPort, Arc<ReconnectingConnection>)> {
         let topology = self.topology.lock();
         let owner = match slot {
-            Some(slot) => topology.owners.get(usize::from(slot))?.as_ref()?,
+            Some(slot) => topology.owner(slot)?,
             None => topology.owners.iter().flatten().next()?,
         };
         Some((owner.clone(), Arc::clone(topology.servers.get(owner)?)))
@@ -340,12 +371,25 @@ impl Cluster {
         Ok(format!("redis cluster {}", self.topology.lock().identity))
     }
 
-    /// Records that `owner` keeps `slot` now.
-    fn record_move(&self, slot: u16, owner: &HostAndPort) {
-        self.get_or_add_server(owner);
-        if let Some(present) = self.topology.lock().owners.get_mut(usize::from(slot)) {
-            *present = Some(owner.clone());
+    /// Updates the slot map after the member `from` has replied `MOVED`.
+    async fn follow_move(
+        &self,
+        slot: u16,
+        from: &HostAndPort,
+        to: Redirected,
+    ) -> Result<(), NodeFault> {
+        match to {
+            Redirected::To(owner) => {
+                self.get_or_add_server(&owner);
+                self.topology.lock().set_owner(slot, Some(owner));
+            }
+            // The redirection names no host, but the slot map does.
+            Redirected::Unnamed(_) => self.apply_slots(self.fetch_slots(from).await?),
         }
+        if let Some(history) = self.topology.lock().records.history(slot) {
+            history.record_departure(from);
+        }
+        Ok(())
     }
 
     /// Returns the connection to the server that a redirection names. If its name is unknown,
@@ -523,7 +567,10 @@ impl Cluster {
             .into_iter()
             .map(|member| member.address)
             .collect();
-        topology.owners = owners;
+        topology.owners.resize(owners.len(), None);
+        for (slot, owner) in (0..).zip(owners) {
+            topology.set_owner(slot, owner);
+        }
         topology.refreshed_at = Some(Instant::now());
         topology.refresh_fault = None;
         drop(topology);

@@ -201,7 +201,7 @@ impl Route {
         }
     }
 
-    fn cluster(&self) -> Option<&Cluster> {
+    pub(crate) fn cluster(&self) -> Option<&Cluster> {
         match &self.server {
             Server::Cluster(cluster) => Some(cluster),
             Server::Single(_) | Server::Client { .. } => None,

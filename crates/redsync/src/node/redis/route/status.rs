@@ -100,7 +100,11 @@ impl Route {
 
     /// Returns the uptime of the server of the lock `name`, if that needs no request.
     pub(crate) fn known_uptime(&self, name: &LockName) -> Option<Uptime> {
-        self.with_known_server(name, ReconnectingConnection::known_uptime)
+        let uptime = self.with_known_server(name, ReconnectingConnection::known_uptime)?;
+        Some(match self.cluster() {
+            Some(cluster) => cluster.lock_uptime(name, uptime),
+            None => uptime,
+        })
     }
 
     pub(crate) fn known_uptime_of_slot(&self, slot: u16) -> Option<Uptime> {
@@ -115,7 +119,10 @@ impl Route {
     pub(crate) async fn uptime(&self, name: &LockName) -> Result<Uptime, NodeFault> {
         match &self.server {
             Server::Single(server) => server.uptime().await,
-            Server::Cluster(cluster) => cluster.lock_server(name).await?.uptime().await,
+            Server::Cluster(cluster) => {
+                let uptime = cluster.lock_server(name).await?.uptime().await?;
+                Ok(cluster.lock_uptime(name, uptime))
+            }
             Server::Client { readings, .. } => {
                 let read = || async {
                     let known = self.server_info().await?;

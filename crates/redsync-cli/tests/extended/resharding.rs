@@ -1,0 +1,130 @@
+//! Reshards a cluster with `redis-cli --cluster` while its locks are held.
+//!
+//! `REDSYNC_TEST_OLD_COMMAND` names an earlier release, which then runs beside this one. Only its
+//! holders may lose their locks.
+//!
+//! This is a program of its own, because it needs most of two processors.
+#![cfg(unix)]
+
+#[expect(dead_code, reason = "this test uses a part of it")]
+#[path = "changing_servers/fleet.rs"]
+mod fleet;
+#[path = "../support/mod.rs"]
+mod support;
+
+use std::env;
+
+use redsync::{Guard, LockOptions, Redsync};
+use redsync_testkit::{Cluster, secs, wait_until};
+use tokio::task::JoinSet;
+
+use crate::fleet::{Fleet, PATIENCE};
+use crate::support::doctor::await_end_of_pause;
+use crate::support::{Machine, Running};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holders_keep_their_locks_while_a_shard_is_added_rebalanced_and_removed() {
+    // No lease outlasts this timeout, so a young marker alone would end it.
+    let mut cluster = Cluster::with_node_timeout(secs(7));
+    let (new, replica) = (cluster.add_primary(), cluster.add_primary());
+    let (first, new_id) = (cluster.server(0).address(), cluster.id(new));
+    cluster
+        .server(replica)
+        .command(&["CLUSTER", "REPLICATE", &new_id]);
+    let operator = Machine::with_urls(&cluster.url()).with_restart_guard();
+    await_end_of_pause(&operator);
+
+    let mut fleet = Fleet::start(&[cluster.url()]);
+    let (holder, rival) = (connect(&cluster).await, connect(&cluster).await);
+    let (mut guards, mut fenced, mut waiters) = (Vec::new(), Vec::new(), JoinSet::new());
+    for number in 0..100 {
+        let names = ["plain", "read", "fenced"].map(|kind| format!("{kind}{number}"));
+        guards.push(holder.mutex(&names[0]).lock().await.unwrap());
+        guards.push(holder.rw_mutex(&names[1]).read().lock().await.unwrap());
+        let guard = holder.mutex(&names[2]).fenced().lock().await.unwrap();
+        if number < 30 {
+            let earlier = (number % 3 == 2).then(|| guard.fence());
+            let waiting = rival.mutex(&names[number % 3]).fenced().lock();
+            waiters.spawn(async move { assert!(Some(waiting.await.unwrap().fence()) > earlier) });
+        }
+        fenced.push(guard);
+    }
+
+    let old = env::var("REDSYNC_TEST_OLD_COMMAND").ok();
+    let program = old.as_deref().unwrap_or("$redsync");
+    let start = |words: String| {
+        Running::start(&mut operator.shell(&format!("exec \"{program}\" run {words}")))
+    };
+    let (mut holding, mut waiting) = (Vec::new(), Vec::new());
+    for number in 0..4 {
+        holding.push(start(format!(
+            "command{number} -c 'echo > held{number}; exec sleep 900'"
+        )));
+        operator.wait_for_file(&format!("held{number}"));
+        waiting.push(start(format!("plain{number} -- touch ran")));
+    }
+
+    for (weights, slots, to) in [
+        (format!("{new_id}=0.5"), 0..=4_095, new),
+        (
+            format!("{new_id}=0.5 {}=1.3", cluster.id(0)),
+            5_461..=6_800,
+            0,
+        ),
+        (format!("{new_id}=0"), 0..=4_095, 1),
+    ] {
+        // Valkey 9 can move slots atomically, but its `rebalance` does not.
+        if !cluster.move_atomically(slots, to) {
+            cluster.manage(&format!(
+                "rebalance {first} --cluster-use-empty-masters --cluster-weight {weights}"
+            ));
+        }
+        // A new connection chooses its marker anew.
+        cluster
+            .server(0)
+            .command(&["CLIENT", "KILL", "TYPE", "normal"]);
+        await_end_of_pause(&operator);
+        fleet.restart_one(&[cluster.url()]);
+
+        assert_all_valid(&guards);
+        assert_all_valid(&fenced);
+        assert!(waiters.try_join_next().is_none(), "a wait has ended");
+        assert!(!operator.path("ran").exists(), "two holders");
+    }
+    for server in [replica, new] {
+        cluster.manage(&format!("del-node {first} {}", cluster.id(server)));
+    }
+
+    fleet.finish();
+    assert_all_valid(&guards);
+    assert_all_valid(&fenced);
+    for command in &mut holding {
+        assert!(
+            old.is_some() || command.is_running(),
+            "{}",
+            command.stderr()
+        );
+    }
+    drop((guards, fenced));
+    wait_until("each waiter gets its lock", PATIENCE, || {
+        while let Some(waited) = waiters.try_join_next() {
+            waited.unwrap();
+        }
+        waiters.is_empty()
+    });
+    for command in waiting {
+        command.outcome().exits(0);
+    }
+}
+
+async fn connect(cluster: &Cluster) -> Redsync {
+    let builder = Redsync::builder().lock_options(LockOptions::new().timeout_factor(0.25));
+    builder.urls(cluster.url()).connect().await.unwrap()
+}
+
+#[track_caller]
+fn assert_all_valid<F>(guards: &[Guard<F>]) {
+    let lost = guards.iter().filter(|guard| !guard.is_valid());
+    let lost: Vec<_> = lost.map(|guard| guard.name().as_str()).collect();
+    assert!(lost.is_empty(), "lost: {lost:?}");
+}

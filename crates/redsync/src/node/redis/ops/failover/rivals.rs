@@ -1,0 +1,216 @@
+//! Finds out for how long a *rival*, any server but the present primary, may still grant a lock.
+//!
+//! By a young marker alone, that is for as long as a primary that is cut off goes on granting. Two
+//! findings shorten the time. The *predecessor*, the primary that was replaced, extends the lease
+//! too or has stopped granting. Or no primary was replaced, and a cluster has only moved slots.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::probe::{LeaseProbe, is_successor, read_info};
+use super::{FAILOVER, FailoverGuard, with_least_expiry};
+use crate::node::redis::connection::epoch::PrimaryEpoch;
+use crate::node::redis::connection::open::Connection;
+use crate::node::redis::connection::predecessor::Predecessor;
+use crate::node::redis::connection::sentinel::LEFT_WITHIN;
+use crate::node::{Claim, Extended, NodeFault};
+use crate::protocol::Instant;
+use crate::protocol::failover::{Epoch, FormerPrimary, ProbedLease, Progress};
+use crate::protocol::words::{PERHAPS_NEW, in_words};
+
+impl FailoverGuard<'_> {
+    /// Returns the fault of an extension on a primary whose `epoch` is young. It says for how long
+    /// there may be rivals.
+    ///
+    /// SAFETY RULE (protocol §10): it is a fault even if there are none. Only the guard knows
+    /// whether its lease has lasted until now.
+    pub(super) async fn contested_fault(
+        &self,
+        connection: &Connection,
+        claim: &Claim,
+        extended: &Extended,
+        sent: Instant,
+        epoch: Epoch,
+    ) -> NodeFault {
+        let predecessor = connection
+            .epoch
+            .as_ref()
+            .and_then(PrimaryEpoch::predecessor);
+        let (rivals_for, is_silent) = match self.find_cause(connection, claim, extended, sent).await
+        {
+            Some(Cause::Takeover(status)) => {
+                self.takeovers
+                    .lock()
+                    .record(&status.predecessor, claim, sent, Progress::Arrived);
+                (epoch.rivals_for(status.rivals_for), status.is_silent)
+            }
+            Some(Cause::Resharding) => {
+                let message = "its slots have just changed, so only present holders can extend";
+                return NodeFault::refused(FAILOVER, message)
+                    .perhaps_applied()
+                    .with_rivals_for(Duration::ZERO);
+            }
+            None => (epoch.rivals_for(None), false),
+        };
+
+        let message = format!(
+            "it took over from another server, which may still grant this lock for {} \
+             {PERHAPS_NEW}",
+            in_words(rivals_for)
+        );
+        let fault = NodeFault::refused(FAILOVER, message)
+            .perhaps_applied()
+            .with_rivals_for(rivals_for);
+
+        // Half of the expiry is available; see `doctor::failover_time`.
+        let least = predecessor.map(|it| 2 * (it.observed().unseen + rivals_for));
+        let fault = with_least_expiry(fault, claim, least);
+
+        if is_silent && self.route.sentinel_server().is_some() {
+            fault.with_fix(PERHAPS_PAUSED)
+        } else {
+            fault
+        }
+    }
+
+    /// Finds out why the marker behind `connection` is young. `None` if the client cannot tell.
+    async fn find_cause(
+        &self,
+        connection: &Connection,
+        claim: &Claim,
+        extended: &Extended,
+        sent: Instant,
+    ) -> Option<Cause> {
+        // SAFETY RULE (protocol §10): a resharding loses no lease, so the token must have been there.
+        let has_found_token = matches!(extended, Extended::Extended(_));
+        let cluster = self.route.cluster().filter(|_| has_found_token);
+        if cluster.is_some_and(|cluster| cluster.has_same_primary(&claim.name, connection)) {
+            return Some(Cause::Resharding);
+        }
+
+        let candidates = self.possible_predecessors(connection, claim);
+        if candidates.is_empty() && cluster.is_none() {
+            return None;
+        }
+        let info = read_info(connection).await?;
+        if let Some(predecessor) = candidates.into_iter().find(|it| is_successor(&info, it)) {
+            return Some(Cause::Takeover(
+                self.query_predecessor(predecessor, claim).await,
+            ));
+        }
+
+        cluster?
+            .rule_out_rivals(&claim.name, connection, &info, sent, patience(claim))
+            .await?;
+        Some(Cause::Resharding)
+    }
+
+    /// Returns the primaries that would be the only rival if the one behind `connection` had
+    /// replaced them. Empty unless its marker is young.
+    pub(super) fn possible_predecessors(
+        &self,
+        connection: &Connection,
+        claim: &Claim,
+    ) -> Vec<Arc<Predecessor>> {
+        let primary = connection.epoch.as_ref();
+        let epoch = primary.and_then(PrimaryEpoch::known_epoch);
+        let Some(epoch) = epoch.filter(|epoch| epoch.contested().is_some()) else {
+            return Vec::new();
+        };
+
+        let by_marker = primary.and_then(PrimaryEpoch::predecessor);
+        // A marker's key changes when slots move.
+        let by_slot = self.route.cluster().and_then(|cluster| {
+            cluster
+                .predecessors
+                .find(&cluster.trusted_primary(&claim.name)?)
+        });
+
+        let expiry = claim.expiry.as_duration();
+        by_marker
+            .into_iter()
+            .chain(by_slot)
+            .filter(|it| it.observed().is_only_rival(epoch.age, expiry))
+            .collect()
+    }
+
+    /// Extends the lease on a former primary, and finds out whether that server still grants
+    /// leases.
+    pub(super) async fn query_predecessor(
+        &self,
+        predecessor: Arc<Predecessor>,
+        claim: &Claim,
+    ) -> PredecessorStatus {
+        predecessor.observe(FormerPrimary::record_successor);
+
+        let mut lease = ProbedLease::Unknown;
+        let mut is_silent = false;
+        // If it is known to be a replica, it grants nothing, and need not be queried.
+        if let Some(address) = self.route.predecessor_address(&predecessor)
+            && predecessor.observed().demoted.is_none()
+        {
+            let server = self.takeovers.lock().server(&predecessor, address);
+
+            let probing =
+                async { LeaseProbe::send(&*server.connection().await.ok()?, claim).await };
+            let probe = timeout(patience(claim), probing).await;
+            is_silent = probe.is_err();
+
+            // Another server may be at that address by now, so check the run id.
+            let probe = probe
+                .ok()
+                .flatten()
+                .filter(|probe| probe.field("run_id") == Some(predecessor.incarnation().run));
+            match probe {
+                Some(probe) if probe.field("role") == Some("slave") => {
+                    predecessor.observe(FormerPrimary::record_demotion);
+                }
+                Some(probe) => {
+                    let replica_counts = ["connected_slaves", "min_slaves_good_slaves"]
+                        .map(|name| probe.field(name));
+                    if replica_counts == [Some("0"); 2] {
+                        predecessor.observe(FormerPrimary::record_desertion);
+                    }
+                    lease = probe.lease;
+                }
+                None => server.disconnect(),
+            }
+        }
+
+        let rivals_for = predecessor
+            .observed()
+            .rivals_for(lease, self.route.sentinel_server().map(|_| LEFT_WITHIN));
+        PredecessorStatus {
+            predecessor,
+            rivals_for,
+            lease,
+            is_silent,
+        }
+    }
+}
+
+/// How long an extension waits for another server than the primary. That server may hang, and the
+/// extension may count without it. So it gets only half of the default request timeout.
+fn patience(claim: &Claim) -> Duration {
+    (claim.expiry.as_duration() / 40).clamp(Duration::from_millis(25), Duration::from_secs(1))
+}
+
+/// Why a primary's marker is young.
+enum Cause {
+    Takeover(PredecessorStatus),
+    Resharding,
+}
+
+/// What a former primary means for one extension.
+pub(super) struct PredecessorStatus {
+    pub(super) predecessor: Arc<Predecessor>,
+    /// For how much longer it may grant the lock. `None` if that is unknown.
+    pub(super) rivals_for: Option<Duration>,
+    pub(super) lease: ProbedLease,
+    is_silent: bool,
+}
+
+const PERHAPS_PAUSED: &str = "the former primary does not answer: if CLIENT PAUSE is the cause, as in the pre-stop \
+                              hook of Bitnami's chart, set min-replicas-to-write 1 and min-replicas-max-lag 1";

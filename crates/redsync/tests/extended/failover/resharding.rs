@@ -1,0 +1,164 @@
+//! Which extensions and grants count while a cluster's markers are young.
+//!
+//! Each guard is valid for 7 s, and a primary that is cut off may grant for 8 s. So no lease
+//! outlasts a marker that is written after its last extension.
+
+use redsync::{Guard, LockOptions, Redsync};
+use redsync_testkit::{Cluster, RedisServer, secs, wait_until};
+
+use super::clusters::settle;
+use crate::support::{DEADLINE, Held, assert_contains, assert_free, soon};
+
+/// Server 0 keeps its slot.
+const NAME: &str = "b";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_follows_its_slot_to_a_new_shard_on_which_new_locks_pause() {
+    let mut cluster = settled().await;
+    let new = cluster.add_primary();
+    await_old_process(cluster.server(new));
+    let (locks, guard) = holder(&cluster).await;
+
+    cluster.move_slot(cluster.slot_of(NAME), new);
+
+    guard.extend().await.unwrap();
+    guard.extend().await.unwrap();
+    let mutex = locks.mutex(NAME);
+    mutex.adopt(&guard.into_lease()).await.unwrap_err();
+    locks.mutex("{b}:other").try_lock().await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_keeps_its_lock_when_a_new_shard_gets_its_first_replica() {
+    let mut cluster = settled().await;
+    let (new, replica) = (cluster.add_primary(), cluster.add_primary());
+    await_old_process(cluster.server(new));
+    let (_, guard) = holder(&cluster).await;
+    cluster.move_slot(cluster.slot_of(NAME), new);
+    guard.extend().await.unwrap();
+
+    cluster
+        .server(replica)
+        .command(&["CLUSTER", "REPLICATE", &cluster.id(new)]);
+
+    // The client writes a new marker within a second of the change.
+    let marker = || cluster.server(new).get(&marker_on(cluster.server(new)));
+    let before = marker();
+    soon(async {
+        while marker() == before {
+            guard.extend().await.unwrap();
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_extension_counts_on_a_new_shard_that_may_have_forgotten_a_promotion() {
+    let mut cluster = settled().await;
+    let new = cluster.add_primary();
+    cluster
+        .server(new)
+        .command(&["CONFIG", "SET", "repl-backlog-ttl", "1"]);
+    await_old_process(cluster.server(new));
+    let (_, guard) = holder(&cluster).await;
+
+    cluster.move_slot(cluster.slot_of(NAME), new);
+
+    assert_contains(&guard.extend().await.unwrap_err(), &["took over"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_extension_on_a_new_shard_counts_only_once_the_former_owner_knows_of_the_move() {
+    let mut cluster = settled().await;
+    let new = cluster.add_primary();
+    await_old_process(cluster.server(new));
+    let (locks, guard) = holder(&cluster).await;
+    cluster.move_slot(cluster.slot_of(NAME), new);
+    cluster.server(0).pause();
+    // The client reads the slot map from another member.
+    locks.check_nodes().await.unwrap();
+
+    assert_contains(&guard.extend().await.unwrap_err(), &["took over"]);
+
+    cluster.server(0).resume();
+    // A former owner has little time to answer. The guard's end limits this loop.
+    while let Err(error) = guard.extend().await {
+        assert!(guard.is_valid(), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_keeps_its_lock_while_and_after_its_primary_s_marker_moves() {
+    let cluster = settled().await;
+    let (_, guard) = holder(&cluster).await;
+    let marker = marker_on(cluster.server(0));
+
+    let moving = cluster.begin_move(cluster.slot_of(&marker), 1);
+    moving.move_key(&marker);
+
+    // More than the reconnects that a client allows itself.
+    for _ in 0..100 {
+        guard.extend().await.unwrap();
+    }
+    moving.finish();
+    guard.extend().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_keeps_its_lock_through_a_planned_failover_after_the_marker_has_moved() {
+    let cluster = settled().await;
+    let (_, guard) = holder(&cluster).await;
+    let marker = marker_on(cluster.server(0));
+    cluster.move_slot(cluster.slot_of(&marker), 1);
+
+    cluster.server(3).command(&["CLUSTER", "FAILOVER"]);
+    cluster.await_failover(0);
+
+    while let Err(error) = guard.extend().await {
+        assert!(guard.is_valid(), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grant_does_not_count_if_the_importer_has_lost_its_data() {
+    let cluster = settled().await;
+    let moving = cluster.begin_move(cluster.slot_of(NAME), 1);
+    let (locks, _guard) = holder(&cluster).await;
+
+    cluster.server(1).flushall();
+
+    let error = locks.mutex(NAME).try_lock().await.unwrap_err();
+    assert_contains(&error, &["restarted or took over"]);
+    // The owner's other slots do not pause.
+    assert_free(&locks.mutex("f")).await;
+    moving.finish();
+}
+
+async fn settled() -> Cluster {
+    let cluster = Cluster::with_node_timeout(secs(7));
+    assert_eq!(cluster.owner(cluster.slot_of(NAME)), 0);
+    settle(&cluster).await;
+    cluster
+}
+
+async fn holder(cluster: &Cluster) -> (Redsync, Guard) {
+    let options = LockOptions::new().expiry(secs(7)).timeout_factor(0.25);
+    let builder = Redsync::builder().lock_options(options.renew(false));
+    let locks = builder.urls(cluster.url()).connect().await.unwrap();
+    let guard = locks.mutex(NAME).held().await;
+    (locks, guard)
+}
+
+fn await_old_process(server: &RedisServer) {
+    wait_until("it has run for 9 s", 2 * DEADLINE, || {
+        let info = server.info("server");
+        let mut lines = info.lines();
+        let seconds = lines.find_map(|line| line.strip_prefix("uptime_in_seconds:"));
+        seconds.unwrap().parse::<u32>().unwrap() >= 9
+    });
+}
+
+fn marker_on(server: &RedisServer) -> String {
+    let mut keys = server.keys().into_iter();
+    keys.find(|key| key.ends_with(":redsync:marker")).unwrap()
+}
