@@ -31,6 +31,10 @@ async fn holders_keep_their_locks_while_a_shard_is_added_rebalanced_and_removed(
     cluster
         .server(replica)
         .command(&["CLUSTER", "REPLICATE", &new_id]);
+    // Otherwise it becomes a replica with its last slot, and `rebalance` may fail halfway.
+    cluster
+        .server(new)
+        .command(&["CONFIG", "SET", "cluster-allow-replica-migration", "no"]);
     let operator = Machine::with_urls(&cluster.url()).with_restart_guard();
     await_end_of_pause(&operator);
 
