@@ -168,6 +168,14 @@ impl Searched for Resharding {
         (self.name, self.words)
     }
 
+    fn search(&self) -> Search {
+        if self.is_quick {
+            Search::Exhaustive
+        } else {
+            Search::Depth(21)
+        }
+    }
+
     fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
         let steps = path.into_actions();
         steps.iter().map(|step| format!("{step:?}")).collect()

@@ -115,6 +115,10 @@ impl Holder {
     /// Drops the former owners that are no rivals, as if each had confirmed the move. That saves
     /// states, and only makes the holder bolder.
     pub(super) fn forget_harmless_owners(&mut self, cluster: &Cluster) {
+        // No member would confirm a move to such a server.
+        if cluster[self.server].is_revived {
+            return;
+        }
         self.history
             .former_owners
             .retain(|(member, _)| cluster.is_rival(*member) || *member == cluster.owner);
