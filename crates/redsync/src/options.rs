@@ -17,7 +17,7 @@ use crate::node::Succession;
 use crate::wait::Wait;
 
 /// A reusable set of lock options. Apply it to any number of locks with
-/// [`Mutex::with`](crate::Mutex::with).
+/// [`Mutex::with`](crate::Mutex::with). That replaces all options, including the client's defaults.
 ///
 /// [`Mutex`](crate::Mutex) has the same methods. An invalid value causes an error when the lock is
 /// first used. Go's redsync: `Option`, `OptionFunc`.

@@ -16,7 +16,10 @@ use crate::wait::Wait;
 /// have no key. An option that is missing or null keeps its default.
 ///
 /// A duration is text in the syntax of the `redsync` command, such as `"8s"` or `"1m30s"`. As there, a `wait`
-/// of `"0s"` means a single try. An unknown key or a bad value is an error that names the key.
+/// of `"0s"` means a single try, and a `wait` without a unit means seconds. Other durations need a unit.
+///
+/// An unknown key or a bad value is an error that names the key. Under `#[serde(flatten)]`, an unknown key is
+/// ignored, unless the parent has `deny_unknown_fields`.
 ///
 /// ```
 /// let text = r#"{ "expiry": "30s", "wait": "1m30s", "restart_guard": true }"#;
@@ -93,7 +96,7 @@ impl<'de, M: MapAccess<'de>> Entry<'_, M> {
         parser: fn(&str) -> Result<T, Message>,
         setter: Setter<T>,
     ) -> Result<LockOptions, M::Error> {
-        let Some(text) = self.value::<String>()? else {
+        let Some(DurationText(text)) = self.value()? else {
             return Ok(self.options);
         };
         let value = parser(&text).map_err(|reason| bad_value(self.key, reason))?;
@@ -104,6 +107,33 @@ impl<'de, M: MapAccess<'de>> Entry<'_, M> {
         self.map
             .next_value()
             .map_err(|error| bad_value(self.key, error))
+    }
+}
+
+/// A string whose error for another type shows how to write a duration.
+struct DurationText(String);
+
+impl<'de> Deserialize<'de> for DurationText {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_string(DurationVisitor)
+    }
+}
+
+struct DurationVisitor;
+
+impl Visitor<'_> for DurationVisitor {
+    type Value = DurationText;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string with a unit, such as \"15s\"")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<DurationText, E> {
+        Ok(DurationText(text.to_owned()))
+    }
+
+    fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<DurationText, E> {
+        self.visit_str(&String::from_utf8_lossy(bytes))
     }
 }
 
@@ -122,8 +152,16 @@ fn check(options: &LockOptions) -> Result<(), InvalidOption> {
     Ok(())
 }
 
+/// A `reason` may quote a value of any length. Its end says what was expected, so its middle goes.
 fn bad_value<E: Error>(key: &str, reason: impl fmt::Display) -> E {
-    E::custom(format_args!("invalid {key}: {reason}"))
+    let mut letters: Vec<char> = reason.to_string().chars().collect();
+    if letters.len() > 200 {
+        letters.splice(60..letters.len() - 100, ['…']);
+    }
+    E::custom(format_args!(
+        "invalid {key}: {}",
+        String::from_iter(letters)
+    ))
 }
 
 const KEYS: &[&str] = &[

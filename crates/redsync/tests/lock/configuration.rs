@@ -77,3 +77,20 @@ fn an_unknown_key_or_a_bad_value_is_named() {
         );
     }
 }
+
+#[test]
+fn the_error_for_a_bad_duration_is_short_and_shows_a_good_one() {
+    for (value, example) in [
+        ("15".to_owned(), "\"15s\""),
+        (format!("{:?}", "é".repeat(5_000)), "1m30s"),
+    ] {
+        let text = format!(r#"{{ "wait": {value} }}"#);
+        let error = serde_json::from_str::<LockOptions>(&text)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains(example) && error.chars().count() < 250,
+            "{error}"
+        );
+    }
+}
