@@ -41,6 +41,7 @@ mod lock {
     mod end_of_hold;
     mod error_messages;
     mod extend_loops;
+    mod extension_races;
     mod guards;
     mod hold_at_least;
     mod inspection;

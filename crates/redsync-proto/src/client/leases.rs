@@ -25,7 +25,7 @@ use core::time::Duration;
 
 pub use self::acquire::{LeaseTerm, Push};
 pub use self::requests::RequestNumber;
-use self::requests::{Kind, Requests};
+use self::requests::{Kind, RequestState, Requests};
 use crate::{Fence, Instant, LeaseEnds, Quarantine, Quorum};
 
 /// One token's leases on all nodes.
@@ -174,6 +174,19 @@ impl Leases {
         let trusting =
             self.nodes_where(|node, _| self.requests.trusted(node, term.trusted) == term.trusted);
         trusting.len() >= Quorum::majority_of(self.nodes.len())
+    }
+
+    /// Returns true if replies that are due would make [`would_trust`](Self::would_trust) true. A
+    /// reply is due if its request was sent after `since`, and its node has answered a later one.
+    pub fn may_soon_trust(&self, term: LeaseTerm, since: Instant) -> bool {
+        let hopeful = self.nodes_where(|node, record| {
+            let limiting = || self.requests.shorter_than(node, term.trusted);
+            limiting()
+                .next()
+                .is_none_or(|oldest| oldest.number < record.last_reply)
+                && limiting().all(|it| it.state == RequestState::Sent && it.sent > since)
+        });
+        hopeful.len() >= Quorum::majority_of(self.nodes.len())
     }
 
     /// Returns the newest request.

@@ -15,7 +15,7 @@ use crate::engine::state::{Inner, TokenState};
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
 use crate::node::{Applied, Claim, Extended, FaultKind, IfFree, NodeFault};
-use crate::protocol::leases::{RequestNumber, Standing};
+use crate::protocol::leases::{LeaseTerm, RequestNumber, Standing};
 use crate::protocol::{Expiry, Fence, Instant, InvalidOption, RequestTimeout, Withheld, failover};
 
 impl TokenState {
@@ -138,37 +138,65 @@ impl TokenState {
         }
 
         let config = self.config.with_expiry(expiry)?;
-        let sent = self.engine.clock.now();
-        let extending = self.extend_with(config);
-
-        // The request may shorten the leases, and the caller may drop this future before the
-        // replies arrive. So the renewal is planned for the new expiry now, and again afterwards.
-        let extension = self.begin_extension(expiry, sent);
-        extending.await.map(|()| extension.confirm())
+        let (request, extension) = self.begin_extension(config);
+        let extended = self.send_registered(request).await;
+        extension.finish(extended.is_ok());
+        extended
     }
 
     /// Extends like [`extend`](Self::extend). The guard trusts no more than an older request allows that
-    /// was still unanswered. If that has been answered since, a second request gives the caller its
-    /// whole `expiry`.
+    /// was still unanswered. A node may even apply that one last. Once it is answered, a second request
+    /// gives the caller its whole `expiry`.
     async fn extend_in_full(self: &Arc<Self>, expiry: Expiry) -> Result<(), Error> {
         let sent = self.engine.clock.now();
         self.extend(expiry).await?;
 
         let term = self.config.with_expiry(expiry)?.term();
         let is_short = self.valid_until() < Some(sent + term.trusted);
-        if is_short && self.expiry() == expiry && self.lock().leases.would_trust(term) {
+        if !is_short || self.expiry() != expiry {
+            return Ok(());
+        }
+
+        let took = self.engine.clock.now().saturating_since(sent);
+        // Boxed, to keep the future small.
+        if Box::pin(self.await_older_replies(term, sent)).await && self.expiry() == expiry {
             // The extension has succeeded, so the caller does not wait long for this one.
-            let took = self.engine.clock.now().saturating_since(sent);
             let limit = (took * 2)
                 .max(RequestTimeout::LEAST)
                 .min(self.remaining() / 2);
-            // Boxed, to keep the future small.
             Box::pin(self.engine.timeout(limit, self.extend(expiry))).await;
-            if !self.is_valid() {
-                return Err(Error::Lost(self.lost()));
-            }
+        }
+        if !self.is_valid() {
+            return Err(Error::Lost(self.lost()));
         }
         Ok(())
+    }
+
+    /// Waits briefly for the replies to shorter requests, which one that was sent at `sent` has
+    /// overtaken. Returns true if a majority has none left.
+    async fn await_older_replies(&self, term: LeaseTerm, sent: Instant) -> bool {
+        let clock = &*self.engine.clock;
+        for pause in OLDER_REPLY_PAUSES.map(Duration::from_millis) {
+            let is_worth_waiting = {
+                let Inner {
+                    leases, renewal, ..
+                } = &*self.lock();
+                let since = renewal
+                    .last_cancelled
+                    .max(sent - self.config.timing.timeout);
+                !leases.would_trust(term) && leases.may_soon_trust(term, since)
+            };
+            if !is_worth_waiting || pause > self.remaining() / 4 {
+                break;
+            }
+            timeout_at(
+                &SystemClock,
+                clock.system_deadline(pause),
+                clock.sleep(pause),
+            )
+            .await;
+        }
+        self.lock().leases.would_trust(term)
     }
 
     /// Adopts the leases and the fence that another process acquired with this token.
@@ -184,7 +212,8 @@ impl TokenState {
         self.mark_adopted(pending_expiry);
 
         let Some(fence) = fence else {
-            self.extend_with(self.config.clone()).await?;
+            self.extend_until(self.config.clone(), || true, None)
+                .await?;
             return self.refuse_after_failover(sent).await;
         };
 
@@ -250,16 +279,15 @@ impl TokenState {
         Err(engine.no_quorum(Some(self.name()), Operation::Extend, withheld))
     }
 
-    /// Extends the leases with `config`, on all nodes that may have the token. Await it at once:
-    /// the request is registered already, and counts as unanswered.
-    pub(super) fn extend_with(
+    /// Sends an extension, and waits for a majority.
+    pub(super) fn send_registered(
         self: &Arc<Self>,
-        config: AttemptConfig,
+        request: RegisteredExtension,
     ) -> impl Future<Output = Result<(), Error>> {
-        self.extend_until(config, || true, None)
+        self.send_until(request, || true, None)
     }
 
-    /// Like [`extend_with`](Self::extend_with), but waits for more replies after a majority: until
+    /// Extends the leases of an attempt with `config`. Waits for more replies after a majority: until
     /// `is_enough` returns true, all nodes have replied, or `extra_wait` has passed.
     pub(super) fn extend_until(
         self: &Arc<Self>,
@@ -268,50 +296,61 @@ impl TokenState {
         extra_wait: Option<Duration>,
     ) -> impl Future<Output = Result<(), Error>> {
         let now = self.engine.clock.now();
-        let (number, voters) = self.lock().leases.extend(IfFree::Leave, config.term(), now);
+        let request = self.lock().register_extension(config, now);
+        self.send_until(request, is_enough, extra_wait)
+    }
 
-        async move {
-            let mut votes = self.prepare_extension(number, voters, &config, IfFree::Leave);
+    async fn send_until(
+        self: &Arc<Self>,
+        request: RegisteredExtension,
+        is_enough: impl Fn() -> bool,
+        extra_wait: Option<Duration>,
+    ) -> Result<(), Error> {
+        let RegisteredExtension {
+            config,
+            number,
+            voters,
+        } = request;
+        let mut votes = self.prepare_extension(number, voters, &config, IfFree::Leave);
 
-            // A caller whose lock is already lost waits only until the reason is certain.
-            let wanted = || match config.settings.replies() {
-                Replies::All if self.standing() != Standing::Lost => Replies::All,
-                _ => Replies::Enough,
-            };
-            while !votes.is_decided(wanted()) {
-                votes.next().await;
-            }
-
-            if votes.is_reached() {
-                let more = async { while !is_enough() && votes.next().await.is_some() {} };
-                let deadline = extra_wait.map(|wait| self.engine.clock.now() + wait);
-                self.engine.timeout_at(deadline, more).await;
-            }
-
-            let result = votes.result(&config.claim.name);
-            self.handle_late_grants(votes, Start::Soon);
-
-            let extended = match result {
-                Ok(()) if self.is_valid() => {
-                    self.lock().outage = None;
-                    if self.needs_repair() {
-                        if config.options().fail_fast {
-                            self.engine
-                                .tasks
-                                .run(Arc::clone(self).repair(config, number));
-                        } else {
-                            Arc::clone(self).repair(config, number).await;
-                        }
-                    }
-                    Ok(())
-                }
-                Ok(()) => Err(Error::Lost(self.lost())),
-                Err(error) => Err(error),
-            };
-
-            self.record_extension(&extended);
-            extended
+        // A caller whose lock is already lost waits only until the reason is certain.
+        let wanted = || match config.settings.replies() {
+            Replies::All if self.standing() != Standing::Lost => Replies::All,
+            _ => Replies::Enough,
+        };
+        while !votes.is_decided(wanted()) {
+            votes.next().await;
         }
+
+        if votes.is_reached() {
+            let more = async { while !is_enough() && votes.next().await.is_some() {} };
+            let deadline = extra_wait.map(|wait| self.engine.clock.now() + wait);
+            self.engine.timeout_at(deadline, more).await;
+        }
+
+        let result = votes.result(&config.claim.name);
+        self.handle_late_grants(votes, Start::Soon);
+
+        let extended = match result {
+            Ok(()) if self.is_valid() => {
+                self.lock().outage = None;
+                if self.needs_repair() {
+                    if config.options().fail_fast {
+                        self.engine
+                            .tasks
+                            .run(Arc::clone(self).repair(config, number));
+                    } else {
+                        Arc::clone(self).repair(config, number).await;
+                    }
+                }
+                Ok(())
+            }
+            Ok(()) => Err(Error::Lost(self.lost())),
+            Err(error) => Err(error),
+        };
+
+        self.record_extension(&extended);
+        extended
     }
 
     /// Retakes the lease on nodes that lost it, or were out of reach.
@@ -323,12 +362,18 @@ impl TokenState {
         let is_outdated = |inner: &Inner| {
             inner.leases.newest() != extension && inner.renewal.expiry != config.timing.expiry
         };
-        if !self.is_valid() || is_outdated(&self.lock()) {
+        if !self.is_valid() {
             return;
         }
 
         let (term, now) = (config.term(), self.engine.clock.now());
-        let (number, voters) = self.lock().leases.extend(IfFree::Retake, term, now);
+        let (number, voters) = {
+            let mut inner = self.lock();
+            if is_outdated(&inner) {
+                return;
+            }
+            inner.leases.extend(IfFree::Retake, term, now)
+        };
 
         // A node that does not grant the lease again changes nothing.
         self.prepare_extension(number, voters, &config, IfFree::Retake)
@@ -456,6 +501,32 @@ impl TokenState {
     }
 }
 
+impl Inner {
+    /// Registers an extension on all nodes that may have the token.
+    ///
+    /// SAFETY RULE (protocol §3): choose its expiry without unlocking the token. Otherwise an outdated
+    /// choice could count as newer than a caller's extension, and undo it.
+    pub(super) fn register_extension(
+        &mut self,
+        config: AttemptConfig,
+        now: Instant,
+    ) -> RegisteredExtension {
+        let (number, voters) = self.leases.extend(IfFree::Leave, config.term(), now);
+        RegisteredExtension {
+            config,
+            number,
+            voters,
+        }
+    }
+}
+
+/// An extension that counts as unanswered. Send it at once.
+pub(super) struct RegisteredExtension {
+    config: AttemptConfig,
+    number: RequestNumber,
+    voters: Vec<usize>,
+}
+
 /// A caller's extensions since the last successful one.
 #[derive(Clone, Copy)]
 pub(super) struct Outage {
@@ -503,3 +574,6 @@ const UNPACED_FAILURES: u32 = 4;
 
 /// The shortest time between two later failures.
 const MIN_FAILURE_GAP: Duration = Duration::from_millis(20);
+
+/// The milliseconds between two looks for an older reply: a quarter of a second in all.
+const OLDER_REPLY_PAUSES: [u64; 9] = [1, 2, 4, 8, 16, 32, 62, 62, 63];

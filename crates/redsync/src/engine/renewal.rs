@@ -9,7 +9,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::engine::caller::Caller;
+use crate::engine::extend::RegisteredExtension;
 use crate::engine::loss::{PendingLoss, wake};
+use crate::engine::settings::AttemptConfig;
 use crate::engine::state::{Inner, TokenState};
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
@@ -224,48 +226,67 @@ impl TokenState {
     /// Extends a guard without renewal to its full expiry, which ends at `until`. If the caller has asked
     /// for an extension after `last_request`, that one wins.
     async fn restore_expiry(self: Arc<Self>, until: Instant, last_request: Instant) {
-        if self.lock().renewal.promise.requested_until != last_request {
-            // The caller's extension may fail or be cancelled. A renewal then makes up for this one.
-            self.change_schedule(|renewal| renewal.promise.confirm(until));
-        } else if self.is_valid() {
-            // This one promises nothing, so it cannot take a promise back.
-            _ = self.extend_with(self.config.clone()).await;
-            self.change_schedule(|_| {});
+        let now = self.engine.clock.now();
+        let request = {
+            let mut inner = self.lock();
+            if inner.renewal.promise.requested_until != last_request {
+                // The caller's extension may fail or be cancelled. A renewal then makes up for this one.
+                inner.renewal.promise.confirm(until);
+                None
+            } else if inner.leases.standing(now) == Standing::Held {
+                // This one promises nothing, so it cannot take a promise back.
+                Some(inner.register_extension(self.config.clone(), now))
+            } else {
+                return;
+            }
+        };
+
+        if let Some(request) = request {
+            _ = self.send_registered(request).await;
         }
+        self.change_schedule(|_, _| {});
     }
 
-    /// Records that the caller has asked to extend the guard to `expiry`.
+    /// Registers the caller's extension. It may shorten the leases, and the caller may drop it before
+    /// the replies arrive. So the renewal is planned for the new expiry now, and again afterwards.
     pub(super) fn begin_extension(
         self: &Arc<Self>,
-        expiry: Expiry,
-        sent: Instant,
-    ) -> Extension<'_> {
-        let until = sent + expiry.as_duration();
-        self.change_schedule(|renewal| {
-            renewal.expiry = expiry;
+        config: AttemptConfig,
+    ) -> (RegisteredExtension, Extension<'_>) {
+        self.change_schedule(|inner, sent| {
+            let renewal = &mut inner.renewal;
+            renewal.expiry = config.timing.expiry;
+            let until = sent + renewal.expiry.as_duration();
             renewal.promise = Promise {
                 requested_until: until,
                 confirmed_until: renewal.promise.confirmed_until.min(until),
                 in_flight: renewal.promise.in_flight + 1,
             };
-        });
-        Extension { state: self, until }
+            let extension = Extension {
+                state: self,
+                until,
+                unanswered_since: Some(sent),
+            };
+            (inner.register_extension(config, sent), extension)
+        })
     }
 
     /// Applies what an extension has changed, and plans the next renewal anew.
-    fn change_schedule(self: &Arc<Self>, change: impl FnOnce(&mut RenewalState)) {
+    fn change_schedule<T>(self: &Arc<Self>, change: impl FnOnce(&mut Inner, Instant) -> T) -> T {
         let now = self.engine.clock.now();
-        {
+        let output = {
             let mut inner = self.lock();
-            change(&mut inner.renewal);
+            let output = change(&mut inner, now);
             // After a shutdown, an extension by the program still prolongs its work.
             inner.renewal.stop_at.take_if(|stop| now < *stop);
             if inner.renewal.in_flight.is_none() {
                 self.plan_renewal(&mut inner, now);
             }
-        }
+            output
+        };
 
         self.validity_changed();
+        output
     }
 
     /// Call this when a node's `denial` of the lease has shortened the guard's validity.
@@ -389,18 +410,26 @@ impl Promise {
 pub(super) struct Extension<'a> {
     state: &'a Arc<TokenState>,
     until: Instant,
+    unanswered_since: Option<Instant>,
 }
 
 impl Extension<'_> {
-    pub(super) fn confirm(self) {
-        self.state.lock().renewal.promise.confirm(self.until);
+    pub(super) fn finish(mut self, is_confirmed: bool) {
+        self.unanswered_since = None;
+        if is_confirmed {
+            self.state.lock().renewal.promise.confirm(self.until);
+        }
     }
 }
 
 impl Drop for Extension<'_> {
     fn drop(&mut self) {
-        self.state
-            .change_schedule(|renewal| renewal.promise.in_flight -= 1);
+        self.state.change_schedule(|Inner { renewal, .. }, _| {
+            renewal.promise.in_flight -= 1;
+            if let Some(sent) = self.unanswered_since {
+                renewal.last_cancelled = renewal.last_cancelled.max(sent);
+            }
+        });
     }
 }
 
@@ -444,6 +473,8 @@ pub(super) struct RenewalState {
     /// The last expiry that the caller asked for. Renewals ask for the same.
     pub(super) expiry: Expiry,
     promise: Promise,
+    /// When the last extension that its caller has dropped was sent. Nothing reads its replies.
+    pub(super) last_cancelled: Instant,
     /// When the guard was acquired.
     since: Instant,
     /// The task or thread that holds the guard.
@@ -468,6 +499,7 @@ impl RenewalState {
             is_failing: false,
             expiry,
             promise: Promise::NONE,
+            last_cancelled: Instant::from_nanos(0),
             since: Instant::from_nanos(0),
             caller: Caller::NONE,
             jitter: None,
@@ -522,12 +554,15 @@ impl Renewal {
             return;
         }
 
-        let expiry = state.renewal_expiry(&state.lock(), now);
-        // The expiry itself is valid, but `max_hold` may have cut it too short for a request.
-        if let Some(expiry) = expiry
-            && let Ok(config) = state.config.with_expiry(expiry)
-        {
-            self.result = Some(state.extend_with(config).await);
+        let request = {
+            let mut inner = state.lock();
+            // The expiry itself is valid, but `max_hold` may have cut it too short for a request.
+            let expiry = state.renewal_expiry(&inner, now);
+            let config = expiry.and_then(|expiry| state.config.with_expiry(expiry).ok());
+            config.map(|config| inner.register_extension(config, now))
+        };
+        if let Some(request) = request {
+            self.result = Some(state.send_registered(request).await);
         }
     }
 }

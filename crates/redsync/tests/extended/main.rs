@@ -40,6 +40,7 @@ mod lock {
     mod simultaneous_tries;
     mod slow_minorities;
     mod suspended;
+    mod threads;
     mod wait_limits;
 }
 

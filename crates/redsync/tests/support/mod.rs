@@ -6,6 +6,7 @@ pub(crate) mod calendar;
 mod checks;
 pub(crate) mod crowd;
 pub(crate) mod delayed_node;
+pub(crate) mod hooked_clock;
 pub(crate) mod in_flight;
 #[path = "../../examples/own_client.rs"]
 pub(crate) mod own_client;

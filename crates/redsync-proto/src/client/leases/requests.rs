@@ -167,6 +167,15 @@ impl Requests {
             .fold(trusted, Duration::min)
     }
 
+    /// Returns the unanswered requests to `node` that allow less than `trusted`, oldest first.
+    pub(super) fn shorter_than(
+        &self,
+        node: usize,
+        trusted: Duration,
+    ) -> impl Iterator<Item = &Request> {
+        self.unanswered(node).filter(move |it| it.trusted < trusted)
+    }
+
     /// Takes request `number` off the list, because `node` has answered it.
     ///
     /// SAFETY RULE (protocol §3): a lost request stays, even if its reply arrives after all. It may
