@@ -89,8 +89,17 @@ pub(crate) fn missed_hand_over() {
 pub(crate) fn waits_for_itself(lock: &LockName) {
     tracing::warn!(
         lock = %EscapedName(lock),
-        advice = "to take a lock again in the work under it, use `Mutex::reentrant` for both calls",
+        advice = "take it only once; if both calls are mutexes, `Mutex::reentrant` lets them nest, but `lock_all` and jobs cannot",
         "lock is held by its own waiter"
+    );
+}
+
+/// Nested calls wait behind one that was woken an expiry ago.
+pub(crate) fn turn_is_stalled(lock: &LockName) {
+    tracing::warn!(
+        lock = %EscapedName(lock),
+        advice = "poll or drop that call before you await another; collect a `buffered` stream first",
+        "a nested call has the turn, but is not polled"
     );
 }
 

@@ -237,7 +237,10 @@ fn a_thread_that_waits_for_its_own_lock_is_reported() {
     });
 
     assert!(waited.is_err());
-    assert!(log.only("lock is held by its own waiter").fields["advice"].contains("reentrant"));
+    assert_contains(
+        &log.only("lock is held by its own waiter").fields["advice"],
+        &["reentrant", "lock_all"],
+    );
     assert_eq!(
         log.only("lock is held by its own waiter").fields["lock"],
         "orders"

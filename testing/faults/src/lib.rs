@@ -3,7 +3,7 @@
 //! A seed gives a `scenario`: nodes, clients, a kind of lock, options and faults. In the `world`,
 //! each `caller` locks, works and releases in a loop, in simulated time. The `history` records its
 //! calls, and the leases that the nodes really have. Then the `promises` judge that history. The
-//! `exceptions` are those that the manual states.
+//! `exceptions` are those that the manual states. The same seed also draws `nested` re-entrant calls.
 //!
 //! A seed replays exactly, as long as the code stays the same.
 
@@ -11,6 +11,7 @@ mod caller;
 mod exceptions;
 mod history;
 mod link;
+mod nested;
 mod promises;
 mod report;
 mod scenario;

@@ -5,6 +5,7 @@ use std::fmt;
 use redsync_simulation::simulate_with_seed;
 
 use crate::history::History;
+use crate::nested;
 use crate::promises::PROMISES;
 use crate::scenario::Scenario;
 use crate::world::World;
@@ -20,7 +21,7 @@ pub struct Report {
 impl Report {
     /// Runs `seed`.
     pub fn new(seed: u64) -> Self {
-        Self::of(&simulate(seed, None))
+        Self::of(&simulate(seed, None)).with_nested_calls()
     }
 
     /// Runs `seed`, and records each call, request and fault.
@@ -29,6 +30,7 @@ impl Report {
             seed,
             Some(format!("{:?}\n", Scenario::new(seed))),
         ))
+        .with_nested_calls()
     }
 
     pub(crate) fn of(history: &History) -> Self {
@@ -40,6 +42,11 @@ impl Report {
             trace: history.trace.clone().unwrap_or_default(),
             broken: broken.collect(),
         }
+    }
+
+    fn with_nested_calls(mut self) -> Self {
+        self.broken.extend(nested::play(self.seed));
+        self
     }
 
     /// Returns true if the seed has kept all promises.

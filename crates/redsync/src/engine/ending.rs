@@ -53,6 +53,8 @@ struct EndOfGuard {
     has_work_ended: bool,
     /// When a `run` future was dropped before its work had ended.
     cancelled_at: Option<Instant>,
+    /// The same for nested work. Its delay applies even if the outer work has ended.
+    nested_cancelled_at: Option<Instant>,
     lock_delay: Duration,
     /// The end of `hold_at_least`.
     hold_until: Option<Instant>,
@@ -88,7 +90,9 @@ impl EndOfGuard {
             _ => WorkState::Unknown,
         };
 
-        let delay_until = cancelled_at.map(|at| at + self.lock_delay);
+        let delay_until = cancelled_at
+            .max(self.nested_cancelled_at)
+            .map(|at| at + self.lock_delay);
         let closed_until = self
             .hold_until
             .max(delay_until)
@@ -150,6 +154,13 @@ impl TokenState {
         self.record_cancelled_work(now);
     }
 
+    /// Records that a nested re-entrant call has ended before its work.
+    pub(crate) fn record_nested_cancellation(&self) {
+        let now = self.engine.clock.now();
+        let latest = &mut self.lock().nested_cancelled_at;
+        *latest = Some(now).max(*latest);
+    }
+
     /// Records that the work of a `run` future has ended.
     pub(crate) fn record_completion(&self) {
         self.lock().cancelled_at = None;
@@ -191,7 +202,7 @@ impl TokenState {
 
         let mut inner = self.lock();
         let is_lost = inner.leases.standing(now) == Standing::Lost;
-        let cancelled_at = inner.cancelled_at;
+        let (cancelled_at, nested_cancelled_at) = (inner.cancelled_at, inner.nested_cancelled_at);
         drop(inner);
 
         let facts = EndOfGuard {
@@ -199,6 +210,7 @@ impl TokenState {
             is_lost,
             has_work_ended: work == WorkState::Ended,
             cancelled_at,
+            nested_cancelled_at,
             lock_delay: self.lock_delay(),
             hold_until,
         };
@@ -211,32 +223,38 @@ impl TokenState {
     pub(crate) fn release_on_drop(self: &Arc<Self>, work: WorkState) {
         // A shutdown must find either the guard or its release.
         let _counted = self.engine.tasks.count_task();
-        let EndPlan { end, work, is_lost } = self.plan_end(work);
+        let mut plan = self.plan_end(work);
+        let hold = self.keep_closed(&mut plan);
+        let EndPlan { end, work, is_lost } = plan;
 
         // A lost guard always reports `Lost`. `unlock` does the same.
         let lost = is_lost.then(|| Error::Lost(self.lost()));
-        let hold = match end {
-            LeaseEnd::Release => None,
-            LeaseEnd::HoldUntil(until) | LeaseEnd::DelayUntil(until) => {
-                self.begin_minimum_hold(until)
-            }
-            LeaseEnd::Expire => {
-                self.detach();
-                events::released(&self.config.claim.name, lost.as_ref().map_or(Ok(&()), Err));
-                return;
-            }
-        };
+        if end == LeaseEnd::Expire {
+            self.detach();
+            return events::released(&self.config.claim.name, lost.as_ref().map_or(Ok(&()), Err));
+        }
 
         let state = Arc::clone(self);
         let on_outcome = move |released| state.report_release(&lost.map_or(released, Err));
-        let Some(hold) = hold else {
-            return self.release_in_background(work, on_outcome);
-        };
+        match hold {
+            Some(hold) => hold.run(work, on_outcome),
+            None => self.release_in_background(work, on_outcome),
+        }
+    }
 
-        if let LeaseEnd::DelayUntil(until) = end {
+    /// Begins the hold or the delay, if `plan` has one. If the guard has been lost since, it
+    /// corrects the plan, because a lost lock must not be released during its delay.
+    pub(crate) fn keep_closed(self: &Arc<Self>, plan: &mut EndPlan) -> Option<MinimumHold> {
+        let (LeaseEnd::HoldUntil(until) | LeaseEnd::DelayUntil(until)) = plan.end else {
+            return None;
+        };
+        let hold = self.begin_minimum_hold(until);
+        if hold.is_none() {
+            *plan = self.plan_end(plan.work);
+        } else if plan.end == LeaseEnd::DelayUntil(until) {
             self.hand_over_at(until);
         }
-        hold.run(work, on_outcome);
+        hold
     }
 
     /// Releases the lock when its delay ends at `opens`, because nodes do not tell their waiters
@@ -372,6 +390,7 @@ mod tests {
             is_lost: false,
             has_work_ended: false,
             cancelled_at: None,
+            nested_cancelled_at: None,
             lock_delay: Duration::ZERO,
             hold_until: None,
         };

@@ -4,6 +4,7 @@
 //! are woken. A [`PendingLoss`] records the event and calls the program's `on_lost`. The error of
 //! the last extension is kept as the cause.
 
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::Waker;
@@ -95,13 +96,9 @@ impl TokenState {
             *last_key
         });
 
-        let previous = match wakers.iter_mut().find(|(other, _)| *other == key) {
-            Some((_, stored)) if stored.will_wake(waker) => None,
-            Some((_, stored)) => Some(std::mem::replace(stored, waker.clone())),
-            None => {
-                wakers.push((key, waker.clone()));
-                None
-            }
+        let previous = match wakers.get(&key) {
+            Some(stored) if stored.will_wake(waker) => None,
+            _ => wakers.insert(key, waker.clone()),
         };
 
         drop(inner);
@@ -114,9 +111,7 @@ impl TokenState {
     /// Removes the waker that [`listen`](Self::listen) registered under `key`.
     pub(crate) fn stop_listening(&self, key: u64) {
         let mut inner = self.lock();
-        let wakers = &mut inner.loss_wakers.wakers;
-        let at = wakers.iter().position(|(other, _)| *other == key);
-        let waker = at.map(|at| wakers.swap_remove(at));
+        let waker = inner.loss_wakers.wakers.remove(&key);
 
         drop(inner);
         drop(waker);
@@ -134,18 +129,18 @@ impl TokenState {
 #[derive(Debug, Default)]
 pub(super) struct LossWakers {
     last_key: u64,
-    wakers: Vec<(u64, Waker)>,
+    wakers: BTreeMap<u64, Waker>,
 }
 
 impl LossWakers {
     /// Removes all wakers. Pass them to [`wake`] after unlocking the token's mutex.
-    pub(super) fn take(&mut self) -> Vec<(u64, Waker)> {
+    pub(super) fn take(&mut self) -> BTreeMap<u64, Waker> {
         std::mem::take(&mut self.wakers)
     }
 }
 
-pub(super) fn wake(wakers: Vec<(u64, Waker)>) {
-    for (_, waker) in wakers {
+pub(super) fn wake(wakers: BTreeMap<u64, Waker>) {
+    for waker in wakers.into_values() {
         // A waker that panics must not keep the other tasks asleep.
         let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));
     }

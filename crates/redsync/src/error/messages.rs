@@ -192,7 +192,7 @@ impl Error {
                 )?;
                 write_fix(
                     f,
-                    "a nested re-entrant call may write, or have a fence, only if the outermost does",
+                    "take the lock only once, in the outer call, with all that the inner work needs",
                 )
             }
             Self::ShutDown => f.write_str("redsync was shut down"),

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use crate::engine::caller::Caller;
-use crate::engine::ending::{EndPlan, LeaseEnd, WorkState};
+use crate::engine::ending::{LeaseEnd, WorkState};
 use crate::engine::minimum_hold::MinimumHold;
 use crate::engine::renewal::BlockingWork;
 use crate::engine::state::TokenState;
@@ -239,23 +239,23 @@ impl<F> Guard<F> {
         self.on_drop.work_has_ended();
         self.state.reconnect().await;
 
-        let EndPlan { end, is_lost, .. } = self.state.plan_end(WorkState::Ended);
-        if let LeaseEnd::HoldUntil(until) = end {
+        let mut plan = self.state.plan_end(WorkState::Ended);
+        if let LeaseEnd::HoldUntil(_) | LeaseEnd::DelayUntil(_) = plan.end {
             self.state.engine.enter_runtime()?;
-            if let Some(hold) = self.state.begin_minimum_hold(until) {
+            if let Some(hold) = self.state.keep_closed(&mut plan) {
                 // Boxed to keep this future small, because few locks have a minimum hold.
                 return Box::pin(self.hold_to_minimum(hold)).await;
             }
         }
 
-        let result = if is_lost {
+        let result = if plan.is_lost {
             Err(Error::Lost(self.state.lost()))
         } else {
             let span = tracing::debug_span!("unlock", lock = %events::EscapedName(self.name()));
             self.state.release().instrument(span).await
         };
         self.on_drop = match &result {
-            _ if end == LeaseEnd::Expire => {
+            _ if plan.end == LeaseEnd::Expire => {
                 self.state.detach();
                 OnDrop::Nothing
             }

@@ -1,10 +1,11 @@
 //! Defines a mutex that its own work can take again.
 //!
-//! This file has the public methods. `access` waits for the lock or for a turn, and `scope` knows
-//! which calls are nested.
+//! This file has the public methods. `access` waits for the lock or for a turn, `scope` knows which
+//! calls are nested, and `turns` lets them work one at a time.
 
 pub(crate) mod access;
 pub(crate) mod scope;
+mod turns;
 
 use self::access::Access;
 use crate::error::Error;
@@ -39,7 +40,10 @@ use crate::protocol::Fence;
 /// * Only the outermost call acquires and releases the lock, and its options apply. A nested call
 ///   sends no request, and uses only its own [`wait`](Self::wait).
 /// * Nested calls that run side by side take turns, in order. **Plain work beside a nested call takes
-///   no turn,** so the two can overlap.
+///   no turn,** so the two can overlap. If the outermost call only reads, nested readers work together.
+/// * A nested future keeps its turn while it is not polled. So a nested call in the body of a loop over a
+///   `buffered` stream of such calls waits forever, with a warning. Collect the stream first.
+/// * [`lock_all`](crate::Redsync::lock_all), jobs and elections are not re-entrant.
 /// * Turns of different names can deadlock as locks do. Always nest names in the same order.
 /// * A nested fenced call gets the outermost call's fence, and a reader can enter a reader or a writer.
 ///
@@ -76,6 +80,8 @@ impl ReentrantMutex {
     /// # Cancel safety
     ///
     /// Dropping the future drops `work`. That releases the lock only if this is the outermost call.
+    /// In either case, other holders wait until the outermost call's [`lock_delay`](Self::lock_delay)
+    /// has passed since the drop. **Another nested call, such as a retry, does not wait for that.**
     pub fn run<W: Future>(
         &self,
         work: W,
@@ -115,7 +121,8 @@ impl ReentrantMutex {
     ///
     /// # Errors
     ///
-    /// Those of [`run`](Self::run). The closure learns of a loss only from its [`LostSignal`].
+    /// Those of [`run`](Self::run). The closure learns of a loss only from its [`LostSignal`], which
+    /// covers this lock, but not those of other names around it.
     ///
     /// # Panics
     ///
@@ -124,7 +131,8 @@ impl ReentrantMutex {
     /// # Cancel safety
     ///
     /// Once the wait is over, dropping the future does not stop `work`. Until it returns, it keeps its turn,
-    /// the turns of the enclosing calls, and the lock, even if all those calls have ended.
+    /// the turns of the enclosing calls, and all their locks, even if those calls have ended or the client is
+    /// shut down. It can still make nested calls.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&LostSignal) -> T + Send + 'static,

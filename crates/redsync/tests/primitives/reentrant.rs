@@ -1,24 +1,29 @@
 //! Work takes its own lock again, and still no two calls overlap.
 
 use std::cell::{Cell, RefCell};
-use std::future::{pending, ready};
+use std::future::{pending, poll_fn, ready};
 use std::pin::pin;
 use std::sync::mpsc;
 use std::thread;
 
-use futures_util::FutureExt;
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join, join_all, select};
+use futures_util::{FutureExt, StreamExt, stream};
 use redsync::clock::{DrivenClock, TokioClock};
 use redsync::node::MemoryNode;
 use redsync::{Error, ErrorKind, Redsync, ReentrantMutex, Wait, blocking};
+use redsync_simulation::simulate;
 use redsync_testkit::secs;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{LocalSet, spawn_local, yield_now};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::support::delayed_node::settle;
 use crate::support::scripted::{Kind, Scripted};
-use crate::support::{DEADLINE, assert_matches, client_on};
+use crate::support::warnings::warnings_during;
+use crate::support::{
+    DEADLINE, Held, assert_contains, assert_matches, assert_taken, client_on, driven, soon,
+};
 
 /// Two clients of one node.
 struct Site {
@@ -401,6 +406,12 @@ async fn a_nested_call_fails_only_if_it_needs_more_than_the_outermost_one_has() 
 }
 
 #[test]
+fn the_advice_for_a_deadlock_fits_each_cause() {
+    let name = redsync::LockName::new("a").unwrap();
+    assert_contains(&Error::WouldDeadlock { name }, &["take the lock only once"]);
+}
+
+#[test]
 fn without_async_only_the_closure_s_own_thread_is_inside() {
     let plain = blocking::Redsync::connect("memory:")
         .unwrap()
@@ -450,4 +461,179 @@ async fn nesting_does_not_make_a_future_larger() {
         size_of_val(&lock.run(once()).map(drop)),
         size_of_val(&once())
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_nested_call_keeps_the_rest_of_the_outermost_delay() {
+    let (site, lock) = Site::new();
+    let began = Instant::now();
+    let work = async {
+        begin(pin!(lock.run(pending::<()>()))).await;
+        // A retry neither waits for the delay nor ends it.
+        lock.run(sleep(secs(2))).await.unwrap();
+    };
+
+    lock.clone().lock_delay(secs(5)).run(work).await.unwrap();
+
+    assert_eq!(began.elapsed(), secs(2));
+    drop(site.rival.mutex("a").held().await);
+    assert_eq!(began.elapsed().as_secs(), 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_readers_work_together_only_under_a_read_lock() {
+    let (site, write) = Site::new();
+    let read = site.locks.rw_mutex("a").read().reentrant();
+    for (outer, expected) in [(&read, 1), (&write, 3)] {
+        let began = Instant::now();
+        let reads = join_all([(); 3].map(|()| read.run(async { sleep(secs(1)).await })));
+
+        assert!(outer.run(reads).await.unwrap().iter().all(Result::is_ok));
+
+        assert_eq!(began.elapsed().as_secs(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_reader_ends_all_readers_that_have_left_it() {
+    let (site, _) = Site::new();
+    let read = site.locks.rw_mutex("a").read().reentrant();
+    let mut reads = pin!(join_all([(); 20].map(|()| read.run(pending::<()>()))));
+
+    read.run(begin(&mut reads)).await.unwrap();
+
+    assert!(site.is_free().await);
+    assert!(
+        reads
+            .await
+            .into_iter()
+            .all(|it| kind(it) == Some(ErrorKind::Lost))
+    );
+}
+
+#[tokio::test]
+async fn each_of_many_joined_calls_is_polled_only_a_few_times() {
+    let (_, locks) = driven();
+    for mutex in [locks.mutex("a"), locks.rw_mutex("b").read()] {
+        let (lock, polls) = (mutex.reentrant(), &Cell::new(0));
+        let counted = |_| {
+            let mut call = Box::pin(lock.run(ready(())));
+            poll_fn(move |context| {
+                polls.set(polls.get() + 1);
+                call.poll_unpin(context)
+            })
+        };
+
+        lock.run(join_all((0..3_000).map(counted))).await.unwrap();
+
+        assert!(polls.get() < 3 * 3_000, "{polls:?}");
+    }
+}
+
+#[test]
+fn a_waiter_warns_once_if_the_call_with_the_turn_is_not_polled() {
+    let warnings = |story: fn(ReentrantMutex) -> LocalBoxFuture<'static, ()>| {
+        warnings_during(|| {
+            simulate(async |_| {
+                let lock = Site::new().1.wait(secs(100));
+                lock.run(story(lock.clone())).await.unwrap();
+            })
+        })
+    };
+    async fn two_more(lock: &ReentrantMutex) {
+        join_all([(); 2].map(|()| lock.run(ready(())))).await;
+    }
+
+    let while_working = warnings(|lock| {
+        Box::pin(async move {
+            let mut first = pin!(lock.run(sleep(secs(1))));
+            begin(&mut first).await;
+            two_more(&lock).await;
+        })
+    });
+    let in_a_buffer = warnings(|lock| {
+        Box::pin(async move {
+            let mut calls = stream::iter([1, 2])
+                .map(|time| lock.run(sleep(secs(time))))
+                .buffered(2);
+            calls.next().await;
+            two_more(&lock).await;
+        })
+    });
+    let healthy = warnings(|lock| {
+        Box::pin(async move {
+            lock.run(sleep(secs(1))).await.unwrap();
+            _ = tokio::join!(biased; lock.run(sleep(secs(60))), two_more(&lock));
+        })
+    });
+
+    assert_eq!(
+        while_working,
+        ["a nested call has the turn, but is not polled"]
+    );
+    assert_eq!(in_a_buffer, while_working);
+    assert_eq!(healthy, [""; 0]);
+}
+
+#[tokio::test]
+async fn two_closures_and_a_sibling_take_turns_before_and_after_a_cancellation() {
+    let (site, lock) = Site::new();
+    let (report, mut reports) = tokio::sync::mpsc::unbounded_channel();
+    // At each order, a closure tries to get the turn, and keeps it until the next order.
+    let closure = |name| {
+        let ((order, orders), lock, report) = (mpsc::channel(), lock.clone(), report.clone());
+        let work = move |_: &_| {
+            while let Ok(()) = orders.recv() {
+                let keep = async {
+                    report.send(true).unwrap();
+                    _ = orders.recv();
+                };
+                Handle::current().block_on(lock.try_run(keep)).unwrap();
+                _ = report.send(false);
+            }
+        };
+        let other = site.locks.mutex(name).reentrant();
+        (order, async move { other.run_blocking(work).await })
+    };
+    let ((first, one), (second, two)) = (closure("b"), closure("c"));
+    let mut has_turn = async |closure: &mpsc::Sender<()>| {
+        closure.send(()).unwrap();
+        soon(reports.recv()).await.unwrap()
+    };
+
+    let sibling = async {
+        let refused = async { assert!(!has_turn(&first).await && !has_turn(&second).await) };
+        lock.run(refused).await.unwrap();
+        assert!(has_turn(&first).await && !has_turn(&second).await);
+        assert_eq!(lock.try_run(ready(())).await.unwrap(), None);
+    };
+    let cancel_closures = select(Box::pin(join(one, two)), Box::pin(sibling)).map(drop);
+    lock.run(cancel_closures).await.unwrap();
+
+    assert!(!has_turn(&second).await && !has_turn(&first).await);
+    assert!(has_turn(&second).await && !has_turn(&first).await);
+    assert!(!site.is_free().await);
+}
+
+#[tokio::test]
+async fn a_closure_keeps_the_locks_around_it_through_a_shutdown() {
+    let clock = DrivenClock::new();
+    let node = MemoryNode::with_clock(clock.clone());
+    let (locks, rival) = (client_on(&clock, node.clone()), client_on(&clock, node));
+    let [from, to] = ["from", "to"].map(|name| locks.mutex(name).reentrant());
+    let ((_finish, may_finish), (sender, works)) = (mpsc::channel::<()>(), oneshot::channel());
+    let work = move |_: &_| {
+        sender.send(()).unwrap();
+        _ = may_finish.recv();
+    };
+    tokio::spawn(from.run(async move { to.run_blocking(work).await }));
+    works.await.unwrap();
+
+    tokio::spawn(async move { locks.shutdown().await });
+
+    for _ in 0..20 {
+        settle().await;
+        clock.advance(secs(1));
+    }
+    assert_taken(&rival.mutex("from")).await;
 }

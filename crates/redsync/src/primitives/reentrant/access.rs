@@ -9,6 +9,8 @@ use std::slice;
 use std::sync::Arc;
 use std::task::Poll;
 
+use tokio::task::{consume_budget, unconstrained};
+
 use super::scope::{OpenScope, Scope, Turn, WorkKind};
 use crate::error::Error;
 use crate::events;
@@ -40,16 +42,21 @@ impl Access {
                     .transpose()
                     .map_or(Poll::Pending, Poll::Ready)
             });
-            let scope = tokio::select! {
-                biased;
-                scope = inside => scope?,
-                guard = async { mutex.lock().await } => return Ok(guard?.into()),
+            let scope = match enclosing(&mutex)? {
+                Some(scope) => scope,
+                None => tokio::select! {
+                    biased;
+                    scope = inside => scope?,
+                    guard = async { mutex.lock().await } => return Ok(guard?.into()),
+                },
             };
 
+            // If tokio's budget delayed the first poll, a later caller could overtake this one.
             let waiting = pin!(wait_for_turn(&scope, &mutex.options.wait));
-            unless_lost(scope.lost(), LostSignal::check, waiting)
-                .await?
-                .map(Self::Nested)
+            let turn =
+                unconstrained(unless_lost(scope.lost(), LostSignal::check, waiting)).await??;
+            yield_if_busy().await;
+            Ok(Self::Nested(turn))
         })
     }
 
@@ -59,8 +66,8 @@ impl Access {
             let Some(scope) = enclosing(&mutex)? else {
                 return Ok(mutex.try_lock().await?.map(Self::from));
             };
-            // As in `wait_for_turn`. A loop of tries must also let the call that has the turn go on.
-            tokio::task::consume_budget().await;
+            // A loop of tries must also let the call that has the turn go on.
+            yield_if_busy().await;
             Ok(scope.try_turn().map(Self::Nested))
         })
     }
@@ -100,7 +107,7 @@ impl Access {
             let inside = pin!(scope.poll_inside(work));
             let running = pin!(unless_lost(scope.lost(), LostSignal::check, inside));
 
-            // Only a cancellation of the outermost call concerns the lock.
+            // A nested call's scope records its cancellation.
             let guards = scope.guard().map(slice::from_ref).unwrap_or_default();
             track_suspension(guards, pin!(track_cancellation(guards, running))).await??
         };
@@ -170,11 +177,21 @@ async fn wait_for_turn(scope: &Arc<Scope>, wait: &Wait) -> Result<Turn, Error> {
         }
         _ => engine.timeout_at(wait.end(engine.clock.now()), turn).await,
     };
-    let turn = result.ok_or_else(|| Error::turn_taken(scope.lock.config.claim.name.clone()))??;
+    Ok(result.ok_or_else(|| Error::turn_taken(scope.lock.config.claim.name.clone()))??)
+}
 
-    // A loop of nested calls must let the runtime renew the lock.
-    tokio::task::consume_budget().await;
-    Ok(turn)
+/// Yields if the task has used up tokio's budget, so that a loop of nested calls lets the runtime
+/// renew the lock. It yields only once, or many joined calls would take quadratic time.
+async fn yield_if_busy() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            Poll::Ready(())
+        } else {
+            pin!(consume_budget()).poll(context)
+        }
+    })
+    .await;
 }
 
 /// Closes `scope`, and releases the lock if this was the outermost call.

@@ -5,19 +5,21 @@
 //! a local mutex that lets one nested call work at a time.
 //!
 //! A nested future can be moved out of the enclosing work. So it owns neither its turn nor the lock.
-//! Its scope does, and closing a scope also closes the one nested in it. The exception is the scope
+//! Its scope does, and closing a scope also closes those nested in it. The exception is the scope
 //! of a thread, which cannot be stopped: it stays open until the thread's closure returns.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 
+use super::turns::{Permit, Turns};
 use crate::engine::Engine;
 use crate::engine::caller::Caller;
+use crate::engine::renewal::BlockingWork;
 use crate::engine::state::TokenState;
 use crate::error::Lost;
 use crate::lock::guard::Guard;
@@ -28,18 +30,33 @@ use crate::sync::Mutex;
 pub(super) struct Scope {
     /// The lock that the outermost call has acquired.
     pub(super) lock: Arc<TokenState>,
-    /// Has one permit.
-    turn: Arc<Semaphore>,
+    /// Those of the calls that are nested in this one.
+    turns: Arc<Turns>,
+    /// Has no permits. Closing it wakes the calls that wait for a turn here.
+    end: Semaphore,
     /// `None` once the scope is closed.
     open: Mutex<Option<OpenState>>,
 }
 
 struct OpenState {
     hold: Hold,
-    /// The scope of the nested future that has the turn.
-    nested: Weak<Scope>,
+    /// The scopes of the nested futures that are working, and of some that have ended.
+    nested: Vec<Weak<Scope>>,
+    /// True while the work of a nested call waits at an await.
+    is_suspended: bool,
     /// Wakes this scope's future when an enclosing scope closes.
     waker: Option<Waker>,
+}
+
+impl OpenState {
+    fn add_nested(&mut self, scope: &Arc<Scope>) {
+        // Only when the list is full, so that a call takes constant time on average.
+        if self.nested.len() == self.nested.capacity() {
+            self.nested.retain(|scope| scope.strong_count() > 0);
+            self.nested.reserve(self.nested.len());
+        }
+        self.nested.push(Arc::downgrade(scope));
+    }
 }
 
 /// Keeps other callers out until it is dropped. It contains either the guard, or a turn and the hold
@@ -47,15 +64,17 @@ struct OpenState {
 type Hold = Arc<dyn Send + Sync>;
 
 impl Scope {
-    fn new(lock: Arc<TokenState>, hold: Hold) -> Arc<Self> {
+    fn new(lock: &Arc<TokenState>, turns: Arc<Turns>, hold: Hold) -> Arc<Self> {
         let open = OpenState {
             hold,
-            nested: Weak::new(),
+            nested: Vec::new(),
+            is_suspended: false,
             waker: None,
         };
         Arc::new(Self {
-            lock,
-            turn: Arc::new(Semaphore::new(1)),
+            lock: Arc::clone(lock),
+            turns,
+            end: Semaphore::new(0),
             open: Mutex::new(Some(open)),
         })
     }
@@ -78,7 +97,7 @@ impl Scope {
 
     /// Takes the turn, unless another nested call has it or waits for it.
     pub(super) fn try_turn(self: &Arc<Self>) -> Option<Turn> {
-        let permit = Arc::clone(&self.turn).try_acquire_owned().ok()?;
+        let permit = self.turns.try_take().filter(|_| !self.end.is_closed())?;
         Some(Turn {
             enclosing: Arc::clone(self),
             permit,
@@ -87,9 +106,11 @@ impl Scope {
 
     /// Waits for the turn, behind all earlier callers. Fails when the scope closes.
     pub(super) async fn turn(self: Arc<Self>) -> Result<Turn, Lost> {
-        // If tokio's budget delayed the first poll, a later caller could overtake this one.
-        let permit = tokio::task::unconstrained(Arc::clone(&self.turn).acquire_owned()).await;
-        let permit = permit.map_err(|_| self.ended())?;
+        let permit = tokio::select! {
+            biased;
+            _ = self.end.acquire() => return Err(self.ended()),
+            permit = self.turns.take() => permit,
+        };
         Ok(Turn {
             enclosing: self,
             permit,
@@ -119,6 +140,8 @@ impl Scope {
     fn hold_for_poll(&self, waker: &Waker) -> Option<Hold> {
         let mut open = self.open.lock();
         let state = open.as_mut()?;
+        // A panic during the poll is no cancellation.
+        state.is_suspended = false;
         let (hold, previous) = (Arc::clone(&state.hold), state.waker.replace(waker.clone()));
 
         // Dropping a waker may drop a task that closes this scope.
@@ -127,13 +150,29 @@ impl Scope {
         Some(hold)
     }
 
+    /// Records that the work of a nested call is unfinished, so that closing this scope cancels it.
+    fn suspend(&self) {
+        let was_open = self
+            .open
+            .lock()
+            .as_mut()
+            .map(|state| state.is_suspended = true);
+        if was_open.is_none() {
+            self.lock.record_nested_cancellation();
+        }
+    }
+
     /// Closes this scope and those of its nested futures. Returns the waker of its own future.
     fn close(&self) -> Option<Waker> {
         let state = self.open.lock().take()?;
-        self.turn.close();
-        if let Some(waker) = state.nested.upgrade().and_then(|nested| nested.close()) {
-            waker.wake();
+        self.end.close();
+        if state.is_suspended {
+            self.lock.record_nested_cancellation();
         }
+        let nested = state.nested.iter().filter_map(Weak::upgrade);
+        nested
+            .filter_map(|scope| scope.close())
+            .for_each(Waker::wake);
         state.waker
     }
 
@@ -150,7 +189,7 @@ impl Scope {
 /// A nested call's right to work.
 pub(crate) struct Turn {
     pub(super) enclosing: Arc<Scope>,
-    permit: OwnedSemaphorePermit,
+    permit: Permit,
 }
 
 /// The kind of work in a scope.
@@ -165,31 +204,41 @@ pub(crate) struct OpenScope {
     scope: Arc<Scope>,
     /// Only the outermost call has it.
     guard: Option<Arc<Guard>>,
+    /// The turns of which a nested call has one.
+    taken: Option<Arc<Turns>>,
 }
 
 impl OpenScope {
     pub(super) fn outermost(guard: Guard) -> Self {
         let guard = Arc::new(guard);
         Self {
-            scope: Scope::new(guard.state(), guard.clone()),
+            scope: Scope::new(&guard.state, Turns::new(&guard.state), guard.clone()),
             guard: Some(guard),
+            taken: None,
         }
     }
 
     /// Opens the scope of a nested call. Fails if the enclosing call has ended.
     pub(super) fn nested(turn: Turn, kind: WorkKind) -> Result<Self, Lost> {
         let Turn { enclosing, permit } = turn;
+        // If the scope is closed, the permit is dropped after its mutex is unlocked.
+        let mut permit = Some(permit);
         let scope = enclosing.open.lock().as_mut().map(|outer| {
-            let hold = Arc::new((permit, Arc::clone(&outer.hold)));
-            let scope = Scope::new(Arc::clone(&enclosing.lock), hold);
+            let hold = Arc::new((permit.take(), Arc::clone(&outer.hold)));
+            let scope = Scope::new(&enclosing.lock, Turns::new(&enclosing.lock), hold);
             if kind == WorkKind::Future {
-                outer.nested = Arc::downgrade(&scope);
+                outer.add_nested(&scope);
             }
             scope
         });
 
         let scope = scope.ok_or_else(|| enclosing.ended())?;
-        Ok(Self { scope, guard: None })
+        enclosing.turns.record_poll();
+        Ok(Self {
+            scope,
+            guard: None,
+            taken: Some(Arc::clone(&enclosing.turns)),
+        })
     }
 
     pub(super) fn guard(&self) -> Option<&Guard> {
@@ -200,14 +249,23 @@ impl OpenScope {
         self.scope.lost()
     }
 
-    /// Returns the open scopes of this client that are around the caller.
+    /// Copies the open scopes of this client that are around the caller, for a closure.
+    ///
+    /// SAFETY RULE (protocol §8): a copy shares the turns of its original. Otherwise the closure's
+    /// nested writers could overlap with others.
     pub(super) fn surroundings(&self) -> Surroundings {
-        let with_hold = |scope: Arc<Scope>| {
-            let hold = Arc::clone(&scope.open.lock().as_ref()?.hold);
-            Some((scope, hold))
+        let copy = |original: Arc<Scope>| {
+            let hold = Arc::clone(&original.open.lock().as_ref()?.hold);
+            let scope = Scope::new(&original.lock, Arc::clone(&original.turns), hold);
+            let copy = Self {
+                scope,
+                guard: None,
+                taken: None,
+            };
+            Some((original.lost().blocking_work(), copy))
         };
         let scopes = Scope::around_caller(&self.scope.lock.engine).into_iter();
-        Surroundings(scopes.filter_map(with_hold).collect())
+        Surroundings(scopes.filter_map(copy).collect())
     }
 
     /// Polls `work` inside the scope.
@@ -218,11 +276,33 @@ impl OpenScope {
         &self,
         mut work: Pin<&mut W>,
     ) -> impl Future<Output = Result<W::Output, Lost>> {
+        let mut relay: Option<Arc<WakeRelay>> = None;
         poll_fn(move |context| {
             let Some(_hold) = self.scope.hold_for_poll(context.waker()) else {
                 return Poll::Ready(Err(self.scope.ended()));
             };
-            self.scope.enter(|| work.as_mut().poll(context)).map(Ok)
+            let Some(turns) = &self.taken else {
+                return self.scope.enter(|| work.as_mut().poll(context)).map(Ok);
+            };
+
+            relay.take_if(|relay| !relay.task.will_wake(context.waker()));
+            let relay = relay.get_or_insert_with(|| {
+                Arc::new(WakeRelay {
+                    task: context.waker().clone(),
+                    scope: Arc::downgrade(&self.scope),
+                    turns: Arc::downgrade(turns),
+                })
+            });
+            let waker = Waker::from(Arc::clone(relay));
+
+            turns.record_poll();
+            let polled = self
+                .scope
+                .enter(|| work.as_mut().poll(&mut Context::from_waker(&waker)));
+            if polled.is_pending() {
+                self.scope.suspend();
+            }
+            polled.map(Ok)
         })
     }
 
@@ -253,14 +333,31 @@ impl Drop for OpenScope {
     }
 }
 
-/// The scopes that a closure takes to its thread, innermost first. Their turns and locks stay held until it
-/// returns.
-pub(super) struct Surroundings(Vec<(Arc<Scope>, Hold)>);
+/// The waker of a nested call's work. It tells the turns that their owner needs a poll.
+struct WakeRelay {
+    task: Waker,
+    scope: Weak<Scope>,
+    turns: Weak<Turns>,
+}
+
+impl Wake for WakeRelay {
+    fn wake(self: Arc<Self>) {
+        let has_turn = self.scope.upgrade().is_some_and(|it| !it.end.is_closed());
+        if has_turn && let Some(turns) = self.turns.upgrade() {
+            turns.record_wake();
+        }
+        self.task.wake_by_ref();
+    }
+}
+
+/// The scopes that a closure takes to its thread, innermost first. Their turns and locks stay held and usable
+/// until it returns.
+pub(super) struct Surroundings(Vec<(BlockingWork, OpenScope)>);
 
 impl Surroundings {
     pub(super) fn enter<T>(mut self, work: impl FnOnce() -> T) -> T {
         match self.0.pop() {
-            Some((outermost, _hold)) => outermost.enter(|| self.enter(work)),
+            Some((_renewed, outermost)) => outermost.scope.enter(|| self.enter(work)),
             None => work(),
         }
     }
