@@ -637,3 +637,41 @@ async fn a_closure_keeps_the_locks_around_it_through_a_shutdown() {
     }
     assert_taken(&rival.mutex("from")).await;
 }
+
+#[tokio::test]
+async fn a_future_that_a_closure_returns_is_still_inside_the_enclosing_call() {
+    let (site, lock) = Site::new();
+    let (other, mut inner) = (
+        site.locks.mutex("b").reentrant(),
+        Box::pin(lock.run(yield_now())),
+    );
+    let closure = other.run_blocking(|_| {
+        Handle::current().block_on(begin(&mut inner));
+        inner
+    });
+
+    lock.run(async { closure.await.unwrap().await })
+        .await
+        .unwrap()
+        .unwrap();
+
+    assert!(site.is_free().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_of_refused_calls_lets_the_call_with_the_turn_finish() {
+    let (_, lock) = Site::new();
+    let hasty = lock.clone().wait(Wait::tries(1));
+    let retry = async {
+        for _ in 0..1_000 {
+            if hasty.run(ready(())).await.is_ok() {
+                return true;
+            }
+        }
+        false
+    };
+
+    let both = lock.run(join(lock.run(yield_now()), retry)).await;
+
+    assert_matches!(both, Ok((Ok(()), true)));
+}

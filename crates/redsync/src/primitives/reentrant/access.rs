@@ -53,10 +53,9 @@ impl Access {
 
             // If tokio's budget delayed the first poll, a later caller could overtake this one.
             let waiting = pin!(wait_for_turn(&scope, &mutex.options.wait));
-            let turn =
-                unconstrained(unless_lost(scope.lost(), LostSignal::check, waiting)).await??;
+            let turn = unconstrained(unless_lost(scope.lost(), LostSignal::check, waiting)).await;
             yield_if_busy().await;
-            Ok(Self::Nested(turn))
+            Ok(Self::Nested(turn??))
         })
     }
 

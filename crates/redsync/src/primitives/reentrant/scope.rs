@@ -204,8 +204,8 @@ pub(crate) struct OpenScope {
     scope: Arc<Scope>,
     /// Only the outermost call has it.
     guard: Option<Arc<Guard>>,
-    /// The turns of which a nested call has one.
-    taken: Option<Arc<Turns>>,
+    /// The scope whose turn a nested call has.
+    enclosing: Option<Arc<Scope>>,
 }
 
 impl OpenScope {
@@ -214,7 +214,7 @@ impl OpenScope {
         Self {
             scope: Scope::new(&guard.state, Turns::new(&guard.state), guard.clone()),
             guard: Some(guard),
-            taken: None,
+            enclosing: None,
         }
     }
 
@@ -237,7 +237,7 @@ impl OpenScope {
         Ok(Self {
             scope,
             guard: None,
-            taken: Some(Arc::clone(&enclosing.turns)),
+            enclosing: Some(enclosing),
         })
     }
 
@@ -256,13 +256,11 @@ impl OpenScope {
     pub(super) fn surroundings(&self) -> Surroundings {
         let copy = |original: Arc<Scope>| {
             let hold = Arc::clone(&original.open.lock().as_ref()?.hold);
-            let scope = Scope::new(&original.lock, Arc::clone(&original.turns), hold);
-            let copy = Self {
-                scope,
-                guard: None,
-                taken: None,
-            };
-            Some((original.lost().blocking_work(), copy))
+            Some(ScopeCopy {
+                scope: Scope::new(&original.lock, Arc::clone(&original.turns), hold),
+                _renewed: original.lost().blocking_work(),
+                original,
+            })
         };
         let scopes = Scope::around_caller(&self.scope.lock.engine).into_iter();
         Surroundings(scopes.filter_map(copy).collect())
@@ -281,7 +279,7 @@ impl OpenScope {
             let Some(_hold) = self.scope.hold_for_poll(context.waker()) else {
                 return Poll::Ready(Err(self.scope.ended()));
             };
-            let Some(turns) = &self.taken else {
+            let Some(turns) = self.enclosing.as_ref().map(|it| &it.turns) else {
                 return self.scope.enter(|| work.as_mut().poll(context)).map(Ok);
             };
 
@@ -325,6 +323,12 @@ impl OpenScope {
 
 impl Drop for OpenScope {
     fn drop(&mut self) {
+        // A nested closure may keep the turn, but needs no poll.
+        if let Some(enclosing) = &self.enclosing
+            && !self.scope.end.is_closed()
+        {
+            enclosing.turns.record_poll();
+        }
         self.scope.close();
         if let Some(guard) = &self.guard {
             // If a nested thread keeps the lock, this task's next call does not wait for itself.
@@ -352,13 +356,30 @@ impl Wake for WakeRelay {
 
 /// The scopes that a closure takes to its thread, innermost first. Their turns and locks stay held and usable
 /// until it returns.
-pub(super) struct Surroundings(Vec<(BlockingWork, OpenScope)>);
+pub(super) struct Surroundings(Vec<ScopeCopy>);
 
 impl Surroundings {
     pub(super) fn enter<T>(mut self, work: impl FnOnce() -> T) -> T {
         match self.0.pop() {
-            Some((_renewed, outermost)) => outermost.scope.enter(|| self.enter(work)),
+            Some(outermost) => outermost.scope.enter(|| self.enter(work)),
             None => work(),
+        }
+    }
+}
+
+/// A scope that stays open while a closure works, and then for as long as its original does.
+struct ScopeCopy {
+    _renewed: BlockingWork,
+    scope: Arc<Scope>,
+    original: Arc<Scope>,
+}
+
+impl Drop for ScopeCopy {
+    fn drop(&mut self) {
+        // The closure may have returned an unfinished nested future.
+        let adopt = |original: &mut OpenState| original.add_nested(&self.scope);
+        if self.original.open.lock().as_mut().map(adopt).is_none() {
+            self.scope.close();
         }
     }
 }

@@ -1,25 +1,24 @@
 //! Lets the nested calls of one scope work one at a time, in the order of their arrival.
 //!
-//! A future that is not polled keeps its turn, and the others wait forever. So the turns note since
-//! when their owner has needed a poll, and a waiter warns if that lasts for an expiry.
+//! A future that is not polled keeps its turn, and the others wait forever. So the turns note
+//! when their owner needs a poll, and a waiter warns if that lasts for an expiry.
 
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::engine::state::TokenState;
 use crate::events;
-use crate::protocol::Instant;
-use crate::sync::Mutex;
 
 pub(super) struct Turns {
     lock: Arc<TokenState>,
     free: Semaphore,
-    /// When the call that has the turn was woken, unless it has been polled since.
-    woken_at: Mutex<Option<Instant>>,
+    /// Counts wakes and polls. It is odd while the call that has the turn needs a poll. It is no
+    /// time, because a waker must not call the program's clock.
+    steps: AtomicU32,
     has_warned: AtomicBool,
 }
 
@@ -35,7 +34,7 @@ impl Turns {
         Arc::new(Self {
             lock: Arc::clone(lock),
             free: Semaphore::new(at_once),
-            woken_at: Mutex::new(None),
+            steps: AtomicU32::new(0),
             has_warned: AtomicBool::new(false),
         })
     }
@@ -55,12 +54,14 @@ impl Turns {
     }
 
     pub(super) fn record_wake(&self) {
-        let now = self.lock.engine.clock.now();
-        self.woken_at.lock().get_or_insert(now);
+        self.steps.fetch_or(1, Ordering::Relaxed);
     }
 
     pub(super) fn record_poll(&self) {
-        *self.woken_at.lock() = None;
+        let next_even = |steps: u32| Some((steps | 1).wrapping_add(1));
+        _ = self
+            .steps
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next_even);
     }
 
     fn own(self: &Arc<Self>, permit: SemaphorePermit<'_>) -> Permit {
@@ -70,12 +71,16 @@ impl Turns {
 
     async fn warn_of_stall(&self) -> Infallible {
         let (clock, expiry) = (&self.lock.engine.clock, self.lock.expiry().as_duration());
+        let steps = || self.steps.load(Ordering::Relaxed);
         loop {
-            let (woken_at, now) = (self.woken_at(), clock.now());
-            // If the whole task was held up, the owner gets a little more time.
-            let due = (woken_at.unwrap_or(now) + expiry).max(now + expiry / 16);
-            clock.sleep_until(due).await;
-            if woken_at.is_some() && woken_at == self.woken_at() {
+            let before = steps();
+            let is_stalled = || before % 2 == 1 && steps() == before;
+            // In two halves, so that the owner gets a poll in between if the whole task was held up.
+            clock.sleep(expiry / 2).await;
+            if is_stalled() {
+                clock.sleep(expiry / 2).await;
+            }
+            if is_stalled() {
                 break;
             }
         }
@@ -84,10 +89,6 @@ impl Turns {
             events::turn_is_stalled(&self.lock.config.claim.name);
         }
         pending().await
-    }
-
-    fn woken_at(&self) -> Option<Instant> {
-        *self.woken_at.lock()
     }
 }
 

@@ -94,7 +94,7 @@ async fn hold(mutex: Mutex, is_renewed: bool, ending: Ending) -> Result<bool, Er
         Ending::HandOn => drop(guard.into_lease()),
         Ending::MinimumHold | Ending::Release => guard.unlock().await?,
     }
-    Ok(began.elapsed() < ms(250))
+    Ok(ending != Ending::HandOn || began.elapsed() < ms(250))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
