@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{ResolvesClientCert, WebPkiServerVerifier, verify_server_name};
+use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -37,10 +37,14 @@ pub(crate) fn config(
         .map_err(|error| error.to_string())?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
-    Ok(match identity {
+    let mut config = match identity {
         None => config.with_no_client_auth(),
         Some(identity) => config.with_client_cert_resolver(Arc::clone(identity)),
-    })
+    };
+    // With client certificates and `tls-session-caching no`, Redis issues tickets, but aborts each
+    // handshake that presents one.
+    config.resumption = Resumption::disabled();
+    Ok(config)
 }
 
 /// Which certificates the client accepts.
@@ -129,7 +133,9 @@ pub(crate) fn identity(certificate: &Pem, key: &Pem) -> Result<Identity, Message
 
             CertifiedKey::new(chain, signing)
         }
-        Err(error) => return Err(format!("{}: {error}", certificate.path).into()),
+        Err(error) => {
+            return Err(Message::new(format!("{}: {error}", certificate.path)).with_fix(SUPPORTED));
+        }
     };
     Ok(Arc::new(SingleCertAndKey::from(certified)))
 }
@@ -302,13 +308,29 @@ pub(crate) enum Failure {
     Refused(&'static str),
     /// The server does not speak TLS.
     NoTls,
+    /// A certificate of the server has a key or a signature that this library cannot check.
+    Unsupported,
+    /// The server has refused the first message. It may be reconfigured at any moment.
+    NothingInCommon,
 }
 
 impl Failure {
-    /// Finds the TLS failure in an I/O error, if it is one that a retry cannot fix.
-    pub(crate) fn from_io_error(error: &std::io::Error) -> Option<Self> {
+    /// Finds the TLS failure in an I/O error, if its cause is known. `first` holds the first bytes
+    /// that the server has sent.
+    pub(crate) fn from_io_error(error: &std::io::Error, first: &[u8]) -> Option<Self> {
         let error = error.get_ref()?.downcast_ref::<Error>()?;
         Some(match error {
+            // Older versions of rustls lack these variants.
+            Error::InvalidCertificate(why)
+                if format!("{why:?}").contains("UnsupportedSignatureAlgorithm") =>
+            {
+                Self::Unsupported
+            }
+            Error::AlertReceived(AlertDescription::HandshakeFailure)
+                if first.first() == Some(&ALERT) =>
+            {
+                Self::NothingInCommon
+            }
             Error::InvalidCertificate(why) => Self::Distrusted(match why {
                 CertificateError::UnknownIssuer => {
                     "if it is the right server, name the authority that signed its certificate: ca=FILE"
@@ -329,9 +351,10 @@ impl Failure {
                 }
                 _ => "check the server's certificate",
             }),
-            Error::AlertReceived(AlertDescription::CertificateRequired) => {
-                Self::Refused("give it a client certificate: cert=FILE&key=FILE")
-            }
+            // TLS 1.2 has no alert of its own for this.
+            Error::AlertReceived(
+                AlertDescription::CertificateRequired | AlertDescription::HandshakeFailure,
+            ) => Self::Refused("give it a client certificate: cert=FILE&key=FILE"),
             Error::AlertReceived(
                 AlertDescription::UnknownCA
                 | AlertDescription::BadCertificate
@@ -346,3 +369,9 @@ impl Failure {
         })
     }
 }
+
+pub(crate) const SUPPORTED: &str =
+    "use certificates with RSA (PKCS #1), Ed25519, or P-256 or P-384 with SHA-256 or SHA-384";
+
+/// The first byte of a TLS record with an alert.
+const ALERT: u8 = 0x15;

@@ -35,7 +35,7 @@ pub(crate) struct Handshake<'a> {
     /// A command with a key, which replaces `commands` if a proxy closes the connection at those.
     /// `None` if the caller needs their replies.
     pub(crate) fallback: Option<&'a Command>,
-    /// Called when the server has accepted a connection.
+    /// Called when the server has accepted a connection, before any TLS handshake.
     pub(crate) on_connected: &'a (dyn Fn() + Sync),
 }
 
@@ -159,12 +159,11 @@ impl Handshake<'_> {
             self.account.clone()
         };
 
-        let transport = connect(self.endpoint, &first).await;
+        let transport = connect(self.endpoint, &first, self.on_connected).await;
         let failed = |error: io::Error| {
             Failure::Other(socket_fault(&error, &first.read(), has_tls, account))
         };
         let (wire, driver) = Multiplexer::new(transport.map_err(failed)?, Box::new(|_| ()));
-        (self.on_connected)();
         let mut open = RawConnection { wire, driver };
 
         let refusal = |error: &ErrorReply| {

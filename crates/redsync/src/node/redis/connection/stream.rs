@@ -27,9 +27,14 @@ use crate::sys;
 pub(crate) async fn connect(
     endpoint: &Endpoint,
     first: &FirstBytes,
+    on_connected: &(dyn Fn() + Sync),
 ) -> io::Result<Box<dyn Transport>> {
     match endpoint {
-        Endpoint::Tcp { host, port } => Ok(Box::new(first.record(connect_tcp(host, *port).await?))),
+        Endpoint::Tcp { host, port } => {
+            let stream = connect_tcp(host, *port).await?;
+            on_connected();
+            Ok(Box::new(first.record(stream)))
+        }
         #[cfg(feature = "tls")]
         Endpoint::Tls {
             host,
@@ -40,6 +45,7 @@ pub(crate) async fn connect(
         } => {
             let config = settings.config(*is_announced).await;
             let stream = connect_tcp(host, *port).await?;
+            on_connected();
             let peer = stream.peer_addr()?;
 
             let connector = tokio_rustls::TlsConnector::from(config);
@@ -52,7 +58,11 @@ pub(crate) async fn connect(
                 }
             }
         }
-        Endpoint::Unix(path) => Ok(Box::new(first.record(sys::connect_unix(path).await?))),
+        Endpoint::Unix(path) => {
+            let stream = sys::connect_unix(path).await?;
+            on_connected();
+            Ok(Box::new(first.record(stream)))
+        }
     }
 }
 
@@ -238,6 +248,16 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Recorded<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    /// Sends all messages of a TLS flight at once. A server that refuses the first closes the
+    /// connection, and a second write would fail before the client has read why.
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, parts)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

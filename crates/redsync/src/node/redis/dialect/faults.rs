@@ -38,7 +38,7 @@ pub(crate) fn socket_fault(
     if let Some(what) = describe_foreign_peer(first, has_tls, account) {
         return cannot_connect(what);
     }
-    io_fault("cannot connect", error, account)
+    io_fault("cannot connect", error, first, account)
 }
 
 /// Returns true if the peer has closed the connection.
@@ -61,16 +61,27 @@ fn cannot_connect(reason: Message) -> NodeFault {
 const SPEAKS_TLS: &str = "the server speaks TLS: write rediss:// in place of redis:// \
                           (keep any +sentinel or +cluster)";
 
-fn io_fault(what: &str, error: &io::Error, account: &Account) -> NodeFault {
+#[cfg_attr(not(feature = "tls"), expect(unused_variables))]
+fn io_fault(what: &str, error: &io::Error, first: &[u8], account: &Account) -> NodeFault {
     let cause = tidy_io_message(&error.to_string());
     let cause = account.redact(&cause);
 
     #[cfg(feature = "tls")]
-    if let Some(failure) = crate::node::redis::config::tls::Failure::from_io_error(error) {
-        use crate::node::redis::config::tls::Failure;
+    if let Some(failure) = crate::node::redis::config::tls::Failure::from_io_error(error, first) {
+        use crate::node::redis::config::tls::{Failure, SUPPORTED};
         let (hint, remedy) = match failure {
             Failure::Distrusted(hint) => (hint, Remedy::Node),
             Failure::Refused(hint) => (hint, Remedy::Access),
+            Failure::Unsupported => {
+                let cause = "the server's certificate has an unsupported key or signature";
+                return cannot_connect(Message::new(cause).with_fix(SUPPORTED));
+            }
+            Failure::NothingInCommon => {
+                let cause =
+                    "the server has no key or cipher that redsync supports (HandshakeFailure)";
+                return NodeFault::unreachable(format!("{what}: {cause}"))
+                    .with_fix(format!("{SUPPORTED}, and the default ciphers"));
+            }
             Failure::NoTls => (
                 "it does not speak TLS: write redis://, or name its TLS port \
                  (keep any +sentinel or +cluster)",
