@@ -36,6 +36,8 @@ jobs:
       - uses: actions/checkout@v6
       - uses: dtolnay/rust-toolchain@1.95.0
       - uses: Swatinem/rust-cache@v2
+      # Under `unshare --map-root-user`, even root cannot enter another user's home of mode 0750.
+      - run: chmod o+x "$HOME"
       # Some tests need root: they use a second user, PID namespaces and small file systems.
       - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run tests extended
 

@@ -82,10 +82,13 @@ pub(crate) async fn supervise(
         supervisor.signals.record(signal, is_ctrl_c);
     }
 
-    // `lead` does not wait for leftover processes: they could keep the lock forever, while no
+    // `lead` waits only briefly for leftover processes: they could keep the lock forever, while no
     // leader's command runs.
     if held.ends_rest && (cause.is_none() || !supervisor.signals.requests_exit()) {
-        if cause.is_none() {
+        if cause.is_none() && !child.tree.living().is_empty() {
+            supervisor
+                .while_held(timeout(REST_GRACE, child.tree.gone()))
+                .await;
             warn_of_rest(&child.tree, held);
         }
         return supervisor.terminate_rest(child, status).await;
@@ -291,3 +294,6 @@ async fn wait_for_rest(work: Tree, has_terminal: bool, held: &RunLock<'_>) {
 
 /// redsync says what it waits for if the rest of a command takes longer than this to end.
 const SLOW_REST: Duration = Duration::from_secs(1);
+
+/// How long the rest of a leader's command has to end by itself, as a logger behind a pipe does.
+const REST_GRACE: Duration = Duration::from_millis(200);

@@ -69,12 +69,18 @@ fn escaped(c: char) -> String {
 }
 
 /// Returns `name` without its digits if it seems to contain a date. `backup-2026-12-24` and
-/// `backup-2026-12-25` are one job, but `db1` and `db2` are two.
+/// `backup-2026-12-25` are one job, as are `dump-12-24` and `dump-12-25`. But `db1` and `db2` are two.
 pub(crate) fn without_date(name: &str) -> String {
-    let has_year = name
-        .split(|c: char| !c.is_ascii_digit())
-        .any(|number| number.len() >= 4);
-    name.replace(|c: char| has_year && c.is_ascii_digit(), "")
+    let groups: Vec<&[u8]> = name
+        .as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit())
+        .collect();
+    let digits = |group: &[u8]| group.iter().filter(|byte| byte.is_ascii_digit()).count();
+    let has_year = groups.iter().any(|group| digits(group) >= 4);
+    let has_day = groups.windows(3).any(|three| {
+        digits(three[0]) == 2 && matches!(three[1], b"-" | b"_" | b".") && digits(three[2]) == 2
+    });
+    name.replace(|c: char| (has_year || has_day) && c.is_ascii_digit(), "")
 }
 
 /// Warns if a name is probably not what the user meant. The name is used nevertheless.
@@ -134,6 +140,16 @@ mod tests {
             let script = format!("printf %s {}", quoted(name));
             let output = Command::new("bash").args(["-c", &script]).output().unwrap();
             assert_eq!(String::from_utf8_lossy(&output.stdout), name, "{script}");
+        }
+    }
+
+    #[test]
+    fn a_year_or_two_pairs_of_digits_are_a_date() {
+        for name in ["dump2026", "dump-12-31", "dump12_31.sql", "é31.12"] {
+            assert!(!without_date(name).contains(char::is_numeric), "{name}");
+        }
+        for name in ["shard10", "db1-12", "a12-345", "12:31", "12--31"] {
+            assert_eq!(without_date(name), name);
         }
     }
 

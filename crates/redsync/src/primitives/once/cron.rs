@@ -52,7 +52,13 @@ impl Cron {
                 [second, minute, hour, day, month, weekday]
             }
             _ => {
-                return Err(Message::new(format!("it has {} fields", words.len())).with_fix(format!("write minute, hour, day of month, month and day of week, such as '30 2 * * *'{}", hint(words))));
+                let cause = match words.len() {
+                    1 => "it has 1 field".to_owned(),
+                    count => format!("it has {count} fields"),
+                };
+                let fix =
+                    "write minute, hour, day of month, month and day of week, such as '30 2 * * *'";
+                return Err(Message::new(cause).with_fix(format!("{fix}{}", hint(words))));
             }
         };
 
