@@ -319,8 +319,13 @@ pub(crate) fn connected(node: &str, failures: u32, health_warnings: &[String]) {
     }
 
     for warning in health_warnings {
-        tracing::warn!(node, warning, "node is unfit to hold locks");
+        unfit(node, warning);
     }
+}
+
+#[cfg(any(feature = "redis", feature = "sqlite"))]
+pub(crate) fn unfit(node: &str, warning: &str) {
+    tracing::warn!(node, warning, "node is unfit to hold locks");
 }
 
 /// An open connection could not log in with the current credentials. It stays logged in with the

@@ -13,6 +13,7 @@ mod connection {
     mod own_client;
     mod redis_rs;
     mod sent_once;
+    mod tls_settings;
     mod urls;
 }
 
@@ -98,4 +99,5 @@ mod servers {
 mod sqlite {
     mod formats;
     mod store;
+    mod surroundings;
 }

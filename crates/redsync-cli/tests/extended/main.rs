@@ -29,6 +29,7 @@ mod secrets;
 mod services;
 mod setuid;
 mod stores;
+mod surroundings;
 mod terminal;
 mod termination;
 mod unhealthy_nodes;

@@ -355,6 +355,9 @@ impl NodeError {
                      a second holder after a server has restarted",
             )
             .with_fix("if the user lacks that permission, add +info to it with ACL SETUSER"),
+            Self::Timeout { after, .. } if self.node().starts_with("sqlite://") => {
+                format!(" did not answer within {after:.0?} (its disk may be busy)").into()
+            }
             Self::Timeout { after, .. } => format!(" did not answer within {after:.0?}").into(),
             Self::Failed { source, .. } => source.message().preceded_by(": "),
         }

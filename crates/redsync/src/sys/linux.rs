@@ -93,9 +93,12 @@ pub(crate) fn boot() -> Result<super::Boot, NodeFault> {
 /// Returns true if `file` really comes from procfs, and false if another file is mounted over it.
 fn is_from_procfs(file: &str) -> bool {
     let is_procfs = rustix::fs::statfs(file).is_ok_and(|found| found.f_type == PROC_SUPER_MAGIC);
-    let found = rustix::fs::statx(CWD, file, AtFlags::empty(), StatxFlags::empty());
-    is_procfs
-        && !found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+    is_procfs && !is_mount_point(Path::new(file))
+}
+
+pub(crate) fn is_mount_point(path: &Path) -> bool {
+    let found = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
+    found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
 /// Reads how far a time namespace sets the boot time clock ahead, in microseconds; see

@@ -205,6 +205,10 @@ pub(crate) fn reserve(_: &Path, _length: u64) -> io::Result<()> {
     Ok(())
 }
 
+pub(crate) fn is_mount_point(_: &Path) -> bool {
+    false
+}
+
 /// Windows allocates a file's blocks when it grows, so a mapped file has no holes.
 pub(crate) fn is_too_full_to_map(_: &Path) -> bool {
     false

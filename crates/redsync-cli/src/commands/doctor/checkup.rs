@@ -130,18 +130,36 @@ impl Target {
                 name,
                 path,
                 redsync,
-            } => match take_test_lock(&redsync).await {
-                Ok(()) => Checkup::from_store(name, &path),
-                Err(error) => {
-                    let finding = match error.nodes() {
-                        [NodeError::Failed { source, .. }] => source.clone().into(),
-                        _ => Finding::new(Severity::Error, "failed", error.to_string()),
-                    };
-                    Checkup::failed(name, finding)
-                }
-            },
+            } => check_store(name, &path, &redsync).await,
         }
     }
+}
+
+async fn check_store(name: String, path: &Path, redsync: &Redsync) -> Checkup {
+    let node = SqliteNode::new(path);
+    let foreign = node.foreign_file_warning();
+    // A test lock would change another program's database.
+    if foreign.is_none()
+        && let Err(error) = take_test_lock(redsync).await
+    {
+        let finding = match error.nodes() {
+            [NodeError::Failed { source, .. }] => source.clone().into(),
+            _ => Finding::new(Severity::Error, "failed", error.to_string()),
+        };
+        return Checkup::failed(name, finding);
+    }
+
+    let mut checkup = Checkup::from_store(name, path);
+    for (kind, risk) in [
+        ("foreign_file", foreign),
+        ("mounted_file", node.mount_warning()),
+    ] {
+        if let Some(risk) = risk {
+            let finding = Finding::new(Severity::Warning, kind, risk.cause());
+            checkup.add(finding.with_fix(risk.fix().unwrap_or_default()));
+        }
+    }
+    checkup
 }
 
 /// Takes and releases a test lock in a store, because the store may be read-only or full.

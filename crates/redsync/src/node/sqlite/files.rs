@@ -22,7 +22,7 @@ use crate::protocol::words::Message;
 use crate::sync::{Mutex, MutexGuard};
 use crate::sys;
 
-/// Takes the lock that must be held while a database file is created and opened.
+/// Takes the lock that must be held while a database file is created or opened.
 ///
 /// POSIX drops all locks of a process on a file when the process closes any descriptor of that
 /// file. So no thread may close a descriptor of a database that SQLite has already opened in this
@@ -36,21 +36,22 @@ pub(super) fn lock_for_open() -> MutexGuard<'static, ()> {
 /// path without symbolic links in its directories.
 pub(super) fn prepare(path: &Path, access: Access) -> Result<PathBuf, NodeFault> {
     let path = resolve_directory(path)?;
-    create(&path, access)?;
-    let path = resolve_alias(path);
-
-    for file in store_files(&path) {
-        match fs::symlink_metadata(&file) {
-            Ok(found) => {
-                require_regular_file(&file, &found)?;
-                sys::correct_mode(&file, &found, access)
-                    .map_err(|error| cannot_set_mode(&file, error))?;
-            }
-            // SQLite creates the two others.
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(cannot_open(&file, error.to_string()).with_source(error)),
-        }
+    {
+        let _opening = lock_for_open();
+        create(&path, access)?;
     }
+    check(path)
+}
+
+/// Does what [`prepare`] does, but returns `None` if there is no usable database with contents.
+pub(super) fn find(path: &Path) -> Option<PathBuf> {
+    let path = check(resolve_directory(path).ok()?).ok()?;
+    (fs::metadata(&path).ok()?.len() > 0).then_some(path)
+}
+
+fn check(path: PathBuf) -> Result<PathBuf, NodeFault> {
+    let path = resolve_alias(path);
+    regular_files(&path)?;
 
     if path.parent().is_some_and(sys::is_too_full_to_map) {
         return Err(unusable(
@@ -62,12 +63,40 @@ pub(super) fn prepare(path: &Path, access: Access) -> Result<PathBuf, NodeFault>
     Ok(path)
 }
 
+/// Gives the store's files their mode. Returns true if that has changed one.
+pub(super) fn correct_modes(path: &Path, access: Access) -> Result<bool, NodeFault> {
+    let mut has_changed = false;
+    for (file, found) in regular_files(path)? {
+        sys::correct_mode(&file, &found, access).map_err(|error| cannot_set_mode(&file, error))?;
+        has_changed |=
+            fs::symlink_metadata(&file).is_ok_and(|now| now.permissions() != found.permissions());
+    }
+    Ok(has_changed)
+}
+
+/// Returns the store's files that exist. Fails if one is not a regular file.
+fn regular_files(path: &Path) -> Result<Vec<(PathBuf, Metadata)>, NodeFault> {
+    let mut files = Vec::new();
+    for file in store_files(path) {
+        match fs::symlink_metadata(&file) {
+            Ok(found) => {
+                require_regular_file(&file, &found)?;
+                files.push((file, found));
+            }
+            // SQLite creates the two others.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(cannot_open(&file, error.to_string()).with_source(error)),
+        }
+    }
+    Ok(files)
+}
+
 /// Returns a likely reason why SQLite cannot open the files.
 pub(super) fn hint(path: &Path) -> Option<Message> {
     sys::why_unopenable(path.parent()?, &store_files(path))
 }
 
-fn store_files(path: &Path) -> [PathBuf; 3] {
+pub(super) fn store_files(path: &Path) -> [PathBuf; 3] {
     [
         path.to_owned(),
         with_suffix(path, "-wal"),

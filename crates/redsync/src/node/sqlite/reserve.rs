@@ -18,14 +18,15 @@ const MIN_FREE_PAGES: i64 = 16;
 const FILLER_BYTES: usize = 64 * 4_096;
 
 impl Store {
-    /// Ensures that leases can be renewed on a full disk. Very cheap if the space is already
-    /// reserved.
+    /// Ensures that leases can be renewed on a full disk, and that the log has room for them. Usually
+    /// very cheap.
     pub(super) fn reserve_space(&mut self) -> Result<(), NodeFault> {
         let free: i64 = self.read(|connection| {
             connection
                 .prepare_cached("PRAGMA freelist_count")?
                 .query_row([], |row| row.get(0))
         })?;
+        self.shorten_log(super::wal::CHECKPOINT_PAGES);
         if free >= MIN_FREE_PAGES && self.has_reserved_space() {
             return Ok(());
         }

@@ -1,9 +1,11 @@
 //! Manages SQLite's write-ahead log: the file `-wal`.
 //!
+//! SQLite would copy a long log to the database within a commit. On a busy disk, its fsyncs would
+//! make a renewal fail. So the store does that itself: before a grant, and after a renewal's reply.
+//!
 //! Before 3.51.3, SQLite can lose a committed change if one connection copies the log while another
 //! one writes: the "WAL-reset bug". A lost lease means two holders. A program's other dependencies
-//! may select such a version. Then SQLite never copies the log by itself, and this file excludes
-//! all writers during each copy.
+//! may select such a version. Then this file excludes all writers during each copy.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,33 +18,51 @@ pub(super) const RESERVED_BYTES: u64 = 256 * (4_096 + 24) + 32;
 
 /// After this many pages, the log is copied to the database. It is kept short because a process
 /// that opens the file alone reads all of it.
-const CHECKPOINT_PAGES: u32 = 128;
+pub(super) const CHECKPOINT_PAGES: u32 = 128;
 
-/// About this many changes write [`CHECKPOINT_PAGES`] pages.
-const CHANGES_PER_CHECKPOINT: u32 = 24;
+/// A log starts anew only if nobody writes during its copy. If it gets this long, the copies have
+/// been overtaken or cut short, and writers must wait for the next.
+pub(super) const OVERDUE_PAGES: u32 = 192;
 
-/// Lets SQLite copy the log by itself, if that is safe.
+/// About this many grants and their releases write [`CHECKPOINT_PAGES`] pages.
+const GRANTS_PER_CHECKPOINT: u32 = 24;
+
+/// Keeps SQLite from copying the log by itself.
 pub(super) fn set_up(connection: &Connection) -> rusqlite::Result<()> {
-    let pages = if has_reset_bug() { 0 } else { CHECKPOINT_PAGES };
-    connection.pragma_update(None, "wal_autocheckpoint", pages)
+    connection.pragma_update(None, "wal_autocheckpoint", 0)
 }
 
-/// Keeps the log short if SQLite does not. It copies at random, because a short-lived process would
-/// never reach a fixed count of changes.
-pub(super) fn before_change(connection: &Connection, file: &Path) {
-    if has_reset_bug() && rand::random_ratio(1, CHANGES_PER_CHECKPOINT) {
-        // If this copy fails, the log grows until the next one.
-        let _ = copy_without_writers(connection, file, Duration::from_millis(10));
-    }
+/// Copies the log if it has at least `pages` pages. Returns true if all of it has been copied.
+pub(super) fn copy_if_long(
+    connection: &Connection,
+    file: &Path,
+    pages: u32,
+) -> rusqlite::Result<bool> {
+    let copy_alone = || copy_without_writers(connection, file, Duration::from_millis(10));
+    let log = if has_reset_bug() {
+        // Such a version may not tell the length without a copy. It copies at random, because a
+        // short-lived process would never reach a fixed count.
+        if !rand::random_ratio(1, GRANTS_PER_CHECKPOINT) {
+            return Ok(false);
+        }
+        copy_alone()?
+    } else {
+        match checkpoint(connection, "NOOP")?.pages {
+            length if length < pages.into() => return Ok(false),
+            length if length < OVERDUE_PAGES.into() => checkpoint(connection, "PASSIVE")?,
+            _ => copy_alone()?,
+        }
+    };
+    Ok(log.pages > 0 && log.copied == log.pages)
 }
 
 /// Copies the log to the database. RESTART waits for readers, and the next change starts at the
 /// log's front. A version with the bug does not wait for readers.
 pub(super) fn copy(connection: &Connection, file: &Path, how: &str) -> rusqlite::Result<()> {
     if has_reset_bug() {
-        return copy_without_writers(connection, file, Duration::from_secs(2));
+        return copy_without_writers(connection, file, Duration::from_secs(2)).map(drop);
     }
-    checkpoint(connection, how)
+    checkpoint(connection, how).map(drop)
 }
 
 /// Copies the log while a second connection has the write lock. A FULL checkpoint is no substitute:
@@ -51,7 +71,7 @@ pub(super) fn copy_without_writers(
     connection: &Connection,
     file: &Path,
     wait: Duration,
-) -> rusqlite::Result<()> {
+) -> rusqlite::Result<Log> {
     let writer = Connection::open_with_flags(
         file,
         OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NOFOLLOW,
@@ -67,6 +87,18 @@ fn has_reset_bug() -> bool {
     rusqlite::version_number() < 3_051_003
 }
 
-fn checkpoint(connection: &Connection, how: &str) -> rusqlite::Result<()> {
-    connection.query_row(&format!("PRAGMA wal_checkpoint({how})"), [], |_| Ok(()))
+fn checkpoint(connection: &Connection, how: &str) -> rusqlite::Result<Log> {
+    connection.query_row(&format!("PRAGMA wal_checkpoint({how})"), [], |row| {
+        Ok(Log {
+            pages: row.get(1)?,
+            copied: row.get(2)?,
+        })
+    })
+}
+
+/// The state of the log. Both numbers are -1 if another connection is copying it.
+#[derive(Debug)]
+pub(super) struct Log {
+    pages: i64,
+    copied: i64,
 }

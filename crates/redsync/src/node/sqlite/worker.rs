@@ -6,14 +6,21 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use super::listeners::Listeners;
 use super::location::Location;
 use super::poller::Poller;
+use super::risks::Risks;
 use super::store::Store;
+use super::wal;
 use crate::clock::Clock;
-use crate::node::{ClientId, Entered, NodeFault, Place, Released, Succession};
+use crate::node::{
+    Claim, ClientId, Entered, Extended, IfFree, NodeFault, Place, Released, Succession,
+};
 use crate::protocol::{LockName, Token};
 
 pub(super) struct Worker {
     pub(super) store: Store,
     poller: Poller,
+    has_extended: bool,
+    /// True if an extension has added to the log since the last look at its length.
+    has_log_grown: bool,
     clock: Arc<dyn Clock>,
 }
 
@@ -23,11 +30,14 @@ impl Worker {
     pub(super) fn new(
         location: Location,
         listeners: Arc<Listeners>,
+        risks: Arc<Risks>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let store = Store::new(location, Arc::clone(&listeners), Arc::clone(&clock));
+        let store = Store::new(location, Arc::clone(&listeners), risks, Arc::clone(&clock));
         Self {
             store,
+            has_extended: false,
+            has_log_grown: false,
             poller: Poller::new(listeners, Arc::clone(&clock)),
             clock,
         }
@@ -48,9 +58,33 @@ impl Worker {
             }
 
             self.poller.poll(&mut self.store);
+            if self.has_log_grown {
+                self.shorten_log_after_renewals(jobs);
+            }
         }
 
         self.poller.end(&mut self.store);
+    }
+
+    /// Shortens the log while leases are fresh. Jobs that are waiting go first, because guards are
+    /// often renewed together.
+    fn shorten_log_after_renewals(&mut self, jobs: &Receiver<Job>) {
+        for job in jobs.try_iter().take(MAX_JOBS_BEFORE_COPY) {
+            job(self);
+            self.poller.poll(&mut self.store);
+        }
+        self.has_log_grown = false;
+        self.store.shorten_log(wal::CHECKPOINT_PAGES);
+    }
+
+    pub(super) fn extend(&mut self, claim: &Claim, if_free: IfFree) -> Result<Extended, NodeFault> {
+        // A process that only adopts a lease may exit at the reply, before it has copied the log.
+        if !self.store.has_reserved_space() && !std::mem::replace(&mut self.has_extended, true) {
+            self.store.version()?;
+            self.store.shorten_log(wal::OVERDUE_PAGES);
+        }
+        self.has_log_grown = true;
+        self.store.extend(claim, if_free)
     }
 
     pub(super) fn enter(
@@ -86,3 +120,5 @@ impl Worker {
         Ok(released)
     }
 }
+
+const MAX_JOBS_BEFORE_COPY: usize = 32;

@@ -30,6 +30,10 @@ pub(crate) fn reserve(_: &Path, _length: u64) -> io::Result<()> {
     Ok(())
 }
 
+pub(crate) fn is_mount_point(_: &Path) -> bool {
+    false
+}
+
 pub(crate) fn change_mode(file: &Path, _: &Metadata, mode: u32) -> io::Result<()> {
     Ok(rustix::fs::chmodat(
         CWD,
