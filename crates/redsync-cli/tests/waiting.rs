@@ -96,14 +96,16 @@ fn a_signal_ends_the_wait_and_redsync_leaves_no_lease_behind() {
         for command in ["run --expiry 1h backup true", "lock --expiry 1h backup"] {
             let waiter = machine.start(command.split(' '));
             wait_until("it is in the queue", SOON, || {
-                servers[0].waiting("backup") == 1
+                servers.iter().all(|server| server.waiting("backup") == 1)
             });
             waiter.signal(signal);
             let outcome = waiter.outcome();
             outcome.exits(code);
             outcome.stdout_is("");
             outcome.stderr_is("");
-            wait_until("it has left", SOON, || servers[0].waiting("backup") == 0);
+            wait_until("it has left", SOON, || {
+                servers.iter().all(|server| server.waiting("backup") == 0)
+            });
         }
     }
     assert!(holder.is_running());

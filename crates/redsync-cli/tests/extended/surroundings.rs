@@ -2,11 +2,12 @@
 //! logger behind a pipe, and unusual certificates.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, wait_until};
 
-use crate::support::{Machine, finish};
+use crate::support::{Machine, SOON, finish};
 
 /// The disk's fsyncs never end, so no time is measured.
 #[test]
@@ -14,19 +15,11 @@ use crate::support::{Machine, finish};
 fn a_renewal_is_answered_before_the_log_is_copied() {
     let machine = Machine::new();
     let lease = machine.lock("--expiry 1h --no-fence job");
-    let source = "#include <unistd.h>\n\
-                  int fsync(int file) { return pause(); }\n\
-                  int fdatasync(int file) { return pause(); }\n";
-    fs::write(machine.path("stuck.c"), source).unwrap();
-    finish(&mut machine.shell("cc -shared -fPIC stuck.c -o stuck.so")).exits(0);
-    let pages = || {
-        let index = fs::read(machine.path("state/redsync/locks.db-shm")).unwrap();
-        u32::from_ne_bytes(index[16..20].try_into().unwrap())
-    };
+    let pages = || log_pages(&machine);
     let mut extend = machine.command(["extend", "--expiry", "1h", &lease]);
 
     // A copy is due after 128 pages.
-    extend.env("LD_PRELOAD", machine.path("stuck.so"));
+    extend.env("LD_PRELOAD", stuck_disk(&machine));
     while pages() < 140 {
         finish(&mut extend).exits(0);
     }
@@ -37,6 +30,50 @@ fn a_renewal_is_answered_before_the_log_is_copied() {
         finish(&mut extend).exits(0);
         assert!(pages() < 200);
     }
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: LD_PRELOAD")]
+fn the_log_does_not_restart_under_a_copy_whose_index_was_removed() {
+    let machine = Machine::new();
+    while log_pages(&machine) < 128 {
+        machine.redsync(["run", "-q", "other", "true"]).exits(0);
+    }
+    let before = log_pages(&machine);
+    let mut copier = machine.command(["run", "-q", "job", "true"]);
+    let mut copier = copier
+        .env("LD_PRELOAD", stuck_disk(&machine))
+        .spawn()
+        .unwrap();
+    wait_until("it copies the log", SOON, || {
+        machine.path("syncing").exists()
+    });
+
+    fs::remove_file(machine.path("state/redsync/locks.db-shm")).unwrap();
+    let rival = machine.redsync(["run", "-q", "other", "true"]);
+
+    copier.kill().unwrap();
+    copier.wait().unwrap();
+    rival.exits(0);
+    assert!(log_pages(&machine) > before);
+}
+
+/// Builds a library whose fsyncs create `syncing`, and never end.
+fn stuck_disk(machine: &Machine) -> PathBuf {
+    let source = "#include <sys/stat.h>\n\
+                  #include <unistd.h>\n\
+                  int fsync(int file) { mkdir(\"syncing\", 0700); for (;;) pause(); }\n\
+                  int fdatasync(int file) { return fsync(file); }\n";
+    fs::write(machine.path("stuck.c"), source).unwrap();
+    finish(&mut machine.shell("cc -shared -fPIC stuck.c -o stuck.so")).exits(0);
+    machine.path("stuck.so")
+}
+
+/// Reads the log's length from SQLite's index.
+fn log_pages(machine: &Machine) -> u32 {
+    fs::read(machine.path("state/redsync/locks.db-shm")).map_or(0, |index| {
+        u32::from_ne_bytes(index[16..20].try_into().unwrap())
+    })
 }
 
 #[test]

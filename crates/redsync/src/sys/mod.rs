@@ -44,6 +44,8 @@
 //! * `correct_mode` gives an existing file the mode that the store asks for, if this user may.
 //! * `other_names` returns a command that lists a file's hard links, if it has several.
 //! * `is_mount_point` is true if a file is mounted by itself, as far as the system tells.
+//! * `lock_advisory` locks a file until the result is dropped, if the system can do that without
+//!   hindering reads and writes.
 //! * `reserve` allocates a file's first bytes on disk, if the system can.
 //! * `is_too_full_to_map` is true if writing to a mapped file in a directory could kill the
 //!   process.
@@ -82,8 +84,8 @@ mod system;
 #[cfg(feature = "sqlite")]
 pub(crate) use self::system::{
     EXAMPLE_PATH, MACHINE_DIRECTORY, boot, correct_mode, create_file, ensure_machine_store,
-    file_id, has_ended, is_mount_point, is_too_full_to_map, other_names, pid_namespace, real_path,
-    reserve, start_of_this_process, why_unopenable,
+    file_id, has_ended, is_mount_point, is_too_full_to_map, lock_advisory, other_names,
+    pid_namespace, real_path, reserve, start_of_this_process, why_unopenable,
 };
 pub(crate) use self::system::{Timer, host_name, now, path_in_url};
 #[cfg(feature = "redis")]

@@ -205,6 +205,13 @@ pub(crate) fn reserve(_: &Path, _length: u64) -> io::Result<()> {
     Ok(())
 }
 
+/// A lock on Windows would make SQLite's reads and writes fail.
+pub(crate) fn lock_advisory(_: &Path) -> Result<std::fs::File, std::fs::TryLockError> {
+    Err(std::fs::TryLockError::Error(
+        io::ErrorKind::Unsupported.into(),
+    ))
+}
+
 pub(crate) fn is_mount_point(_: &Path) -> bool {
     false
 }

@@ -537,7 +537,7 @@ fn a_waiter_warns_once_if_the_call_with_the_turn_is_not_polled() {
             simulate(async |_| {
                 let lock = Site::new().1.wait(secs(100));
                 lock.run(story(lock.clone())).await.unwrap();
-            })
+            });
         })
     };
     async fn two_more(lock: &ReentrantMutex) {

@@ -7,11 +7,15 @@
 //! one writes: the "WAL-reset bug". A lost lease means two holders. A program's other dependencies
 //! may select such a version. Then this file excludes all writers during each copy.
 
+use std::fs::TryLockError;
 use std::path::Path;
 use std::time::Duration;
 
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
+
+use super::files::with_suffix;
+use crate::sys;
 
 /// The log's smallest size on disk: far more than requests write during one expiry.
 pub(super) const RESERVED_BYTES: u64 = 256 * (4_096 + 24) + 32;
@@ -32,28 +36,52 @@ pub(super) fn set_up(connection: &Connection) -> rusqlite::Result<()> {
     connection.pragma_update(None, "wal_autocheckpoint", 0)
 }
 
-/// Copies the log if it has at least `pages` pages. Returns true if all of it has been copied.
-pub(super) fn copy_if_long(
-    connection: &Connection,
-    file: &Path,
-    pages: u32,
-) -> rusqlite::Result<bool> {
-    let copy_alone = || copy_without_writers(connection, file, Duration::from_millis(10));
-    let log = if has_reset_bug() {
-        // Such a version may not tell the length without a copy. It copies at random, because a
-        // short-lived process would never reach a fixed count.
-        if !rand::random_ratio(1, GRANTS_PER_CHECKPOINT) {
+/// Copies the log for one connection.
+#[derive(Default)]
+pub(super) struct Copier {
+    /// A connection's first copy has one more fsync, for the directory. Other processes' renewals
+    /// cannot wait that long.
+    has_copied: bool,
+}
+
+impl Copier {
+    /// Copies the log if it has at least `pages` pages. Returns true if all of it has been copied.
+    pub(super) fn copy_if_long(
+        &mut self,
+        connection: &Connection,
+        file: &Path,
+        pages: u32,
+    ) -> rusqlite::Result<bool> {
+        let (is_due, must_exclude_writers) = if has_reset_bug() {
+            // Such a version may not tell the length without a copy. It copies at random, because a
+            // short-lived process would never reach a fixed count.
+            (rand::random_ratio(1, GRANTS_PER_CHECKPOINT), true)
+        } else {
+            let length = checkpoint(connection, "NOOP")?.pages;
+            (
+                length >= pages.into(),
+                self.has_copied && length >= OVERDUE_PAGES.into(),
+            )
+        };
+        if !is_due {
             return Ok(false);
         }
-        copy_alone()?
-    } else {
-        match checkpoint(connection, "NOOP")?.pages {
-            length if length < pages.into() => return Ok(false),
-            length if length < OVERDUE_PAGES.into() => checkpoint(connection, "PASSIVE")?,
-            _ => copy_alone()?,
+
+        // SQLite's own lock is in `-shm`. If that is removed during a copy, a second copy would
+        // restart the log under the first, which then writes the wrong pages.
+        let only_copy = sys::lock_advisory(&with_suffix(file, "-wal"));
+        if matches!(only_copy, Err(TryLockError::WouldBlock)) {
+            return Ok(false);
         }
-    };
-    Ok(log.pages > 0 && log.copied == log.pages)
+
+        let log = if must_exclude_writers {
+            copy_without_writers(connection, file, Duration::from_millis(10))?
+        } else {
+            checkpoint(connection, "PASSIVE")?
+        };
+        self.has_copied |= log.copied > 0;
+        Ok(log.pages > 0 && log.copied == log.pages)
+    }
 }
 
 /// Copies the log to the database. RESTART waits for readers, and the next change starts at the

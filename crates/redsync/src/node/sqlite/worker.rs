@@ -83,8 +83,9 @@ impl Worker {
             self.store.version()?;
             self.store.shorten_log(wal::OVERDUE_PAGES);
         }
+        let extended = self.store.extend(claim, if_free)?;
         self.has_log_grown = true;
-        self.store.extend(claim, if_free)
+        Ok(extended)
     }
 
     pub(super) fn enter(

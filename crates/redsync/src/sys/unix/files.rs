@@ -3,11 +3,12 @@
 //! A new file gets its final mode before other users can find it. Files are identified by device
 //! and inode, without following links.
 
-use std::fs::{self, File, Metadata, OpenOptions, Permissions};
+use std::fs::{self, File, Metadata, OpenOptions, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::node::sqlite::Access;
@@ -169,3 +170,12 @@ pub(crate) fn why_unopenable(directory: &Path, files: &[PathBuf]) -> Option<Mess
 }
 
 const UNSUPPORTED: [Errno; 4] = [Errno::INVAL, Errno::NOSYS, Errno::NOTSUP, Errno::OPNOTSUPP];
+
+pub(crate) fn lock_advisory(file: &Path) -> Result<File, TryLockError> {
+    let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let file = rustix::fs::open(file, flags, Mode::empty())
+        .map(File::from)
+        .map_err(|error| TryLockError::Error(error.into()))?;
+    file.try_lock()?;
+    Ok(file)
+}

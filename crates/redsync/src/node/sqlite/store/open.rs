@@ -67,6 +67,7 @@ impl Store {
 
             let opened = Opened {
                 files: OpenFiles::new(connection, path, before),
+                copier: wal::Copier::default(),
                 has_reserved_space: false,
                 boot: boot.clone(),
                 boot_time: boot_time(&*self.clock),
