@@ -53,9 +53,13 @@ impl OpenFiles {
     /// Closes the connection if it is stale. That writes nothing, because no connection of a store
     /// runs a checkpoint when it closes.
     pub(super) fn close_if_stale(&self) {
-        if self.ids != file_ids(&self.path) {
+        if self.is_stale() {
             *self.connection.lock() = None;
         }
+    }
+
+    pub(super) fn is_stale(&self) -> bool {
+        self.ids != file_ids(&self.path)
     }
 
     pub(super) fn is_open(&self) -> bool {

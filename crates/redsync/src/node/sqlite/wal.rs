@@ -15,6 +15,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 
 use super::files::with_suffix;
+use super::open_files::OpenFiles;
 use crate::sys;
 
 /// The log's smallest size on disk: far more than requests write during one expiry.
@@ -45,13 +46,13 @@ pub(super) struct Copier {
 }
 
 impl Copier {
-    /// Copies the log if it has at least `pages` pages. Returns true if all of it has been copied.
+    /// Copies the log if it has at least `pages` pages, and starts it anew if nobody wrote meanwhile.
     pub(super) fn copy_if_long(
         &mut self,
         connection: &Connection,
-        file: &Path,
+        files: &OpenFiles,
         pages: u32,
-    ) -> rusqlite::Result<bool> {
+    ) -> rusqlite::Result<()> {
         let (is_due, must_exclude_writers) = if has_reset_bug() {
             // Such a version may not tell the length without a copy. It copies at random, because a
             // short-lived process would never reach a fixed count.
@@ -64,23 +65,34 @@ impl Copier {
             )
         };
         if !is_due {
-            return Ok(false);
+            return Ok(());
         }
 
         // SQLite's own lock is in `-shm`. If that is removed during a copy, a second copy would
         // restart the log under the first, which then writes the wrong pages.
-        let only_copy = sys::lock_advisory(&with_suffix(file, "-wal"));
+        let only_copy = sys::lock_advisory(&with_suffix(&files.path, "-wal"));
         if matches!(only_copy, Err(TryLockError::WouldBlock)) {
-            return Ok(false);
+            return Ok(());
         }
 
-        let log = if must_exclude_writers {
-            copy_without_writers(connection, file, Duration::from_millis(10))?
-        } else {
-            checkpoint(connection, "PASSIVE")?
-        };
+        let writer = must_exclude_writers
+            .then(|| take_write_lock(&files.path, Duration::from_millis(10)))
+            .transpose()?;
+        let log = checkpoint(connection, "PASSIVE")?;
         self.has_copied |= log.copied > 0;
-        Ok(log.pages > 0 && log.copied == log.pages)
+        if log.pages <= 0 || log.copied < log.pages || files.is_stale() {
+            return Ok(());
+        }
+
+        // The next write restarts the log, with fsyncs. It should not be a renewal that has waited
+        // already, so this one follows the write lock as closely as it can.
+        let mut restart = connection.prepare(
+            "REPLACE INTO redsync_meta SELECT * FROM redsync_meta WHERE key = 'identity'",
+        )?;
+        if let Some(writer) = &writer {
+            writer.execute_batch("ROLLBACK")?;
+        }
+        restart.execute([]).map(drop)
     }
 }
 
@@ -88,7 +100,7 @@ impl Copier {
 /// log's front. A version with the bug does not wait for readers.
 pub(super) fn copy(connection: &Connection, file: &Path, how: &str) -> rusqlite::Result<()> {
     if has_reset_bug() {
-        return copy_without_writers(connection, file, Duration::from_secs(2)).map(drop);
+        return copy_without_writers(connection, file, Duration::from_secs(2));
     }
     checkpoint(connection, how).map(drop)
 }
@@ -99,7 +111,12 @@ pub(super) fn copy_without_writers(
     connection: &Connection,
     file: &Path,
     wait: Duration,
-) -> rusqlite::Result<Log> {
+) -> rusqlite::Result<()> {
+    let _writer = take_write_lock(file, wait)?;
+    checkpoint(connection, "PASSIVE").map(drop)
+}
+
+fn take_write_lock(file: &Path, wait: Duration) -> rusqlite::Result<Connection> {
     let writer = Connection::open_with_flags(
         file,
         OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NOFOLLOW,
@@ -108,7 +125,7 @@ pub(super) fn copy_without_writers(
     writer.busy_timeout(wait)?;
 
     writer.execute_batch("BEGIN IMMEDIATE")?;
-    checkpoint(connection, "PASSIVE")
+    Ok(writer)
 }
 
 fn has_reset_bug() -> bool {
@@ -125,8 +142,7 @@ fn checkpoint(connection: &Connection, how: &str) -> rusqlite::Result<Log> {
 }
 
 /// The state of the log. Both numbers are -1 if another connection is copying it.
-#[derive(Debug)]
-pub(super) struct Log {
+struct Log {
     pages: i64,
     copied: i64,
 }
