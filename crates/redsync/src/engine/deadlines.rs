@@ -28,6 +28,7 @@ use crate::error::Error;
 use crate::events;
 use crate::protocol::Instant;
 use crate::runtime::closed::mark_dropping_thread;
+use crate::runtime::cold;
 use crate::runtime::fallback::{fallback_runtime, is_fallback};
 use crate::runtime::off_worker::run_off_worker;
 use crate::runtime::tasks::{Running, TaskCount, is_refused_by_closing_runtime, spawn_on};
@@ -254,7 +255,7 @@ impl Renewer {
                 events::last_runtime_ended(guards);
             }
         };
-        fallback.spawn(check.with_current_subscriber());
+        cold::spawn_in(&fallback, check.with_current_subscriber());
     }
 
     /// Starts the renewals and reports the losses that are due at `now`.
@@ -308,12 +309,12 @@ impl Renewer {
         }
 
         for renewal in renewals {
-            tokio::spawn(renewal);
+            cold::spawn(renewal);
         }
         if !lost.is_empty() {
             // Reported last and in a task of its own, because the program's `on_lost` may block the
             // worker.
-            tokio::spawn(async move { drop(lost) });
+            cold::spawn(async move { drop(lost) });
         }
     }
 }

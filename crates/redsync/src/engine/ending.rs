@@ -317,7 +317,7 @@ impl<D: OnOutcome> ReleaseTask<D> {
 
         let pause = engine.clock.sleep_until(at + CANCEL_GRACE);
         let end = engine.clock.system_deadline(CANCEL_GRACE);
-        engine.tasks.run(async move {
+        engine.tasks.run_cold(async move {
             timeout_at(&SystemClock, end, pause).await;
             sending.await;
         });

@@ -338,7 +338,7 @@ impl TokenState {
                     if config.options().fail_fast {
                         self.engine
                             .tasks
-                            .run(Arc::clone(self).repair(config, number));
+                            .run_cold(Arc::clone(self).repair(config, number));
                     } else {
                         Arc::clone(self).repair(config, number).await;
                     }

@@ -20,6 +20,7 @@ use crate::engine::state::TokenState;
 use crate::error::{Error, Operation};
 use crate::events;
 use crate::protocol::{self, LockName};
+use crate::runtime::cold;
 use crate::runtime::connection_owners;
 use crate::runtime::exit::{self, Unfinished};
 use crate::runtime::fallback::fallback_runtime;
@@ -215,7 +216,8 @@ impl OrphanedReleases {
             release.send(Some(progress)).await;
             release.follow_up().await;
         };
-        fallback.spawn(
+        cold::spawn_in(
+            &fallback,
             running.during(async { _ = tokio::time::timeout(ORPHAN_TIMEOUT, sending).await }),
         );
     }

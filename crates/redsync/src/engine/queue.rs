@@ -477,7 +477,9 @@ impl Queue {
             if state.is_released() && state.is_granted_on(index) {
                 // The node granted the lease after the release.
                 let state = Arc::clone(state);
-                engine.tasks.run(async move { state.retry_release().await });
+                engine
+                    .tasks
+                    .run_cold(async move { state.retry_release().await });
             }
         }
     }

@@ -18,6 +18,7 @@ use crate::events;
 use crate::protocol::leases::Standing;
 use crate::protocol::{Expiry, Instant, LockName};
 use crate::random;
+use crate::runtime::cold;
 
 impl TokenState {
     /// Starts renewing the guard. Call this when the lock is acquired.
@@ -78,7 +79,7 @@ impl TokenState {
         // runs here.
         let pending = PendingLoss(Arc::clone(self));
         match self.engine.tasks.runtime() {
-            Some(runtime) => drop(runtime.spawn(async move { drop(pending) })),
+            Some(runtime) => drop(cold::spawn_in(&runtime, async move { drop(pending) })),
             None => drop(pending),
         }
     }
@@ -219,7 +220,7 @@ impl TokenState {
             let last_request = self.lock().renewal.promise.requested_until;
             self.engine
                 .tasks
-                .run(Arc::clone(self).restore_expiry(until, last_request));
+                .run_cold(Arc::clone(self).restore_expiry(until, last_request));
         }
     }
 

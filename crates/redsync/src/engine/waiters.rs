@@ -229,7 +229,7 @@ impl Listener for GrantListener {
         if let Some(unwanted) = waiters.roles.take_grant(self.index, grant) {
             engine
                 .tasks
-                .run(waiters.release_grant(self.index, unwanted));
+                .run_cold(waiters.release_grant(self.index, unwanted));
         }
     }
 

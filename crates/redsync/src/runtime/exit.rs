@@ -9,6 +9,7 @@ use std::sync::{Arc, Condvar, Once, Weak};
 use std::time::Duration;
 use std::{process, thread};
 
+use super::cold;
 use crate::fork::PerProcess;
 use crate::runtime::fallback::fallback_runtime;
 use crate::sync::Mutex;
@@ -33,7 +34,7 @@ pub(crate) fn at_exit(within: Duration, start: impl FnOnce() + Send + 'static) -
     drop(pending);
 
     if let Some(fallback) = fallback_runtime() {
-        fallback.spawn(async move {
+        cold::spawn_in(&fallback, async move {
             tokio::time::sleep(within).await;
             let too_late = exit().pending.lock().starts.remove(&id);
             drop(too_late);

@@ -5,6 +5,7 @@
 //! is.
 
 pub(crate) mod closed;
+pub(crate) mod cold;
 #[cfg_attr(
     not(feature = "redis"),
     allow(dead_code, reason = "only Redis nodes have connections")

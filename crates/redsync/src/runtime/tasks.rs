@@ -15,6 +15,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
+use super::cold::{self, Cold};
 use crate::clock::{Clock, Sleep};
 use crate::sync::Mutex;
 
@@ -62,10 +63,20 @@ impl TaskTracker {
         }
     }
 
+    /// As [`run`](Self::run), for a [`cold`] task.
+    pub(crate) fn run_cold(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.run_boxed(Box::pin(task));
+    }
+
+    #[inline(never)]
+    fn run_boxed(&self, task: Cold<'static, ()>) {
+        self.run(task);
+    }
+
     /// Runs `task` like [`run`](Self::run), but a shutdown does not wait for it.
     pub(crate) fn run_uncounted(&self, task: impl Future<Output = ()> + Send + 'static) {
         if let Some(runtime) = self.runtime() {
-            runtime.spawn(task);
+            cold::spawn_in(&runtime, task);
         }
     }
 

@@ -124,7 +124,7 @@ impl Reservation {
         self.is_released = true;
         let waiters = &self.offers.waiters;
         let release = waiters.release_grant(self.index, self.grant.clone());
-        waiters.engine.tasks.run(release);
+        waiters.engine.tasks.run_cold(release);
     }
 
     /// Records that the caller holds a permit. `arrived` is when its call began.
@@ -150,7 +150,7 @@ impl Drop for Reservation {
         if self.is_wasted || !self.is_released {
             let (offers, slot) = (Arc::clone(&self.offers), self.grant.name.slot_number());
             let release = waiters.release_grant(self.index, self.grant.clone());
-            waiters.engine.tasks.run(async move {
+            waiters.engine.tasks.run_cold(async move {
                 tokio::join!(biased; release, async { offers.offer_released(slot) });
             });
         }

@@ -14,6 +14,7 @@ use super::lookups::Lookups;
 use crate::node::redis::wire::Command;
 use crate::node::url::variables::{EXPAND, UNEXPANDED, has_variable};
 use crate::node::{NodeFault, Remedy};
+use crate::runtime::cold::Cold;
 use crate::runtime::fallback::spawn_blocking;
 use crate::sync::Mutex;
 
@@ -74,40 +75,44 @@ impl Login {
 
     /// Returns the current credentials: calls the function, reads the file, or takes them from the
     /// URL.
-    pub(crate) async fn fetch_credentials(&self) -> Result<Credentials, NodeFault> {
-        if let Some((function, node)) = &self.function {
-            let failed =
-                |error| NodeFault::unreachable(format!("the credentials function failed: {error}"));
-            return function.call(node).await.map_err(failed);
-        }
-
-        let user = self.user.clone();
-        let Some(path) = self.password_file.clone() else {
-            return Ok(Credentials {
-                user,
-                password: self.password.clone(),
-            });
-        };
-
-        let has_variable = has_variable(&path.to_string_lossy());
-        match spawn_blocking(move || read_password_file(&path)).await {
-            Ok(Ok(password)) => Ok(Credentials {
-                user,
-                password: Some(password),
-            }),
-            // The message omits the path, because it may be a password written there by mistake.
-            Ok(Err(reason)) => {
-                let mut message = reason.preceded_by(
-                    "cannot read the password from the file that password_file= names: ",
-                );
-                if has_variable {
-                    let remark = format!("; its path seems to contain {UNEXPANDED}");
-                    message = message.followed_by(remark).with_fix(EXPAND);
-                }
-                Err(NodeFault::unreachable_with(&message).with_remedy(Remedy::Access))
+    #[inline(never)]
+    pub(crate) fn fetch_credentials(&self) -> Cold<'_, Result<Credentials, NodeFault>> {
+        Box::pin(async move {
+            if let Some((function, node)) = &self.function {
+                let failed = |error| {
+                    NodeFault::unreachable(format!("the credentials function failed: {error}"))
+                };
+                return function.call(node).await.map_err(failed);
             }
-            Err(_) => Err(NodeFault::unreachable("the runtime is shutting down")),
-        }
+
+            let user = self.user.clone();
+            let Some(path) = self.password_file.clone() else {
+                return Ok(Credentials {
+                    user,
+                    password: self.password.clone(),
+                });
+            };
+
+            let has_variable = has_variable(&path.to_string_lossy());
+            match spawn_blocking(move || read_password_file(&path)).await {
+                Ok(Ok(password)) => Ok(Credentials {
+                    user,
+                    password: Some(password),
+                }),
+                // The message omits the path, because it may be a password written there by mistake.
+                Ok(Err(reason)) => {
+                    let mut message = reason.preceded_by(
+                        "cannot read the password from the file that password_file= names: ",
+                    );
+                    if has_variable {
+                        let remark = format!("; its path seems to contain {UNEXPANDED}");
+                        message = message.followed_by(remark).with_fix(EXPAND);
+                    }
+                    Err(NodeFault::unreachable_with(&message).with_remedy(Remedy::Access))
+                }
+                Err(_) => Err(NodeFault::unreachable("the runtime is shutting down")),
+            }
+        })
     }
 
     /// Records that a server has accepted `credentials`.

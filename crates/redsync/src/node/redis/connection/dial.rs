@@ -37,6 +37,7 @@ use crate::node::redis::dialect::pushes::Pushes;
 use crate::node::redis::dialect::slots::HostAndPort;
 use crate::node::redis::dialect::{replies, scripts};
 use crate::node::redis::wire::{Multiplexer, OnPush, Value};
+use crate::runtime::cold::{self, Cold};
 use crate::sync::Mutex;
 
 /// The timeout for connecting. Lookups of addresses and passwords do not count against it.
@@ -111,21 +112,24 @@ impl Dialler {
     }
 
     /// Connects. The fault names the server.
-    pub(crate) async fn connect(self: &Arc<Self>) -> Result<Dialled, NodeFault> {
-        self.is_connected.store(false, Ordering::Relaxed);
-        *self.named_primary.lock() = None;
+    #[inline(never)]
+    pub(crate) fn connect(self: &Arc<Self>) -> Cold<'_, Result<Dialled, NodeFault>> {
+        Box::pin(async move {
+            self.is_connected.store(false, Ordering::Relaxed);
+            *self.named_primary.lock() = None;
 
-        self.dial_until_answered().await.map_err(|fault| {
-            let is_member = matches!(self.address.target, Target::Member(_));
-            let is_unanswered = !self.is_connected.load(Ordering::Relaxed);
-            if is_member && is_unanswered && fault.remedy().is_none() {
-                self.name_server(fault).with_fix(
-                    "if that server is up, make it announce an address that clients can reach \
-                     (cluster-announce-ip, cluster-announce-port)",
-                )
-            } else {
-                self.name_server(fault)
-            }
+            self.dial_until_answered().await.map_err(|fault| {
+                let is_member = matches!(self.address.target, Target::Member(_));
+                let is_unanswered = !self.is_connected.load(Ordering::Relaxed);
+                if is_member && is_unanswered && fault.remedy().is_none() {
+                    self.name_server(fault).with_fix(
+                        "if that server is up, make it announce an address that clients can reach \
+                         (cluster-announce-ip, cluster-announce-port)",
+                    )
+                } else {
+                    self.name_server(fault)
+                }
+            })
         })
     }
 
@@ -148,7 +152,8 @@ impl Dialler {
                     LatencyEstimate::current().filter(|_| attempts.is_empty()),
                     Arc::clone(self).dial(),
                 );
-                attempts.push_back(dialling.spawn(self.lookups.scope(dial)));
+                let dial: Cold<'static, _> = Box::pin(self.lookups.scope(dial));
+                attempts.push_back(dialling.spawn(dial));
 
                 let again = tokio::time::sleep(DIAL_AGAIN);
                 let mut again = pin!(again);
@@ -287,10 +292,10 @@ impl Dialler {
             Arc::clone(&wire),
             credentials,
         );
-        let driver = tokio::spawn(async move {
+        let driver = cold::spawn(async move {
             // This is a separate task because it calls the program's own function.
             let _logging_in =
-                logging_in.map(|task| ConnectionDriver(tokio::spawn(task).abort_handle()));
+                logging_in.map(|task| ConnectionDriver(cold::spawn(task).abort_handle()));
             driver.await;
             gone.send_replace(true);
         });

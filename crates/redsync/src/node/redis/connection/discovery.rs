@@ -15,6 +15,7 @@ use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::dialect::client::Command;
 use crate::node::redis::dialect::faults::refused;
 use crate::node::redis::wire::Value;
+use crate::runtime::cold::Cold;
 use crate::sync::Mutex;
 
 /// What each server answered, by its index.
@@ -43,13 +44,9 @@ pub(crate) async fn query_all_reusing(
     command: &Command,
     is_enough: impl Fn(&Replies) -> bool,
 ) -> Replies {
-    type Request<'a> = Pin<Box<dyn Future<Output = Result<Value, NodeFault>> + Send + 'a>>;
-    let mut pending: Vec<(usize, Request<'_>)> = Vec::with_capacity(servers.len());
+    let mut pending = Vec::with_capacity(servers.len());
     for (index, (connection, server)) in connections.iter().zip(servers).enumerate() {
-        pending.push((
-            index,
-            Box::pin(connection.request(server, login, account, command)),
-        ));
+        pending.push((index, connection.request(server, login, account, command)));
     }
 
     let mut answers = Replies::new();
@@ -90,49 +87,52 @@ pub(crate) fn most_useful_fault(answers: Replies) -> Option<NodeFault> {
 pub(crate) struct IdleConnection(Mutex<Option<RawConnection>>);
 
 impl IdleConnection {
-    async fn request(
-        &self,
-        endpoint: &Endpoint,
-        login: &Login,
-        account: &Account,
-        command: &Command,
-    ) -> Result<Value, NodeFault> {
-        // Taken out, so that a cancelled query closes the connection: the server may never reply.
-        let idle = self.0.lock().take();
-        let answered = match idle {
-            Some(mut open) => open
-                .request(command)
-                .await
-                .ok()
-                .map(|answer| (open, answer)),
-            None => None,
-        };
+    #[inline(never)]
+    fn request<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        login: &'a Login,
+        account: &'a Account,
+        command: &'a Command,
+    ) -> Cold<'a, Result<Value, NodeFault>> {
+        Box::pin(async move {
+            // Taken out, so that a cancelled query closes the connection: the server may never reply.
+            let idle = self.0.lock().take();
+            let answered = match idle {
+                Some(mut open) => open
+                    .request(command)
+                    .await
+                    .ok()
+                    .map(|answer| (open, answer)),
+                None => None,
+            };
 
-        let (open, answer) = match answered {
-            // After an error, the login may have ended.
-            None | Some((_, Value::Error(_))) => {
-                let commands = std::slice::from_ref(command);
-                let handshake = Handshake {
-                    endpoint,
-                    login,
-                    account,
-                    commands,
-                    fallback: None,
-                    on_connected: &|| (),
-                };
-                let Established {
-                    open, mut answers, ..
-                } = handshake.perform().await?;
-                (open, answers.pop().unwrap_or(Value::Nil))
+            let (open, answer) = match answered {
+                // After an error, the login may have ended.
+                None | Some((_, Value::Error(_))) => {
+                    let commands = std::slice::from_ref(command);
+                    let handshake = Handshake {
+                        endpoint,
+                        login,
+                        account,
+                        commands,
+                        fallback: None,
+                        on_connected: &|| (),
+                    };
+                    let Established {
+                        open, mut answers, ..
+                    } = handshake.perform().await?;
+                    (open, answers.pop().unwrap_or(Value::Nil))
+                }
+                Some(answered) => answered,
+            };
+
+            *self.0.lock() = Some(open);
+            match answer {
+                Value::Error(error) => Err(refused(error.code(), error.details(), account)),
+                answer => Ok(answer),
             }
-            Some(answered) => answered,
-        };
-
-        *self.0.lock() = Some(open);
-        match answer {
-            Value::Error(error) => Err(refused(error.code(), error.details(), account)),
-            answer => Ok(answer),
-        }
+        })
     }
 }
 

@@ -22,6 +22,7 @@ use crate::node::redis::dialect::faults::{
 use crate::node::redis::wire::{
     Command, Driver, ErrorReply, Multiplexer, Pending, RequestError, Value,
 };
+use crate::runtime::cold::Cold;
 
 /// The parameters of a handshake.
 pub(crate) struct Handshake<'a> {
@@ -74,42 +75,47 @@ impl Handshake<'_> {
     ///
     /// Also fails if a reply is a transient error, such as BUSY. The caller would otherwise mistake
     /// it for a permanent property of the server.
-    pub(crate) async fn perform(&self) -> Result<Established, NodeFault> {
-        let first = self.login.preferred_credentials().await?;
-        let established = match self.try_credentials(&first).await {
-            Err(refusal @ Failure::WrongPassword(_)) => {
-                match self.login.fallback_credentials(&first).await {
-                    Some(second) => self.try_credentials(&second).await,
-                    None if self.login.is_optional && !self.login.may_change() => {
-                        let anonymous = Credentials {
-                            user: Some("default".into()),
-                            password: None,
-                        };
-                        self.try_credentials(&anonymous).await.or(Err(refusal))
+    #[inline(never)]
+    pub(crate) fn perform(&self) -> Cold<'_, Result<Established, NodeFault>> {
+        Box::pin(async move {
+            let first = self.login.preferred_credentials().await?;
+            let established = match self.try_credentials(&first).await {
+                Err(refusal @ Failure::WrongPassword(_)) => {
+                    match self.login.fallback_credentials(&first).await {
+                        Some(second) => self.try_credentials(&second).await,
+                        None if self.login.is_optional && !self.login.may_change() => {
+                            let anonymous = Credentials {
+                                user: Some("default".into()),
+                                password: None,
+                            };
+                            self.try_credentials(&anonymous).await.or(Err(refusal))
+                        }
+                        None => Err(refusal),
                     }
-                    None => Err(refusal),
                 }
-            }
-            established => established,
-        };
+                established => established,
+            };
 
-        match established {
-            Ok(established) => {
-                self.login.record_accepted(&established.credentials);
-                self.account
-                    .record_user(established.credentials.user.as_deref());
-                Ok(established)
+            match established {
+                Ok(established) => {
+                    self.login.record_accepted(&established.credentials);
+                    self.account
+                        .record_user(established.credentials.user.as_deref());
+                    Ok(established)
+                }
+                // The new password may arrive a moment after the server has it, so waiting may help.
+                Err(Failure::WrongPassword(fault)) if self.login.accepted.lock().is_some() => Err(
+                    NodeFault::refused_with(fault.code().unwrap_or_default(), &fault.message()),
+                ),
+                // Redis closes a plain connection to its TLS port.
+                Err(Failure::Closed(_)) if speaks_tls(self.endpoint).await => {
+                    Err(speaks_tls_fault())
+                }
+                Err(
+                    Failure::Closed(fault) | Failure::WrongPassword(fault) | Failure::Other(fault),
+                ) => Err(fault),
             }
-            // The new password may arrive a moment after the server has it, so waiting may help.
-            Err(Failure::WrongPassword(fault)) if self.login.accepted.lock().is_some() => Err(
-                NodeFault::refused_with(fault.code().unwrap_or_default(), &fault.message()),
-            ),
-            // Redis closes a plain connection to its TLS port.
-            Err(Failure::Closed(_)) if speaks_tls(self.endpoint).await => Err(speaks_tls_fault()),
-            Err(Failure::Closed(fault) | Failure::WrongPassword(fault) | Failure::Other(fault)) => {
-                Err(fault)
-            }
-        }
+        })
     }
 
     /// Performs the handshake with `credentials`. If the server closes the connection, retries with

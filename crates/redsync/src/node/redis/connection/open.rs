@@ -15,6 +15,7 @@ use crate::node::fault::is_transient;
 use crate::node::redis::dialect::pushes::Channels;
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::wire::{Multiplexer, Value};
+use crate::runtime::cold;
 
 /// A connection that works as far as the client knows.
 pub(crate) struct Connection {
@@ -85,7 +86,7 @@ impl Connection {
         self.preloaded[script as usize].store(true, Ordering::Release);
 
         let weak = Arc::downgrade(self);
-        self.runtime.spawn(async move {
+        cold::spawn_in(&self.runtime, async move {
             if matches!(reply.await, Ok(Value::Error(error)) if is_transient(error.code()))
                 && let Some(connection) = weak.upgrade()
             {

@@ -35,6 +35,7 @@ use crate::node::redis::dialect::pushes::Pushes;
 use crate::node::redis::dialect::replies;
 use crate::node::redis::wire::{ErrorReply, RequestError, Value};
 use crate::node::{NodeFault, Uptime};
+use crate::runtime::cold::{self, Cold};
 use crate::runtime::connection_owners::{self, ConnectionOwner};
 use crate::sync::Mutex;
 use crate::{clock, events, protocol};
@@ -244,6 +245,19 @@ impl ReconnectingConnection {
 
     /// Returns the open connection, or waits for a new one.
     pub(crate) async fn connection(&self) -> Result<Arc<Connection>, NodeFault> {
+        match self.current() {
+            Some(connection) => Ok(connection),
+            None => self.new_connection().await,
+        }
+    }
+
+    #[inline(never)]
+    fn new_connection(&self) -> Cold<'_, Result<Arc<Connection>, NodeFault>> {
+        Box::pin(self.connect_or_join())
+    }
+
+    /// Starts an attempt to connect, or joins the one that is under way.
+    async fn connect_or_join(&self) -> Result<Arc<Connection>, NodeFault> {
         let mut has_tried = false;
         let limit = || CONNECT_TIMEOUT + DIAL_AGAIN + self.shared.dialler.lookups.allowance();
 
@@ -306,7 +320,7 @@ impl ReconnectingConnection {
                         if let Some(latency) = LatencyEstimate::current() {
                             *self.shared.latency.lock() = Some(latency);
                         }
-                        tokio::spawn(LatencyEstimate::scope(
+                        cold::spawn(LatencyEstimate::scope(
                             LatencyEstimate::current(),
                             connecting,
                         ));
@@ -492,7 +506,7 @@ impl Shared {
                 shared: Arc::downgrade(&self),
                 connection: Arc::downgrade(&connection),
             };
-            tokio::spawn(replace_when_closed(end, is_gone));
+            cold::spawn(replace_when_closed(end, is_gone));
         }
     }
 

@@ -22,6 +22,7 @@ use crate::node::redis::dialect::slots::has_moved;
 use crate::node::redis::wire::Value;
 use crate::node::{Applied, NodeFault};
 use crate::protocol::LockName;
+use crate::runtime::cold::Cold;
 
 use super::reconnecting::ReconnectingConnection;
 use crate::protocol::failover::Epoch;
@@ -63,29 +64,32 @@ impl ReconnectingConnection {
 
     /// Follows an ASK redirection: sends `command` to the member of a cluster that is importing its
     /// slot. Also returns that member's epoch after the reply.
-    pub(crate) async fn exchange_with_asking(
+    #[inline(never)]
+    pub(crate) fn exchange_with_asking(
         &self,
         command: Command,
-    ) -> Result<(Value, Option<Epoch>), NodeFault> {
-        let mut connection = self.connection().await?;
-        if let Some(refusal) = self.refresh_epoch(&mut connection).await? {
-            return Ok((refusal, None));
-        }
+    ) -> Cold<'_, Result<(Value, Option<Epoch>), NodeFault>> {
+        Box::pin(async move {
+            let mut connection = self.connection().await?;
+            if let Some(refusal) = self.refresh_epoch(&mut connection).await? {
+                return Ok((refusal, None));
+            }
 
-        // ASKING applies only to the next command, so both are sent together.
-        let request = || {
-            let [_, reply] = connection
-                .wire
-                .send_all([&Command::new("ASKING"), &command]);
-            Exchange::sent(&self.shared, Arc::clone(&connection), reply)
-        };
-        let Some(epoch) = &connection.epoch else {
-            return Ok((request().await?, None));
-        };
-        let value = self
-            .exchange_with_epoch(&connection, epoch, request)
-            .await?;
-        Ok((value, Some(epoch.present())))
+            // ASKING applies only to the next command, so both are sent together.
+            let request = || {
+                let [_, reply] = connection
+                    .wire
+                    .send_all([&Command::new("ASKING"), &command]);
+                Exchange::sent(&self.shared, Arc::clone(&connection), reply)
+            };
+            let Some(epoch) = &connection.epoch else {
+                return Ok((request().await?, None));
+            };
+            let value = self
+                .exchange_with_epoch(&connection, epoch, request)
+                .await?;
+            Ok((value, Some(epoch.present())))
+        })
     }
 
     /// Refreshes the epoch if it is stale. Returns the server's error if the server must not grant
@@ -228,10 +232,7 @@ impl ReconnectingConnection {
         verb: &str,
         channel: &str,
     ) -> Result<bool, NodeFault> {
-        let connection = match self.current() {
-            Some(connection) => connection,
-            None => Box::pin(self.connection()).await?,
-        };
+        let connection = self.connection().await?;
         if !connection.capabilities.has_pushes {
             return Ok(false);
         }

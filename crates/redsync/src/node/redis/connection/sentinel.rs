@@ -23,6 +23,7 @@ use crate::node::redis::wire::{Command, Value};
 use crate::node::{NodeFault, Remedy};
 use crate::protocol::words::Message;
 use crate::protocol::{Instant, Quorum};
+use crate::runtime::cold::{self, Cold};
 
 /// An address, or `None` from a sentinel that does not know the name.
 type Named = Option<(String, u16)>;
@@ -34,52 +35,55 @@ impl SentinelPrimary {
     /// # Errors
     ///
     /// If no sentinel answers, or if none knows the name.
-    pub(crate) async fn find(&self) -> Result<(Endpoint, Sentinels), NodeFault> {
-        let polled_at = SystemClock.now();
-        let connections: Vec<IdleConnection> = self
-            .sentinels
-            .iter()
-            .map(|_| IdleConnection::default())
-            .collect();
-        let answers = self.query(&connections).await;
+    #[inline(never)]
+    pub(crate) fn find(&self) -> Cold<'_, Result<(Endpoint, Sentinels), NodeFault>> {
+        Box::pin(async move {
+            let polled_at = SystemClock.now();
+            let connections: Vec<IdleConnection> = self
+                .sentinels
+                .iter()
+                .map(|_| IdleConnection::default())
+                .collect();
+            let answers = self.query(&connections).await;
 
-        match most_named(&answers) {
-            Some((Some((host, port)), _)) => {
-                let server = self.sentinels[0].at(host.clone(), port).map_err(|error| {
-                    NodeFault::unreachable(format!("the sentinels name {host:?}: {error}"))
-                })?;
+            match most_named(&answers) {
+                Some((Some((host, port)), _)) => {
+                    let server = self.sentinels[0].at(host.clone(), port).map_err(|error| {
+                        NodeFault::unreachable(format!("the sentinels name {host:?}: {error}"))
+                    })?;
 
-                let named = Some((host, port));
-                let is_agreed = self.majority_answer(&answers).as_ref() == Some(&named);
-                let status = Status {
-                    polled_at,
-                    named_at: polled_at,
-                    majority_at: if is_agreed {
-                        polled_at
-                    } else {
-                        Instant::default()
-                    },
-                    expected_votes: count_votes(&named, &answers),
-                    is_awaited: true,
-                    is_replaced: false,
-                };
-                let sentinels = Sentinels {
-                    watched: self.clone(),
-                    connections,
-                    server: named,
-                    status: watch::Sender::new(status),
-                };
-                Ok((server, sentinels))
+                    let named = Some((host, port));
+                    let is_agreed = self.majority_answer(&answers).as_ref() == Some(&named);
+                    let status = Status {
+                        polled_at,
+                        named_at: polled_at,
+                        majority_at: if is_agreed {
+                            polled_at
+                        } else {
+                            Instant::default()
+                        },
+                        expected_votes: count_votes(&named, &answers),
+                        is_awaited: true,
+                        is_replaced: false,
+                    };
+                    let sentinels = Sentinels {
+                        watched: self.clone(),
+                        connections,
+                        server: named,
+                        status: watch::Sender::new(status),
+                    };
+                    Ok((server, sentinels))
+                }
+                Some((None, _)) => {
+                    let name = &self.primary;
+                    let message = format!("the sentinels do not monitor a primary called {name:?}");
+                    Err(NodeFault::unreachable(message)
+                        .with_fix("`SENTINEL masters` lists them")
+                        .with_remedy(Remedy::Node))
+                }
+                None => Err(no_answer_fault(answers)),
             }
-            Some((None, _)) => {
-                let name = &self.primary;
-                let message = format!("the sentinels do not monitor a primary called {name:?}");
-                Err(NodeFault::unreachable(message)
-                    .with_fix("`SENTINEL masters` lists them")
-                    .with_remedy(Remedy::Node))
-            }
-            None => Err(no_answer_fault(answers)),
-        }
+        })
     }
 
     /// Returns the answers as soon as most sentinels agree. Waits for the others at most for
@@ -179,7 +183,7 @@ impl Sentinels {
         }
 
         let sentinels = Arc::clone(self);
-        runtime.spawn(async move {
+        cold::spawn_in(&runtime, async move {
             if sentinels.poll(now).await == Verdict::Another {
                 leave();
             }
@@ -188,50 +192,53 @@ impl Sentinels {
 
     /// Polls all sentinels. Publishes the verdict as soon as enough have replied, so that requests
     /// need not wait for the slowest.
-    async fn poll(&self, polled_at: Instant) -> Verdict {
-        let SentinelPrimary {
-            sentinels,
-            login,
-            account,
-            ..
-        } = &self.watched;
-        let expected_votes = self.status.borrow().expected_votes;
-        let is_replaced = |answers: &Replies| {
-            let named = self.watched.majority_answer(answers).flatten();
-            self.record_agreement(polled_at, answers);
-            let votes = count_votes(&self.server, answers);
-            if named == self.server
-                || (votes >= expected_votes && self.judge(answers) == Verdict::This)
-            {
-                self.record(polled_at, Verdict::This);
-            }
-            named.is_some() && named != self.server
-        };
+    #[inline(never)]
+    fn poll(&self, polled_at: Instant) -> Cold<'_, Verdict> {
+        Box::pin(async move {
+            let SentinelPrimary {
+                sentinels,
+                login,
+                account,
+                ..
+            } = &self.watched;
+            let expected_votes = self.status.borrow().expected_votes;
+            let is_replaced = |answers: &Replies| {
+                let named = self.watched.majority_answer(answers).flatten();
+                self.record_agreement(polled_at, answers);
+                let votes = count_votes(&self.server, answers);
+                if named == self.server
+                    || (votes >= expected_votes && self.judge(answers) == Verdict::This)
+                {
+                    self.record(polled_at, Verdict::This);
+                }
+                named.is_some() && named != self.server
+            };
 
-        let command = self.watched.command();
-        let answers = query_all_reusing(
-            &self.connections,
-            sentinels,
-            (login, account),
-            &command,
-            is_replaced,
-        );
+            let command = self.watched.command();
+            let answers = query_all_reusing(
+                &self.connections,
+                sentinels,
+                (login, account),
+                &command,
+                is_replaced,
+            );
 
-        let verdict = match timeout(POLL_INTERVAL, answers).await {
-            Ok(answers) => {
-                self.record_agreement(polled_at, &answers);
-                let votes = count_votes(&self.server, &answers);
-                // If none named this server, the next poll must not be decided by its first reply.
-                self.status.send_modify(|status| {
-                    status.expected_votes = if votes > 0 { votes } else { usize::MAX }
-                });
-                self.judge(&answers)
-            }
-            Err(_) => Verdict::Nothing,
-        };
+            let verdict = match timeout(POLL_INTERVAL, answers).await {
+                Ok(answers) => {
+                    self.record_agreement(polled_at, &answers);
+                    let votes = count_votes(&self.server, &answers);
+                    // If none named this server, the next poll must not be decided by its first reply.
+                    self.status.send_modify(|status| {
+                        status.expected_votes = if votes > 0 { votes } else { usize::MAX }
+                    });
+                    self.judge(&answers)
+                }
+                Err(_) => Verdict::Nothing,
+            };
 
-        self.record(polled_at, verdict);
-        verdict
+            self.record(polled_at, verdict);
+            verdict
+        })
     }
 
     fn record_agreement(&self, polled_at: Instant, answers: &Replies) {

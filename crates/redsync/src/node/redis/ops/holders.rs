@@ -19,6 +19,7 @@ use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Value};
 use crate::node::{Answer, Holder, NodeFault, TimeLeft};
 use crate::protocol::{LockName, RequestTimeout};
+use crate::runtime::cold;
 use crate::sync::join_all;
 
 pub(crate) fn read_holders<'a>(
@@ -61,7 +62,11 @@ async fn run_holders_script(
     if !reaches_all(&connection.capabilities) && connection.capabilities.keeps_hash_tags.begin() {
         let proof = test_hash_tags(&connection, &proof_keys(route, &names[0]));
         // The caller's timeout must leave time to read the slots one by one.
-        _ = tokio::time::timeout(RequestTimeout::LEAST, connection.runtime.spawn(proof)).await;
+        _ = tokio::time::timeout(
+            RequestTimeout::LEAST,
+            cold::spawn_in(&connection.runtime, proof),
+        )
+        .await;
     }
     if !reaches_all(&connection.capabilities) {
         return Err(NodeFault::nonsense("the server may be sharded"));

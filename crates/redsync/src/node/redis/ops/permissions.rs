@@ -26,6 +26,7 @@ use crate::node::redis::route::checked_prefixes::CheckedPrefixes;
 use crate::node::redis::wire::{Command, Value};
 use crate::node::{Applied, NodeFault, Remedy};
 use crate::protocol::{LockName, Pattern};
+use crate::runtime::cold;
 use crate::sync::join_all;
 
 /// Something that an ACL rule permits.
@@ -119,7 +120,7 @@ fn learn_pattern(route: &Route, connection: &Arc<Connection>, name: &LockName) {
         .send(&query.arg(opening).arg(queue).arg(fence).arg(readers));
 
     let weak = Arc::downgrade(connection);
-    connection.runtime.spawn(async move {
+    cold::spawn_in(&connection.runtime, async move {
         let reply = reply.await;
         let Some(connection) = weak.upgrade() else {
             return;

@@ -33,8 +33,9 @@ use crate::node::redis::dialect::slots::{
     HostAndPort, Redirected, SLOTS, SlotMap, has_moved, redirection, slot_of,
 };
 use crate::node::redis::wire::Value;
-use crate::node::{Applied, NodeFault, identities};
+use crate::node::{Answer, Applied, NodeFault, identities};
 use crate::protocol::LockName;
+use crate::runtime::cold::{self, Cold};
 use crate::sync::Mutex;
 
 pub(crate) struct Cluster {
@@ -113,7 +114,12 @@ impl Cluster {
     ///
     /// The caller's deadline ends it. A request is repeated only if a server has refused it or
     /// never received it.
-    pub(crate) async fn execute(self: &Arc<Self>, command: Command) -> Result<Reply, NodeFault> {
+    #[inline(never)]
+    pub(crate) fn execute(self: &Arc<Self>, command: Command) -> Answer<'_, Reply> {
+        Box::pin(self.follow_redirections(command))
+    }
+
+    async fn follow_redirections(self: &Arc<Self>, command: Command) -> Result<Reply, NodeFault> {
         let slot = routing_key(&command).map(slot_of);
         let mut pause = FIRST_PAUSE;
         let mut moves = 0;
@@ -249,7 +255,7 @@ impl Cluster {
                 .silent
                 .insert(address.clone(), Instant::now());
             if before.is_none_or(|at| at.elapsed() >= SEARCH_DURATION) {
-                tokio::spawn(Arc::clone(self).seek_successor(slot, address.clone()));
+                cold::spawn(Arc::clone(self).seek_successor(slot, address.clone()));
             }
         }
     }
@@ -463,81 +469,89 @@ impl Cluster {
     }
 
     /// Fetches the slot map from one member.
-    async fn fetch_slots(&self, address: &HostAndPort) -> Result<SlotMap, NodeFault> {
-        let endpoint = self.endpoint(address).into_iter().collect::<Vec<_>>();
-        let answers = query_all(
-            &endpoint,
-            (&self.members.login, &self.members.account),
-            &slots_command(),
-            |_| false,
-        )
-        .await;
+    #[inline(never)]
+    fn fetch_slots<'a>(&'a self, address: &'a HostAndPort) -> Cold<'a, Result<SlotMap, NodeFault>> {
+        Box::pin(async move {
+            let endpoint = self.endpoint(address).into_iter().collect::<Vec<_>>();
+            let answers = query_all(
+                &endpoint,
+                (&self.members.login, &self.members.account),
+                &slots_command(),
+                |_| false,
+            )
+            .await;
 
-        let answer = answers
-            .into_iter()
-            .next()
-            .map(|(_, answer)| answer)
-            .transpose()?;
-        let map = answer.and_then(|answer| SlotMap::read(&answer, &address.0));
-        map.ok_or_else(no_slots)
+            let answer = answers
+                .into_iter()
+                .next()
+                .map(|(_, answer)| answer)
+                .transpose()?;
+            let map = answer.and_then(|answer| SlotMap::read(&answer, &address.0));
+            map.ok_or_else(no_slots)
+        })
     }
 
     /// Requests the slot map from all known members, and takes the first reply.
-    async fn refresh_slots(&self) -> Result<(), NodeFault> {
-        let before = self.topology.lock().refreshed_at;
-        let _refreshing = self.refreshing.lock().await;
-        {
-            let topology = self.topology.lock();
-            let is_recent = topology
-                .refreshed_at
-                .is_some_and(|at| at.elapsed() < REFRESH_INTERVAL);
-            if topology.refreshed_at != before || (topology.refresh_fault.is_some() && is_recent) {
-                // Another caller has refreshed it meanwhile, or no member answered a moment ago.
-                return topology.refresh_fault.clone().map_or(Ok(()), Err);
+    #[inline(never)]
+    fn refresh_slots(&self) -> Cold<'_, Result<(), NodeFault>> {
+        Box::pin(async move {
+            let before = self.topology.lock().refreshed_at;
+            let _refreshing = self.refreshing.lock().await;
+            {
+                let topology = self.topology.lock();
+                let is_recent = topology
+                    .refreshed_at
+                    .is_some_and(|at| at.elapsed() < REFRESH_INTERVAL);
+                if topology.refreshed_at != before
+                    || (topology.refresh_fault.is_some() && is_recent)
+                {
+                    // Another caller has refreshed it meanwhile, or no member answered a moment ago.
+                    return topology.refresh_fault.clone().map_or(Ok(()), Err);
+                }
             }
-        }
 
-        let mut hosts: Vec<HostAndPort> = self
-            .members
-            .seeds
-            .iter()
-            .filter_map(Endpoint::host_and_port)
-            .collect();
-        let known_members = self.topology.lock().known_members.clone();
-        for address in known_members {
-            if !hosts.contains(&address) {
-                hosts.push(address);
-            }
-        }
-        let endpoints: Vec<Endpoint> = hosts
-            .iter()
-            .filter_map(|address| self.endpoint(address))
-            .collect();
-
-        let read = |answers: &Replies| {
-            answers
+            let mut hosts: Vec<HostAndPort> = self
+                .members
+                .seeds
                 .iter()
-                .find_map(|(index, answer)| SlotMap::read(answer.as_ref().ok()?, &hosts[*index].0))
-        };
-        let login = (&self.members.login, &self.members.account);
-        let answers = query_all(&endpoints, login, &slots_command(), |answers| {
-            read(answers).is_some()
-        })
-        .await;
+                .filter_map(Endpoint::host_and_port)
+                .collect();
+            let known_members = self.topology.lock().known_members.clone();
+            for address in known_members {
+                if !hosts.contains(&address) {
+                    hosts.push(address);
+                }
+            }
+            let endpoints: Vec<Endpoint> = hosts
+                .iter()
+                .filter_map(|address| self.endpoint(address))
+                .collect();
 
-        match read(&answers) {
-            Some(map) => {
-                self.apply_slots(map);
-                Ok(())
+            let read = |answers: &Replies| {
+                answers.iter().find_map(|(index, answer)| {
+                    SlotMap::read(answer.as_ref().ok()?, &hosts[*index].0)
+                })
+            };
+            let login = (&self.members.login, &self.members.account);
+            let answers = query_all(&endpoints, login, &slots_command(), |answers| {
+                read(answers).is_some()
+            })
+            .await;
+
+            match read(&answers) {
+                Some(map) => {
+                    self.apply_slots(map);
+                    Ok(())
+                }
+                None => {
+                    let fault = most_useful_fault(answers).unwrap_or_else(no_slots);
+                    let mut topology = self.topology.lock();
+                    topology.refreshed_at = Some(Instant::now());
+                    topology.refresh_fault = Some(fault.clone());
+                    Err(fault)
+                }
             }
-            None => {
-                let fault = most_useful_fault(answers).unwrap_or_else(no_slots);
-                let mut topology = self.topology.lock();
-                topology.refreshed_at = Some(Instant::now());
-                topology.refresh_fault = Some(fault.clone());
-                Err(fault)
-            }
-        }
+        })
     }
 
     fn apply_slots(&self, map: SlotMap) {

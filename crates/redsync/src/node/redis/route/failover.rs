@@ -13,6 +13,7 @@ use crate::node::redis::connection::reconnecting::ReconnectingConnection;
 use crate::node::redis::dialect::replies::last_text;
 use crate::node::redis::dialect::slots::field_value;
 use crate::node::redis::wire::{Command, Value};
+use crate::runtime::cold;
 
 impl Route {
     pub(crate) fn may_fail_over(&self) -> bool {
@@ -72,7 +73,7 @@ impl Route {
                     // one.
                     if may_query() {
                         let watched = watched.clone();
-                        tokio::spawn(async move {
+                        cold::spawn(async move {
                             if let Some(silence) = query_down_after(&watched).await {
                                 _ = primary.silence.set(silence);
                             }

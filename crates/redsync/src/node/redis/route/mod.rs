@@ -162,7 +162,7 @@ impl Route {
     pub(crate) fn execute(&self, command: Command) -> Executing<'_> {
         match &self.server {
             Server::Single(server) => server.execute(command),
-            Server::Cluster(cluster) => Executing::Boxed(Box::pin(cluster.execute(command))),
+            Server::Cluster(cluster) => Executing::Boxed(cluster.execute(command)),
             Server::Client { client, .. } => Executing::Boxed(client.execute(command)),
         }
     }

@@ -11,53 +11,58 @@ use crate::node::redis::dialect::pushes::echo_command;
 use crate::node::redis::dialect::slots::slot_of;
 use crate::node::{ClientId, NodeFault};
 use crate::protocol::LockName;
+use crate::runtime::cold::Cold;
 
 impl Route {
     /// Subscribes the client to its channel. Returns the channel as the scripts take it, or an
     /// empty string if the client cannot subscribe.
-    pub(crate) async fn push_channel(
-        &self,
-        client: &ClientId,
-        name: &LockName,
-    ) -> Result<String, NodeFault> {
-        let (is_subscribed, kind, channel) = match &self.server {
-            Server::Single(server) => {
-                let is_cluster = server.connection().await?.capabilities.is_cluster;
-                let (kind, verb, channel) = if is_cluster {
+    #[inline(never)]
+    pub(crate) fn push_channel<'a>(
+        &'a self,
+        client: &'a ClientId,
+        name: &'a LockName,
+    ) -> Cold<'a, Result<String, NodeFault>> {
+        Box::pin(async move {
+            let (is_subscribed, kind, channel) = match &self.server {
+                Server::Single(server) => {
+                    let is_cluster = server.connection().await?.capabilities.is_cluster;
+                    let (kind, verb, channel) = if is_cluster {
+                        let slot = slot_of(name.as_str().as_bytes());
+                        ('S', "SSUBSCRIBE", keys::channel_in_slot(client, slot))
+                    } else {
+                        ('P', "SUBSCRIBE", keys::channel(client))
+                    };
+                    (server.subscribe(name, verb, &channel).await?, kind, channel)
+                }
+                Server::Cluster(cluster) => {
                     let slot = slot_of(name.as_str().as_bytes());
-                    ('S', "SSUBSCRIBE", keys::channel_in_slot(client, slot))
-                } else {
-                    ('P', "SUBSCRIBE", keys::channel(client))
-                };
-                (server.subscribe(name, verb, &channel).await?, kind, channel)
-            }
-            Server::Cluster(cluster) => {
-                let slot = slot_of(name.as_str().as_bytes());
-                let (address, server) = cluster.server(Some(slot)).await?;
-                let channel = keys::channel_in_slot(client, slot);
-                let subscribing = server.subscribe(name, "SSUBSCRIBE", &channel);
-                let is_subscribed = cluster
-                    .unless_replaced(Some(slot), &address, subscribing)
-                    .await?;
-                (is_subscribed, 'S', channel)
-            }
-            Server::Client {
-                client: own,
-                channels,
-                number,
-                ..
-            } => {
-                let channel = keys::node_channel(client, *number);
-                let subscribing = || own.subscribe(&channel, Messages::new(&channel, &self.pushes));
-                let is_subscribed = channels.subscribe(&channel, subscribing).await?;
-                (is_subscribed, 'P', channel)
-            }
-        };
+                    let (address, server) = cluster.server(Some(slot)).await?;
+                    let channel = keys::channel_in_slot(client, slot);
+                    let subscribing = server.subscribe(name, "SSUBSCRIBE", &channel);
+                    let is_subscribed = cluster
+                        .unless_replaced(Some(slot), &address, subscribing)
+                        .await?;
+                    (is_subscribed, 'S', channel)
+                }
+                Server::Client {
+                    client: own,
+                    channels,
+                    number,
+                    ..
+                } => {
+                    let channel = keys::node_channel(client, *number);
+                    let subscribing =
+                        || own.subscribe(&channel, Messages::new(&channel, &self.pushes));
+                    let is_subscribed = channels.subscribe(&channel, subscribing).await?;
+                    (is_subscribed, 'P', channel)
+                }
+            };
 
-        Ok(if is_subscribed {
-            format!("{kind}{channel}")
-        } else {
-            String::new()
+            Ok(if is_subscribed {
+                format!("{kind}{channel}")
+            } else {
+                String::new()
+            })
         })
     }
 
