@@ -73,6 +73,8 @@ impl crate::LockName {
     }
 }
 
+/// # For custom nodes: offers of slots
+///
 /// A caller at a semaphore's door accepts offers if its token begins with its address: `0ffe`, 16
 /// hexadecimal digits for its client, and 8 for its number in that client.
 impl Token {

@@ -15,6 +15,26 @@ use crate::protocol::{InvalidOption, LockName, Quorum};
 
 /// Why a lock could not be acquired, extended, released or inspected.
 ///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), redsync::Error> {
+/// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
+/// # use std::time::Duration;
+/// # async fn charge() {}
+/// use redsync::ErrorKind;
+///
+/// let order = redsync.mutex("lock:orders:42").wait(Duration::from_secs(5));
+/// if let Err(error) = order.run(charge()).await {
+///     match error.kind() {
+///         ErrorKind::Taken => println!("the order is busy; try again later"),
+///         ErrorKind::Lost => println!("the charge may have happened; check before you retry"),
+///         _ => return Err(error),
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+///
 /// [`Display`](std::fmt::Display) prints one complete, human-readable line. It names each node that
 /// did not agree, and says why, so there is no [`source`](StdError::source) that would repeat it. In
 /// code, match on [`kind`](Error::kind), and get each node's error from [`nodes`](Error::nodes).

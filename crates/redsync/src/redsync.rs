@@ -31,6 +31,17 @@ use crate::tokens::this_process;
 /// A client that takes locks on one node, or on several independent nodes of which a majority must
 /// agree. Go's redsync: `Redsync`, `New`.
 ///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), redsync::Error> {
+/// # async fn charge() {}
+/// // In production, name your servers, such as "redis://localhost:6379".
+/// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+/// redsync.mutex("lock:orders:42").run(charge()).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
 /// Create one for the whole process and keep it. It is cheap to clone, and all clones share
 /// connections and background work. That work runs in the callers' tokio runtimes. Each runtime
 /// that has used the client renews all its guards.

@@ -60,7 +60,7 @@ impl Fence {
     }
 }
 
-/// # For implementing a store
+/// # For custom nodes
 impl Fence {
     /// How far a proposal may take a node's counter ahead of the node's clock.
     const LEEWAY: Duration = Duration::from_secs(1);

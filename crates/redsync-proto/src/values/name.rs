@@ -61,7 +61,7 @@ impl LockName {
     }
 }
 
-/// # For implementing a store or a client
+/// # For custom nodes
 ///
 /// The locks of the semaphore with this name. All their keys have the same hash tag.
 impl LockName {

@@ -71,7 +71,7 @@ impl Token {
     }
 }
 
-/// # For implementing a store or a client
+/// # For custom nodes
 impl Token {
     /// How many random bytes a token has.
     pub const RANDOM_BYTES: usize = 20;

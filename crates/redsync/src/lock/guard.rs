@@ -30,6 +30,19 @@ use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 /// A held lock. It is exclusive until [`valid_until`](Guard::valid_until), and renews itself until
 /// it is dropped.
 ///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), redsync::Error> {
+/// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
+/// # async fn charge() {}
+/// let guard = redsync.mutex("lock:orders:42").lock().await?;
+/// // This stops the work if the lock is lost.
+/// guard.run(charge()).await?;
+/// guard.unlock().await?;
+/// # Ok(())
+/// # }
+/// ```
+///
 /// **Loss.** If renewal fails for too long, the guard is lost. [`lost`](Guard::lost) then completes
 /// on time, by the local clock, even if all servers hang. Loss is final: to continue, acquire the
 /// lock again.
@@ -47,6 +60,34 @@ use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 /// critical step. For certainty, let the resource compare [fences](crate::Mutex::fenced).
 ///
 /// `Guard` is the guard of a lock without fences. `Guard<Fence>` also has [`fence`](Guard::fence).
+///
+/// # When the next holder may start
+///
+/// The table shows when a lock taken with `Mutex::run` becomes free, and whether it protects a
+/// thread of `spawn_blocking` or `tokio::fs` that the work was awaiting.
+/// [`run_blocking`](crate::Mutex::run_blocking) protects its thread in every case.
+///
+/// | how the work ends | when the lock becomes free | is the blocking thread protected? |
+/// | --- | --- | --- |
+/// | It returns, fails or panics. | when the work has ended | yes |
+/// | It is aborted, or loses a `select!`. | after 20 ms | **no** |
+/// | It is aborted, and you then call `shutdown`. | after 20 ms | **no** |
+/// | `main` returns. | when the process exits | **only until the lock expires** |
+/// | Its current-thread runtime is dropped. | when the thread that dropped the runtime ends, or next calls redsync | **only until the lock expires** |
+/// | Its runtime shuts down in another way, and the process continues. | when the lock expires | **only until the lock expires** |
+///
+/// In the last three cases, nothing renews the lock any more. It becomes free after one expiry
+/// at the latest, even if the thread is still running. A thread is also unprotected if the work
+/// returns or panics without awaiting it. For other threads and for actix's `LocalSet`, see
+/// `docs/in-a-service.md` in [the manual](crate#the-manual).
+///
+/// With a `lock_delay`, cancelled work keeps its lock for that delay instead of 20 ms, and in
+/// the last three cases the lock becomes free that much later.
+///
+/// The last three rows also apply to a [`Guard`] that is dropped because its runtime shuts
+/// down, or by a `spawn_blocking` thread after that. If the work loses a `select!` and `main`
+/// returns within 20 ms, the lock is released when the process exits. See also
+/// [`Redsync::shutdown`](crate::Redsync::shutdown).
 #[must_use = "a guard that is dropped releases its lock; bind it with `let _guard =`, \
               because `let _ =` drops it at once"]
 pub struct Guard<F = ()> {

@@ -27,6 +27,19 @@ use crate::wait::{TryLimit, Wait};
 
 /// A named lock and its options. Create it with [`Redsync::mutex`].
 ///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), redsync::Error> {
+/// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
+/// # use std::time::Duration;
+/// # async fn charge() -> u32 { 42 }
+/// let order = redsync.mutex("lock:orders:42").wait(Duration::from_secs(5));
+/// let receipt = order.run(charge()).await?;
+/// # assert_eq!(receipt, 42);
+/// # Ok(())
+/// # }
+/// ```
+///
 /// A `Mutex` does not hold the lock itself. Each acquisition returns its own [`Guard`], so tasks
 /// can share a `Mutex`. It is cheap to clone. Go's redsync: `Mutex` before it is locked.
 ///
@@ -83,6 +96,16 @@ impl Mutex {
     /// Acquires the lock as [`lock`](Mutex::lock) does, [runs](Guard::run) `work` under it, and
     /// releases it.
     ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), redsync::Error> {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let receipt = redsync.mutex("lock:orders:42").run(async { "charged" }).await?;
+    /// # assert_eq!(receipt, "charged");
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// For work that blocks, use [`run_blocking`](Mutex::run_blocking). **Do not** pass the handle
     /// of `spawn`, `spawn_blocking` or actix's `web::block`: that work has begun before the lock is
     /// acquired.
@@ -93,16 +116,6 @@ impl Mutex {
     /// The result is also returned if the release finds the lease gone, because a node lost it or
     /// an operator forced it. Another client may then have worked at the same time, and the event
     /// `lock lost` reports it. To act on that, use [`lock`](Mutex::lock) and [`Guard::unlock`].
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), redsync::Error> {
-    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// let receipt = redsync.mutex("lock:orders:42").run(async { "charged" }).await?;
-    /// # assert_eq!(receipt, "charged");
-    /// # Ok(())
-    /// # }
-    /// ```
     ///
     /// The returned future is at most twice as large as `work`, plus a constant.
     ///
@@ -118,33 +131,7 @@ impl Mutex {
     /// has started, and requests that it has sent, are not stopped. To give them longer, set a
     /// [`lock_delay`](Mutex::lock_delay).
     ///
-    /// # When the next holder may start
-    ///
-    /// The table shows when a lock taken with `run` becomes free, and whether it protects a thread
-    /// of `spawn_blocking` or `tokio::fs` that the work was awaiting.
-    /// [`run_blocking`](Mutex::run_blocking) protects its thread in every case.
-    ///
-    /// | how the work ends | when the lock becomes free | is the blocking thread protected? |
-    /// | --- | --- | --- |
-    /// | It returns, fails or panics. | when the work has ended | yes |
-    /// | It is aborted, or loses a `select!`. | after 20 ms | **no** |
-    /// | It is aborted, and you then call `shutdown`. | after 20 ms | **no** |
-    /// | `main` returns. | when the process exits | **only until the lock expires** |
-    /// | Its current-thread runtime is dropped. | when the thread that dropped the runtime ends, or next calls redsync | **only until the lock expires** |
-    /// | Its runtime shuts down in another way, and the process continues. | when the lock expires | **only until the lock expires** |
-    ///
-    /// In the last three cases, nothing renews the lock any more. It becomes free after one expiry
-    /// at the latest, even if the thread is still running. A thread is also unprotected if the work
-    /// returns or panics without awaiting it. For other threads and for actix's `LocalSet`, see
-    /// `docs/in-a-service.md` in [the manual](crate#the-manual).
-    ///
-    /// With a `lock_delay`, cancelled work keeps its lock for that delay instead of 20 ms, and in
-    /// the last three cases the lock becomes free that much later.
-    ///
-    /// The last three rows also apply to a [`Guard`] that is dropped because its runtime shuts
-    /// down, or by a `spawn_blocking` thread after that. If the work loses a `select!` and `main`
-    /// returns within 20 ms, the lock is released when the process exits. See also
-    /// [`Redsync::shutdown`].
+    /// For a shutdown, see [when the next holder may start](Guard#when-the-next-holder-may-start).
     pub fn run<W: Future>(
         &self,
         work: W,
