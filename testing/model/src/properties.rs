@@ -1,5 +1,9 @@
 //! What must hold always, and what must happen sometimes. Without the second, a model in which
 //! nothing happens would pass.
+//!
+//! An *attempt* is the life of one token, from its first request to its release. A *link* has the
+//! messages on their way between a client and a node. A world's *sights* name the entries of
+//! [`SOMETIMES`] that it must reach.
 
 use stateright::Property;
 
@@ -182,7 +186,7 @@ fn fences_grow(_: &World, state: &State) -> bool {
     })
 }
 
-/// No node has a lease or a place in its queue for a token whose attempt has ended, once no message
+/// No node has a lease or a queue entry for a token whose attempt has ended, once no message
 /// of it is on its way. A request that came after the client had stopped releasing the token is
 /// exempt: what it leaves behind expires.
 fn ended_tokens_are_gone(_: &World, state: &State) -> bool {
@@ -215,9 +219,11 @@ fn unwanted_grants_are_released(_: &World, state: &State) -> bool {
 /// way that hands it over.
 fn releases_serve_waiters(world: &World, state: &State) -> bool {
     let is_served = |look: Look| look.holder.is_some() || look.queue.is_empty();
+    let may_have_expired = state.now > 0;
+    let has_had_fault = state.faults != world.configuration.faults;
     !world.configuration.deletes
-        || state.now > 0
-        || state.faults != world.configuration.faults
+        || may_have_expired
+        || has_had_fault
         || some_request(state, |what| what == RequestBody::PassOn)
         || state
             .nodes
@@ -225,7 +231,8 @@ fn releases_serve_waiters(world: &World, state: &State) -> bool {
             .all(|node| is_served(node.inspect(state.micros())))
 }
 
-/// SAFETY: a node grants no lease to a waiter whose place has expired, or that receives no pushes.
+/// SAFETY: a node grants no lease to a waiter whose queue entry has expired, or that receives no
+/// pushes.
 fn no_dead_waiter_gets_a_lease(_: &World, state: &State) -> bool {
     !state.granted_to_dead_waiter
 }

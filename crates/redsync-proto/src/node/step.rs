@@ -4,6 +4,10 @@
 //! Each is one atomic step on the lease and the queue. `enter`, yield and release end with a
 //! hand-over: if the name is free, the first live waiter gets the lease. The step collects the
 //! pushes to such waiters, and the node sends them afterwards.
+//!
+//! A *push* is a message from the node to a waiter, and a *contact* is its address. A [`Place`] asks
+//! for a queue entry. The *counter* is the name's latest fence, and a [`Proposal`] is the smallest
+//! fence that the client accepts. A semaphore's *door* is the lock at which its callers queue.
 
 use alloc::vec::Vec;
 
@@ -59,7 +63,7 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
         let was_held = self.lock.is_held_by(&claim.token);
         if !was_held
             && let Some(holder) = self.lock.holder(self.now)
-            && (!self.lock.is_free_for(&claim.token) || self.first(&[])?.is_some())
+            && (!self.lock.is_free_for(&claim.token) || self.first_live(&[])?.is_some())
         {
             return Ok(Acquired::Taken(holder));
         }
@@ -230,7 +234,7 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
     /// grant.
     fn hand_over(&mut self, requesters: &[Place<T>]) -> Result<(), Q::Error> {
         while self.lock.lease.is_none() || self.lock.read_until().is_some() {
-            let first = self.first(requesters)?;
+            let first = self.first_live(requesters)?;
             self.queue
                 .drop_before(first.as_ref().map(|(token, _)| token));
             let Some((token, waiter)) = first.filter(|(token, _)| self.lock.is_free_for(token))
@@ -241,16 +245,7 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
             self.queue.leave(&token)?;
             let fence = waiter
                 .fence
-                .and_then(|proposal| self.count_grant(&token, self.for_new_counter(proposal)));
-
-            // A hand-over cannot refuse. If the counter is at its maximum, it grants without a
-            // fence.
-            if let (Some(proposal), None, Some(counter)) =
-                (waiter.fence, fence, &mut self.lock.counter)
-            {
-                counter.is_spent = true;
-                self.lock.keep(proposal, self.now);
-            }
+                .and_then(|proposal| self.count_hand_over(&token, proposal));
 
             // A reader may have retaken its lease while it was queued.
             self.lock
@@ -261,6 +256,19 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
         }
 
         Ok(())
+    }
+
+    /// Returns the fence for a hand-over. That cannot refuse, so if the counter is at its maximum, it
+    /// grants without a fence.
+    fn count_hand_over(&mut self, token: &T, proposal: Proposal) -> Option<Fence> {
+        let fence = self.count_grant(token, self.for_new_counter(proposal));
+        if fence.is_none()
+            && let Some(counter) = &mut self.lock.counter
+        {
+            counter.is_spent = true;
+            self.lock.keep(proposal, self.now);
+        }
+        fence
     }
 
     /// Raises a waiter's `proposal` to the node's time if there is no counter.
@@ -280,7 +288,7 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
 
     /// Asks the first live waiter to enter again. The waiter keeps its queue entry.
     fn wake_first(&mut self) -> Result<(), Q::Error> {
-        let first = self.first(&[])?;
+        let first = self.first_live(&[])?;
         self.pushes.extend(first.map(|first| (first, Push::Freed)));
         Ok(())
     }
@@ -290,7 +298,10 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
     ///
     /// SAFETY RULE (protocol §7): the same step skips waiters whose queue entry has expired or whom
     /// no push can reach. A dead waiter would block the lock for one expiry.
-    fn first(&mut self, requesters: &[Place<T>]) -> Result<Option<Entry<T, Q::Contact>>, Q::Error> {
+    fn first_live(
+        &mut self,
+        requesters: &[Place<T>],
+    ) -> Result<Option<Entry<T, Q::Contact>>, Q::Error> {
         self.queue.first(|token, waiter| {
             waiter.is_alive_at(self.now)
                 && ((self.is_reachable)(&waiter.contact) || is_requester(token, requesters))

@@ -142,11 +142,11 @@ impl<F: MaybeFence> LockAll<F> {
     pub fn try_lock(&self) -> impl Future<Output = Result<Option<Guards<F>>, Error>> + use<F> {
         let locks = self.clone();
         async move {
-            let mut call = OrderedAcquisition::begin(&locks)?;
-            call.call.only_try();
-            let unfinished = Arc::clone(&call.call.unfinished);
-            let tried = unfinished.run(Box::pin(call.try_once())).await;
-            match call.end(tried) {
+            let mut acquisition = OrderedAcquisition::begin(&locks)?;
+            acquisition.call.only_try();
+            let unfinished = Arc::clone(&acquisition.call.unfinished);
+            let tried = unfinished.run(Box::pin(acquisition.try_once())).await;
+            match acquisition.end(tried) {
                 Ok(guards) => guards.fenced().map(Some),
                 Err(Error::Taken { .. }) => Ok(None),
                 Err(error) => Err(error),
@@ -155,10 +155,10 @@ impl<F: MaybeFence> LockAll<F> {
     }
 
     async fn into_guards(self) -> Result<Guards<F>, Error> {
-        let mut call = OrderedAcquisition::begin(&self)?;
-        let unfinished = Arc::clone(&call.call.unfinished);
-        let locked = unfinished.run(Box::pin(call.lock())).await;
-        call.end(locked)?.fenced()
+        let mut acquisition = OrderedAcquisition::begin(&self)?;
+        let unfinished = Arc::clone(&acquisition.call.unfinished);
+        let locked = unfinished.run(Box::pin(acquisition.lock())).await;
+        acquisition.end(locked)?.fenced()
     }
 }
 

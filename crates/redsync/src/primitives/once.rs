@@ -8,6 +8,8 @@
 
 #[cfg(feature = "schedule")]
 mod cron;
+#[cfg(feature = "schedule")]
+mod due_gauge;
 pub(crate) mod job_state;
 pub(crate) mod notes;
 mod period_records;

@@ -103,7 +103,7 @@ impl Deployment {
         state.clients[client].connection = Some(connection);
         let counts = if request.extends {
             connection.has_own_marker && self.extension_counts(marker, me.holds)
-                || self.is_covered(state, client, connection, request)
+                || self.judge_early_extension(state, client, connection, request)
         } else {
             self.grant_counts(marker, request)
         };

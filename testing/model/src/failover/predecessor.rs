@@ -1,6 +1,11 @@
 //! What a holder concludes from the primary that it has left: the rules (g) to (j) and (l) of the
 //! module's page. The protocol's `FormerPrimary` and `Progress` decide. A mutant falsifies what
-//! they are told.
+//! they are told: `self.keeps(rule)` is false only in the mutant of that rule.
+//!
+//! That primary is the *predecessor*. It is *deserted* once it has lost its replicas, and so refuses
+//! writes. A holder *carries* a lease that it cannot yet write to the new primary, and the lease
+//! *arrives* when that one extends it. `named` is the time since the sentinels last named a server,
+//! and `forces` is true if an operator may delete leases.
 
 use std::time::Duration;
 
@@ -90,8 +95,9 @@ impl Deployment {
         }
     }
 
-    /// (g) to (j) True if the client believes an extension that (d) does not let it believe.
-    pub(super) fn is_covered(
+    /// (g) to (j) Records what the reply to an extension shows. Returns true if the client believes
+    /// it although a rival may still grant locks.
+    pub(super) fn judge_early_extension(
         &self,
         state: &mut State,
         client: usize,
@@ -143,13 +149,13 @@ impl Deployment {
         let Predecessor {
             identity, observed, ..
         } = state.clients[client].predecessor.as_mut()?;
-        let it = state.servers[server];
+        let successor = state.servers[server];
         let parent = if self.keeps(Rule::SuccessorsFollowDirectly) {
-            it.parent?
+            successor.parent?
         } else {
             identity.history
         };
-        if !identity.is_succeeded_by(&it.identity.run, &parent) {
+        if !identity.is_succeeded_by(&successor.identity.run, &parent) {
             return None;
         }
         if !has_own_marker {

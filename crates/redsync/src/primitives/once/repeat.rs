@@ -3,19 +3,18 @@
 //! The loop sleeps until the next time, and then calls the job as any other caller would. It logs
 //! failures and goes on. Only the stop signal, a shutdown or an invalid option ends it.
 
-use std::convert::Infallible;
 use std::fmt::Display;
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::thread;
 use std::time::Duration;
 
+use super::due_gauge::DueGauge;
 use super::notes::{NoteKind, NoteWriter};
-use super::run_records::{Due, JobStatus};
+use super::run_records::JobStatus;
 use super::schedule::Schedule;
 use super::turn::loss_note;
 use super::{Cadence, Once, Turn};
@@ -23,7 +22,7 @@ use crate::clock::{Clock, SystemClock, timeout_at};
 use crate::error::{Error, ErrorKind, Lost};
 use crate::events::{self, JobLabels};
 use crate::lock::pinned_work::pinned;
-use crate::primitives::once::job_state::{Job, JobNotes};
+use crate::primitives::once::job_state::Job;
 use crate::primitives::stop::Stop;
 use crate::protocol::{InvalidOption, ScheduledTime};
 use crate::redsync::Redsync;
@@ -196,11 +195,10 @@ pub(crate) struct RepeatLoop {
     job: Once,
     schedule: Arc<Schedule>,
     stop: Stop,
-    labels: JobLabels,
+    labels: Arc<JobLabels>,
     /// The time that the loop has last called the job for.
     last: Option<ScheduledTime>,
-    /// True if the gauge depends on the outcome of another machine's run.
-    awaits_outcome: AtomicBool,
+    gauge: DueGauge,
 }
 
 /// The scheduled time that the loop calls the job for.
@@ -222,17 +220,21 @@ impl RepeatLoop {
 
         let records = job.records()?;
         let prefix = records.engine.defaults.prefix.as_ref();
-        let labels = JobLabels::new(&records.job, prefix.map(|prefix| prefix.as_str()));
+        let labels = Arc::new(JobLabels::new(
+            &records.job,
+            prefix.map(|prefix| prefix.as_str()),
+        ));
 
         let mut job = job.clone();
         job.mutex.options.wait = job.mutex.options.wait.for_standby();
+        let gauge = DueGauge::new(job.clone(), Arc::clone(&labels));
         Ok(Self {
             job,
             schedule,
             stop,
             labels,
             last: None,
-            awaits_outcome: AtomicBool::new(false),
+            gauge,
         })
     }
 
@@ -258,7 +260,7 @@ impl RepeatLoop {
                 tokio::select! {
                     biased;
                     next = self.next_time() => next,
-                    never = self.follow_outcome() => match never {},
+                    never = self.gauge.follow_outcome() => match never {},
                 }
             };
             let Some(round) = self.unless_stopped(next_time).await? else {
@@ -409,19 +411,23 @@ impl RepeatLoop {
             None => None,
         };
         if turn.is_none() {
-            self.unless_stopped(self.report_skip(time)).await?;
+            let reporting = async {
+                self.gauge.report_skip(time).await;
+                Ok(())
+            };
+            self.unless_stopped(reporting).await?;
         }
         Ok(turn)
     }
 
-    /// As [`was_missed`](Self::was_missed). If the nodes fail or hang, reports `time` as due,
+    /// As [`report_start`](Self::report_start). If the nodes fail or hang, reports `time` as due,
     /// because it may have been missed. Doing so at once would clear an alert at each restart.
     async fn start(&self, job: &Once, time: ScheduledTime) -> Result<bool, Error> {
         let engine = &job.mutex.redsync.engine;
-        let mut asking = Box::pin(self.was_missed(job, time));
+        let mut asking = Box::pin(self.report_start(job, time));
         let answer = engine.timeout(Redsync::QUERY_TIMEOUT, &mut asking).await;
         if !matches!(answer, Some(Ok(_))) {
-            events::job_due(&self.labels, time.time);
+            self.gauge.set(time.time);
         }
         match answer {
             Some(answer) => answer,
@@ -429,106 +435,42 @@ impl RepeatLoop {
         }
     }
 
-    /// Returns true if the job missed a run, so the loop must catch up by running it for `time`,
-    /// the scheduled time that the loop starts with. Returns false if the job or its schedule is
-    /// new.
-    async fn was_missed(&self, job: &Once, time: ScheduledTime) -> Result<bool, Error> {
-        let records = job.clone().run_if_unknown(true).records()?;
-        if let JobStatus::Due(Due {
-            missed_since: Some(missed_since),
-            ..
-        }) = records.query(None).await?
-        {
-            // The record of a job that runs at most once does not prove a success.
-            let known = if job.at_most_once {
-                self.read_job().await
-            } else {
-                None
-            };
-            let due = known.map_or(missed_since, |known| known.due.as_secs());
-            events::job_due(&self.labels, due.min(missed_since));
-            return Ok(true);
+    /// Reports a missed run, or else announces the schedule. Returns true if a run was missed, so
+    /// that the loop must catch up by running the job for `time`.
+    async fn report_start(&self, job: &Once, time: ScheduledTime) -> Result<bool, Error> {
+        let missed = first_missed_time(job).await?;
+        if let Some(missed) = missed {
+            self.gauge.report_missed(missed).await;
+        } else {
+            let known = self.announce_schedule(job, time).await?;
+            self.gauge.report_due(known, time);
         }
+        Ok(missed.is_some())
+    }
 
-        // If the nodes already have this schedule, another `Planned` note would hide any run that
-        // has been missed since the previous note.
+    /// Lets operators see a new schedule before its first run. Returns what the nodes knew of the
+    /// job, if that still says when it is due.
+    async fn announce_schedule(
+        &self,
+        job: &Once,
+        time: ScheduledTime,
+    ) -> Result<Option<Job>, Error> {
+        let records = job.records()?;
+        let known = self.job.read_job().await;
         let has_schedule = |known: &Job| known.schedule.as_deref() == Some(&*job.schedule_text);
-        let mut known = self.read_job().await;
-        if !known.as_ref().is_some_and(has_schedule) {
-            // This lets operators see the schedule before its first run. It may fail, like any
-            // note.
-            let writer = NoteWriter::for_job(&records, time);
-            let _ = writer
-                .write(NoteKind::Planned, &format!("| {}", job.schedule_text))
-                .await;
-
-            // A new schedule does not make up for a run without a success.
-            known = known.filter(|known| known.due < known.next);
+        if known.as_ref().is_some_and(has_schedule) {
+            // Another note would hide any run that has been missed since the previous one.
+            return Ok(known);
         }
 
-        self.report_due(known, time);
-        Ok(false)
-    }
+        // This may fail, like any note.
+        let writer = NoteWriter::for_job(&records, time);
+        let _ = writer
+            .write(NoteKind::Planned, &format!("| {}", job.schedule_text))
+            .await;
 
-    /// Sets the gauge after the loop has skipped `time`, because it is on record.
-    async fn report_skip(&self, time: ScheduledTime) -> Result<(), Error> {
-        // Any other job records only its successes.
-        let notes = if self.job.at_most_once {
-            self.read_notes().await
-        } else {
-            None
-        };
-
-        if notes.as_ref().and_then(JobNotes::crashed_start).is_some() {
-            // The outcome may be on its way.
-            self.awaits_outcome.store(true, Ordering::Relaxed);
-        } else {
-            self.report_due(notes.and_then(|notes| notes.to_job()), time);
-        }
-        Ok(())
-    }
-
-    /// Sets the gauge as `redsync jobs` does. If the job is not `known`, counts `time` as done.
-    fn report_due(&self, known: Option<Job>, time: ScheduledTime) {
-        let due = known.map_or(time.until, |known| known.due.as_secs());
-        events::job_due(&self.labels, due);
-        self.awaits_outcome
-            .store(due < time.until, Ordering::Relaxed);
-    }
-
-    /// Polls with backoff until another machine's run has ended, and updates the gauge. The caller
-    /// drops this at the next scheduled time.
-    async fn follow_outcome(&self) -> Infallible {
-        let mutex = &self.job.mutex;
-        let clock = &mutex.redsync.engine.clock;
-
-        let mut is_open = self.awaits_outcome.swap(false, Ordering::Relaxed);
-        let mut backoff = MIN_BACKOFF;
-        while is_open {
-            clock.sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_SLEEP);
-
-            match Box::pin(mutex.redsync.job(mutex.name())).await {
-                Ok(Some(known)) => {
-                    events::job_due(&self.labels, known.due.as_secs());
-                    is_open = known.running.is_some();
-                }
-                Ok(None) => break,
-                Err(_) => {}
-            }
-        }
-        pending().await
-    }
-
-    /// As [`Redsync::job`], without the wait for a late outcome.
-    async fn read_job(&self) -> Option<Job> {
-        self.read_notes().await?.to_job()
-    }
-
-    async fn read_notes(&self) -> Option<JobNotes> {
-        let records = self.job.records().ok()?;
-        let reading = JobNotes::read(&records.engine, &records.job, Redsync::QUERY_TIMEOUT);
-        Box::pin(reading).await.ok()
+        // A new schedule does not make up for a run without a success.
+        Ok(known.filter(|known| known.due < known.next))
     }
 
     /// Runs `step`. Returns `None` if the stop comes first, and fails if a shutdown does.
@@ -545,10 +487,19 @@ impl RepeatLoop {
     }
 }
 
+/// Returns the first scheduled time that the job has missed. A new job or schedule has missed none.
+async fn first_missed_time(job: &Once) -> Result<Option<u64>, Error> {
+    let records = job.clone().run_if_unknown(true).records()?;
+    let JobStatus::Due(due) = records.query(None).await? else {
+        return Ok(None);
+    };
+    Ok(due.missed_since)
+}
+
 /// How long after a shutdown a stop still ends the loop without an error.
 const STOP_GRACE: Duration = Duration::from_millis(500);
 
-const MIN_BACKOFF: Duration = Duration::from_millis(250);
+pub(super) const MIN_BACKOFF: Duration = Duration::from_millis(250);
 
 /// The loop reads the wall clock at least this often, because someone may set it.
-const MAX_SLEEP: Duration = Duration::from_secs(60);
+pub(super) const MAX_SLEEP: Duration = Duration::from_secs(60);
