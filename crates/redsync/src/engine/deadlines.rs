@@ -255,7 +255,7 @@ impl Renewer {
                 events::last_runtime_ended(guards);
             }
         };
-        cold::spawn_in(&fallback, check.with_current_subscriber());
+        cold::spawn_in(fallback, check.with_current_subscriber());
     }
 
     /// Starts the renewals and reports the losses that are due at `now`.

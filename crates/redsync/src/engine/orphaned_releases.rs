@@ -217,7 +217,7 @@ impl OrphanedReleases {
             release.follow_up().await;
         };
         cold::spawn_in(
-            &fallback,
+            fallback,
             running.during(async { _ = tokio::time::timeout(ORPHAN_TIMEOUT, sending).await }),
         );
     }

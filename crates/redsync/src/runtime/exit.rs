@@ -34,7 +34,7 @@ pub(crate) fn at_exit(within: Duration, start: impl FnOnce() + Send + 'static) -
     drop(pending);
 
     if let Some(fallback) = fallback_runtime() {
-        cold::spawn_in(&fallback, async move {
+        cold::spawn_in(fallback, async move {
             tokio::time::sleep(within).await;
             let too_late = exit().pending.lock().starts.remove(&id);
             drop(too_late);

@@ -107,7 +107,7 @@ impl Scheduler {
         };
 
         // A runtime that has ended drops the task at once, and the task takes itself off the list.
-        cold::spawn_in(&runtime, Task { job, number }.run());
+        cold::spawn_in(runtime, Task { job, number }.run());
         let tasks = self.tasks.lock();
         tasks.is_spawned_in(id) || tasks.is_running(now, self.stall_timeout)
     }

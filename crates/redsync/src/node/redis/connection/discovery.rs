@@ -3,7 +3,6 @@
 //! locks.
 
 use std::future::{Future, poll_fn};
-use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 

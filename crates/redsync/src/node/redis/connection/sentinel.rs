@@ -183,7 +183,7 @@ impl Sentinels {
         }
 
         let sentinels = Arc::clone(self);
-        cold::spawn_in(&runtime, async move {
+        cold::spawn_in(runtime, async move {
             if sentinels.poll(now).await == Verdict::Another {
                 leave();
             }
