@@ -6,8 +6,8 @@
 //! pushes to such waiters, and the node sends them afterwards.
 //!
 //! A *push* is a message from the node to a waiter, and a *contact* is its address. A [`Place`] asks
-//! for a queue entry. The *counter* is the name's latest fence, and a [`Proposal`] is the smallest
-//! fence that the client accepts. A semaphore's *door* is the lock at which its callers queue.
+//! for a queue entry. The *counter* is the name's latest fence, and a [`Proposal`] is the
+//! fence that the client suggests. A semaphore's *door* is the lock at which its callers queue.
 
 use alloc::vec::Vec;
 

@@ -309,7 +309,7 @@ impl Renewer {
         }
 
         for renewal in renewals {
-            cold::spawn(renewal);
+            tokio::spawn(renewal);
         }
         if !lost.is_empty() {
             // Reported last and in a task of its own, because the program's `on_lost` may block the

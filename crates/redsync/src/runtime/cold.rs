@@ -1,4 +1,4 @@
-//! Keeps *cold* code, which an uncontended lock does not run, from being compiled many times. See
+//! Keeps *cold* code, which runs rarely, from being compiled many times. See
 //! `docs/internals/decisions.md#cold-code`.
 
 use std::pin::Pin;

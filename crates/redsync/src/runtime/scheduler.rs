@@ -13,7 +13,6 @@ use std::time::Duration;
 use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
 
-use super::cold;
 use crate::clock::{Clock, Instant};
 use crate::sync::Mutex;
 
@@ -107,7 +106,7 @@ impl Scheduler {
         };
 
         // A runtime that has ended drops the task at once, and the task takes itself off the list.
-        cold::spawn_in(runtime, Task { job, number }.run());
+        runtime.spawn(Task { job, number }.run());
         let tasks = self.tasks.lock();
         tasks.is_spawned_in(id) || tasks.is_running(now, self.stall_timeout)
     }

@@ -5,7 +5,8 @@
 //! That primary is the *predecessor*. It is *deserted* once it has lost its replicas, and so refuses
 //! writes. A holder *carries* a lease that it cannot yet write to the new primary, and the lease
 //! *arrives* when that one extends it. `named` is the time since the sentinels last named a server,
-//! and `forces` is true if an operator may delete leases.
+//! and `forces` is true if an operator may delete leases. A connection `has_own_marker` unless its
+//! server refuses writes, and so still has its predecessor's marker.
 
 use std::time::Duration;
 
@@ -30,9 +31,9 @@ impl Deployment {
         else {
             return;
         };
-        let is_too_early = has_answered && !self.keeps(Rule::PredecessorsWereUncontested);
+        let ignores_contest = has_answered && !self.keeps(Rule::PredecessorsWereUncontested);
         if !self.remembers_former_primary
-            || self.epoch(marker).contested().is_some() && !is_too_early
+            || self.epoch(marker).contested().is_some() && !ignores_contest
         {
             return;
         }
@@ -104,8 +105,8 @@ impl Deployment {
         mut connection: Connection,
         request: Request,
     ) -> bool {
-        let holds = state.clients[client].holds;
-        if !self.is_current_version(client) || holds == 0 {
+        let time_left = state.clients[client].holds;
+        if !self.is_current_version(client) || time_left == 0 {
             return false;
         }
         if !self.keeps(Rule::PausesNeedTheSentinels) {
@@ -120,16 +121,21 @@ impl Deployment {
             return false;
         }
         let by_predecessor = self.rivals_by_predecessor(state, client, connection, request);
-        let rivals = match connection.has_own_marker {
-            true => Some(self.epoch(connection.marker).rivals_for(by_predecessor)),
-            false => by_predecessor.filter(|_| self.carry(&mut state.clients[client], request)),
+        let rivals = if connection.has_own_marker {
+            self.epoch(connection.marker).rivals_for(by_predecessor)
+        } else if let Some(rivals) = by_predecessor
+            && self.carry(&mut state.clients[client], request)
+        {
+            rivals
+        } else {
+            return false;
         };
         let lease_left = if self.keeps(Rule::LeasesOutlastRivals) {
-            ticks(holds)
+            ticks(time_left)
         } else {
             Duration::MAX
         };
-        rivals.is_some_and(|rivals| outlasts_rivals(lease_left, rivals))
+        outlasts_rivals(lease_left, rivals)
     }
 
     /// (h), (i) For how much longer a server other than that of `connection` may grant the lock.

@@ -7,7 +7,7 @@
 //! one writes: the "WAL-reset bug". A lost lease means two holders. A program's other dependencies
 //! may select such a version. Then this file excludes all writers during each copy.
 
-use std::fs::TryLockError;
+use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ pub(super) const CHECKPOINT_PAGES: u32 = 128;
 /// been overtaken or cut short, and writers must wait for the next.
 pub(super) const OVERDUE_PAGES: u32 = 192;
 
-/// About this many grants and their releases write [`CHECKPOINT_PAGES`] pages.
-const GRANTS_PER_CHECKPOINT: u32 = 24;
+/// About this many grants and their releases write half of [`CHECKPOINT_PAGES`].
+const GRANTS_PER_CHECKPOINT: u32 = 12;
 
 /// Keeps SQLite from copying the log by itself.
 pub(super) fn set_up(connection: &Connection) -> rusqlite::Result<()> {
@@ -68,10 +68,8 @@ impl Copier {
             return Ok(());
         }
 
-        // SQLite's own lock is in `-shm`. If that is removed during a copy, a second copy would
-        // restart the log under the first, which then writes the wrong pages.
-        let only_copy = sys::lock_advisory(&with_suffix(&files.path, "-wal"));
-        if matches!(only_copy, Err(TryLockError::WouldBlock)) {
+        let only_copy = lock_for_copy(&files.path);
+        if matches!(only_copy, Err(TryLockError::WouldBlock)) || files.is_stale() {
             return Ok(());
         }
 
@@ -99,6 +97,11 @@ impl Copier {
 /// Copies the log to the database. RESTART waits for readers, and the next change starts at the
 /// log's front. A version with the bug does not wait for readers.
 pub(super) fn copy(connection: &Connection, file: &Path, how: &str) -> rusqlite::Result<()> {
+    let only_copy = lock_for_copy(file);
+    if matches!(only_copy, Err(TryLockError::WouldBlock)) {
+        return Ok(());
+    }
+
     if has_reset_bug() {
         return copy_without_writers(connection, file, Duration::from_secs(2));
     }
@@ -114,6 +117,12 @@ pub(super) fn copy_without_writers(
 ) -> rusqlite::Result<()> {
     let _writer = take_write_lock(file, wait)?;
     checkpoint(connection, "PASSIVE").map(drop)
+}
+
+/// Keeps other copies out. SQLite's own lock is in `-shm`. If that is removed during a copy, a second
+/// copy would restart the log under the first, which then writes the wrong pages.
+fn lock_for_copy(file: &Path) -> Result<File, TryLockError> {
+    sys::lock_advisory(&with_suffix(file, "-wal"))
 }
 
 fn take_write_lock(file: &Path, wait: Duration) -> rusqlite::Result<Connection> {

@@ -48,7 +48,7 @@ impl DueGauge {
 
     /// Sets the gauge after the loop has skipped `time`, because it is on record.
     pub(super) async fn report_skip(&self, time: ScheduledTime) {
-        // Any other job records only its successes.
+        // A record proves a success, unless the job runs at most once.
         let notes = if self.job.at_most_once {
             self.job.read_notes().await
         } else {
@@ -56,7 +56,7 @@ impl DueGauge {
         };
 
         if notes.as_ref().and_then(JobNotes::crashed_start).is_some() {
-            // The outcome may be on its way.
+            // The run has no outcome yet, but that may be on its way.
             self.awaits_outcome.store(true, Ordering::Relaxed);
         } else {
             self.report_due(notes.and_then(|notes| notes.to_job()), time);

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::due_gauge::DueGauge;
 use super::notes::{NoteKind, NoteWriter};
-use super::run_records::JobStatus;
+use super::run_records::{JobStatus, RunRecords};
 use super::schedule::Schedule;
 use super::turn::loss_note;
 use super::{Cadence, Once, Turn};
@@ -398,8 +398,11 @@ impl RepeatLoop {
     /// As [`Once::begin`]. Also returns `None` after the stop.
     async fn call(&self, job: &Once, round: Round) -> Result<Option<Turn>, Error> {
         let Round { time, is_first } = round;
-        if is_first && self.unless_stopped(self.start(job, time)).await? != Some(true) {
-            return Ok(None);
+        if is_first {
+            let must_catch_up = self.unless_stopped(self.start(job, time)).await?;
+            if !must_catch_up.unwrap_or(false) {
+                return Ok(None);
+            }
         }
         let Some(locked) = self.unless_stopped(job.call_and_lock()).await? else {
             return Ok(None);
@@ -420,11 +423,12 @@ impl RepeatLoop {
         Ok(turn)
     }
 
-    /// As [`report_start`](Self::report_start). If the nodes fail or hang, reports `time` as due,
-    /// because it may have been missed. Doing so at once would clear an alert at each restart.
+    /// As [`plan_first_round`](Self::plan_first_round). If the nodes fail or hang, reports `time`
+    /// as due, because it may have been missed. Reporting it without asking them would clear the alert
+    /// for an older time at each restart.
     async fn start(&self, job: &Once, time: ScheduledTime) -> Result<bool, Error> {
         let engine = &job.mutex.redsync.engine;
-        let mut asking = Box::pin(self.report_start(job, time));
+        let mut asking = Box::pin(self.plan_first_round(job, time));
         let answer = engine.timeout(Redsync::QUERY_TIMEOUT, &mut asking).await;
         if !matches!(answer, Some(Ok(_))) {
             self.gauge.set(time.time);
@@ -437,12 +441,13 @@ impl RepeatLoop {
 
     /// Reports a missed run, or else announces the schedule. Returns true if a run was missed, so
     /// that the loop must catch up by running the job for `time`.
-    async fn report_start(&self, job: &Once, time: ScheduledTime) -> Result<bool, Error> {
-        let missed = first_missed_time(job).await?;
+    async fn plan_first_round(&self, job: &Once, time: ScheduledTime) -> Result<bool, Error> {
+        let records = job.clone().run_if_unknown(true).records()?;
+        let missed = first_missed_time(&records).await?;
         if let Some(missed) = missed {
             self.gauge.report_missed(missed).await;
         } else {
-            let known = self.announce_schedule(job, time).await?;
+            let known = self.announce_schedule(&records, time).await;
             self.gauge.report_due(known, time);
         }
         Ok(missed.is_some())
@@ -450,27 +455,23 @@ impl RepeatLoop {
 
     /// Lets operators see a new schedule before its first run. Returns what the nodes knew of the
     /// job, if that still says when it is due.
-    async fn announce_schedule(
-        &self,
-        job: &Once,
-        time: ScheduledTime,
-    ) -> Result<Option<Job>, Error> {
-        let records = job.records()?;
-        let known = self.job.read_job().await;
+    async fn announce_schedule(&self, records: &RunRecords, time: ScheduledTime) -> Option<Job> {
+        let job = &self.job;
+        let known = job.read_job().await;
         let has_schedule = |known: &Job| known.schedule.as_deref() == Some(&*job.schedule_text);
         if known.as_ref().is_some_and(has_schedule) {
             // Another note would hide any run that has been missed since the previous one.
-            return Ok(known);
+            return known;
         }
 
         // This may fail, like any note.
-        let writer = NoteWriter::for_job(&records, time);
+        let writer = NoteWriter::for_job(records, time);
         let _ = writer
             .write(NoteKind::Planned, &format!("| {}", job.schedule_text))
             .await;
 
         // A new schedule does not make up for a run without a success.
-        Ok(known.filter(|known| known.due < known.next))
+        known.filter(|known| known.due < known.next)
     }
 
     /// Runs `step`. Returns `None` if the stop comes first, and fails if a shutdown does.
@@ -488,8 +489,7 @@ impl RepeatLoop {
 }
 
 /// Returns the first scheduled time that the job has missed. A new job or schedule has missed none.
-async fn first_missed_time(job: &Once) -> Result<Option<u64>, Error> {
-    let records = job.clone().run_if_unknown(true).records()?;
+async fn first_missed_time(records: &RunRecords) -> Result<Option<u64>, Error> {
     let JobStatus::Due(due) = records.query(None).await? else {
         return Ok(None);
     };
