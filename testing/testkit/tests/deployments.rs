@@ -55,7 +55,13 @@ fn a_slot_moves_key_by_key() {
     let slot = cluster.slot_of("{orders}:1");
     let old = cluster.owner(slot);
     let new = (old + 1) % 3;
-    let ask = |number: usize, command: &[&str]| cluster.server(number).command(command).to_string();
+    let ask = |number: usize, command: &[&str]| {
+        cluster
+            .server(number)
+            .try_command(command)
+            .unwrap()
+            .to_string()
+    };
     assert_eq!(
         ask(old, &["MSET", "{orders}:1", "one", "{orders}:2", "two"]),
         "OK"

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::runtimes::current_thread;
 use crate::support::seed::seed;
-use crate::support::{DEADLINE, client_for, keys_on, wait_for_release};
+use crate::support::{DEADLINE, client_for, wait_for_release};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -16,6 +16,8 @@ use redsync_testkit::{ChildTest, Client, RedisServer, child_test, ms, servers, w
 const WORKER: &str = "REDSYNC_TEST_SETS_WORKER";
 
 const WORKERS: u64 = 16;
+
+const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 /// 16 processes lock random sets of names that overlap. `REDSYNC_SETS` is the number of sets in
 /// all.
@@ -44,13 +46,12 @@ fn random_sets_of_many_processes_neither_deadlock_nor_overlap() {
             servers.len(),
             began.elapsed()
         );
-        let locks = || {
-            keys_on(&servers)
-                .into_iter()
-                .filter(|(_, key)| !key.ends_with(":fence"))
-                .count()
+        // A process may exit before its release reaches the slowest node.
+        let is_free = |name: &&str| {
+            let leases = servers.iter().filter_map(|server| server.get(name));
+            leases.count() <= servers.len() / 2
         };
-        wait_for_release("no lock is left", || locks() == 0);
+        wait_for_release("no lock is left", || NAMES.iter().all(is_free));
     }
 }
 
@@ -70,10 +71,7 @@ fn worker() {
         let redsync = client_for(urls);
         for _ in 0..sets {
             let size = random.random_range(1..=4);
-            let names: Vec<&str> = ["a", "b", "c", "d", "e", "f"]
-                .sample(&mut random, size)
-                .copied()
-                .collect();
+            let names: Vec<&str> = NAMES.sample(&mut random, size).copied().collect();
             // So many processes keep each other from the processors.
             let guards = redsync
                 .lock_all(&names)
@@ -98,5 +96,6 @@ fn worker() {
                 .await
                 .expect("the locks were held until now");
         }
+        redsync.shutdown().await;
     });
 }
