@@ -5,8 +5,8 @@
 use std::future::pending;
 use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use std::thread::{self, ThreadId};
+use std::time::Duration;
 
-use redsync_testkit::{ms, secs};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 /// Reports, when its runtime drops it, on which thread that is and whether the pool is closed by
@@ -49,10 +49,10 @@ fn a_drop_drops_the_tasks_on_its_thread_and_then_waits_for_the_pool() {
         sender.send("began").unwrap();
         while !is_pool_closed(&pool) {
             // The pause between two checks.
-            thread::sleep(ms(1));
+            thread::sleep(Duration::from_millis(1));
         }
         // Time for a drop that does not wait to return.
-        thread::sleep(ms(100));
+        thread::sleep(Duration::from_millis(100));
         sender.send("ended").unwrap();
     });
     assert_eq!(progress.recv(), Ok("began"));
@@ -66,7 +66,7 @@ fn a_drop_drops_the_tasks_on_its_thread_and_then_waits_for_the_pool() {
 
 #[test]
 fn a_shutdown_that_may_not_wait_closes_the_pool_before_it_drops_the_tasks() {
-    let with_timeout = |runtime: Runtime| runtime.shutdown_timeout(secs(1));
+    let with_timeout = |runtime: Runtime| runtime.shutdown_timeout(Duration::from_secs(1));
     for shut_down in [Runtime::shutdown_background, with_timeout] {
         let (runtime, report) = runtime_with_a_task();
 
