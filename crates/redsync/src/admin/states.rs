@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::admin::inspect::LockState;
-use crate::engine::{Engine, Start};
+use crate::engine::Engine;
 use crate::error::NodeError;
 use crate::events::RequestKind;
 use crate::node::{Holder, Node, NodeFault};
@@ -49,7 +49,7 @@ impl Engine {
             }
         }
 
-        self.finish_in_background(Start::Soon, replies.finish());
+        self.finish_soon(replies.finish());
         reading
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::engine::Start;
 use crate::engine::broadcast::{NodeResult, OnReply, QuorumCall, uptime_if};
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
@@ -137,12 +136,12 @@ impl<H: OnReply<Vote>> Drop for InFlight<'_, H> {
     fn drop(&mut self) {
         if let Some(votes) = self.votes.take_if(|votes| votes.is_open()) {
             let is_urgent = !votes.is_reached() || self.state.needs_fence();
-            let start = if is_urgent {
-                Start::AtOnce
+            let rest = Arc::clone(self.state).handle_late_grants(votes);
+            if is_urgent {
+                self.state.engine.tasks.run(rest);
             } else {
-                Start::Soon
-            };
-            self.state.handle_late_grants(votes, start);
+                self.state.engine.finish_soon(rest);
+            }
         }
     }
 }

@@ -17,6 +17,7 @@ use crate::error::{Error, NodeError, Operation};
 use crate::node::latency::LatencyEstimate;
 use crate::node::{FaultKind, NodeFault};
 use crate::protocol::{Instant, LockName};
+use crate::runtime::cold::Cold;
 use crate::wait::TryLimit;
 
 impl Engine {
@@ -44,39 +45,45 @@ impl Engine {
 
     /// Connects like [`connect`](Self::connect), and returns the faults of the nodes that failed
     /// meanwhile.
-    pub(crate) async fn try_connect(&self, name: Option<&LockName>) -> Vec<NodeFault> {
-        let connecting = self
-            .nodes
-            .iter()
-            .zip(&self.latencies)
-            .filter_map(|(node, latency)| {
-                let latency = Arc::clone(latency);
-                let connecting = node.connecting(name)?;
-                Some(Box::pin(LatencyEstimate::scope(Some(latency), connecting)))
-            });
-        let mut connecting: Vec<_> = connecting.collect();
-        let mut missing = connecting.len().saturating_sub(self.quorum.tolerated());
+    #[inline(never)]
+    pub(crate) fn try_connect<'a>(
+        &'a self,
+        name: Option<&'a LockName>,
+    ) -> Cold<'a, Vec<NodeFault>> {
+        Box::pin(async move {
+            let connecting =
+                self.nodes
+                    .iter()
+                    .zip(&self.latencies)
+                    .filter_map(|(node, latency)| {
+                        let latency = Arc::clone(latency);
+                        let connecting = node.connecting(name)?;
+                        Some(Box::pin(LatencyEstimate::scope(Some(latency), connecting)))
+                    });
+            let mut connecting: Vec<_> = connecting.collect();
+            let mut missing = connecting.len().saturating_sub(self.quorum.tolerated());
 
-        let mut faults = Vec::new();
-        poll_fn(|context| {
-            connecting.retain_mut(|node| match node.as_mut().poll(context) {
-                Poll::Ready(connected) => {
-                    missing = missing.saturating_sub(connected.is_ok().into());
-                    faults.extend(connected.err());
-                    false
+            let mut faults = Vec::new();
+            poll_fn(|context| {
+                connecting.retain_mut(|node| match node.as_mut().poll(context) {
+                    Poll::Ready(connected) => {
+                        missing = missing.saturating_sub(connected.is_ok().into());
+                        faults.extend(connected.err());
+                        false
+                    }
+                    Poll::Pending => true,
+                });
+
+                if missing == 0 || connecting.len() < missing {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending
                 }
-                Poll::Pending => true,
-            });
+            })
+            .await;
 
-            if missing == 0 || connecting.len() < missing {
-                Poll::Ready(())
-            } else {
-                Poll::Pending
-            }
+            faults
         })
-        .await;
-
-        faults
     }
 
     /// Connects like [`connect`](Self::connect), for one attempt. Fails if `limit` is reached

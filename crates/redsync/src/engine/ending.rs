@@ -24,7 +24,6 @@ use crate::engine::minimum_hold::MinimumHold;
 use crate::engine::orphaned_releases::{BackgroundRelease, OnOutcome, OrphanScope};
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
-use crate::events;
 use crate::protocol::Instant;
 use crate::protocol::leases::Standing;
 use crate::runtime::closed::start_after_this_runtime;
@@ -169,12 +168,12 @@ impl TokenState {
     /// Releases the token in the background, for attempts that failed or were dropped. Never
     /// blocks.
     pub(crate) fn abandon(self: &Arc<Self>) {
-        self.release_in_background(WorkState::NotBegun, |_| {});
+        self.release_in_background(WorkState::NotBegun, OnOutcome::Ignore);
     }
 
-    /// Spawns the release. Calls `on_outcome` once the outcome is certain, unless the process exits
+    /// Spawns the release. Handles the outcome once it is certain, unless the process exits
     /// first.
-    fn release_in_background(self: &Arc<Self>, work: WorkState, on_outcome: impl OnOutcome) {
+    fn release_in_background(self: &Arc<Self>, work: WorkState, on_outcome: OnOutcome) {
         let now = self.engine.clock.now();
         let is_open = {
             let leases = &mut self.lock().leases;
@@ -187,7 +186,8 @@ impl TokenState {
             self.expect_no_grants();
             let not_asked = |index| NodeError::not_asked(self.engine.node_name(index));
             let nodes = self.engine.all_nodes().map(not_asked).collect();
-            return on_outcome(Err(Error::denied(self.name(), Operation::Unlock, nodes)));
+            let error = Error::denied(self.name(), Operation::Unlock, nodes);
+            return on_outcome.handle(self, Err(error));
         }
 
         ReleaseTask::spawn(self, None, work, on_outcome);
@@ -227,15 +227,16 @@ impl TokenState {
         let hold = self.keep_closed(&mut plan);
         let EndPlan { end, work, is_lost } = plan;
 
-        // A lost guard always reports `Lost`. `unlock` does the same.
-        let lost = is_lost.then(|| Error::Lost(self.lost()));
+        let on_outcome = if is_lost {
+            OnOutcome::ReportLoss(self.lost())
+        } else {
+            OnOutcome::Report
+        };
         if end == LeaseEnd::Expire {
             self.detach();
-            return events::released(&self.config.claim.name, lost.as_ref().map_or(Ok(&()), Err));
+            return on_outcome.handle(self, Ok(()));
         }
 
-        let state = Arc::clone(self);
-        let on_outcome = move |released| state.report_release(&lost.map_or(released, Err));
         match hold {
             Some(hold) => hold.run(work, on_outcome),
             None => self.release_in_background(work, on_outcome),
@@ -273,9 +274,9 @@ impl TokenState {
 }
 
 impl MinimumHold {
-    /// Sends the extension in the background. Calls `on_outcome` once the outcome is certain,
+    /// Sends the extension in the background. Handles the outcome once it is certain,
     /// unless the process exits first.
-    pub(crate) fn run(self, work: WorkState, on_outcome: impl OnOutcome) {
+    pub(crate) fn run(self, work: WorkState, on_outcome: OnOutcome) {
         let state = Arc::clone(&self.state);
         ReleaseTask::spawn(&state, Some(self), work, on_outcome);
     }
@@ -283,17 +284,22 @@ impl MinimumHold {
 
 /// A background release in one of the program's runtimes. If that runtime drops it unfinished, it
 /// moves to the fallback runtime, either at once or when the process exits.
-struct ReleaseTask<D: OnOutcome> {
-    release: Option<BackgroundRelease<D>>,
+struct ReleaseTask {
+    release: Option<BackgroundRelease>,
     work: WorkState,
     /// A runtime that shuts down waits for the orphaned releases when it drops the last reference to
     /// this scope.
     scope: Arc<OrphanScope>,
 }
 
-impl<D: OnOutcome> ReleaseTask<D> {
+impl ReleaseTask {
     /// Spawns the release of `state`, or the extension for its `hold`.
-    fn spawn(state: &Arc<TokenState>, hold: Option<MinimumHold>, work: WorkState, on_outcome: D) {
+    fn spawn(
+        state: &Arc<TokenState>,
+        hold: Option<MinimumHold>,
+        work: WorkState,
+        on_outcome: OnOutcome,
+    ) {
         let release = BackgroundRelease {
             state: Arc::clone(state),
             hold,
@@ -335,7 +341,7 @@ impl<D: OnOutcome> ReleaseTask<D> {
     }
 }
 
-impl<D: OnOutcome> Drop for ReleaseTask<D> {
+impl Drop for ReleaseTask {
     fn drop(&mut self) {
         let Some(mut release) = self.release.take() else {
             return;

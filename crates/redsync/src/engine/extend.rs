@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::{SystemClock, timeout_at};
-use crate::engine::Start;
 use crate::engine::broadcast::{Answers, NodeResult, OnReply, QuorumCall, Replies, uptime_if};
 use crate::engine::settings::AttemptConfig;
 use crate::engine::state::{Inner, TokenState};
@@ -329,7 +328,10 @@ impl TokenState {
         }
 
         let result = votes.result(&config.claim.name);
-        self.handle_late_grants(votes, Start::Soon);
+        if votes.is_open() {
+            self.engine
+                .finish_soon(Arc::clone(self).handle_late_grants(votes));
+        }
 
         let extended = match result {
             Ok(()) if self.is_valid() => {

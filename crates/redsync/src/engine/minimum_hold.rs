@@ -16,6 +16,7 @@ use crate::events::RequestKind;
 use crate::node::{Claim, Extended, IfFree, Look, Purpose, TimeLeft};
 use crate::protocol::leases::Standing;
 use crate::protocol::{Expiry, Instant};
+use crate::runtime::cold::Cold;
 
 /// The leases of a guard that has ended, which must last until a given instant.
 #[derive(Clone)]
@@ -147,15 +148,18 @@ impl MinimumHold {
     }
 
     /// Retries once, and returns true if a majority has answered.
-    async fn lengthen(&self, timeout: Duration) -> bool {
-        let state = &self.state;
-        let answers = self.send_again(timeout);
-        let voter = Arc::clone(state);
-        let on_reply = move |index, answer: NodeResult<_>| voter.extension_vote(index, answer?);
-        let mut votes = answers.quorum_call(Operation::Unlock, on_reply);
-        votes.decide(Replies::All).await;
-        let result = votes.result(&state.config.claim.name);
-        !matches!(result, Err(Error::NoQuorum { .. }))
+    #[inline(never)]
+    fn lengthen(&self, timeout: Duration) -> Cold<'_, bool> {
+        Box::pin(async move {
+            let state = &self.state;
+            let answers = self.send_again(timeout);
+            let voter = Arc::clone(state);
+            let on_reply = move |index, answer: NodeResult<_>| voter.extension_vote(index, answer?);
+            let mut votes = answers.quorum_call(Operation::Unlock, on_reply);
+            votes.decide(Replies::All).await;
+            let result = votes.result(&state.config.claim.name);
+            !matches!(result, Err(Error::NoQuorum { .. }))
+        })
     }
 
     /// Returns the token's configuration, with the rest of the hold as its expiry.

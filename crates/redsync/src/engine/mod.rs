@@ -161,16 +161,9 @@ impl Engine {
         self.renewer.is_shut_down()
     }
 
-    /// Runs the `rest` of a call in the background.
-    pub(crate) fn finish_in_background(
-        &self,
-        start: Start,
-        rest: impl Future<Output = ()> + Send + 'static,
-    ) {
-        match start {
-            Start::AtOnce => self.tasks.run(rest),
-            Start::Soon => self.tasks.run_soon(&self.clock, rest),
-        }
+    /// Runs the `rest` of a call in the background, in a batch that starts a few milliseconds later.
+    pub(crate) fn finish_soon(&self, rest: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.run_soon(&self.clock, Box::pin(rest));
     }
 
     /// Runs `work` until the `deadline` on the client's clock, if there is one.
@@ -250,12 +243,4 @@ impl Engine {
             self.renewer.serve_in(&runtime);
         }
     }
-}
-
-/// When work in the background starts.
-#[derive(Clone, Copy)]
-pub(crate) enum Start {
-    AtOnce,
-    /// A few milliseconds later, in a batch.
-    Soon,
 }

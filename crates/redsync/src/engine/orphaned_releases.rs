@@ -11,13 +11,14 @@ use std::sync::{Arc, Condvar, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::runtime;
+use tokio::sync::oneshot;
 
 use crate::engine::broadcast::{NodeResult, OnReply, QuorumCall, Replies};
 use crate::engine::lock_order::Ordered;
 use crate::engine::minimum_hold::MinimumHold;
 use crate::engine::release::Targets;
 use crate::engine::state::TokenState;
-use crate::error::{Error, Operation};
+use crate::error::{Error, Lost, Operation};
 use crate::events;
 use crate::protocol::{self, LockName};
 use crate::runtime::cold;
@@ -27,14 +28,14 @@ use crate::runtime::fallback::fallback_runtime;
 use crate::sync::Mutex;
 
 /// A release in the background. It may be interrupted and sent again.
-pub(super) struct BackgroundRelease<D> {
+pub(super) struct BackgroundRelease {
     pub(super) state: Arc<TokenState>,
     /// Present if the leases are extended for `hold_at_least` instead of released.
     pub(super) hold: Option<MinimumHold>,
-    pub(super) on_outcome: Option<D>,
+    pub(super) on_outcome: Option<OnOutcome>,
 }
 
-impl<D: OnOutcome> BackgroundRelease<D> {
+impl BackgroundRelease {
     /// Returns until when the lock must stay taken, if the leases are extended instead of released.
     pub(super) fn closed_until(&self) -> Option<protocol::Instant> {
         self.hold.as_ref().map(|hold| hold.until)
@@ -92,7 +93,7 @@ impl<D: OnOutcome> BackgroundRelease<D> {
         // If the outcome was reported before, this is a repetition that goes only to the slow nodes.
         let has_answered = !is_unanswered || self.on_outcome.is_none();
         if let Some(on_outcome) = self.on_outcome.take() {
-            on_outcome(result);
+            on_outcome.handle(&self.state, result);
         }
         if let Some(progress) = &mut progress {
             if has_answered {
@@ -113,10 +114,31 @@ impl<D: OnOutcome> BackgroundRelease<D> {
     }
 }
 
-/// The callback for the outcome of a background release.
-pub(crate) trait OnOutcome: FnOnce(Result<(), Error>) + Send + 'static {}
+/// What to do with the outcome of a background release.
+pub(crate) enum OnOutcome {
+    Ignore,
+    /// Record it as an event.
+    Report,
+    /// Record this loss instead, as `unlock` does for a lost guard.
+    ReportLoss(Lost),
+    /// Record it, and send it to the caller of `unlock`.
+    Reply(oneshot::Sender<Result<(), Error>>),
+}
 
-impl<D: FnOnce(Result<(), Error>) + Send + 'static> OnOutcome for D {}
+impl OnOutcome {
+    pub(super) fn handle(self, state: &TokenState, outcome: Result<(), Error>) {
+        match self {
+            Self::Ignore => {}
+            Self::Report => state.report_release(&outcome),
+            Self::ReportLoss(lost) => state.report_release(&Err(Error::Lost(lost))),
+            Self::Reply(caller) => {
+                state.report_release(&outcome);
+                // The caller may have dropped its future.
+                _ = caller.send(outcome);
+            }
+        }
+    }
+}
 
 /// The orphaned releases of one [`Redsync`](crate::Redsync).
 #[derive(Debug, Default)]
@@ -187,7 +209,7 @@ impl OrphanedReleases {
     pub(super) fn start(
         self: Arc<Self>,
         ended: Option<runtime::Id>,
-        mut release: BackgroundRelease<impl OnOutcome>,
+        mut release: BackgroundRelease,
     ) {
         let token = Arc::clone(&release.state);
         let expiry = token.config.claim.expiry.as_duration();

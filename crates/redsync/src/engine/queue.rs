@@ -17,6 +17,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use self::heartbeat::{Heartbeat, Reply, Request};
+use crate::engine::Engine;
 use crate::engine::acquire::Vote;
 use crate::engine::broadcast::Count;
 use crate::engine::lock_order::{MANY_TOKENS, Ordered};
@@ -24,7 +25,6 @@ use crate::engine::overload::Load;
 use crate::engine::queue_visit::Visit;
 use crate::engine::state::TokenState;
 use crate::engine::waiters::Waiters;
-use crate::engine::{Engine, Start};
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
 use crate::node::{Entered, Grant, Holder, Place, Placed, Remedy, Uptime};
@@ -319,12 +319,11 @@ impl Drop for FirstRequests {
             };
             // Urgent if the nodes have yet to agree on a fence, because the replies carry their
             // counters.
-            let start = if self.state.needs_fence() {
-                Start::AtOnce
+            if self.state.needs_fence() {
+                engine.tasks.run_cold(rest);
             } else {
-                Start::Soon
-            };
-            engine.finish_in_background(start, rest);
+                engine.finish_soon(rest);
+            }
         }
     }
 }

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::engine::Engine;
 use crate::engine::broadcast::{Answers, OnReply, Replies};
 use crate::engine::settings::Settings;
-use crate::engine::{Engine, Start};
 use crate::error::{Error, Operation};
 use crate::events::RequestKind;
 use crate::node::{Acquired, Claim};
@@ -41,7 +41,7 @@ impl Engine {
         call.decide(Replies::Enough).await;
         let result = call.result(name);
 
-        self.finish_in_background(Start::Soon, async move { call.finish().await });
+        self.finish_soon(async move { call.finish().await });
         result
     }
 

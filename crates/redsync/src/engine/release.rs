@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::engine::Start;
 use crate::engine::broadcast::{Answers, NodeResult, OnReply, QuorumCall};
 use crate::engine::lock_order::Ordered;
 use crate::engine::state::TokenState;
@@ -23,6 +22,7 @@ use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, LossReason, RequestKind};
 use crate::node::{Claim, Node, Released};
 use crate::protocol::{Expiry, Instant, LockName};
+use crate::runtime::cold::Cold;
 
 impl TokenState {
     /// Releases the token on every node that may have it. Fails unless a majority confirms the
@@ -40,15 +40,14 @@ impl TokenState {
 
         if self.lock().leases.is_open() {
             let state = Arc::clone(self);
-            let start = if result.is_ok() {
-                Start::Soon
-            } else {
-                Start::AtOnce
-            };
-            self.engine.finish_in_background(start, async move {
+            let rest = async move {
                 votes.finish().await;
                 state.retry_release().await;
-            });
+            };
+            match result {
+                Ok(()) => self.engine.finish_soon(rest),
+                Err(_) => self.engine.tasks.run_cold(rest),
+            }
         }
         result
     }
@@ -76,7 +75,7 @@ impl TokenState {
                 votes: Some(votes),
                 state: Arc::clone(self),
             };
-            self.engine.tasks.run(replies.wait());
+            self.engine.tasks.run_cold(replies.wait());
         } else {
             drop(votes);
         }
@@ -149,56 +148,53 @@ impl TokenState {
     /// Sends the release again while some node may have the token: the node may have been out of
     /// reach, or an older request may arrive late. Stops when the last lease has expired.
     pub(crate) async fn retry_release(self: &Arc<Self>) {
-        // Returns if no node may have the token, or if other tasks are already releasing it.
-        if !self.lock().leases.is_to_be_released() {
-            return;
-        }
-        // Gives up if too many tasks already retry. The leases then expire.
-        let Some(_counted) = self.engine.tasks.begin_release_retry() else {
-            return;
-        };
-
-        let mut pause = Duration::ZERO;
-        let mut is_urgent = self.lock().leases.is_release_urgent();
-        let clock = &self.engine.clock;
-        while self.lock().leases.is_worth_releasing(clock.now()) {
-            if !std::mem::take(&mut is_urgent) {
-                pause = (pause * 2).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
-                let end = (clock.now() + pause).min(self.lock().leases.horizon());
-                clock.sleep_until(end).await;
-            }
-
-            let mut release = self.prepare_release(Targets::Possible, self.engine.clock.now());
-            if !release.is_open() {
-                // No node has the token, or another task is releasing it.
-                return;
-            }
-            // Boxed, to keep the future small for the many releases that need no retry.
-            Box::pin(release.finish()).await;
+        // False if no node may have the token, or if other tasks are already releasing it.
+        if self.lock().leases.is_to_be_released() {
+            self.release_with_backoff().await;
         }
     }
 
-    /// Waits in the background for the outstanding replies to a request for leases. If the token is
-    /// released by then, releases the leases that were granted late.
-    pub(crate) fn handle_late_grants<T: Send + 'static>(
-        self: &Arc<Self>,
-        mut votes: QuorumCall<T, impl OnReply<T>>,
-        start: Start,
-    ) {
-        if !votes.is_open() {
-            return;
-        }
+    #[inline(never)]
+    fn release_with_backoff(self: &Arc<Self>) -> Cold<'_, ()> {
+        Box::pin(async move {
+            // Gives up if too many tasks already retry. The leases then expire.
+            let Some(_counted) = self.engine.tasks.begin_release_retry() else {
+                return;
+            };
 
-        let state = Arc::clone(self);
-        self.engine.finish_in_background(start, async move {
-            let mut is_late = false;
-            while let Some(index) = votes.next().await {
-                is_late |= state.is_granted_on(index);
+            let mut pause = Duration::ZERO;
+            let mut is_urgent = self.lock().leases.is_release_urgent();
+            let clock = &self.engine.clock;
+            while self.lock().leases.is_worth_releasing(clock.now()) {
+                if !std::mem::take(&mut is_urgent) {
+                    pause = (pause * 2).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+                    let end = (clock.now() + pause).min(self.lock().leases.horizon());
+                    clock.sleep_until(end).await;
+                }
+
+                let mut release = self.prepare_release(Targets::Possible, self.engine.clock.now());
+                if !release.is_open() {
+                    // No node has the token, or another task is releasing it.
+                    return;
+                }
+                release.finish().await;
             }
-            if is_late && state.is_released() {
-                state.retry_release().await;
-            }
-        });
+        })
+    }
+
+    /// Waits for the outstanding replies to a request for leases. If the token is released by then,
+    /// releases the leases that were granted late.
+    pub(crate) async fn handle_late_grants<T>(
+        self: Arc<Self>,
+        mut votes: QuorumCall<T, impl OnReply<T>>,
+    ) {
+        let mut is_late = false;
+        while let Some(index) = votes.next().await {
+            is_late |= self.is_granted_on(index);
+        }
+        if is_late && self.is_released() {
+            self.retry_release().await;
+        }
     }
 }
 

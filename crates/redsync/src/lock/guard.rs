@@ -16,6 +16,7 @@ use tracing::Instrument;
 use crate::engine::caller::Caller;
 use crate::engine::ending::{LeaseEnd, WorkState};
 use crate::engine::minimum_hold::MinimumHold;
+use crate::engine::orphaned_releases::OnOutcome;
 use crate::engine::renewal::BlockingWork;
 use crate::engine::state::TokenState;
 use crate::error::{Error, Lost};
@@ -314,12 +315,7 @@ impl<F> Guard<F> {
     async fn hold_to_minimum(mut self, hold: MinimumHold) -> Result<(), Error> {
         self.on_drop = OnDrop::Nothing;
         let (sender, outcome) = oneshot::channel();
-        let state = self.state();
-        hold.run(WorkState::Ended, move |closed| {
-            state.report_release(&closed);
-            // The caller may have dropped its future.
-            let _ = sender.send(closed);
-        });
+        hold.run(WorkState::Ended, OnOutcome::Reply(sender));
 
         outcome.await.unwrap_or_else(|_| {
             Err(Error::runtime(

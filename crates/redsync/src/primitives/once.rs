@@ -563,7 +563,7 @@ impl Once {
         } else {
             let log = log.clone();
             let schedule = Arc::clone(&self.schedule_text);
-            records.engine.tasks.run(async move {
+            records.engine.tasks.run_cold(async move {
                 log.keep_crash(earlier).await;
                 log.started(&schedule).await;
             });

@@ -8,9 +8,10 @@
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process;
-use std::sync::mpsc::{self, TryRecvError};
 
 use tokio::runtime::{Handle, Id, RuntimeFlavor};
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::runtime::exit::{self, DeferredId};
 use crate::sys;
@@ -70,11 +71,11 @@ fn will_wait_for_threads(runtime: &Handle) -> bool {
 /// Probes the runtime's blocking pool: a closed pool drops new work inside `spawn_blocking`,
 /// without running it. Returns `None` if the system refuses a thread, which makes tokio panic.
 fn is_pool_closed(runtime: &Handle) -> Option<bool> {
-    let (sender, has_run) = mpsc::channel();
+    let (sender, mut has_run) = oneshot::channel();
     let probe = || drop(runtime.spawn_blocking(move || sender.send(())));
     catch_unwind(AssertUnwindSafe(probe)).ok()?;
 
-    Some(has_run.try_recv() == Err(TryRecvError::Disconnected))
+    Some(has_run.try_recv() == Err(TryRecvError::Closed))
 }
 
 /// The runtime that this thread is dropping, or has dropped.

@@ -82,18 +82,14 @@ impl TaskTracker {
 
     /// Runs `task` after [`BATCH_DELAY`], in a batch with others of its runtime. Under load, this
     /// saves spawning a task for each reply that arrives just after the majority's.
-    pub(crate) fn run_soon(
-        &self,
-        clock: &Arc<dyn Clock>,
-        task: impl Future<Output = ()> + Send + 'static,
-    ) {
+    pub(crate) fn run_soon(&self, clock: &Arc<dyn Clock>, task: BatchedTask) {
         let Some(runtime) = self.runtime() else {
             return;
         };
 
         // Counted before the task is added, because other callers may join the batch from then on.
         let running = Running::begin(&self.tasks);
-        if self.batches.add(runtime.id(), Box::pin(task)) {
+        if self.batches.add(runtime.id(), task) {
             let delay = clock.sleep_until(clock.now() + BATCH_DELAY);
             let batch = Batch {
                 batches: Some(Arc::clone(&self.batches)),

@@ -164,7 +164,7 @@ impl Drop for Heartbeat {
         for request in std::mem::take(&mut self.sent) {
             self.reopen_node(&request);
             let reply = Arc::clone(&self.queue).await_reply(Arc::clone(&self.engine), request);
-            self.engine.tasks.run(reply);
+            self.engine.tasks.run_cold(reply);
         }
 
         self.queue.scheduler.wake_at(self.engine.clock.now());

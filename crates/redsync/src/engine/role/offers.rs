@@ -205,7 +205,7 @@ impl Offers {
             .poll(&mut Context::from_waker(Waker::noop()))
             .is_pending()
         {
-            self.waiters.engine.tasks.run(offering);
+            self.waiters.engine.tasks.run_cold(offering);
         }
     }
 

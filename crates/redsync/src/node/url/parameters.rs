@@ -5,7 +5,7 @@
 //! ignored. The last kind is refused, because ignoring it could put a lock under another key, or
 //! weaken TLS.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use crate::protocol::words::Message;
 
@@ -45,7 +45,7 @@ impl Meaning {
 }
 
 /// A setting of a URL. Several parts of the URL may give it, but only with the same value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Setting {
     Database,
     User,
@@ -123,7 +123,7 @@ impl Setting {
 
 /// The settings of a URL, each with the part of the URL that gave it.
 #[derive(Default)]
-pub(crate) struct Parameters(BTreeMap<Setting, (&'static str, String)>);
+pub(crate) struct Parameters(HashMap<Setting, (&'static str, String)>);
 
 impl Parameters {
     /// Records `value` for `setting`. `source` is the parameter or other part of the URL that gave

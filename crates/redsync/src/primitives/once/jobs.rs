@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::admin::inspect::LockState;
 use crate::admin::list::Listing;
-use crate::engine::{Engine, Start};
+use crate::engine::Engine;
 use crate::error::{Error, NodeError, Operation};
 use crate::node::{Look, Search};
 use crate::primitives::once::job_state::{Job, JobNotes, is_in_future};
@@ -335,7 +335,7 @@ async fn read_key(
         }
     }
 
-    engine.finish_in_background(Start::Soon, replies.finish());
+    engine.finish_soon(replies.finish());
     Ok(snapshots)
 }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::run_records::{
     Arrival, Due, Guess, JobStatus, LastRun, Rule, RunRecords, Undecided, node_clock, or_name_fault,
 };
-use crate::engine::Start;
 use crate::engine::broadcast::{NodeResult, uptime_if};
 use crate::error::{Error, NodeError};
 use crate::events::RequestKind;
@@ -161,8 +160,7 @@ impl RunRecords {
                 break snapshot;
             }
         };
-        self.engine
-            .finish_in_background(Start::Soon, replies.finish());
+        self.engine.finish_soon(replies.finish());
 
         let now = Duration::from_micros(snapshot.micros?);
         let requested_at = Duration::from_millis(snapshot.holder?.since()?);

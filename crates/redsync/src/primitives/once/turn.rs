@@ -176,7 +176,7 @@ impl PendingRecord {
             self.records
                 .engine
                 .tasks
-                .run(async move { log.succeeded().await });
+                .run_cold(async move { log.succeeded().await });
         }
         Ok(())
     }
@@ -195,7 +195,7 @@ impl PendingRecord {
         self.records
             .engine
             .tasks
-            .run(async move { log.failed(None, &reason).await });
+            .run_cold(async move { log.failed(None, &reason).await });
     }
 
     /// Records the job after the work, unless a record from before the work still keeps it from

@@ -87,7 +87,7 @@ impl CapacityLease {
             let (lease, shared) = (self.clone(), Arc::clone(engine));
             engine
                 .tasks
-                .run(async move { _ = lease.renew_once(&shared, TryLimit::None).await });
+                .run_cold(async move { _ = lease.renew_once(&shared, TryLimit::None).await });
         }
     }
 

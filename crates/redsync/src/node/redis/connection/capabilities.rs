@@ -62,6 +62,14 @@ pub(crate) struct Capabilities {
 }
 
 impl Capabilities {
+    /// Returns the defaults, for a server without an open connection. The `Arc` keeps the code that
+    /// builds and drops them out of each caller.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn unknown() -> Arc<Self> {
+        Arc::default()
+    }
+
     /// Derives a server's capabilities from its replies to HELLO and INFO.
     pub(crate) fn from_replies(hello: Option<&Value>, server_info: Option<&ServerInfo>) -> Self {
         let field = |name| {

@@ -38,10 +38,16 @@ impl ReconnectingConnection {
             Some(connection) if command.effect() == Effect::None || is_plain(&connection) => {
                 Executing::Direct(Exchange::begin(&self.shared, connection, command))
             }
-            _ => Executing::Boxed(Box::pin(async move {
-                self.shared.read(self.exchange(command).await?)
-            })),
+            _ => self.execute_with_checks(command),
         }
+    }
+
+    /// A function of its own, so that the callers that inline `execute` share one copy of the future.
+    #[inline(never)]
+    fn execute_with_checks(&self, command: Command) -> Executing<'_> {
+        Executing::Boxed(Box::pin(async move {
+            self.shared.read(self.exchange(command).await?)
+        }))
     }
 
     /// As [`execute`](Self::execute), but returns an error reply as a value, not as a fault.

@@ -114,7 +114,7 @@ pub(crate) fn acquire_lease<'a>(
                 Box::pin(acquire_by_script(route, claim)).await
             }
             Err(fault) if fault.remedy().is_some() => {
-                Err(Box::pin(with_missing_permissions(route, &claim.name, fault)).await)
+                Err(with_missing_permissions(route, &claim.name, fault).await)
             }
             Err(fault) => {
                 // Another program keeps a large value under this name, and the reply has cost us

@@ -20,6 +20,7 @@ use crate::node::redis::dialect::{keys, scripts};
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Effect, FEW_CALLERS, Value};
 use crate::protocol::LockName;
+use crate::runtime::cold;
 
 /// Adds a request for the lock `name` to a batch, which costs the server less than one script per
 /// request. `add` appends its keys and arguments in the format of `batch.lua`. If this returns
@@ -95,7 +96,7 @@ pub(crate) fn prove_unsharded(route: &Route, connection: &Arc<Connection>, name:
     };
 
     let weak = Arc::downgrade(connection);
-    connection.runtime.spawn(async move {
+    cold::spawn_in(&connection.runtime, async move {
         let mut is_undecided = false;
         let mut read = |reply| {
             is_undecided |= matches!(&reply, Ok(Value::Error(error)) if is_transient(error.code()));

@@ -27,6 +27,7 @@ use crate::node::redis::wire::{Command, Value};
 use crate::node::{Applied, NodeFault, Remedy};
 use crate::protocol::{LockName, Pattern};
 use crate::runtime::cold;
+use crate::runtime::cold::Cold;
 use crate::sync::join_all;
 
 /// Something that an ACL rule permits.
@@ -142,33 +143,36 @@ fn learn_pattern(route: &Route, connection: &Arc<Connection>, name: &LockName) {
 }
 
 /// Returns `fault`, or if the server denied something, a fault that names the missing permissions.
-pub(crate) async fn with_missing_permissions(
-    route: &Route,
-    name: &LockName,
+#[inline(never)]
+pub(crate) fn with_missing_permissions<'a>(
+    route: &'a Route,
+    name: &'a LockName,
     fault: NodeFault,
-) -> NodeFault {
-    if !is_denied(&fault) {
-        return fault;
-    }
-
-    *route.permitted.lock() = CheckedPrefixes::default();
-    if matches_permitted_pattern(route, name) {
-        route.capabilities(name, |capabilities| {
-            *capabilities.permitted_names.lock() = PermittedNames::default();
-        });
-    }
-
-    match all_missing(route, name).await {
-        Ok(missing) if !missing.is_empty() => {
-            let denied = permission_fault(route, name, &missing);
-            if fault.applied() == Applied::Unknown {
-                denied.perhaps_applied()
-            } else {
-                denied
-            }
+) -> Cold<'a, NodeFault> {
+    Box::pin(async move {
+        if !is_denied(&fault) {
+            return fault;
         }
-        _ => fault,
-    }
+
+        *route.permitted.lock() = CheckedPrefixes::default();
+        if matches_permitted_pattern(route, name) {
+            route.capabilities(name, |capabilities| {
+                *capabilities.permitted_names.lock() = PermittedNames::default();
+            });
+        }
+
+        match all_missing(route, name).await {
+            Ok(missing) if !missing.is_empty() => {
+                let denied = permission_fault(route, name, &missing);
+                if fault.applied() == Applied::Unknown {
+                    denied.perhaps_applied()
+                } else {
+                    denied
+                }
+            }
+            _ => fault,
+        }
+    })
 }
 
 /// Returns the permissions for the lock `name` that the user lacks.

@@ -10,7 +10,7 @@
 mod resharding;
 mod slot_records;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ struct Topology {
     /// failover does not change it.
     identity: String,
     /// For each unresponsive primary, when a request last waited for it for [`SILENCE`].
-    silent: BTreeMap<HostAndPort, Instant>,
+    silent: HashMap<HostAndPort, Instant>,
     /// When the slot map was last refreshed, and the fault if that failed.
     refreshed_at: Option<Instant>,
     refresh_fault: Option<NodeFault>,

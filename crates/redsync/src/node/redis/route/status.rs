@@ -21,7 +21,7 @@ impl Route {
     /// has no open connection of its own, `read` gets the defaults, which promise nothing.
     pub(crate) fn capabilities<T>(&self, name: &LockName, read: impl Fn(&Capabilities) -> T) -> T {
         self.with_known_server(name, |server| server.capabilities(&read))
-            .unwrap_or_else(|| read(&Capabilities::default()))
+            .unwrap_or_else(|| read(&Capabilities::unknown()))
     }
 
     /// Returns false for the program's own client, whose handshake redsync never sees.

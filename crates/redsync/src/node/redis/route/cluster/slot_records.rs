@@ -3,7 +3,7 @@
 //! The protocol's module `resharding` defines the rules. This file keeps the ages of its
 //! observations in step with the clock. It has at most two records for each slot.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ pub(super) type History = SlotHistory<HostAndPort, Arc<str>>;
 #[derive(Default)]
 pub(super) struct SlotRecords {
     /// Each history, and the instant from which its ages count.
-    histories: BTreeMap<u16, (History, Instant)>,
+    histories: HashMap<u16, (History, Instant)>,
     /// The youngest epoch of any importer, and when it was read. Like all epochs, it does not age
     /// while the machine sleeps.
-    importers: BTreeMap<u16, (Epoch, std::time::Instant)>,
+    importers: HashMap<u16, (Epoch, std::time::Instant)>,
 }
 
 impl SlotRecords {
