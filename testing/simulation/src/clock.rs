@@ -14,13 +14,9 @@ pub fn simulate<T>(play: impl AsyncFnOnce(SimulatedClock) -> T) -> T {
         .enable_time()
         .start_paused(true)
         .build();
-    runtime.expect("it needs no I/O").block_on(async {
-        play(SimulatedClock {
-            start: tokio::time::Instant::now(),
-            wall_offset: 0,
-        })
-        .await
-    })
+    runtime
+        .expect("it needs no I/O")
+        .block_on(async { play(SimulatedClock::start()).await })
 }
 
 /// Like [`simulate`], but the library's random numbers follow from `seed`, so the play repeats exactly.
@@ -37,6 +33,14 @@ pub struct SimulatedClock {
 }
 
 impl SimulatedClock {
+    /// Starts a simulation in the current runtime, whose time must be paused.
+    pub fn start() -> Self {
+        Self {
+            start: tokio::time::Instant::now(),
+            wall_offset: 0,
+        }
+    }
+
     /// Returns this clock with a wall clock that is wrong by `millis`.
     #[must_use]
     pub const fn with_wall_offset(self, millis: i64) -> Self {

@@ -1,18 +1,15 @@
 //! A crowd of callers for one lock, on distant memory nodes. Use it with paused time.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use redsync::clock::TokioClock;
-use redsync::node::{Grant, Listener, MemoryNode};
-use redsync::{ErrorKind, LockName, LockOptions, Redsync, Wait};
+use redsync::{ErrorKind, LockOptions, Redsync, Wait};
+use redsync_simulation::{Connection, Route, Server, SimulatedClock};
 use redsync_testkit::ms;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-
-use super::scripted::{Kind, Scripted};
 
 pub(crate) const ROUND_TRIP: Duration = ms(30);
 pub(crate) const LIMIT: Duration = ms(900);
@@ -63,24 +60,19 @@ pub(crate) fn polling_clients(clients: usize) -> Vec<Redsync> {
     clients_on(clients, 1, false)
 }
 
-fn clients_on(clients: usize, nodes: usize, can_push: bool) -> Vec<Redsync> {
-    let clock = TokioClock::new();
-    let nodes: Vec<_> = (0..nodes)
-        .map(|_| MemoryNode::with_clock(clock.clone()))
-        .collect();
+fn clients_on(clients: usize, nodes: usize, has_pushes: bool) -> Vec<Redsync> {
+    let clock = SimulatedClock::start();
+    let servers = Server::start(nodes, clock);
 
     let client = |_| {
-        let nodes: Vec<_> = nodes
-            .iter()
-            .map(|node| distant(node, &clock, can_push))
-            .collect();
+        let nodes = servers.iter().map(|server| distant(server, has_pushes));
         // A limit that is shorter than a request's timeout makes callers try before they queue.
         let options = LockOptions::new().timeout_factor(0.25);
         Redsync::builder()
             .lock_options(options)
             .restart_guard(false)
-            .clock(clock.clone())
-            .nodes(nodes)
+            .clock(clock)
+            .nodes(nodes.collect::<Vec<_>>())
             .build()
             .unwrap()
     };
@@ -165,62 +157,8 @@ pub(crate) async fn call(
     }
 }
 
-/// Returns `node` as a client sees it from a distance.
-pub(crate) fn distant(node: &MemoryNode, clock: &TokioClock, can_push: bool) -> Scripted {
-    let node = Scripted::around(node.clone(), clock.clone());
-    let offers = can_push.then_some(Kind::Offer);
-    node.on(
-        &[Kind::ALL, offers.as_slice()].concat(),
-        |_, apply| async move {
-            // A task of its own, because the node applies a request even if the client drops it.
-            let applying = tokio::spawn(async move {
-                sleep(ROUND_TRIP / 2).await;
-                let applied = apply.await;
-                sleep(ROUND_TRIP / 2).await;
-                applied
-            });
-            applying.await.unwrap()
-        },
-    );
-
-    if !can_push {
-        node.asks_to_poll(ms(50));
-    }
-    let relays = Mutex::new(Vec::new());
-    node.pushes_to(move |listener| {
-        let relay = Arc::new(DelayedPushes(can_push.then_some(listener)));
-        relays.lock().unwrap().push(Arc::clone(&relay));
-        Arc::<DelayedPushes>::downgrade(&relay)
-    });
-    node
-}
-
-/// Passes pushes on late. Without a listener, it drops them.
-#[derive(Debug)]
-struct DelayedPushes(Option<Weak<dyn Listener>>);
-
-impl DelayedPushes {
-    fn later(&self, push: impl FnOnce(&dyn Listener) + Send + 'static) {
-        let Some(listener) = self.0.clone() else {
-            return;
-        };
-        tokio::spawn(async move {
-            sleep(ROUND_TRIP / 2).await;
-            if let Some(listener) = listener.upgrade() {
-                push(&*listener);
-            }
-        });
-    }
-}
-
-impl Listener for DelayedPushes {
-    fn granted(&self, grant: Grant) {
-        self.later(move |listener| listener.granted(grant));
-    }
-
-    fn freed(&self, name: LockName) {
-        self.later(move |listener| listener.freed(name));
-    }
-
-    fn interrupted(&self) {}
+/// Connects to `server` from a distance of [`ROUND_TRIP`].
+pub(crate) fn distant(server: &Server, has_pushes: bool) -> Connection {
+    let delay = Arc::new(|_| ROUND_TRIP.as_millis() as u64 / 2);
+    Connection::new(server, &Route { delay, has_pushes })
 }

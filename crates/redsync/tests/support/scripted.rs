@@ -8,7 +8,6 @@ use std::collections::HashMap;
 use std::fmt;
 use std::future::{pending, ready};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::Duration;
 
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::inspect::Search;
@@ -70,7 +69,6 @@ struct State {
     scripts: HashMap<Kind, Script>,
     uptime: Option<Box<dyn Fn() -> Answer<'static, Uptime> + Send>>,
     may_fail_over: bool,
-    poll_interval: Option<Duration>,
     list: Option<Vec<Listed>>,
     relay: Option<Relay>,
     requests: Vec<Request>,
@@ -117,11 +115,6 @@ impl Scripted {
         let mut state = self.state();
         state.may_fail_over = true;
         state.uptime = Some(Box::new(|| Box::pin(pending())));
-    }
-
-    /// Lets the node tell its waiters to poll at this interval.
-    pub(crate) fn asks_to_poll(&self, interval: Duration) {
-        self.state().poll_interval = Some(interval);
     }
 
     pub(crate) fn answers(&self, kinds: &[Kind]) {
@@ -306,11 +299,8 @@ impl Node for Scripted {
     fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {
         let request = self.request(Kind::Enter, &places[0].claim, places);
         let (client, places) = (client.clone(), places.to_vec());
-        let poll_interval = self.state().poll_interval;
-        self.run(&request, move |node| async move {
-            let mut entered = node.enter(&client, &places).await?;
-            entered.ask_within = entered.ask_within.or(poll_interval);
-            Ok(entered)
+        self.run(&request, |node| async move {
+            node.enter(&client, &places).await
         })
     }
 

@@ -1,28 +1,33 @@
 //! One node reserves a semaphore's free slots for the waiters, so that many pass at once.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use redsync::clock::TokioClock;
 use redsync::node::{MemoryNode, Node, Succession};
 use redsync::{ErrorKind, Permit, Redsync, Semaphore};
+use redsync_simulation::{Server, SimulatedClock};
 use redsync_testkit::{RedisServer, secs, servers, wait_until};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::crowd::{ROUND_TRIP, distant, distant_clients};
 use crate::support::scripted::{Kind, Scripted};
-use crate::support::{DEADLINE, Held, client_for, connect, connect_to, soon};
+use crate::support::{DEADLINE, Held, client_for, client_on, connect, connect_to, soon};
 
 const MINUTE: Duration = secs(60);
 
-/// Returns a semaphore on distant nodes, and those nodes. The first is the dispatcher.
-fn distant_semaphore(slots: u32, nodes: usize) -> (Semaphore, Vec<Scripted>) {
-    let clock = TokioClock::new();
-    let node = |_| distant(&MemoryNode::with_clock(clock.clone()), &clock, true);
-    let nodes: Vec<_> = (0..nodes).map(node).collect();
-    let builder = Redsync::builder().clock(clock).nodes(nodes.clone());
-    (builder.build().unwrap().semaphore("pool", slots), nodes)
+/// Returns a semaphore on distant nodes, those nodes, and the data of the first, which is the
+/// dispatcher.
+fn distant_semaphore(slots: u32, nodes: usize) -> (Semaphore, Vec<Scripted>, MemoryNode) {
+    let clock = SimulatedClock::start();
+    let servers = Server::start(nodes, clock);
+    let node = |server| {
+        let node = Scripted::around(distant(server, true), clock);
+        node.answers(&[Kind::Offer]);
+        node
+    };
+    let nodes: Vec<_> = servers.iter().map(node).collect();
+    let semaphore = client_on(&clock, nodes.clone()).semaphore("pool", slots);
+    (semaphore, nodes, servers[0].node())
 }
 
 async fn take(semaphore: Semaphore) -> Permit {
@@ -78,7 +83,7 @@ async fn a_rush_gets_free_slots_in_a_few_round_trips() {
 #[tokio::test(start_paused = true)]
 async fn a_full_semaphore_uses_its_slots_at_a_cost_that_does_not_grow() {
     for (slots, nodes) in [(32, 1), (32, 3), (100, 1)] {
-        let (semaphore, nodes) = distant_semaphore(slots, nodes);
+        let (semaphore, nodes, _) = distant_semaphore(slots, nodes);
         let share = share_in_use(&semaphore, slots).await;
 
         let requests = nodes[0].requests(Kind::ALL).len() + nodes[0].count(Kind::Offer);
@@ -92,12 +97,10 @@ async fn a_full_semaphore_uses_its_slots_at_a_cost_that_does_not_grow() {
 
 #[tokio::test(start_paused = true)]
 async fn under_overload_callers_share_renewals_and_another_size_is_still_refused() {
-    let (semaphore, nodes) = distant_semaphore(8, 1);
+    let (semaphore, nodes, dispatcher) = distant_semaphore(8, 1);
     let expiry = ROUND_TRIP * 100;
     let semaphore = semaphore.expiry(expiry).wait(ROUND_TRIP * 20);
-    let other = Redsync::new([Arc::clone(&nodes[0].direct)])
-        .unwrap()
-        .semaphore("pool", 9);
+    let other = Redsync::new(dispatcher).unwrap().semaphore("pool", 9);
 
     // Four callers in each round trip, for three expiries. No call lasts until its own renewal.
     let mut calls = JoinSet::new();
@@ -148,7 +151,7 @@ fn slot_requests(node: &Scripted, kind: Kind) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn the_first_waiter_for_many_slots_awaits_an_offer_instead_of_entering_their_queues() {
-    let (semaphore, nodes) = distant_semaphore(32, 1);
+    let (semaphore, nodes, _) = distant_semaphore(32, 1);
     let mut held = fill(&semaphore, 32).await;
     let entered = slot_requests(&nodes[0], Kind::Enter);
 
@@ -163,7 +166,7 @@ async fn the_first_waiter_for_many_slots_awaits_an_offer_instead_of_entering_the
 
 #[tokio::test(start_paused = true)]
 async fn a_waiter_keeps_a_slot_that_the_dispatcher_has_granted() {
-    let (semaphore, nodes) = distant_semaphore(1, 1);
+    let (semaphore, nodes, dispatcher) = distant_semaphore(1, 1);
     let holder = take(semaphore.clone()).await;
     // The slot is free, and no release offers it, when the second waiter gets the door.
     let first = tokio::spawn(take(semaphore.clone()));
@@ -172,9 +175,7 @@ async fn a_waiter_keeps_a_slot_that_the_dispatcher_has_granted() {
     sleep(ROUND_TRIP * 6).await;
     let slot = holder.into_guards().into_leases().remove(0);
     first.abort();
-    let released = nodes[0]
-        .direct
-        .release(slot.name(), slot.token(), Succession::Barging);
+    let released = dispatcher.release(slot.name(), slot.token(), Succession::Barging);
     released.await.unwrap();
 
     let _permit = second.await.unwrap();
@@ -185,7 +186,7 @@ async fn a_waiter_keeps_a_slot_that_the_dispatcher_has_granted() {
 
 #[tokio::test(start_paused = true)]
 async fn another_node_replaces_a_dispatcher_that_is_down() {
-    let (semaphore, nodes) = distant_semaphore(32, 3);
+    let (semaphore, nodes, _) = distant_semaphore(32, 3);
     let _held = take(semaphore.clone()).await;
     nodes[0].refuses_connection(&[Kind::ALL, &[Kind::Offer]].concat());
 
@@ -195,14 +196,12 @@ async fn another_node_replaces_a_dispatcher_that_is_down() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slot_that_only_the_dispatcher_sees_as_free_admits_nobody() {
-    let (semaphore, nodes) = distant_semaphore(8, 3);
+    let (semaphore, _, dispatcher) = distant_semaphore(8, 3);
     let semaphore = semaphore.expiry(MINUTE);
     let mut held = fill(&semaphore, 8).await;
     sleep(ROUND_TRIP * 2).await;
     let guard = held[0].guards().iter().next().unwrap();
-    let losing = nodes[0]
-        .direct
-        .release(guard.name(), guard.token(), Succession::HandOver);
+    let losing = dispatcher.release(guard.name(), guard.token(), Succession::HandOver);
     losing.await.unwrap();
 
     let first = tokio::spawn(take(semaphore.clone()));
@@ -222,7 +221,7 @@ async fn a_slot_that_only_the_dispatcher_sees_as_free_admits_nobody() {
 #[tokio::test(start_paused = true)]
 async fn a_slot_that_nobody_offers_is_found_within_a_few_round_trips() {
     for waited in [5, 30, 100] {
-        let (semaphore, nodes) = distant_semaphore(100, 1);
+        let (semaphore, nodes, _) = distant_semaphore(100, 1);
         let held = semaphore.acquire_many(100).await.unwrap();
         let waiter = tokio::spawn(take(semaphore));
         sleep(ROUND_TRIP * waited).await;
