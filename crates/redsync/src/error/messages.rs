@@ -441,6 +441,15 @@ mod tests {
     }
 
     #[test]
+    fn only_a_local_store_s_timeout_suspects_the_disk() {
+        for (node, is_local) in [("sqlite:///locks", true), ("redis://a", false)] {
+            let message =
+                NodeError::timeout(node.into(), std::time::Duration::from_secs(1)).to_string();
+            assert_eq!(message.contains("disk may be busy"), is_local, "{message}");
+        }
+    }
+
+    #[test]
     fn a_message_names_a_holder_but_quotes_no_data() {
         const DATA: &str = "a value that seems to be no lock";
         let hour = TimeLeft::For(Duration::from_secs(3600));

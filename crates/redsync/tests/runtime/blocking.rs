@@ -367,7 +367,7 @@ fn a_blocking_call_within_on_lost_does_not_delay_other_threads() {
 
     lock_within_on_lost(&redsync);
 
-    holder.unlock().unwrap();
+    thread::spawn(move || holder.unlock());
     assert_eq!(locked.recv_timeout(RELEASE_DEADLINE), Ok(true));
 }
 

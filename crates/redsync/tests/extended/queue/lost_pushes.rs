@@ -218,7 +218,9 @@ async fn a_waiter_gets_the_lock_after_a_silent_outage() {
         // The release falls into the outage. The outage ends early enough for the client to
         // reconnect before the expiry.
         tokio::time::sleep(ms(300)).await;
+        let token = Some(guard.token().as_str().to_owned());
         guard.unlock().await.unwrap();
+        assert!(routes.servers.iter().all(|it| it.get("name") != token));
         tokio::time::sleep(ms(400)).await;
         assert!(!wait.is_finished(), "the waiter ended without a push");
         routes.proxies.iter().for_each(Proxy::pass);

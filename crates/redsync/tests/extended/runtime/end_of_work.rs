@@ -175,6 +175,7 @@ fn check_row(
     test.env(ROW, &row).env("RUST_BACKTRACE", "0");
     let mut player = ChildTest::start(test.stderr(Stdio::null()));
     player.await_line("@works");
+    let mut last_stage = Instant::now();
     for stage in [Stage::Cut, Stage::Done, Stage::Exit] {
         // When `main` returns, the exit follows the last thread at once.
         if matches!(ending, Ending::MainReturns | Ending::MainReturnsWithDelay)
@@ -182,6 +183,7 @@ fn check_row(
         {
             continue;
         }
+        last_stage = Instant::now();
         player.tell("");
         match stage {
             Stage::Exit => drop(player.passes()),
@@ -202,11 +204,12 @@ fn check_row(
     }
 
     if ending == Ending::MainReturnsWithDelay && KINDS[kind] != Kind::RunBlocking {
+        // The delay starts again when the last thread has ended.
         let closed = servers
             .iter()
-            .filter(|server| time_left(server) > DELAY / 2)
+            .filter(|server| time_left(server) + last_stage.elapsed() > DELAY - ms(20))
             .count();
-        assert!(closed > servers.len() / 2, "{what}: the delay is skipped");
+        assert!(closed > servers.len() / 2, "{what}: the delay is cut short");
     }
 }
 

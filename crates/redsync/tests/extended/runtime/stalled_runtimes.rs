@@ -90,7 +90,8 @@ fn unlocking_outside_any_runtime_still_releases() {
 fn unlocking_outside_any_runtime_ends_renewal() {
     let server = RedisServer::start();
     let (_runtime, _) = unlock_without_runtime(secs(1) / 2, &server);
-    wait_for_release("the key is gone", || server.get("name").is_none());
+    // By a release or by its expiry.
+    wait_until("the key is gone", DEADLINE, || server.get("name").is_none());
     let asked = server.command_count("evalsha");
 
     // Long enough for two renewals.

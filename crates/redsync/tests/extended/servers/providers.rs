@@ -24,7 +24,7 @@ async fn take_turns(first: &Redsync, second: &Redsync, waiting: impl Fn(&str) ->
     assert_taken(&bob).await;
     plain.unlock().await.unwrap();
 
-    let held = ann.clone().fenced().held().await;
+    let held = soon(ann.clone().fenced().held()).await;
     let waiter = tokio::spawn(async move { bob.fenced().lock().await });
     wait_until("the second client waits", DEADLINE, || {
         waiting("a") == 1 || waiter.is_finished()

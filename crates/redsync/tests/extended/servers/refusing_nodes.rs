@@ -8,7 +8,8 @@ use redsync::{Error, ErrorKind, Fence, Guard, Lease, NodeError, Redsync, Remedy,
 use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 
 use crate::support::{
-    DEADLINE, Held, assert_contains, connect, connect_to, soon, wait_for_release, with_causes,
+    DEADLINE, Held, assert_contains, connect, connect_to, soon, wait_for_release, wait_until_empty,
+    with_causes,
 };
 
 /// Returns the error text of the only node.
@@ -746,5 +747,6 @@ async fn locks_work_while_scripts_are_flushed_repeatedly() {
             .iter()
             .for_each(|server| drop(server.command(&["SCRIPT", "FLUSH"])));
         guard.unlock().await.unwrap();
+        wait_until_empty(&servers);
     }
 }
