@@ -12,6 +12,7 @@
 mod calls;
 mod case;
 mod exceptions;
+mod expected;
 mod plan;
 mod promises;
 mod report;

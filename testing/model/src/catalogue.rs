@@ -23,7 +23,7 @@ fn base(name: &'static str, words: &'static str, nodes: u8, clients: Vec<Role>) 
         hurry: 0,
         is_fenced: false,
         confirms: false,
-        deletes: false,
+        releases_in_two_steps: false,
         faults: NO_FAULTS,
         prelude: Vec::new(),
         search: Search::Exhaustive,
@@ -130,7 +130,7 @@ pub(crate) fn all() -> Vec<Configuration> {
             )
         },
         Configuration {
-            deletes: true,
+            releases_in_two_steps: true,
             is_fenced: true,
             ticks: 2,
             faults: Faults {
@@ -146,7 +146,7 @@ pub(crate) fn all() -> Vec<Configuration> {
             )
         },
         Configuration {
-            deletes: true,
+            releases_in_two_steps: true,
             ticks: 2,
             faults: Faults {
                 delays: 1,

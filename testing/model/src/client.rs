@@ -30,7 +30,7 @@ pub(crate) struct Client {
 pub(crate) struct Call {
     pub(crate) ticket: u64,
     /// The highest fence when the call began.
-    pub(crate) floor: Option<Fence>,
+    pub(crate) highest_before_call: Option<Fence>,
 }
 
 /// One attempt to get the lock. Its token identifies it to the nodes.

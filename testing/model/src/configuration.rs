@@ -16,7 +16,7 @@ pub(crate) struct Configuration {
     /// True if clients ask the node before they believe a push.
     pub(crate) confirms: bool,
     /// True if a release first deletes the lease alone, and hands it over by a second request.
-    pub(crate) deletes: bool,
+    pub(crate) releases_in_two_steps: bool,
     pub(crate) faults: Faults,
     /// What has happened before the search begins.
     pub(crate) prelude: Vec<Action>,

@@ -56,10 +56,13 @@ impl<'a> Driver<'a> {
             .agreed
             .iter()
             .filter(|former| !(role.shares && former.shares));
-        let floor = agreed.map(|former| former.fence).max();
+        let highest_before_call = agreed.map(|former| former.fence).max();
         let ticket = wall_micros(self.state.now, role.offset);
         let client = self.state.client_mut(self.client);
-        let call = *client.call.get_or_insert(Call { ticket, floor });
+        let call = *client.call.get_or_insert(Call {
+            ticket,
+            highest_before_call,
+        });
         self.attempt = client.attempts.len() as u8;
         let last: u16 = if world.keeps(Rule::TokensAreFresh) {
             self.attempt.into()
@@ -324,10 +327,11 @@ impl<'a> Driver<'a> {
             }
             Step::Hold(fence) => {
                 (self.this().fence, self.this().count) = (fence, None);
-                let (floor, shares) = (self.this().call.floor, self.role().shares);
+                let (highest_before_call, shares) =
+                    (self.this().call.highest_before_call, self.role().shares);
                 self.state.agreed.extend(fence.map(|fence| AgreedFence {
                     fence,
-                    floor,
+                    highest_before_call,
                     shares,
                 }));
             }

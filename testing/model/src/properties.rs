@@ -53,6 +53,7 @@ const SOMETIMES: [(&str, Condition); 14] = [
         holders(world, state).count() > 1
     }),
     ("is refused", |_, state| {
+        // Its first attempt has ended, and its call goes on.
         state.clients.iter().any(|client| {
             !client.is_crashed
                 && client.current().is_none()
@@ -182,7 +183,8 @@ fn fences_grow(_: &World, state: &State) -> bool {
         let mut before = state.agreed[..index]
             .iter()
             .filter(|earlier| !(earlier.shares && later.shares));
-        before.all(|earlier| earlier.fence < later.fence) && Some(later.fence) > later.floor
+        before.all(|earlier| earlier.fence < later.fence)
+            && Some(later.fence) > later.highest_before_call
     })
 }
 
@@ -221,7 +223,7 @@ fn releases_serve_waiters(world: &World, state: &State) -> bool {
     let is_served = |look: Look| look.holder.is_some() || look.queue.is_empty();
     let may_have_expired = state.now > 0;
     let has_had_fault = state.faults != world.configuration.faults;
-    !world.configuration.deletes
+    !world.configuration.releases_in_two_steps
         || may_have_expired
         || has_had_fault
         || some_request(state, |what| what == RequestBody::PassOn)

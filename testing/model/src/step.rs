@@ -83,7 +83,8 @@ impl World {
                 Vec::new(),
             ),
             RequestBody::Release
-                if self.configuration.deletes && target.end_for(now, request.token).is_some() =>
+                if self.configuration.releases_in_two_steps
+                    && target.end_for(now, request.token).is_some() =>
             {
                 // As a release that frees the name, but the node tells no waiter.
                 let released = target

@@ -57,7 +57,7 @@ pub(crate) struct State {
 pub(crate) struct AgreedFence {
     pub(crate) fence: Fence,
     /// The highest fence when its call began. For a reader, those of readers do not count.
-    pub(crate) floor: Option<Fence>,
+    pub(crate) highest_before_call: Option<Fence>,
     /// True for a reader.
     pub(crate) shares: bool,
 }

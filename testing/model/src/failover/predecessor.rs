@@ -1,8 +1,10 @@
-//! What a holder concludes from the primary that it has left: the rules (g) to (j) and (l) of the
-//! module's page. The protocol's `FormerPrimary` and `Progress` decide. A mutant falsifies what
-//! they are told: `self.keeps(rule)` is false only in the mutant of that rule.
+//! What a holder concludes from the primary that it has left. It remembers each primary, sends its
+//! extensions to the former one too, and judges from both replies whether the lock is still its own.
 //!
-//! That primary is the *predecessor*. It is *deserted* once it has lost its replicas, and so refuses
+//! The protocol's `FormerPrimary` and `Progress` decide. A mutant falsifies what they are told:
+//! `self.keeps(rule)` is false only in the mutant of that rule.
+//!
+//! The former primary is the *predecessor*. It is *deserted* once it has no replicas, and so refuses
 //! writes. A holder *carries* a lease that it cannot yet write to the new primary, and the lease
 //! *arrives* when that one extends it. `named` is the time since the sentinels last named a server,
 //! and `forces` is true if an operator may delete leases. A connection `has_own_marker` unless its
@@ -18,7 +20,7 @@ use crate::rules::Rule;
 use crate::time::ticks;
 
 impl Deployment {
-    /// (i) The client remembers its server, in case another one takes over. `has_answered` is false
+    /// The client remembers its server, in case another one takes over. `has_answered` is false
     /// if it has only connected.
     pub(super) fn remember(&self, state: &mut State, client: usize, has_answered: bool) {
         let me = &mut state.clients[client];
@@ -52,7 +54,7 @@ impl Deployment {
         }
     }
 
-    /// (h) The client asks its former primary to extend the lease, too, and what has become of it.
+    /// The client asks its former primary to extend the lease, too, and what has become of it.
     pub(super) fn ask_predecessor(&self, state: &mut State, client: usize) {
         let Client {
             predecessor: Some(predecessor),
@@ -96,7 +98,7 @@ impl Deployment {
         }
     }
 
-    /// (g) to (j) Records what the reply to an extension shows. Returns true if the client believes
+    /// Records what the reply to an extension shows. Returns true if the client believes
     /// it although a rival may still grant locks.
     pub(super) fn judge_early_extension(
         &self,
@@ -112,7 +114,8 @@ impl Deployment {
         if !self.keeps(Rule::PausesNeedTheSentinels) {
             connection.named = 0;
         }
-        // (j) A server that is cut off itself refuses writes for ever.
+        // A new primary refuses writes for a moment, but one that is cut off does so for ever. Only a
+        // recent reply of the sentinels tells them apart.
         if !connection.has_own_marker
             && self
                 .sentinel_reply_ttl
@@ -138,7 +141,7 @@ impl Deployment {
         outlasts_rivals(lease_left, rivals)
     }
 
-    /// (h), (i) For how much longer a server other than that of `connection` may grant the lock.
+    /// For how much longer a server other than that of `connection` may grant the lock.
     /// `None` if the predecessor does not tell.
     fn rivals_by_predecessor(
         &self,
@@ -187,7 +190,7 @@ impl Deployment {
         observed.rivals_for(request.on_former, left_within.map(ticks))
     }
 
-    /// (l) True if the holder may put back a lease that its server lacks. Without forced releases
+    /// True if the holder may put back a lease that its server lacks. Without forced releases
     /// it always may, which is the worst case for mutual exclusion.
     pub(super) fn may_put_back(&self, me: Client, request: Request) -> bool {
         !self.forces
@@ -195,7 +198,7 @@ impl Deployment {
             || me.progress.was_left_behind(self.on_former(request))
     }
 
-    /// (l) Carries the lease while a new primary refuses writes. False if the holder may not.
+    /// Carries the lease while a new primary refuses writes. False if the holder may not.
     fn carry(&self, me: &mut Client, request: Request) -> bool {
         if !self.forces {
             return true;
@@ -209,7 +212,7 @@ impl Deployment {
         may_carry
     }
 
-    /// (l) Records that the server of `connection` has extended the lease.
+    /// Records that the server of `connection` has extended the lease.
     pub(super) fn record_arrival(&self, state: &mut State, client: usize, connection: Connection) {
         let me = &mut state.clients[client];
         let is_successor = me
@@ -224,6 +227,7 @@ impl Deployment {
         }
     }
 
+    /// What the predecessor has replied about the lease.
     fn on_former(&self, request: Request) -> ProbedLease {
         if self.keeps(Rule::OnlyHeldLeasesAreCarried) {
             request.on_former
