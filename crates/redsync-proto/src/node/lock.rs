@@ -84,11 +84,11 @@ impl<T: NodeToken> Lock<T> {
         let counter = self.counter.get_or_insert(fresh);
         counter.fence = counter.fence.max(proposal.fence);
 
-        self.keep(proposal, now)
+        self.restart_retention(proposal, now)
     }
 
     /// Restarts the counter's retention, if there is a counter. Returns the counter.
-    pub(super) fn keep(&mut self, proposal: Proposal, now: Instant) -> Option<Fence> {
+    pub(super) fn restart_retention(&mut self, proposal: Proposal, now: Instant) -> Option<Fence> {
         self.counter.as_mut()?.kept_until = now + proposal.retention;
         self.fence()
     }

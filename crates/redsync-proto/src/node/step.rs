@@ -71,7 +71,7 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
         let fence = match claim.fence {
             None => None,
             Some(proposal) if was_held && self.lock.fence().is_some() => {
-                self.lock.keep(proposal, self.now)
+                self.lock.restart_retention(proposal, self.now)
             }
             Some(proposal) => match self.count_grant(&claim.token, proposal) {
                 None => return Ok(Acquired::Uncountable),
@@ -128,7 +128,7 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
             if self.lock.is_held_by(token) {
                 self.lock.grant(token, deadline);
                 if let Some(proposal) = fence {
-                    self.lock.keep(proposal, self.now);
+                    self.lock.restart_retention(proposal, self.now);
                 }
             } else {
                 let waiter = QueuedWaiter {
@@ -266,7 +266,7 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
             && let Some(counter) = &mut self.lock.counter
         {
             counter.is_spent = true;
-            self.lock.keep(proposal, self.now);
+            self.lock.restart_retention(proposal, self.now);
         }
         fence
     }
@@ -315,8 +315,9 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
     fn count_grant(&mut self, token: &T, proposal: Proposal) -> Option<Fence> {
         match self.lock.counter {
             Some(counter) if counter.is_spent => None,
+            // Another reader of this lease has already raised the counter.
             Some(_) if token.is_shared() && self.lock.have_counted => {
-                self.lock.keep(proposal, self.now)
+                self.lock.restart_retention(proposal, self.now)
             }
             _ => {
                 let fence =

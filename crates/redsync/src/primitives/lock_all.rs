@@ -7,7 +7,7 @@
 mod deadlock;
 
 use std::marker::PhantomData;
-use std::mem::take;
+use std::mem::{replace, take};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -239,12 +239,6 @@ enum NextStep {
     Attempt(usize),
 }
 
-impl Default for NextStep {
-    fn default() -> Self {
-        Self::Wait(None)
-    }
-}
-
 impl OrderedAcquisition {
     fn begin<F: MaybeFence>(locks: &LockAll<F>) -> Result<Self, Error> {
         let Some(first) = locks.mutexes.first() else {
@@ -301,8 +295,8 @@ impl OrderedAcquisition {
                 return granted.unless_lapsed();
             };
 
-            // A later caller may hold one of the names but have failed on another. It then releases
-            // its locks, and yields to this caller.
+            // A retry helps only if this caller and a rival may have refused each other. The later of
+            // the two then releases its locks, and yields.
             let may_block_rival = granted.iter().len() > 0
                 || outlooks.contains(&Outlook::Split)
                 || split_vote.race().is_repeated();
@@ -342,6 +336,7 @@ impl OrderedAcquisition {
             return Ok(held);
         }
 
+        // In events, the first round counts as a try for the skipped locks too.
         for wanted in &mut self.wanted {
             wanted.acquiring.tries = 1;
         }
@@ -405,7 +400,7 @@ impl OrderedAcquisition {
                     return Err(lost.state.exhausted());
                 }
                 drop(held.split_off(at));
-                next = NextStep::default();
+                next = NextStep::Wait(None);
             }
 
             let kept = held.iter().len();
@@ -452,7 +447,8 @@ impl OrderedAcquisition {
     ) -> Result<Vec<Guard>, Error> {
         let now = call.engine.clock.now();
         let counts_tries = matches!(missing[0].settings.limit, WaitLimit::Tries(_));
-        let size = match take(next) {
+        // If a loss cancels this step, the next one is a plain wait.
+        let size = match replace(next, NextStep::Wait(None)) {
             NextStep::Attempt(size) if missing.len() > 1 && !counts_tries => {
                 size.min(missing.len())
             }

@@ -188,6 +188,12 @@ impl NoteWriter {
         writer
     }
 
+    /// Notes that the job has this schedule.
+    pub(super) async fn planned(&self, schedule: &str) -> Result<(), Error> {
+        self.write(NoteKind::Planned, &format!("| {schedule}"))
+            .await
+    }
+
     /// Replaces the note of this `kind`, and waits for a majority of the nodes.
     pub(crate) async fn write(&self, kind: NoteKind, words: &str) -> Result<(), Error> {
         self.write_unless(kind, words, |_| false).await

@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::due_gauge::DueGauge;
-use super::notes::{NoteKind, NoteWriter};
+use super::notes::NoteWriter;
 use super::run_records::{JobStatus, RunRecords};
 use super::schedule::Schedule;
 use super::turn::loss_note;
@@ -466,9 +466,7 @@ impl RepeatLoop {
 
         // This may fail, like any note.
         let writer = NoteWriter::for_job(records, time);
-        let _ = writer
-            .write(NoteKind::Planned, &format!("| {}", job.schedule_text))
-            .await;
+        let _ = writer.planned(&job.schedule_text).await;
 
         // A new schedule does not make up for a run without a success.
         known.filter(|known| known.due < known.next)

@@ -6,6 +6,10 @@
 //!
 //! The submodules handle a young marker: `rivals` asks the other servers, and `carry` restores a
 //! lease that a new primary lacks. The protocol's module `failover` decides what the replies mean.
+//!
+//! After a failover, redsync's clients *pause*: they trust no new grant until all older leases have
+//! expired. So a holder whose lease was lost with the old primary still has its lock. It *carries*
+//! that lease until the new primary accepts it.
 
 mod carry;
 mod probe;
@@ -127,14 +131,14 @@ impl FailoverGuard<'_> {
         sent: Instant,
     ) -> Result<Extended, NodeFault> {
         match extend_lease(self.route, claim, if_free).await {
-            Err(fault) => Err(Box::pin(self.annotate_fault(fault, claim, sent)).await),
+            Err(fault) => Err(Box::pin(self.handle_fault(fault, claim, sent)).await),
             extended => extended,
         }
     }
 
-    /// Adds to `fault` how long rivals may grant the lock, or else which expiry would outlast the
-    /// failover.
-    async fn annotate_fault(&self, fault: NodeFault, claim: &Claim, sent: Instant) -> NodeFault {
+    /// Begins to carry the lease if a new primary only refuses writes for now, and adds to `fault`
+    /// how long rivals may grant the lock. Otherwise adds which expiry would outlast the failover.
+    async fn handle_fault(&self, fault: NodeFault, claim: &Claim, sent: Instant) -> NodeFault {
         // With `?replicas=N`, a lease counts only if replicas have it.
         let is_refusal = fault.code() == Some(NO_REPLICAS) && !self.route.needs_replicas();
         let rivals_for = if is_refusal && claim.trusts_pause {
