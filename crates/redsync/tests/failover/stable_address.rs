@@ -109,7 +109,9 @@ async fn waiters_get_the_lock_in_order_after_a_failover() {
     );
     guard.unlock().await.unwrap();
     let (guard, first) = before_expiry(waiting).await.unwrap().unwrap();
+    let token = guard.token().as_str().to_owned();
     guard.unlock().await.unwrap();
+    assert_ne!(pair.second.get("name"), Some(token));
     let (guard, second) = before_expiry(behind).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
     assert!(first < second);

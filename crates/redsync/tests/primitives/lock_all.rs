@@ -216,6 +216,7 @@ async fn the_loss_of_one_lock_is_reported_once_and_named() {
     });
     let error = guards.unlock().await.unwrap_err();
     assert_contains(&error, &["lock \"b\" was lost"]);
+    assert_eq!(server.get("a"), None, "the valid lock is released");
     wait_until_empty(&[server]);
     wait_until("the loss is reported", DEADLINE, || {
         !reports.lock().unwrap().is_empty()

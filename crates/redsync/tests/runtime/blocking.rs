@@ -367,8 +367,9 @@ fn a_blocking_call_within_on_lost_does_not_delay_other_threads() {
 
     lock_within_on_lost(&redsync);
 
-    thread::spawn(move || holder.unlock());
+    let unlocking = thread::spawn(move || holder.unlock());
     assert_eq!(locked.recv_timeout(RELEASE_DEADLINE), Ok(true));
+    unlocking.join().unwrap().unwrap();
 }
 
 #[test]

@@ -325,7 +325,7 @@ mod tests {
     fn an_error_names_the_field() {
         for (text, said) in [
             ("", "it has 0 fields"),
-            ("*", "it has 1 field"),
+            ("*", "it has 1 field;"),
             ("30 2 * * * root backup", "it has 7 fields"),
             (
                 "60 2 * * *",

@@ -48,8 +48,9 @@ fn random_sets_of_many_processes_neither_deadlock_nor_overlap() {
         );
         // A process may exit before its release reaches the slowest node.
         let is_free = |name: &&str| {
-            let leases = servers.iter().filter_map(|server| server.get(name));
-            leases.count() <= servers.len() / 2
+            let has_keys =
+                |server: &&RedisServer| server.get(name).is_some() || server.waiting(name) > 0;
+            servers.iter().filter(has_keys).count() <= servers.len() / 2
         };
         wait_for_release("no lock is left", || NAMES.iter().all(is_free));
     }

@@ -61,7 +61,7 @@ enum Stage {
 
 /// From which stage on the lock is free, for the kinds `Async`, `SpawnBlocking` and `RunBlocking`.
 ///
-/// `Cut` for `SpawnBlocking` means that the thread outlives its lock. `Mutex::run` names
+/// `Cut` for `SpawnBlocking` means that the thread outlives its lock. `Guard` names
 /// these rows. With several workers, `NextRuntime` and `ThreadEnds` are like `RuntimeCloses`.
 const TABLE: [(Ending, [Stage; 3]); 12] = {
     use Stage::{Cut, Done, Exit};

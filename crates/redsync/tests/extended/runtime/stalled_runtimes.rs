@@ -12,7 +12,6 @@ use crate::support::runtimes::{current_thread, in_memory, multi_thread};
 use crate::support::timing::{RENEWED, await_renewals, lost_on_time};
 use crate::support::{
     DEADLINE, Held, assert_contains, assert_matches, client_for, connect, connect_to, soon,
-    wait_for_release,
 };
 use redsync::clock::{Clock, SystemClock};
 use redsync::node::{MemoryNode, Node, Succession};
