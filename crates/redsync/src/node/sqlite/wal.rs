@@ -25,8 +25,8 @@ pub(super) const RESERVED_BYTES: u64 = 256 * (4_096 + 24) + 32;
 /// that opens the file alone reads all of it.
 pub(super) const CHECKPOINT_PAGES: u32 = 128;
 
-/// A log starts anew only if nobody writes during its copy. If it gets this long, the copies have
-/// been overtaken or cut short, and writers must wait for the next.
+/// SQLite reuses the log only after a copy that no write has overlapped. If the log gets this long,
+/// there was no such copy, so writers must wait during the next one.
 pub(super) const OVERDUE_PAGES: u32 = 192;
 
 /// About this many grants and their releases write half of [`CHECKPOINT_PAGES`].
@@ -94,18 +94,20 @@ impl Copier {
     }
 }
 
-/// Copies the log to the database. RESTART waits for readers, and the next change starts at the
-/// log's front. A version with the bug does not wait for readers.
+/// Copies the log to the database, unless another connection is doing so. RESTART waits for readers,
+/// and the next change starts at the log's front. A version with the bug does not wait for readers.
 pub(super) fn copy(connection: &Connection, file: &Path, how: &str) -> rusqlite::Result<()> {
-    let only_copy = lock_for_copy(file);
-    if matches!(only_copy, Err(TryLockError::WouldBlock)) {
-        return Ok(());
-    }
+    const WAIT: Duration = Duration::from_secs(2);
 
-    if has_reset_bug() {
-        return copy_without_writers(connection, file, Duration::from_secs(2));
+    let only_copy = lock_for_copy(file);
+    let is_being_copied = matches!(only_copy, Err(TryLockError::WouldBlock));
+    match (is_being_copied, has_reset_bug()) {
+        (false, false) => checkpoint(connection, how).map(drop),
+        (false, true) => copy_without_writers(connection, file, WAIT),
+        (true, false) => Ok(()),
+        // The other copy has the write lock, so this waits for its end.
+        (true, true) => take_write_lock(file, WAIT).map(drop),
     }
-    checkpoint(connection, how).map(drop)
 }
 
 /// Copies the log while a second connection has the write lock. A FULL checkpoint is no substitute:
