@@ -62,12 +62,10 @@ pub(crate) struct Capabilities {
 }
 
 impl Capabilities {
-    /// Returns the defaults, for a server without an open connection. The `Arc` keeps the code that
-    /// builds and drops them out of each caller.
-    #[cold]
+    /// Returns the defaults, for a server without an open connection.
     #[inline(never)]
-    pub(crate) fn unknown() -> Arc<Self> {
-        Arc::default()
+    pub(crate) fn unknown() -> Self {
+        Self::default()
     }
 
     /// Derives a server's capabilities from its replies to HELLO and INFO.

@@ -45,7 +45,7 @@ pub(crate) async fn run_script(
             Err(Box::pin(name_wrong_type(route, fault, *lease, *queue)).await)
         }
         (Err(fault), _) if fault.remedy().is_some() => {
-            Err(Box::pin(with_missing_permissions(route, name, fault)).await)
+            Err(with_missing_permissions(route, name, fault).await)
         }
         (reply, _) => reply,
     }
