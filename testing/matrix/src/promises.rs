@@ -111,6 +111,7 @@ fn work_keeps_its_lock(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
         .capped_between(work_period.start)
         .unwrap_or(NEVER..NEVER);
     let loses_lease = plan.case.event == Event::Forced || plan.case.loses_all_data();
+    // A holder renews after each third of the expiry, so over half of its lease is left at any time.
     let by_event = match plan.case.event {
         _ if trace.is_waiter() => NEVER..NEVER,
         Event::Crash | Event::LongOutage => at + expiry / 2..at + expiry,
@@ -193,6 +194,7 @@ fn limits_are_kept(outcome: &Outcome, trace: &Trace) -> Result<(), String> {
     );
 
     let gave_up = match trace.failure() {
+        // `lock_unless` reports the end of its timer as a cancellation.
         Some(ErrorKind::Cancelled) => end < trace.caller.cancelled_at,
         Some(ErrorKind::NoQuorum) => !outcome.allows(&except::RESTARTS_LEAVE_JOBS_IN_DOUBT),
         Some(ErrorKind::Taken | ErrorKind::ValidityExhausted) => true,

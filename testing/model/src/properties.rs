@@ -218,7 +218,7 @@ fn unwanted_grants_are_released(_: &World, state: &State) -> bool {
 }
 
 /// Until a lease expires or something fails, a free lock has waiters only while a request is on its
-/// way that hands it over.
+/// way that hands it over. Only a release in two steps has such a gap.
 fn releases_serve_waiters(world: &World, state: &State) -> bool {
     let is_served = |look: Look| look.holder.is_some() || look.queue.is_empty();
     let may_have_expired = state.now > 0;

@@ -152,7 +152,8 @@ fn check(options: &LockOptions) -> Result<(), InvalidOption> {
     Ok(())
 }
 
-/// A `reason` may quote a value of any length. Its end says what was expected, so its middle goes.
+/// A `reason` may quote a value of any length. Its end says what was expected, so a long
+/// one is shortened in the middle.
 fn bad_value<E: Error>(key: &str, reason: impl fmt::Display) -> E {
     let mut letters: Vec<char> = reason.to_string().chars().collect();
     if letters.len() > 200 {

@@ -213,7 +213,8 @@ impl<F: MaybeFence> LockAll<F> {
     }
 }
 
-/// Acquires the locks in the order of their names.
+/// Acquires the locks in the order of their names. It runs inside `call.unfinished`, which notices
+/// if the program stops polling the call, so that the locks so far are not renewed for ever.
 struct OrderedAcquisition {
     call: MultiLockCall,
     wanted: Vec<WantedLock>,
@@ -295,8 +296,9 @@ impl OrderedAcquisition {
                 return granted.unless_lapsed();
             };
 
-            // A retry helps only if this caller and a rival may have refused each other. The later of
-            // the two then releases its locks, and yields.
+            // The earliest of simultaneous callers retries; for the others, the outlook is `Closed`.
+            // It does so only if a rival may have failed because of it: it got a lock, some nodes
+            // of one, or something in an earlier round.
             let may_block_rival = granted.iter().len() > 0
                 || outlooks.contains(&Outlook::Split)
                 || split_vote.race().is_repeated();
@@ -448,26 +450,32 @@ impl OrderedAcquisition {
         let now = call.engine.clock.now();
         let counts_tries = matches!(missing[0].settings.limit, WaitLimit::Tries(_));
         // If a loss cancels this step, the next one is a plain wait.
-        let size = match replace(next, NextStep::Wait(None)) {
+        let so_far = match replace(next, NextStep::Wait(None)) {
             NextStep::Attempt(size) if missing.len() > 1 && !counts_tries => {
-                size.min(missing.len())
+                let batch = &missing[..size.min(missing.len())];
+                return Self::attempt_batch(call, batch, next).await;
             }
-            step => {
-                let so_far = match step {
-                    NextStep::Wait(Some(so_far)) => so_far,
-                    _ => call.so_far(now, None),
-                };
-                let first = &mut missing[0];
-                let span = first.span();
-                let (settings, acquiring) = (&first.settings, &mut first.acquiring);
-                let waiting = wait_and_lock(&call.waiters, settings, Some(so_far), acquiring);
-                let guard = waiting.instrument(span).await?;
-                *next = NextStep::Attempt(FIRST_BATCH);
-                return Ok(vec![guard]);
-            }
+            NextStep::Wait(Some(so_far)) => so_far,
+            _ => call.so_far(now, None),
         };
 
-        let attempts = missing[..size].iter().map(|wanted| {
+        let first = &mut missing[0];
+        let span = first.span();
+        let (settings, acquiring) = (&first.settings, &mut first.acquiring);
+        let waiting = wait_and_lock(&call.waiters, settings, Some(so_far), acquiring);
+        let guard = waiting.instrument(span).await?;
+        *next = NextStep::Attempt(FIRST_BATCH);
+        Ok(vec![guard])
+    }
+
+    /// Attempts the locks of `batch` together, and plans the `next` step.
+    async fn attempt_batch(
+        call: &MultiLockCall,
+        batch: &[WantedLock],
+        next: &mut NextStep,
+    ) -> Result<Vec<Guard>, Error> {
+        let now = call.engine.clock.now();
+        let attempts = batch.iter().map(|wanted| {
             call.attempt_later(&wanted.settings)
                 .instrument(wanted.span())
         });
@@ -478,7 +486,7 @@ impl OrderedAcquisition {
             match answer {
                 Ok(guard) => granted.push(guard),
                 Err(error) if call.time_left().is_zero() => {
-                    let settings = &missing[granted.len()].settings;
+                    let settings = &batch[granted.len()].settings;
                     return Err(correct_deadline_error(&call.engine, settings, error));
                 }
                 Err(error) => {
@@ -487,7 +495,7 @@ impl OrderedAcquisition {
                 }
             }
         }
-        *next = NextStep::Attempt(size * 2);
+        *next = NextStep::Attempt(batch.len() * 2);
         Ok(granted)
     }
 

@@ -72,11 +72,12 @@ impl Deployment {
             return observed.record_demotion();
         }
         if server.is_paused && self.keeps(Rule::PausesAreNoDesertions) {
-            // It does not reply.
+            // It holds back writes, so it does not reply.
             return;
         }
         let accepts_writes = server.accepts_writes();
         if !accepts_writes {
+            // This counts only once a successor is known. The mutant counts it at any time.
             observed.record_desertion();
             observed.is_deserted |= !self.keeps(Rule::DesertionsFollowTheTakeover);
         }
@@ -123,7 +124,7 @@ impl Deployment {
         {
             return false;
         }
-        let by_predecessor = self.rivals_by_predecessor(state, client, connection, request);
+        let by_predecessor = self.record_takeover(state, client, connection, request);
         let rivals = if connection.has_own_marker {
             self.epoch(connection.marker).rivals_for(by_predecessor)
         } else if let Some(rivals) = by_predecessor
@@ -133,61 +134,56 @@ impl Deployment {
         } else {
             return false;
         };
-        let lease_left = if self.keeps(Rule::LeasesOutlastRivals) {
-            ticks(time_left)
-        } else {
-            Duration::MAX
-        };
+        let lease_left =
+            self.unless_mutant(Rule::LeasesOutlastRivals, ticks(time_left), Duration::MAX);
         outlasts_rivals(lease_left, rivals)
     }
 
-    /// For how much longer a server other than that of `connection` may grant the lock.
-    /// `None` if the predecessor does not tell.
-    fn rivals_by_predecessor(
+    /// Records that the server of `connection` has taken over. Returns for how much longer the
+    /// predecessor may grant the lock, or `None` if a third server may do so too.
+    fn record_takeover(
         &self,
         state: &mut State,
         client: usize,
-        Connection {
-            server,
-            marker,
-            named,
-            has_own_marker,
-        }: Connection,
+        connection: Connection,
         request: Request,
     ) -> Option<Duration> {
-        let Predecessor {
-            identity, observed, ..
-        } = state.clients[client].predecessor.as_mut()?;
-        let successor = state.servers[server];
-        let parent = if self.keeps(Rule::SuccessorsFollowDirectly) {
-            successor.parent?
-        } else {
-            identity.history
-        };
-        if !identity.is_succeeded_by(&successor.identity.run, &parent) {
+        let predecessor = state.clients[client].predecessor.as_mut()?;
+        let (former, observed) = (predecessor.identity, &mut predecessor.observed);
+
+        // The new primary must have been a replica of the predecessor. Its `parent` is the
+        // replication id that it had until its promotion, and `history` is the predecessor's.
+        let successor = state.servers[connection.server];
+        let parent = self.unless_mutant(
+            Rule::SuccessorsFollowDirectly,
+            successor.parent,
+            Some(former.history),
+        )?;
+        if !former.is_succeeded_by(&successor.identity.run, &parent) {
             return None;
         }
-        if !has_own_marker {
-            observed.record_pause(ticks(named));
-        }
-        let age = ticks(if has_own_marker { marker.age } else { 0 });
-        let expiry = if self.keeps(Rule::NoPrimaryGoesUnseen) {
-            self.expiries[client]
+
+        // Another of its replicas may have been the primary in between. A new primary's grants
+        // count only after an expiry, so that is harmless if the client has seen who the primary
+        // was more often than that. Seeing a successor that takes no writes yet counts too.
+        let age = if connection.has_own_marker {
+            connection.marker.age
         } else {
-            u8::MAX
+            observed.record_pause(ticks(connection.named));
+            0
         };
-        if !observed.is_only_rival(age, ticks(expiry)) {
+        let expiry = self.unless_mutant(Rule::NoPrimaryGoesUnseen, self.expiries[client], u8::MAX);
+        if !observed.is_only_rival(ticks(age), ticks(expiry)) {
             return None;
         }
+
+        // So only the predecessor is left. It is harmless if it has extended the lease, or is a
+        // replica. If it is deserted, it is harmless once the sentinels have sent its clients away.
         observed.record_successor();
-        let left_within = self.sentinel_reply_ttl.map(|ttl| {
-            if self.keeps(Rule::DesertionsMayEnd) {
-                ttl
-            } else {
-                0
-            }
-        });
-        observed.rivals_for(request.on_former, left_within.map(ticks))
+        let clients_leave_within = self
+            .sentinel_reply_ttl
+            .map(|ttl| ticks(self.unless_mutant(Rule::DesertionsMayEnd, ttl, 0)));
+        observed.rivals_for(request.on_former, clients_leave_within)
     }
 
     /// True if the holder may put back a lease that its server lacks. Without forced releases
@@ -229,10 +225,15 @@ impl Deployment {
 
     /// What the predecessor has replied about the lease.
     fn on_former(&self, request: Request) -> ProbedLease {
-        if self.keeps(Rule::OnlyHeldLeasesAreCarried) {
-            request.on_former
-        } else {
-            ProbedLease::Unchanged
-        }
+        self.unless_mutant(
+            Rule::OnlyHeldLeasesAreCarried,
+            request.on_former,
+            ProbedLease::Unchanged,
+        )
+    }
+
+    /// Returns `truth`, except in the mutant of `rule`.
+    fn unless_mutant<T>(&self, rule: Rule, truth: T, lie: T) -> T {
+        if self.keeps(rule) { truth } else { lie }
     }
 }

@@ -189,6 +189,7 @@ impl NoteWriter {
     }
 
     /// Notes that the job has this schedule.
+    #[cfg(feature = "schedule")]
     pub(super) async fn planned(&self, schedule: &str) -> Result<(), Error> {
         self.write(NoteKind::Planned, &format!("| {schedule}"))
             .await

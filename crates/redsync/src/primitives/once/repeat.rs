@@ -198,6 +198,7 @@ pub(crate) struct RepeatLoop {
     labels: Arc<JobLabels>,
     /// The time that the loop has last called the job for.
     last: Option<ScheduledTime>,
+    /// The metric with the time of the run that is due. Operators alert if it lies in the past.
     gauge: DueGauge,
 }
 
@@ -468,7 +469,7 @@ impl RepeatLoop {
         let writer = NoteWriter::for_job(records, time);
         let _ = writer.planned(&job.schedule_text).await;
 
-        // A new schedule does not make up for a run without a success.
+        // A run that is overdue stays so under the new schedule.
         known.filter(|known| known.due < known.next)
     }
 

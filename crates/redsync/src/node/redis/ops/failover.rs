@@ -1,10 +1,12 @@
 //! Extends and releases leases on a node that may fail over (protocol §10).
 //!
 //! An extension has two steps. The node sends it to the primary. Then it checks that no other
-//! server may still grant the lock, as a primary that was just replaced may. Usually the age of the
-//! primary's marker key settles that; see `connection::epoch`.
+//! server may still grant the lock, as a primary that was just replaced may. A *marker* key shows
+//! when the primary took over, which is the start of its *epoch*. A young epoch is *contested*, and
+//! the extension then fails. Its fault says for how long rivals may still grant the lock, and the
+//! engine counts the extension if the holder's previous lease outlasts that time.
 //!
-//! The submodules handle a young marker: `rivals` asks the other servers, and `carry` restores a
+//! The submodules handle a young epoch: `rivals` asks the other servers, and `carry` restores a
 //! lease that a new primary lacks. The protocol's module `failover` decides what the replies mean.
 //!
 //! After a failover, redsync's clients *pause*: they trust no new grant until all older leases have
@@ -90,11 +92,11 @@ impl FailoverGuard<'_> {
         if progress != Progress::Carried {
             let extended = self.send_once(claim, if_free, sent).await?;
             let is_denied = matches!(extended, Extended::NotHeld | Extended::HeldByAnother(_));
-            if !is_denied
-                || Box::pin(self.carry_from_predecessor(claim, sent))
+            let is_now_carried = is_denied
+                && Box::pin(self.carry_from_predecessor(claim, sent))
                     .await
-                    .is_none()
-            {
+                    .is_some();
+            if !is_now_carried {
                 return Ok(extended);
             }
         }
