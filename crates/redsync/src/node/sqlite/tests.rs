@@ -155,6 +155,30 @@ fn an_old_sqlite_copies_the_log_only_while_no_other_connection_writes() {
     assert!(size() > before);
 }
 
+#[test]
+#[cfg(unix)]
+fn an_old_sqlite_waits_for_another_copy_of_the_log() {
+    let directory = directory();
+    let path = directory.path().canonicalize().unwrap().join("locks.db");
+    let ours = file(&directory);
+    ours.pragma_update(None, "journal_mode", "WAL").unwrap();
+    ours.execute_batch("CREATE TABLE logged (value)").unwrap();
+    let size = || path.metadata().unwrap().len();
+    let before = size();
+
+    let other_copy = crate::sys::lock_advisory(&path.with_extension("db-wal")).unwrap();
+    super::wal::copy_without_writers(&ours, &path, Duration::ZERO).unwrap_err();
+    assert_eq!(size(), before);
+
+    std::thread::spawn(move || {
+        // The time that the other copy takes.
+        std::thread::sleep(Duration::from_millis(50));
+        drop(other_copy);
+    });
+    super::wal::copy_without_writers(&ours, &path, DEADLINE).unwrap();
+    assert!(size() > before);
+}
+
 #[tokio::test]
 async fn the_first_waiter_is_granted_and_the_others_are_notified_once_in_order() {
     let directory = directory();

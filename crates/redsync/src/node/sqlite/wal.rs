@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, OpenFlags};
+use rusqlite::{Connection, OpenFlags, ffi};
 
 use super::files::with_suffix;
 use super::open_files::OpenFiles;
@@ -95,19 +95,18 @@ impl Copier {
 }
 
 /// Copies the log to the database, unless another connection is doing so. RESTART waits for readers,
-/// and the next change starts at the log's front. A version with the bug does not wait for readers.
+/// and the next change starts at the log's front. A version with the bug waits for other copies and
+/// for writers instead.
 pub(super) fn copy(connection: &Connection, file: &Path, how: &str) -> rusqlite::Result<()> {
-    const WAIT: Duration = Duration::from_secs(2);
+    if has_reset_bug() {
+        return copy_without_writers(connection, file, Duration::from_secs(2));
+    }
 
     let only_copy = lock_for_copy(file);
-    let is_being_copied = matches!(only_copy, Err(TryLockError::WouldBlock));
-    match (is_being_copied, has_reset_bug()) {
-        (false, false) => checkpoint(connection, how).map(drop),
-        (false, true) => copy_without_writers(connection, file, WAIT),
-        (true, false) => Ok(()),
-        // The other copy has the write lock, so this waits for its end.
-        (true, true) => take_write_lock(file, WAIT).map(drop),
+    if matches!(only_copy, Err(TryLockError::WouldBlock)) {
+        return Ok(());
     }
+    checkpoint(connection, how).map(drop)
 }
 
 /// Copies the log while a second connection has the write lock. A FULL checkpoint is no substitute:
@@ -115,8 +114,20 @@ pub(super) fn copy(connection: &Connection, file: &Path, how: &str) -> rusqlite:
 pub(super) fn copy_without_writers(
     connection: &Connection,
     file: &Path,
-    wait: Duration,
+    mut wait: Duration,
 ) -> rusqlite::Result<()> {
+    const PAUSE: Duration = Duration::from_millis(2);
+
+    let _only_copy = loop {
+        match lock_for_copy(file) {
+            Err(TryLockError::WouldBlock) => {
+                let busy = rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_BUSY), None);
+                wait = wait.checked_sub(PAUSE).ok_or(busy)?;
+                std::thread::sleep(PAUSE);
+            }
+            lock => break lock,
+        }
+    };
     let _writer = take_write_lock(file, wait)?;
     checkpoint(connection, "PASSIVE").map(drop)
 }
