@@ -296,9 +296,9 @@ impl OrderedAcquisition {
                 return granted.unless_lapsed();
             };
 
-            // The earliest of simultaneous callers retries; for the others, the outlook is `Closed`.
-            // It does so only if a rival may have failed because of it: it got a lock, some nodes
-            // of one, or something in an earlier round.
+            // A refusal shows when the rival has called. If that was earlier, the outlook is `Closed`,
+            // and this caller gives up. Otherwise it retries, provided that the rival may have failed
+            // too: this caller got a lock, or some nodes of one, now or in an earlier round.
             let may_block_rival = granted.iter().len() > 0
                 || outlooks.contains(&Outlook::Split)
                 || split_vote.race().is_repeated();
@@ -447,7 +447,6 @@ impl OrderedAcquisition {
         missing: &mut [WantedLock],
         next: &mut NextStep,
     ) -> Result<Vec<Guard>, Error> {
-        let now = call.engine.clock.now();
         let counts_tries = matches!(missing[0].settings.limit, WaitLimit::Tries(_));
         // If a loss cancels this step, the next one is a plain wait.
         let so_far = match replace(next, NextStep::Wait(None)) {
@@ -456,7 +455,7 @@ impl OrderedAcquisition {
                 return Self::attempt_batch(call, batch, next).await;
             }
             NextStep::Wait(Some(so_far)) => so_far,
-            _ => call.so_far(now, None),
+            _ => call.so_far(call.engine.clock.now(), None),
         };
 
         let first = &mut missing[0];
@@ -480,7 +479,7 @@ impl OrderedAcquisition {
                 .instrument(wanted.span())
         });
 
-        // SAFETY RULE (protocol §13): the locks after the first refused one are released.
+        // SAFETY RULE (protocol §13): returning at the first refusal drops the later guards.
         let mut granted = Vec::new();
         for answer in join_all(attempts).await {
             match answer {

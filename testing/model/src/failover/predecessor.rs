@@ -164,8 +164,9 @@ impl Deployment {
         }
 
         // Another of its replicas may have been the primary in between. A new primary's grants
-        // count only after an expiry, so that is harmless if the client has seen who the primary
-        // was more often than that. Seeing a successor that takes no writes yet counts too.
+        // count only after an expiry, so that is harmless if each gap between the client's sightings
+        // of a primary is shorter. The last gap ends when the successor writes its marker. If it has
+        // none yet, this reply is a sighting, and the gap lasts until now.
         let age = if connection.has_own_marker {
             connection.marker.age
         } else {

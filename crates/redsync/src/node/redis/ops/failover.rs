@@ -11,7 +11,7 @@
 //!
 //! After a failover, redsync's clients *pause*: they trust no new grant until all older leases have
 //! expired. So a holder whose lease was lost with the old primary still has its lock. It *carries*
-//! that lease until the new primary accepts it.
+//! that lease until the new primary accepts it, which is its *arrival*.
 
 mod carry;
 mod probe;
