@@ -156,7 +156,7 @@ fn an_old_sqlite_copies_the_log_only_while_no_other_connection_writes() {
 }
 
 #[test]
-#[cfg(unix)]
+#[cfg(all(test, unix))]
 fn an_old_sqlite_waits_for_another_copy_of_the_log() {
     let directory = directory();
     let path = directory.path().canonicalize().unwrap().join("locks.db");
