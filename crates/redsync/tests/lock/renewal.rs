@@ -430,6 +430,10 @@ async fn ten_thousand_guards_with_the_same_expiry_renew_themselves() {
         guards.iter().filter(|guard| guard.is_valid()).count(),
         10_000
     );
+    // Otherwise their releases would occupy the fallback runtime, which other tests need.
+    for guard in guards {
+        guard.unlock().await.unwrap();
+    }
 }
 
 #[tokio::test]
