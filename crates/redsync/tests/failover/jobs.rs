@@ -136,7 +136,7 @@ async fn under_sentinel_a_new_primary_skips_a_job_by_its_run_record_and_only_gue
     // As if the replica had lagged. The new primary accepts writes once it has a replica.
     wait_until("the mark is deleted", 3 * DEADLINE, || {
         key_on(primary, "lost:done:")
-            .inspect(|mark| drop(primary.command(&["DEL", mark])))
+            .inspect(|mark| drop(primary.try_command(&["DEL", mark])))
             .is_none()
     });
 
