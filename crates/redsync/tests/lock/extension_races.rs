@@ -1,10 +1,11 @@
-//! A caller's extension meets a renewal with the former, shorter expiry.
+//! A caller's extension meets a background request with the former, shorter expiry.
 
 use std::sync::atomic::{AtomicI32, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
 use futures_util::FutureExt;
+use redsync::Guard;
 use redsync::clock::DrivenClock;
 use redsync::node::MemoryNode;
 use redsync_testkit::{ms, secs};
@@ -53,10 +54,51 @@ async fn an_extension_waits_neither_for_a_hung_minority_nor_for_a_cancelled_one(
     assert_eq!(began.elapsed(), secs(0));
 }
 
-/// The renewal stops at one of its readings of the clock, and another thread extends meanwhile.
 #[tokio::test]
 async fn an_extension_at_any_moment_of_a_renewal_lasts() {
-    for reading in 1..=12 {
+    at_each_reading(1, async |mutex, _, clock| {
+        let guard = mutex.held().await;
+        settle().await;
+        clock.advance(secs(3));
+        guard
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_extension_at_any_moment_after_a_long_wait_lasts() {
+    at_each_reading(1, async |mutex, _, clock| {
+        let (first, unrenewed) = (mutex.held().await, mutex.clone().renew(false));
+        let hand_over = async {
+            settle().await;
+            clock.advance(secs(2));
+            first.unlock().await.unwrap();
+        };
+        tokio::join!(unrenewed.held(), hand_over).0
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_extension_at_any_moment_of_a_repair_lasts() {
+    at_each_reading(3, async |mutex, nodes, clock| {
+        nodes[2].set_down(true);
+        let guard = mutex.held().await;
+        settle().await;
+        nodes[2].set_down(false);
+        clock.advance(secs(3));
+        guard
+    })
+    .await;
+}
+
+/// `prepare` returns a guard whose background request is about to begin. That request stops at one
+/// of its readings of the clock, and another thread extends meanwhile. The extension must last.
+async fn at_each_reading(
+    nodes: usize,
+    prepare: impl AsyncFn(&redsync::Mutex, &[MemoryNode], &DrivenClock) -> Guard,
+) {
+    for reading in 1..=12 * i32::try_from(nodes).unwrap() {
         let ((start, started), (finish, finished)) = (mpsc::channel(), mpsc::channel::<()>());
         let (countdown, finished) = (Arc::new(AtomicI32::new(0)), Mutex::new(finished));
         let (left, start_early) = (Arc::clone(&countdown), start.clone());
@@ -68,9 +110,12 @@ async fn an_extension_at_any_moment_of_a_renewal_lasts() {
             }
         };
         let clock = DrivenClock::new();
-        let node = MemoryNode::with_clock(clock.clone());
-        let mutex = client_on(&HookedClock(clock.clone(), Arc::new(hook)), node).mutex("name");
-        let guard = mutex.held().await;
+        let nodes: Vec<_> = (0..nodes)
+            .map(|_| MemoryNode::with_clock(clock.clone()))
+            .collect();
+        let mutex =
+            client_on(&HookedClock(clock.clone(), Arc::new(hook)), nodes.clone()).mutex("name");
+        let guard = prepare(&mutex, &nodes, &clock).await;
         let runtime = tokio::runtime::Handle::current();
         let extending = thread::spawn(move || {
             started.recv().unwrap();
@@ -78,10 +123,8 @@ async fn an_extension_at_any_moment_of_a_renewal_lasts() {
             drop(finish);
             guard
         });
-        settle().await;
 
         countdown.store(reading, SeqCst);
-        clock.advance(secs(3));
         settle().await;
 
         _ = start.send(());
@@ -90,7 +133,9 @@ async fn an_extension_at_any_moment_of_a_renewal_lasts() {
             sleep(ms(10)).await;
             clock.advance(ms(1));
         }
-        drop(extending.join().unwrap().into_lease());
+        let guard = extending.join().unwrap();
+        assert!(guard.remaining() > secs(30), "at reading {reading}");
+        drop(guard.into_lease());
         clock.advance(secs(30));
         assert_taken(&mutex).await;
     }

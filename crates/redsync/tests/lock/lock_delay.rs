@@ -1,9 +1,19 @@
 //! `lock_delay`: a lock that stays closed after its holder has lost it.
 
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
+use crate::support::delayed_node::settle;
+use crate::support::hooked_clock::HookedClock;
 use crate::support::stores::Stores;
-use crate::support::{Held, assert_matches, before_expiry, client_for, connect};
+use crate::support::{
+    Held, assert_matches, assert_taken, before_expiry, client_for, client_on, connect,
+};
+use futures_util::FutureExt;
+use redsync::clock::DrivenClock;
+use redsync::node::MemoryNode;
 use redsync::{Error, Lease, Mutex, Redsync};
 use redsync_testkit::{ms, secs, servers};
 
@@ -151,4 +161,29 @@ async fn the_longest_expiry_includes_the_delay() {
         &["11s with lock_delay is longer than max_expiry (10s)"],
     );
     drop(client_for(["memory:".to_owned()]));
+}
+
+/// The process stalls for an expiry, at one of its readings of the clock.
+#[tokio::test]
+async fn a_lock_that_is_lost_while_its_guard_is_dropped_keeps_the_delay() {
+    for reading in 1..=4 {
+        let (clock, countdown) = (DrivenClock::new(), Arc::new(AtomicI32::new(0)));
+        let (stalled, left) = (clock.clone(), Arc::clone(&countdown));
+        let hook = move || {
+            if left.fetch_sub(1, SeqCst) == 1 {
+                stalled.advance(secs(8));
+            }
+        };
+        let node = MemoryNode::with_clock(clock.clone());
+        let mutex = client_on(&HookedClock(clock.clone(), Arc::new(hook)), node).mutex("mail");
+        let guard = mutex.clone().lock_delay(secs(30)).held().await;
+        assert!(guard.run(pending::<()>()).now_or_never().is_none());
+
+        countdown.store(reading, SeqCst);
+        drop(guard);
+
+        clock.advance(secs(1));
+        settle().await;
+        assert_taken(&mutex).await;
+    }
 }
