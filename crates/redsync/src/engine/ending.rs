@@ -52,8 +52,9 @@ struct EndOfGuard {
     has_work_ended: bool,
     /// When a `run` future was dropped before its work had ended.
     cancelled_at: Option<Instant>,
-    /// The same for nested work. Its delay applies even if the outer work has ended.
-    nested_cancelled_at: Option<Instant>,
+    /// When a re-entrant call last ended before its work. Its delay applies even if the outer work
+    /// has ended.
+    interrupted_at: Option<Instant>,
     lock_delay: Duration,
     /// The end of `hold_at_least`.
     hold_until: Option<Instant>,
@@ -90,7 +91,7 @@ impl EndOfGuard {
         };
 
         let delay_until = cancelled_at
-            .max(self.nested_cancelled_at)
+            .max(self.interrupted_at)
             .map(|at| at + self.lock_delay);
         let closed_until = self
             .hold_until
@@ -153,10 +154,11 @@ impl TokenState {
         self.record_cancelled_work(now);
     }
 
-    /// Records that a nested re-entrant call has ended before its work.
-    pub(crate) fn record_nested_cancellation(&self) {
+    /// Records that a re-entrant call has ended before its work: it was dropped, or stopped by a
+    /// shutdown or by the end of its enclosing call.
+    pub(crate) fn record_interruption(&self) {
         let now = self.engine.clock.now();
-        let latest = &mut self.lock().nested_cancelled_at;
+        let latest = &mut self.lock().interrupted_at;
         *latest = Some(now).max(*latest);
     }
 
@@ -202,7 +204,7 @@ impl TokenState {
 
         let mut inner = self.lock();
         let is_lost = inner.leases.standing(now) == Standing::Lost;
-        let (cancelled_at, nested_cancelled_at) = (inner.cancelled_at, inner.nested_cancelled_at);
+        let (cancelled_at, interrupted_at) = (inner.cancelled_at, inner.interrupted_at);
         drop(inner);
 
         let facts = EndOfGuard {
@@ -210,7 +212,7 @@ impl TokenState {
             is_lost,
             has_work_ended: work == WorkState::Ended,
             cancelled_at,
-            nested_cancelled_at,
+            interrupted_at,
             lock_delay: self.lock_delay(),
             hold_until,
         };
@@ -396,7 +398,7 @@ mod tests {
             is_lost: false,
             has_work_ended: false,
             cancelled_at: None,
-            nested_cancelled_at: None,
+            interrupted_at: None,
             lock_delay: Duration::ZERO,
             hold_until: None,
         };

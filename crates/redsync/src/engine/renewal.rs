@@ -84,6 +84,18 @@ impl TokenState {
         }
     }
 
+    /// Plans a renewal for a guard whose renewals a shutdown has ended.
+    fn resume_renewing(self: &Arc<Self>) {
+        let now = self.engine.clock.now();
+        {
+            let mut inner = self.lock();
+            if inner.renewal.renew_at.is_none() && inner.renewal.in_flight.is_none() {
+                self.plan_renewal(&mut inner, now);
+            }
+        }
+        self.engine.renewer.reschedule(self);
+    }
+
     /// Plans a renewal after a third of the remaining time, minus a jitter of up to 10 %. The
     /// jitter spreads the renewals of guards that were acquired at the same time.
     fn plan_renewal(&self, inner: &mut Inner, now: Instant) {
@@ -441,6 +453,9 @@ pub(crate) struct BlockingWork(Arc<TokenState>);
 impl BlockingWork {
     pub(crate) fn new(state: Arc<TokenState>) -> Self {
         state.lock().renewal.threads += 1;
+        if state.engine.is_shut_down() {
+            state.resume_renewing();
+        }
         // The runtime may have ended since the lock was acquired.
         state.engine.ensure_renewing();
         Self(state)

@@ -51,8 +51,8 @@ pub(super) struct Inner {
     /// When a `run` future was dropped before its work had ended, unless later work has ended
     /// since.
     pub(super) cancelled_at: Option<Instant>,
-    /// When the unfinished work of a nested re-entrant call was last dropped.
-    pub(super) nested_cancelled_at: Option<Instant>,
+    /// When the unfinished work of a re-entrant call was last dropped.
+    pub(super) interrupted_at: Option<Instant>,
     /// Set when the guard ends: the time until which a release should still find the leases. `None`
     /// if the guard was lost, or if an earlier release may have removed them.
     pub(super) expected_until: Option<Instant>,
@@ -83,7 +83,7 @@ impl TokenState {
             proposed_fence: Ticket::from_micros(0),
             renewal: RenewalState::new(config.timing.expiry),
             cancelled_at: None,
-            nested_cancelled_at: None,
+            interrupted_at: None,
             expected_until: None,
             deadline: None,
             loss_wakers: LossWakers::default(),

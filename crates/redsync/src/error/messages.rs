@@ -192,7 +192,7 @@ impl Error {
                 )?;
                 write_fix(
                     f,
-                    "take the lock only once, in the outer call, with all that the inner work needs",
+                    "take the lock only once, in a way that suits all the work under it",
                 )
             }
             Self::ShutDown => f.write_str("redsync was shut down"),

@@ -131,8 +131,9 @@ impl ReentrantMutex {
     /// # Cancel safety
     ///
     /// Once the wait is over, dropping the future does not stop `work`. Until it returns, it keeps its turn,
-    /// the turns of the enclosing calls, and all their locks, even if those calls have ended or the client is
-    /// shut down. It can still make nested calls.
+    /// the turns of the enclosing re-entrant calls, and all their locks, even if those calls have ended or the
+    /// client is shut down. It can still make nested calls, but within one expiry of a shutdown they begin to
+    /// fail with [`Error::Lost`].
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&LostSignal) -> T + Send + 'static,

@@ -1,12 +1,14 @@
 //! Work takes its own lock again, and still no two calls overlap.
 
+mod closures;
+
 use std::cell::{Cell, RefCell};
 use std::future::{pending, poll_fn, ready};
 use std::pin::pin;
 use std::sync::mpsc;
 use std::thread;
 
-use futures_util::future::{LocalBoxFuture, join, join_all, select};
+use futures_util::future::{LocalBoxFuture, join, join_all};
 use futures_util::{FutureExt, StreamExt, stream};
 use redsync::clock::{DrivenClock, TokioClock};
 use redsync::node::MemoryNode;
@@ -15,15 +17,12 @@ use redsync_simulation::simulate;
 use redsync_testkit::secs;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::task::{LocalSet, spawn_local, yield_now};
+use tokio::task::{LocalSet, spawn_blocking, spawn_local, yield_now};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::delayed_node::settle;
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::warnings::warnings_during;
-use crate::support::{
-    DEADLINE, Held, assert_contains, assert_matches, assert_taken, client_on, driven, soon,
-};
+use crate::support::{DEADLINE, Held, assert_contains, assert_matches, client_on, driven};
 
 /// Two clients of one node.
 struct Site {
@@ -314,62 +313,6 @@ async fn the_lock_outlasts_a_poll_that_another_thread_has_begun() {
 }
 
 #[tokio::test]
-async fn a_cancelled_closure_keeps_its_turn_the_turns_around_it_and_the_lock() {
-    let (site, lock) = Site::new();
-    let ((finish, may_finish), (sender, entered)) = (mpsc::channel::<()>(), oneshot::channel());
-    let inner = lock.try_run(ready(()));
-    let closure = lock.run_blocking(move |_| {
-        _ = may_finish.recv();
-        sender.send(Handle::current().block_on(inner)).unwrap();
-    });
-    let middle = async {
-        begin(pin!(closure)).await;
-        lock.try_run(ready(())).await.unwrap()
-    };
-    let work = async { [lock.run(middle).await, lock.try_run(ready(())).await] };
-
-    assert_eq!(lock.run(work).await.unwrap().map(Result::unwrap), [None; 2]);
-    assert!(!site.is_free().await);
-
-    drop(finish);
-    assert_eq!(
-        entered.await.unwrap().unwrap(),
-        Some(()),
-        "it is still inside"
-    );
-    lock.run(ready(())).await.unwrap();
-}
-
-#[tokio::test]
-async fn a_closure_that_has_returned_keeps_nothing_although_its_call_is_not_polled() {
-    let (_site, lock) = Site::new();
-    let (finish, may_finish) = mpsc::channel::<()>();
-    let mut nested = pin!(lock.run_blocking(move |_| may_finish.recv()));
-    lock.run(begin(&mut nested)).await.unwrap();
-
-    drop(finish);
-
-    lock.run(ready(())).await.unwrap();
-}
-
-#[tokio::test]
-async fn a_nested_closure_learns_of_a_loss_from_its_signal() {
-    let clock = DrivenClock::new();
-    let lock = client_on(&clock, MemoryNode::with_clock(clock.clone()))
-        .mutex("a")
-        .reentrant();
-    let (sender, seen) = oneshot::channel();
-    let nested = lock.run_blocking(move |lost| {
-        let before = lost.is_valid();
-        clock.advance(DEADLINE);
-        sender.send([before, lost.is_valid()])
-    });
-
-    assert_eq!(kind(lock.run(nested).await), Some(ErrorKind::Lost));
-    assert_eq!(seen.await.unwrap(), [true, false]);
-}
-
-#[tokio::test]
 async fn each_nested_fenced_call_gets_the_outermost_fence() {
     let (site, lock) = Site::new();
     let fenced = site.locks.mutex("a").fenced().reentrant();
@@ -433,27 +376,6 @@ fn without_async_only_the_closure_s_own_thread_is_inside() {
 }
 
 #[tokio::test]
-async fn a_closure_is_inside_the_enclosing_call_of_another_name_and_keeps_its_lock() {
-    let (site, lock) = Site::new();
-    let ((finish, may_finish), (sender, entered)) = (mpsc::channel::<()>(), oneshot::channel());
-    let (other, inner) = (site.locks.mutex("b").reentrant(), lock.try_run(ready(())));
-    let closure = other.run_blocking(move |_| {
-        sender.send(Handle::current().block_on(inner)).unwrap();
-        _ = may_finish.recv();
-    });
-    let work = async {
-        begin(pin!(closure)).await;
-        assert_eq!(entered.await.unwrap().unwrap(), Some(()));
-    };
-
-    lock.run(other.run(work)).await.unwrap().unwrap();
-
-    assert!(!site.is_free().await);
-    drop(finish);
-    lock.run(ready(())).await.unwrap();
-}
-
-#[tokio::test]
 async fn nesting_does_not_make_a_future_larger() {
     let (_site, lock) = Site::new();
     let once = || lock.run(ready(())).map(drop);
@@ -478,6 +400,49 @@ async fn a_dropped_nested_call_keeps_the_rest_of_the_outermost_delay() {
     assert_eq!(began.elapsed(), secs(2));
     drop(site.rival.mutex("a").held().await);
     assert_eq!(began.elapsed().as_secs(), 5);
+}
+
+#[tokio::test]
+async fn work_whose_enclosing_call_ends_during_a_poll_keeps_the_delay() {
+    let (site, lock) = Site::new();
+    let ((started, has_started), (go_on, may_go_on)) = (oneshot::channel(), mpsc::channel::<()>());
+    let mut nested = Box::pin(lock.run(async move {
+        yield_now().await;
+        started.send(()).unwrap();
+        _ = may_go_on.recv();
+        pending::<()>().await;
+    }));
+    let mut polling = None;
+    let work = async {
+        begin(&mut nested).await;
+        polling = Some(spawn_blocking(|| Handle::current().block_on(nested)));
+        has_started.await.unwrap();
+    };
+    lock.clone().lock_delay(secs(600)).run(work).await.unwrap();
+
+    drop(go_on);
+
+    assert_eq!(kind(polling.unwrap().await.unwrap()), Some(ErrorKind::Lost));
+    assert!(!site.is_free().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_that_gives_up_passes_no_turn_on() {
+    let (_site, lock) = Site::new();
+    let work = async {
+        let [mut owner, mut quitter] = [(); 2].map(|()| Box::pin(lock.run(pending::<()>())));
+        let mut last = pin!(lock.run(ready(())));
+        begin(&mut owner).await;
+        begin(&mut quitter).await;
+        begin(&mut last).await;
+
+        drop(quitter);
+        begin(&mut last).await;
+        drop(owner);
+        last.now_or_never()
+    };
+
+    assert_matches!(lock.run(work).await, Ok(Some(Ok(()))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -573,89 +538,6 @@ fn a_waiter_warns_once_if_the_call_with_the_turn_is_not_polled() {
     );
     assert_eq!(in_a_buffer, while_working);
     assert_eq!(healthy, [""; 0]);
-}
-
-#[tokio::test]
-async fn two_closures_and_a_sibling_take_turns_before_and_after_a_cancellation() {
-    let (site, lock) = Site::new();
-    let (report, mut reports) = tokio::sync::mpsc::unbounded_channel();
-    // At each order, a closure tries to get the turn, and keeps it until the next order.
-    let closure = |name| {
-        let ((order, orders), lock, report) = (mpsc::channel(), lock.clone(), report.clone());
-        let work = move |_: &_| {
-            while let Ok(()) = orders.recv() {
-                let keep = async {
-                    report.send(true).unwrap();
-                    _ = orders.recv();
-                };
-                Handle::current().block_on(lock.try_run(keep)).unwrap();
-                _ = report.send(false);
-            }
-        };
-        let other = site.locks.mutex(name).reentrant();
-        (order, async move { other.run_blocking(work).await })
-    };
-    let ((first, one), (second, two)) = (closure("b"), closure("c"));
-    let mut has_turn = async |closure: &mpsc::Sender<()>| {
-        closure.send(()).unwrap();
-        soon(reports.recv()).await.unwrap()
-    };
-
-    let sibling = async {
-        let refused = async { assert!(!has_turn(&first).await && !has_turn(&second).await) };
-        lock.run(refused).await.unwrap();
-        assert!(has_turn(&first).await && !has_turn(&second).await);
-        assert_eq!(lock.try_run(ready(())).await.unwrap(), None);
-    };
-    let cancel_closures = select(Box::pin(join(one, two)), Box::pin(sibling)).map(drop);
-    lock.run(cancel_closures).await.unwrap();
-
-    assert!(!has_turn(&second).await && !has_turn(&first).await);
-    assert!(has_turn(&second).await && !has_turn(&first).await);
-    assert!(!site.is_free().await);
-}
-
-#[tokio::test]
-async fn a_closure_keeps_the_locks_around_it_through_a_shutdown() {
-    let clock = DrivenClock::new();
-    let node = MemoryNode::with_clock(clock.clone());
-    let (locks, rival) = (client_on(&clock, node.clone()), client_on(&clock, node));
-    let [from, to] = ["from", "to"].map(|name| locks.mutex(name).reentrant());
-    let ((_finish, may_finish), (sender, works)) = (mpsc::channel::<()>(), oneshot::channel());
-    let work = move |_: &_| {
-        sender.send(()).unwrap();
-        _ = may_finish.recv();
-    };
-    tokio::spawn(from.run(async move { to.run_blocking(work).await }));
-    works.await.unwrap();
-
-    tokio::spawn(async move { locks.shutdown().await });
-
-    for _ in 0..20 {
-        settle().await;
-        clock.advance(secs(1));
-    }
-    assert_taken(&rival.mutex("from")).await;
-}
-
-#[tokio::test]
-async fn a_future_that_a_closure_returns_is_still_inside_the_enclosing_call() {
-    let (site, lock) = Site::new();
-    let (other, mut inner) = (
-        site.locks.mutex("b").reentrant(),
-        Box::pin(lock.run(yield_now())),
-    );
-    let closure = other.run_blocking(|_| {
-        Handle::current().block_on(begin(&mut inner));
-        inner
-    });
-
-    lock.run(async { closure.await.unwrap().await })
-        .await
-        .unwrap()
-        .unwrap();
-
-    assert!(site.is_free().await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -94,7 +94,7 @@ impl Access {
     pub(crate) fn open(self, kind: WorkKind) -> Result<OpenScope, Error> {
         match self {
             Self::Outermost(guard) => Ok(OpenScope::outermost(guard)),
-            Self::Nested(turn) => Ok(OpenScope::nested(turn, kind)?),
+            Self::Nested(turn) => Ok(OpenScope::nested(&turn, kind)?),
         }
     }
 

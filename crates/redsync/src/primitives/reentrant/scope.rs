@@ -4,19 +4,19 @@
 //! polled. A nested call finds the innermost scope of its lock there, and takes that scope's *turn*:
 //! a local mutex that lets one nested call work at a time.
 //!
-//! A nested future can be moved out of the enclosing work. So it owns neither its turn nor the lock.
-//! Its scope does, and closing a scope also closes those nested in it. The exception is the scope
-//! of a thread, which cannot be stopped: it stays open until the thread's closure returns.
+//! A nested future can be moved out of the enclosing work. So it owns neither its place in the queue
+//! for the turn, nor the lock. A scope does, and closing a scope also closes those nested in it. The
+//! exception is the scope of a thread, which cannot be stopped: it stays open until the thread's
+//! closure returns.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 
-use tokio::sync::Semaphore;
-
-use super::turns::{Permit, Turns};
+use super::turns::{Place, Turns};
 use crate::engine::Engine;
 use crate::engine::caller::Caller;
 use crate::engine::renewal::BlockingWork;
@@ -32,17 +32,17 @@ pub(super) struct Scope {
     pub(super) lock: Arc<TokenState>,
     /// Those of the calls that are nested in this one.
     turns: Arc<Turns>,
-    /// Has no permits. Closing it wakes the calls that wait for a turn here.
-    end: Semaphore,
     /// `None` once the scope is closed.
     open: Mutex<Option<OpenState>>,
 }
 
 struct OpenState {
     hold: Hold,
+    /// The places of the nested calls whose work has not begun, by their numbers.
+    waiting: BTreeMap<u64, Place>,
     /// The scopes of the nested futures that are working, and of some that have ended.
     nested: Vec<Weak<Scope>>,
-    /// True while the work of a nested call waits at an await.
+    /// True while the work waits at an await.
     is_suspended: bool,
     /// Wakes this scope's future when an enclosing scope closes.
     waker: Option<Waker>,
@@ -67,6 +67,7 @@ impl Scope {
     fn new(lock: &Arc<TokenState>, turns: Arc<Turns>, hold: Hold) -> Arc<Self> {
         let open = OpenState {
             hold,
+            waiting: BTreeMap::new(),
             nested: Vec::new(),
             is_suspended: false,
             waker: None,
@@ -74,7 +75,6 @@ impl Scope {
         Arc::new(Self {
             lock: Arc::clone(lock),
             turns,
-            end: Semaphore::new(0),
             open: Mutex::new(Some(open)),
         })
     }
@@ -97,24 +97,35 @@ impl Scope {
 
     /// Takes the turn, unless another nested call has it or waits for it.
     pub(super) fn try_turn(self: &Arc<Self>) -> Option<Turn> {
-        let permit = self.turns.try_take().filter(|_| !self.end.is_closed())?;
-        Some(Turn {
-            enclosing: Arc::clone(self),
-            permit,
-        })
+        self.keep_place(Turns::try_take)
     }
 
     /// Waits for the turn, behind all earlier callers. Fails when the scope closes.
     pub(super) async fn turn(self: Arc<Self>) -> Result<Turn, Lost> {
-        let permit = tokio::select! {
-            biased;
-            _ = self.end.acquire() => return Err(self.ended()),
-            permit = self.turns.take() => permit,
-        };
-        Ok(Turn {
-            enclosing: self,
-            permit,
+        if let Some(turn) = self.keep_place(|turns| Some(turns.queue_up())) {
+            self.turns.wait(turn.number).await;
+            if self.is_open() {
+                return Ok(turn);
+            }
+        }
+        Err(self.ended())
+    }
+
+    /// Takes a place with `take`, and keeps it for the caller. Returns `None` if the scope is closed.
+    fn keep_place(self: &Arc<Self>, take: fn(&Arc<Turns>) -> Option<Place>) -> Option<Turn> {
+        let mut open = self.open.lock();
+        let waiting = &mut open.as_mut()?.waiting;
+        let place = take(&self.turns)?;
+        let number = place.number;
+        waiting.insert(number, place);
+        Some(Turn {
+            enclosing: Arc::clone(self),
+            number,
         })
+    }
+
+    fn is_open(&self) -> bool {
+        self.open.lock().is_some()
     }
 
     pub(super) fn lost(&self) -> LostSignal {
@@ -150,7 +161,7 @@ impl Scope {
         Some(hold)
     }
 
-    /// Records that the work of a nested call is unfinished, so that closing this scope cancels it.
+    /// Records that the work is unfinished, so that closing this scope interrupts it.
     fn suspend(&self) {
         let was_open = self
             .open
@@ -158,16 +169,15 @@ impl Scope {
             .as_mut()
             .map(|state| state.is_suspended = true);
         if was_open.is_none() {
-            self.lock.record_nested_cancellation();
+            self.lock.record_interruption();
         }
     }
 
     /// Closes this scope and those of its nested futures. Returns the waker of its own future.
     fn close(&self) -> Option<Waker> {
         let state = self.open.lock().take()?;
-        self.end.close();
         if state.is_suspended {
-            self.lock.record_nested_cancellation();
+            self.lock.record_interruption();
         }
         let nested = state.nested.iter().filter_map(Weak::upgrade);
         nested
@@ -189,7 +199,21 @@ impl Scope {
 /// A nested call's right to work.
 pub(crate) struct Turn {
     pub(super) enclosing: Arc<Scope>,
-    permit: Permit,
+    /// The number of its place, which the enclosing scope keeps until the work begins.
+    number: u64,
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let mut open = self.enclosing.open.lock();
+        let place = open
+            .as_mut()
+            .and_then(|state| state.waiting.remove(&self.number));
+
+        // Dropping a place wakes a task.
+        drop(open);
+        drop(place);
+    }
 }
 
 /// The kind of work in a scope.
@@ -219,12 +243,11 @@ impl OpenScope {
     }
 
     /// Opens the scope of a nested call. Fails if the enclosing call has ended.
-    pub(super) fn nested(turn: Turn, kind: WorkKind) -> Result<Self, Lost> {
-        let Turn { enclosing, permit } = turn;
-        // If the scope is closed, the permit is dropped after its mutex is unlocked.
-        let mut permit = Some(permit);
+    pub(super) fn nested(turn: &Turn, kind: WorkKind) -> Result<Self, Lost> {
+        let enclosing = Arc::clone(&turn.enclosing);
         let scope = enclosing.open.lock().as_mut().map(|outer| {
-            let hold = Arc::new((permit.take(), Arc::clone(&outer.hold)));
+            let place = outer.waiting.remove(&turn.number);
+            let hold = Arc::new((place, Arc::clone(&outer.hold)));
             let scope = Scope::new(&enclosing.lock, Turns::new(&enclosing.lock), hold);
             if kind == WorkKind::Future {
                 outer.add_nested(&scope);
@@ -256,6 +279,8 @@ impl OpenScope {
     pub(super) fn surroundings(&self) -> Surroundings {
         let copy = |original: Arc<Scope>| {
             let hold = Arc::clone(&original.open.lock().as_ref()?.hold);
+            // The original may be a copy too. It must live on, to pass the end of the enclosing call on.
+            let hold = Arc::new((hold, Arc::clone(&original)));
             Some(ScopeCopy {
                 scope: Scope::new(&original.lock, Arc::clone(&original.turns), hold),
                 _renewed: original.lost().blocking_work(),
@@ -279,8 +304,16 @@ impl OpenScope {
             let Some(_hold) = self.scope.hold_for_poll(context.waker()) else {
                 return Poll::Ready(Err(self.scope.ended()));
             };
+            let mut poll = |waker: &Waker| {
+                let context = &mut Context::from_waker(waker);
+                let polled = self.scope.enter(|| work.as_mut().poll(context));
+                if polled.is_pending() {
+                    self.scope.suspend();
+                }
+                polled.map(Ok)
+            };
             let Some(turns) = self.enclosing.as_ref().map(|it| &it.turns) else {
-                return self.scope.enter(|| work.as_mut().poll(context)).map(Ok);
+                return poll(context.waker());
             };
 
             relay.take_if(|relay| !relay.task.will_wake(context.waker()));
@@ -291,16 +324,8 @@ impl OpenScope {
                     turns: Arc::downgrade(turns),
                 })
             });
-            let waker = Waker::from(Arc::clone(relay));
-
             turns.record_poll();
-            let polled = self
-                .scope
-                .enter(|| work.as_mut().poll(&mut Context::from_waker(&waker)));
-            if polled.is_pending() {
-                self.scope.suspend();
-            }
-            polled.map(Ok)
+            poll(&Waker::from(Arc::clone(relay)))
         })
     }
 
@@ -325,7 +350,7 @@ impl Drop for OpenScope {
     fn drop(&mut self) {
         // A nested closure may keep the turn, but needs no poll.
         if let Some(enclosing) = &self.enclosing
-            && !self.scope.end.is_closed()
+            && self.scope.is_open()
         {
             enclosing.turns.record_poll();
         }
@@ -346,7 +371,7 @@ struct WakeRelay {
 
 impl Wake for WakeRelay {
     fn wake(self: Arc<Self>) {
-        let has_turn = self.scope.upgrade().is_some_and(|it| !it.end.is_closed());
+        let has_turn = self.scope.upgrade().is_some_and(|it| it.is_open());
         if has_turn && let Some(turns) = self.turns.upgrade() {
             turns.record_wake();
         }

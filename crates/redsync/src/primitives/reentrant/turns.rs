@@ -3,52 +3,78 @@
 //! A future that is not polled keeps its turn, and the others wait forever. So the turns note
 //! when their owner needs a poll, and a waiter warns if that lasts for an expiry.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-
-use tokio::sync::{Semaphore, SemaphorePermit};
+use std::task::{Poll, Waker};
 
 use crate::engine::state::TokenState;
 use crate::events;
+use crate::sync::Mutex;
 
+/// This is no async mutex, because a scope must be able to remove a waiter that is not polled.
 pub(super) struct Turns {
     lock: Arc<TokenState>,
-    free: Semaphore,
+    queue: Mutex<Queue>,
     /// Counts wakes and polls. It is odd while the call that has the turn needs a poll. It is no
     /// time, because a waker must not call the program's clock.
     steps: AtomicU32,
     has_warned: AtomicBool,
 }
 
+#[derive(Default)]
+struct Queue {
+    last_number: u64,
+    /// The first place has the turn.
+    places: BTreeMap<u64, Waker>,
+}
+
+impl Queue {
+    fn is_waiting(&self, number: u64) -> bool {
+        self.places.contains_key(&number) && self.places.keys().next() != Some(&number)
+    }
+}
+
 impl Turns {
-    /// Under a read lock, all nested calls read, so all may work at once. Under a write lock, even a
-    /// reader needs the turn, because it may nest a writer.
     pub(super) fn new(lock: &Arc<TokenState>) -> Arc<Self> {
-        let at_once = if lock.config.settings.is_shared {
-            Semaphore::MAX_PERMITS
-        } else {
-            1
-        };
         Arc::new(Self {
             lock: Arc::clone(lock),
-            free: Semaphore::new(at_once),
+            queue: Mutex::default(),
             steps: AtomicU32::new(0),
             has_warned: AtomicBool::new(false),
         })
     }
 
-    /// Takes the turn, unless another call has it or waits for it.
-    pub(super) fn try_take(self: &Arc<Self>) -> Option<Permit> {
-        Some(self.own(self.free.try_acquire().ok()?))
+    /// Takes the turn, unless another call has it.
+    pub(super) fn try_take(self: &Arc<Self>) -> Option<Place> {
+        let mut queue = self.queue.lock();
+        queue.places.is_empty().then(|| self.add_place(&mut queue))
     }
 
-    /// Waits for the turn, behind all earlier callers.
-    pub(super) async fn take(self: &Arc<Self>) -> Permit {
+    /// Takes a place behind all earlier callers.
+    pub(super) fn queue_up(self: &Arc<Self>) -> Place {
+        self.add_place(&mut self.queue.lock())
+    }
+
+    /// Waits until the place with `number` has the turn, or is dropped.
+    pub(super) async fn wait(&self, number: u64) {
+        let waiting = poll_fn(|context| {
+            let mut queue = self.queue.lock();
+            if !queue.is_waiting(number) {
+                return Poll::Ready(());
+            }
+            let previous = queue.places.insert(number, context.waker().clone());
+
+            // Dropping a waker may drop a task that has a place.
+            drop(queue);
+            drop(previous);
+            Poll::Pending
+        });
         tokio::select! {
             biased;
-            Ok(permit) = self.free.acquire() => self.own(permit),
+            () = waiting => {}
             never = self.warn_of_stall() => match never {},
         }
     }
@@ -64,9 +90,19 @@ impl Turns {
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next_even);
     }
 
-    fn own(self: &Arc<Self>, permit: SemaphorePermit<'_>) -> Permit {
-        permit.forget();
-        Permit(Arc::clone(self))
+    fn add_place(self: &Arc<Self>, queue: &mut Queue) -> Place {
+        queue.last_number += 1;
+        // Under a read lock, all nested calls read, so all may work at once. Under a write lock,
+        // even a reader needs the turn, because it may nest a writer.
+        if !self.lock.config.settings.is_shared {
+            queue
+                .places
+                .insert(queue.last_number, Waker::noop().clone());
+        }
+        Place {
+            turns: Arc::clone(self),
+            number: queue.last_number,
+        }
     }
 
     async fn warn_of_stall(&self) -> Infallible {
@@ -92,14 +128,30 @@ impl Turns {
     }
 }
 
-/// Passes the turn on when it is dropped.
-pub(super) struct Permit(Arc<Turns>);
+/// A call's place in the queue. Dropping it passes the turn on, or ends the call's wait.
+pub(super) struct Place {
+    turns: Arc<Turns>,
+    pub(super) number: u64,
+}
 
-impl Drop for Permit {
+impl Drop for Place {
     fn drop(&mut self) {
-        // From now on, it is the next owner that needs a poll.
-        self.0.record_poll();
-        self.0.record_wake();
-        self.0.free.add_permits(1);
+        let mut queue = self.turns.queue.lock();
+        let was_waiting = queue.is_waiting(self.number);
+        let own = queue.places.remove(&self.number);
+        let to_wake = if was_waiting {
+            own
+        } else {
+            // From now on, it is the next owner that needs a poll.
+            self.turns.record_poll();
+            self.turns.record_wake();
+            let next = queue.places.values_mut().next();
+            next.map(|waker| std::mem::replace(waker, Waker::noop().clone()))
+        };
+
+        drop(queue);
+        if let Some(waker) = to_wake {
+            waker.wake();
+        }
     }
 }
