@@ -84,8 +84,13 @@ impl TokenState {
         }
     }
 
-    /// Plans a renewal for a guard whose renewals a shutdown has ended.
-    fn resume_renewing(self: &Arc<Self>) {
+    /// Plans a renewal if a shutdown has ended the guard's renewals. It is sent only while a
+    /// [`BlockingWork`] exists.
+    pub(crate) fn resume_renewing(self: &Arc<Self>) {
+        if !self.engine.is_shut_down() {
+            return;
+        }
+
         let now = self.engine.clock.now();
         {
             let mut inner = self.lock();
@@ -453,9 +458,6 @@ pub(crate) struct BlockingWork(Arc<TokenState>);
 impl BlockingWork {
     pub(crate) fn new(state: Arc<TokenState>) -> Self {
         state.lock().renewal.threads += 1;
-        if state.engine.is_shut_down() {
-            state.resume_renewing();
-        }
         // The runtime may have ended since the lock was acquired.
         state.engine.ensure_renewing();
         Self(state)

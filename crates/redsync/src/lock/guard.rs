@@ -537,8 +537,8 @@ impl<F> Guard<F> {
     /// Ends the guard without releasing the lock, and returns its lease. Any process can adopt,
     /// extend or release the lock by this lease. Otherwise the lock expires.
     ///
-    /// Count only on [`remaining`](Guard::remaining). While a node is slow, that can be less than
-    /// [`extend_by`](Guard::extend_by) has asked for, and no renewal follows that makes up for it.
+    /// Count only on [`remaining`](Guard::remaining). If an older request is unanswered, that can be
+    /// less than [`extend_by`](Guard::extend_by) has asked for, and no renewal makes up for it.
     pub fn into_lease(mut self) -> Lease {
         self.on_drop = OnDrop::Nothing;
         self.state.detach();

@@ -119,9 +119,10 @@ async fn at_each_reading(
         let runtime = tokio::runtime::Handle::current();
         let extending = thread::spawn(move || {
             started.recv().unwrap();
+            let began = Instant::now();
             runtime.block_on(guard.extend_by(secs(60))).unwrap();
             drop(finish);
-            guard
+            (guard, began.elapsed())
         });
 
         countdown.store(reading, SeqCst);
@@ -133,10 +134,15 @@ async fn at_each_reading(
             sleep(ms(10)).await;
             clock.advance(ms(1));
         }
-        let guard = extending.join().unwrap();
-        assert!(guard.remaining() > secs(30), "at reading {reading}");
+        let (guard, took) = extending.join().unwrap();
+        // The client waits only that long for a stalled request. Then its guard promises less.
+        let promised = guard.remaining();
+        assert!(
+            promised > secs(30) || took >= ms(250),
+            "at reading {reading}"
+        );
         drop(guard.into_lease());
-        clock.advance(secs(30));
+        clock.advance(promised);
         assert_taken(&mutex).await;
     }
 }

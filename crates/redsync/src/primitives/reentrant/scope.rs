@@ -32,6 +32,8 @@ pub(super) struct Scope {
     pub(super) lock: Arc<TokenState>,
     /// Those of the calls that are nested in this one.
     turns: Arc<Turns>,
+    /// Lives while the scope is open, and until a poll that has begun returns.
+    hold: Weak<dyn Send + Sync>,
     /// `None` once the scope is closed.
     open: Mutex<Option<OpenState>>,
 }
@@ -75,6 +77,7 @@ impl Scope {
         Arc::new(Self {
             lock: Arc::clone(lock),
             turns,
+            hold: Arc::downgrade(&open.hold),
             open: Mutex::new(Some(open)),
         })
     }
@@ -272,18 +275,19 @@ impl OpenScope {
         self.scope.lost()
     }
 
-    /// Copies the open scopes of this client that are around the caller, for a closure.
+    /// Copies the scopes of this client that are around the caller, for a closure.
     ///
     /// SAFETY RULE (protocol §8): a copy shares the turns of its original. Otherwise the closure's
     /// nested writers could overlap with others.
     pub(super) fn surroundings(&self) -> Surroundings {
         let copy = |original: Arc<Scope>| {
-            let hold = Arc::clone(&original.open.lock().as_ref()?.hold);
             // The original may be a copy too. It must live on, to pass the end of the enclosing call on.
-            let hold = Arc::new((hold, Arc::clone(&original)));
+            let hold = Arc::new((original.hold.upgrade()?, Arc::clone(&original)));
+            let renewed = original.lost().blocking_work();
+            original.lock.resume_renewing();
             Some(ScopeCopy {
                 scope: Scope::new(&original.lock, Arc::clone(&original.turns), hold),
-                _renewed: original.lost().blocking_work(),
+                _renewed: renewed,
                 original,
             })
         };

@@ -1,7 +1,9 @@
 //! A closure cannot be stopped, so it keeps the turns and locks around it, and nothing else does.
 
+use std::cell::Cell;
 use std::future::{pending, ready};
 use std::pin::pin;
+use std::rc::Rc;
 use std::sync::mpsc;
 
 use futures_util::FutureExt;
@@ -171,6 +173,33 @@ async fn a_future_that_leaves_two_closures_ends_with_the_enclosing_call() {
 
     assert!(site.is_free().await);
     assert_eq!(kind(future.await), Some(ErrorKind::Lost));
+}
+
+#[tokio::test]
+async fn a_closure_keeps_a_lock_whose_call_ends_during_the_poll_that_starts_it() {
+    let (site, lock) = Site::new();
+    let other = site.locks.mutex("b").reentrant();
+    let (_finish, may_finish) = mpsc::channel();
+    let outermost = Rc::new(Cell::new(None));
+    let (handed_out, to_drop) = (Rc::new(Cell::new(None)), Rc::clone(&outermost));
+    let mut nested = Box::pin(lock.run(other.clone().run(async move {
+        yield_now().await;
+        drop(to_drop.take());
+        start_closure(&other, may_finish).await;
+    })));
+    let slot = Rc::clone(&handed_out);
+    let hand_out = async move {
+        begin(&mut nested).await;
+        slot.set(Some(nested));
+        pending::<()>().await;
+    };
+    let mut call = lock.run(hand_out).boxed_local();
+    begin(&mut call).await;
+    outermost.set(Some(call));
+
+    _ = handed_out.take().unwrap().await;
+
+    assert!(!site.is_free().await);
 }
 
 #[tokio::test]
