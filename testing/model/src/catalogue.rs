@@ -460,6 +460,47 @@ pub(crate) fn all() -> Vec<Configuration> {
             )
         },
         Configuration {
+            ticks: 1,
+            faults: Faults {
+                delays: 1,
+                breaks: 1,
+                ..NO_FAULTS
+            },
+            // The waiter has the third node, and the holder's first extension has found that.
+            prelude: vec![
+                Action::Begin(0),
+                Action::Apply(0, 0),
+                Action::Apply(0, 1),
+                Action::Begin(1),
+                Action::Apply(1, 0),
+                Action::Apply(1, 1),
+                Action::Apply(1, 2),
+                Action::Apply(0, 2),
+                Action::Extend(0),
+                Action::Apply(0, 0),
+                Action::Apply(0, 1),
+                Action::Apply(0, 2),
+                Action::Yield(1),
+            ],
+            search: Search::Depth(11),
+            is_quick: false,
+            sights: &["yields", "gets a lease by hand-over"],
+            ..base(
+                "three-regains",
+                "three nodes, and a holder that regains the third from a waiter",
+                3,
+                vec![
+                    Role {
+                        extensions: 2,
+                        repairs: true,
+                        regains: true,
+                        ..tries
+                    },
+                    Role { yields: 2, ..waits },
+                ],
+            )
+        },
+        Configuration {
             ticks: 2,
             faults: Faults {
                 delays: 0,

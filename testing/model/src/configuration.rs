@@ -44,6 +44,8 @@ pub(crate) struct Role {
     pub(crate) cancels: bool,
     /// True if it retakes leases that a node has lost.
     pub(crate) repairs: bool,
+    /// True if it then enters the queue of a node where another token has the lease.
+    pub(crate) regains: bool,
     pub(crate) extensions: u8,
     pub(crate) yields: u8,
     /// By how many ticks its wall clock is ahead.
@@ -121,6 +123,7 @@ impl Role {
             releases: true,
             cancels: false,
             repairs: false,
+            regains: false,
             extensions: 0,
             yields: 0,
             offset: 0,

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use redsync_proto::course::{Course, Phase, Setback, Step};
-use redsync_proto::leases::{Leases, Push, RequestNumber, Standing};
-use redsync_proto::{Fence, Fenced, IfFree, Instant, Tally, Uptime, Verdict};
+use redsync_proto::leases::{LeaseTerm, Leases, Push, RequestNumber, Standing};
+use redsync_proto::{Fence, Fenced, IfFree, Instant, Round, Tally, Uptime, Verdict};
 
 use crate::client::{Attempt, Call};
 use crate::configuration::Role;
@@ -200,8 +200,16 @@ impl<'a> Driver<'a> {
             true => self.number(index),
             false => request.number,
         };
+        let remembers_entry = self.world.keeps(Rule::HoldersLeaveTheQueue);
         let leases = self.leases();
         let agrees = match said {
+            _ if request.what == RequestBody::EnterAsHolder => {
+                match remembers_entry {
+                    true => leases.queued(index, number, now),
+                    false => leases.refused(index, number, now),
+                }
+                false
+            }
             ReplyBody::Acquired(Acquired::Granted(fence))
             | ReplyBody::Placed(Placed::Granted(fence)) => {
                 leases.granted(index, number, fence, uptime, now).is_ok()
@@ -224,6 +232,26 @@ impl<'a> Driver<'a> {
             }
         };
         self.after(node, request, agrees);
+
+        let is_taken = matches!(said, ReplyBody::Extended(Extended::HeldByAnother(_)));
+        if is_taken && request.what == RequestBody::Retake && self.role().regains {
+            self.enter_as_holder(index);
+        }
+    }
+
+    /// Queues ahead of the waiters on `node`, so that the next yield there brings the lease.
+    fn enter_as_holder(&mut self, node: usize) {
+        let (whole, now) = (self.world.term, self.now());
+        let term = match self.world.keeps(Rule::HoldersEntriesLimitTrust) {
+            true => LeaseTerm {
+                expiry: whole.expiry / 2,
+                trusted: whole.trusted / 2,
+            },
+            false => whole,
+        };
+        if let Some(number) = self.leases().enter_as_holder(node, term, now) {
+            self.send([node], number, RequestBody::EnterAsHolder, 0);
+        }
     }
 
     /// Learns that no answer to `request` will arrive. The node may apply the request at any time.
@@ -255,6 +283,12 @@ impl<'a> Driver<'a> {
             .rposition(|attempt| attempt.token == token)
             .unwrap_or_default() as u8;
         let (now, index) = (self.now(), usize::from(node));
+        if number.round() == Round::HOLDER {
+            if !self.world.keeps(Rule::HoldersIgnorePushes) {
+                self.send([index], RequestNumber::default(), RequestBody::PassOn, 0);
+            }
+            return;
+        }
         let is_believed =
             !self.world.configuration.confirms || !self.world.keeps(Rule::ToldGrantsAreConfirmed);
         let uptime = is_believed.then(|| self.uptime(node));

@@ -27,6 +27,53 @@ pub(crate) fn all_ends_well(world: &World, state: &State) -> bool {
     ends_well(world, without_pushes) && (state.pushes.is_empty() || ends_well(world, state.clone()))
 }
 
+/// A holder that a majority still backs has all leases after two renewals, if each waiter yields once
+/// between them.
+pub(crate) fn holders_regain_all_leases(world: &World, state: &State) -> bool {
+    let Some(holder) = world
+        .configuration
+        .clients
+        .iter()
+        .position(|role| role.regains)
+    else {
+        return true;
+    };
+    let holder = holder as u8;
+    let lacks_a_lease = |state: &State| {
+        state.client(holder).current().is_some_and(|attempt| {
+            attempt.course.phase() == Phase::Held
+                && world.is_held(attempt, state.instant())
+                && !attempt.leases.is_granted_everywhere()
+        })
+    };
+    if !lacks_a_lease(state) || next_message(state).is_some() {
+        return true;
+    }
+
+    let mut state = state.clone();
+    let play = |state: &mut State, action| {
+        world.act(state, action);
+        while let Some(action) = next_message(state) {
+            world.act(state, action);
+        }
+    };
+    state.client_mut(holder).extensions = 2;
+    play(&mut state, Action::Extend(holder));
+    for waiter in state.clients().filter(|client| *client != holder) {
+        if !state.client(waiter).is_waiting() {
+            // It may have left a lease behind, which has to expire first.
+            return true;
+        }
+        state.client_mut(waiter).yields = 1;
+        play(&mut state, Action::Renew(waiter));
+        play(&mut state, Action::Yield(waiter));
+    }
+    if lacks_a_lease(&state) {
+        play(&mut state, Action::Extend(holder));
+    }
+    !lacks_a_lease(&state)
+}
+
 fn ends_well(world: &World, mut state: State) -> bool {
     state.faults = Faults {
         delays: u8::MAX,
@@ -63,8 +110,8 @@ fn ends_well(world: &World, mut state: State) -> bool {
     waiting.is_empty() && state.nodes.iter().all(|node| node.is_empty(state.micros()))
 }
 
-/// The next thing that happens and needs no time.
-fn next(state: &State) -> Option<Action> {
+/// The arrival of the next request, answer or push.
+fn next_message(state: &State) -> Option<Action> {
     for client in state.clients() {
         for node in state.nodes() {
             let link = state.link(client, node);
@@ -76,9 +123,11 @@ fn next(state: &State) -> Option<Action> {
             }
         }
     }
-    if !state.pushes.is_empty() {
-        return Some(Action::HearPush(0));
-    }
+    (!state.pushes.is_empty()).then_some(Action::HearPush(0))
+}
+
+/// The next thing that happens and needs no time.
+fn next(state: &State) -> Option<Action> {
     let of_client = |client: u8| match state.client(client).current()?.course.phase() {
         _ if state.client(client).is_crashed => None,
         Phase::Held => Some(Action::Release(client)),
@@ -87,8 +136,7 @@ fn next(state: &State) -> Option<Action> {
     };
     // When nothing else happens, the delay before a yield ends.
     let of_minority = |client: &u8| state.can_yield(*client);
-    state
-        .clients()
-        .find_map(of_client)
+    next_message(state)
+        .or_else(|| state.clients().find_map(of_client))
         .or_else(|| state.clients().find(of_minority).map(Action::Yield))
 }

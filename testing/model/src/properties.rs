@@ -18,9 +18,9 @@ use redsync_proto::course::Phase;
 
 type Condition = fn(&World, &State) -> bool;
 
-/// What must hold in every state. The last looks ahead; the others look at one state, cheapest
+/// What must hold in every state. The last two look ahead; the others look at one state, cheapest
 /// first.
-const ALWAYS: [(&str, Condition); 10] = [
+const ALWAYS: [(&str, Condition); 11] = [
     ("one client holds at a time", one_client_holds),
     (
         "no client trusts a lease beyond its end",
@@ -38,6 +38,10 @@ const ALWAYS: [(&str, Condition); 10] = [
     ("no reader passes a waiting writer", |_, state| {
         !state.reader_overtook_writer
     }),
+    (
+        "a holder regains all its leases",
+        ending::holders_regain_all_leases,
+    ),
     (
         "every waiter gets the lock, and nothing is left",
         ending::all_ends_well,
@@ -124,7 +128,7 @@ pub(crate) fn all(configuration: &Configuration) -> Vec<Property<World>> {
 
 /// True if `state` itself breaks a property.
 pub(crate) fn is_broken(world: &World, state: &State) -> bool {
-    ALWAYS[..ALWAYS.len() - 1]
+    ALWAYS[..ALWAYS.len() - 2]
         .iter()
         .any(|(_, condition)| !condition(world, state))
 }

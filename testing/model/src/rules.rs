@@ -68,6 +68,15 @@ rules! {
         "a node raises its counter for the holder only", "it does so for any client";
     CountersFollowTime, "plain-counters", in "three-wiped-fences",
         "counters follow the time", "they start at one and grow by one, whatever a client proposes";
+    // A holder that regains a lease from a waiter.
+    HoldersQueueFirst, "holder-queues-last", in "three-regains",
+        "a holder that lacks a lease queues ahead of all waiters", "it queues behind them";
+    HoldersIgnorePushes, "holder-passes-on", in "three-regains",
+        "it ignores the push of that lease", "it releases the lease, because no waiter wants it";
+    HoldersEntriesLimitTrust, "holder-trusts-whole-term", in "three-regains",
+        "while that request is unanswered, it trusts the node for half an expiry", "it trusts it for the whole expiry";
+    HoldersLeaveTheQueue, "holder-stays-queued", in "three-regains",
+        "its release goes to that node too", "it forgets the queue entry";
     // What guards waiters against the restart of a single server.
     WitnessesDoubtRestarts, "restart-unnoticed", in "one-restarts",
         "a call that has seen a holder ignores a server that started later", "it forgets the holder";

@@ -4,7 +4,7 @@
 use std::mem::take;
 
 use redsync_proto::leases::RequestNumber;
-use redsync_proto::{Fence, Proposal, Round, Ticket};
+use redsync_proto::{Expiry, Fence, Proposal, Round, Ticket};
 
 use crate::configuration::Action;
 use crate::driver::Driver;
@@ -57,7 +57,11 @@ impl World {
         let passes = request.token.is_shared()
             && state.nodes[usize::from(node)].has_writer_ahead(now, request.token, ticket);
         let target = state.node_mut(node);
-        if is_heard && matches!(request.what, RequestBody::Enter | RequestBody::Yield) {
+        let queues = matches!(
+            request.what,
+            RequestBody::Enter | RequestBody::EnterAsHolder | RequestBody::Yield
+        );
+        if is_heard && queues {
             // A client listens on a connection before it asks for its first place there.
             target.listen(id);
         }
@@ -67,6 +71,24 @@ impl World {
                 Vec::new(),
             ),
             RequestBody::Enter => {
+                let step = target.enter(now, id, &[place]);
+                (ReplyBody::Placed(step.reply[0]), step.told)
+            }
+            RequestBody::EnterAsHolder => {
+                let expiry =
+                    Expiry::new(self.granted.as_duration() / 2).expect("it is half a tick");
+                let place = Place {
+                    claim: Claim {
+                        expiry,
+                        fence: None,
+                        ..claim
+                    },
+                    ticket: match self.keeps(Rule::HoldersQueueFirst) {
+                        true => Ticket::HOLDER,
+                        false => Ticket::MAX,
+                    },
+                    round: Round::HOLDER,
+                };
                 let step = target.enter(now, id, &[place]);
                 (ReplyBody::Placed(step.reply[0]), step.told)
             }

@@ -41,6 +41,8 @@ pub(crate) enum RequestBody {
     Yield,
     Extend,
     Retake,
+    /// Queue a holder ahead of all waiters, for a lease of half the expiry.
+    EnterAsHolder,
     Release,
     /// Release a lease that the client no longer wants: a waiter gives up, the node grants it the
     /// lease before learning that, and the push of that grant arrives. The client does not wait for

@@ -189,6 +189,13 @@ impl Leases {
         hopeful.len() >= Quorum::majority_of(self.nodes.len())
     }
 
+    /// Returns true if a majority has confirmed the lease, in reply to request `number` or a later one.
+    pub fn is_confirmed(&self, number: RequestNumber) -> bool {
+        let confirming = self
+            .nodes_where(|node, record| record.last_reply >= number && self.end_on(node).is_some());
+        confirming.len() >= Quorum::majority_of(self.nodes.len())
+    }
+
     /// Returns the newest request.
     pub fn newest(&self) -> RequestNumber {
         self.newest

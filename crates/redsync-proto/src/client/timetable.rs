@@ -359,6 +359,16 @@ impl<W: Clone> Timetable<W> {
         // A holder that uses another library hands nothing over. So the first waiter polls.
         let is_foreign = holder.owner().is_none() && !is_ours();
 
+        let is_waiter = || {
+            self.order
+                .first()
+                .is_some_and(|(_, first)| first.as_str() == holder.token())
+        };
+        self.nodes[node].holder_time_left = match holder.time_left() {
+            TimeLeft::For(left) if !is_waiter() => Some(left),
+            _ => None,
+        };
+
         let schedule = &mut self.nodes[node];
         let behind =
             |first, most| STAGGER * schedule.position.saturating_sub(first).min(most) as u32;
@@ -450,7 +460,13 @@ impl<W: Clone> Timetable<W> {
         }
 
         self.last_number += 1;
-        let pause = (window * (1 << entry.futile_yields.min(8))).min(entry.refresh);
+        // A holder that lacks the lease gets it by a yield, which must come before its next renewal.
+        let holder_has = self.nodes.iter().filter_map(|it| it.holder_time_left).max();
+        let renewal = holder_has.map_or(entry.refresh, |left| {
+            entry.refresh.min((left / 3).max(MIN_RENEWAL_INTERVAL))
+        });
+        let most = (renewal / 3).max(window).min(entry.refresh);
+        let pause = (window * (1 << entry.futile_yields.min(8))).min(most);
         let due = (
             now + pause.mul_f64(1.0 + jitter(token, self.last_number)),
             self.last_number,
@@ -525,6 +541,8 @@ struct NodeSchedule {
     /// When that waiter polls: at the end of the holder's lease, or sooner if the holder uses
     /// another library.
     poll_at: Option<Instant>,
+    /// The time left of the holder's lease in the last reply, unless the first waiter has it.
+    holder_time_left: Option<Duration>,
     lacks_pushes: bool,
     quick_polls: QuickPolls,
     is_in_flight: bool,
@@ -596,6 +614,9 @@ const STAGGER: Duration = Duration::from_millis(20);
 
 /// How often the first waiter polls while the holder uses another library.
 const FOREIGN_POLL_INTERVAL: Duration = Duration::from_millis(80);
+
+/// A waiter assumes that a holder renews no more often than this, however little time it has left.
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Half of the first backoff after a failure, and the longest backoff.
 const BASE_BACKOFF: Duration = Duration::from_millis(10);

@@ -224,6 +224,13 @@ impl RequestTimeout {
         Self(clamped.min(expiry.as_duration()))
     }
 
+    /// Returns the *patience* for leases of `expiry`: how long a node that is slow, but not dead, may
+    /// take to answer. It is a quarter of the expiry, and at most 30 s.
+    #[doc(hidden)]
+    pub fn patience(expiry: Duration) -> Duration {
+        (expiry / 4).min(Duration::from_secs(30))
+    }
+
     /// Returns this timeout, limited to `most`.
     pub fn at_most(self, most: Duration) -> Self {
         Self(self.0.min(most))

@@ -13,6 +13,10 @@ impl Ticket {
     /// The highest ticket. Scores of sorted sets and numbers in Lua are exact up to here.
     pub const MAX: Self = Self((1 << 53) - 1);
 
+    /// The ticket of a holder that queues to regain a lease. It precedes every waiter's.
+    #[doc(hidden)]
+    pub const HOLDER: Self = Self(0);
+
     /// Returns the ticket of a waiter that arrived at `micros`, in microseconds since 1970;
     /// [`Ticket::MAX`] at most.
     pub const fn from_micros(micros: u64) -> Self {
@@ -54,6 +58,10 @@ impl fmt::Display for Ticket {
 pub struct Round(u32);
 
 impl Round {
+    /// The round of a holder that queues to regain a lease. No waiter reaches it.
+    #[doc(hidden)]
+    pub const HOLDER: Self = Self(u32::MAX);
+
     /// Creates a round from its number.
     pub const fn new(number: u32) -> Self {
         Self(number)

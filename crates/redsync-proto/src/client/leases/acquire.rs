@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::requests::{Kind, Request, RequestState};
-use super::{Leases, NodeState, RequestNumber};
+use super::{Leases, NodeState, RequestNumber, Standing};
 use crate::{Extended, Fence, IfFree, Instant, Uptime, Withheld};
 
 /// The duration of the leases that a request asks for.
@@ -148,6 +148,34 @@ impl Leases {
         }
 
         (number, nodes)
+    }
+
+    /// Registers a holder's request to enter the queue of `node`, where it lacks the lease. Pass any
+    /// reply to [`queued`](Self::queued): only a later extension makes the lease count. Returns `None`
+    /// if the request must not be sent.
+    ///
+    /// SAFETY RULE (protocol §8): a node that applies this request late sets the lease to its `term`,
+    /// which is shorter than usual. So it limits the trust in that node, like any unanswered request.
+    pub fn enter_as_holder(
+        &mut self,
+        node: usize,
+        term: LeaseTerm,
+        now: Instant,
+    ) -> Option<RequestNumber> {
+        if self.standing(now) != Standing::Held || self.is_granted_on(node) {
+            return None;
+        }
+
+        self.newest = self.newest.next();
+        self.requests.cap_on(node, now + term.trusted);
+        // The entry lasts for one term, and may then bring a lease of another.
+        self.horizon = self.horizon.max(now + term.expiry * 2);
+        if self.nodes[node].state == NodeState::None {
+            self.nodes[node].state = NodeState::Queued;
+        }
+        self.requests
+            .add(node, self.newest, Kind::Enter, now, term.trusted);
+        Some(self.newest)
     }
 
     /// Adopts a token that another process acquired. Any node may have its lease, so all are

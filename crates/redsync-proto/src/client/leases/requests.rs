@@ -123,6 +123,13 @@ impl Requests {
         }
     }
 
+    /// Does what [`cap`](Self::cap) does, for one node.
+    pub(super) fn cap_on(&mut self, node: usize, end: Instant) {
+        for request in self.0.iter_mut().filter(|request| request.node == node) {
+            request.end = request.end.min(end);
+        }
+    }
+
     /// Adds a request that the client is about to send to `node`.
     ///
     /// SAFETY RULE (protocol §3): the node may apply an older unanswered request after this one. So
