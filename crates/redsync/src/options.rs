@@ -376,8 +376,9 @@ impl LockOptions {
     /// than 0, and less than 1. Default: 0.05. The timeout is clamped to between 50 ms and
     /// 2 s, and is never longer than the expiry.
     ///
-    /// On a busy machine, a lock with an expiry of a second or less may need a larger
-    /// fraction.
+    /// Renewals and calls without a limit also use a reply that takes up to a quarter of the
+    /// expiry. On a busy machine, other calls may need a larger fraction if the expiry is a
+    /// second or less.
     ///
     /// Go's redsync: `WithTimeoutFactor`.
     #[must_use]

@@ -438,6 +438,9 @@ impl Builder {
             client,
             node_clocks,
             latencies: (0..quorum.nodes()).map(|_| Arc::default()).collect(),
+            lateness: (0..quorum.nodes()).map(|_| Default::default()).collect(),
+            listeners: Default::default(),
+            waiters: Default::default(),
             defaults,
             is_described,
         };

@@ -57,6 +57,9 @@ pub struct Wait {
 pub(crate) enum TryLimit {
     /// Only the connection and request timeouts apply.
     None,
+    /// The wait has no deadline. Unless it counts its tries, its requests are patient; see
+    /// `engine::patience`.
+    NoDeadline,
     /// The first try, in which a distant server may take a few round trips longer; see
     /// `engine::connect`.
     First(Instant),
@@ -66,12 +69,12 @@ pub(crate) enum TryLimit {
 impl TryLimit {
     /// Returns the limit for the later tries of a wait that lasts until `end`.
     pub(crate) fn later(end: Option<Instant>) -> Self {
-        end.map_or(Self::None, Self::Later)
+        end.map_or(Self::NoDeadline, Self::Later)
     }
 
     pub(crate) const fn end(self) -> Option<Instant> {
         match self {
-            Self::None => None,
+            Self::None | Self::NoDeadline => None,
             Self::First(end) | Self::Later(end) => Some(end),
         }
     }
@@ -231,7 +234,8 @@ impl Wait {
     pub(crate) fn first_try(&self, began: Instant) -> TryLimit {
         match self.end(began) {
             Some(end) if !self.first_try_may_outlast() => TryLimit::First(end),
-            _ => TryLimit::None,
+            Some(_) => TryLimit::None,
+            None => TryLimit::NoDeadline,
         }
     }
 

@@ -57,10 +57,12 @@ mod lock {
     mod redlock_example;
     mod release_requests;
     mod renewal;
+    mod reserve;
     mod run;
     mod safety_rules;
     mod shutdown;
     mod simulated_time;
+    mod slow_nodes;
     mod waits_and_extensions;
 }
 

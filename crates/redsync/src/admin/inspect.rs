@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::error::{Error, NodeError};
 use crate::node::{Holder, Look, QueueEntry, Remedy, TimeLeft, Uptime};
-use crate::protocol::{Drift, DriftFactor, Expiry, Fence, LockName, Quarantine, Quorum};
+use crate::protocol::{Drift, DriftFactor, Expiry, Fence, LockName, Quarantine, Quorum, Ticket};
 use crate::redsync::Redsync;
 
 /// # Inspecting locks and nodes
@@ -51,11 +51,16 @@ impl Redsync {
             let Look {
                 holder,
                 readers,
-                queue,
+                mut queue,
                 waiting,
                 fence,
                 micros: _,
             } = snapshot;
+            // A holder that queues to regain its lease is no waiter.
+            let holders = queue
+                .extract_if(.., |entry| entry.ticket() == Ticket::HOLDER)
+                .count();
+            let waiting = waiting.saturating_sub(holders as u64);
 
             NodeReport {
                 node: node.to_string(),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::broadcast::{NodeResult, OnReply, QuorumCall, uptime_if};
+use crate::engine::patience::Patience;
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
@@ -27,6 +28,7 @@ impl TokenState {
         self: &Arc<Self>,
         if_taken: IfTaken,
         at_most: Duration,
+        patience: Option<Patience>,
     ) -> Result<(), Error> {
         let engine = &self.engine;
         let config = &self.config;
@@ -63,9 +65,11 @@ impl TokenState {
             state: self,
             votes: None,
         };
-        let votes = in_flight
-            .votes
-            .insert(answers.quorum_call(Operation::Lock, on_reply));
+        let votes = in_flight.votes.insert(
+            answers
+                .with_patience(patience)
+                .quorum_call(Operation::Lock, on_reply),
+        );
 
         let options = config.options();
         // The queue settles a split vote sooner than a slow node would, if there is time to enter it.

@@ -5,17 +5,19 @@
 //! after the caller has its result.
 
 use std::future::poll_fn;
-use std::mem::take;
+use std::mem::{replace, take};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use crate::clock::Sleep;
 use crate::engine::Engine;
+use crate::engine::patience::{Patience, TimedOut};
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
 use crate::node::{Answer, Look, Node, NodeFault, Remedy, Uptime};
 use crate::protocol::{Instant, LockName, Quorum, Tally, Verdict};
+use crate::runtime::cold::Cold;
 
 /// The result of one node.
 pub(crate) type NodeResult<T> = Result<T, NodeError>;
@@ -46,6 +48,7 @@ impl Engine {
             timer: None,
             may_be_denied: false,
             may_reuse_handshake: false,
+            at_timeout: AtTimeout::Drop,
         }
     }
 
@@ -101,10 +104,25 @@ pub(crate) struct Answers<T> {
     timer: Option<Sleep>,
     may_be_denied: bool,
     may_reuse_handshake: bool,
+    at_timeout: AtTimeout<T>,
 }
+
+/// What becomes of a request that reaches its timeout.
+enum AtTimeout<T> {
+    Drop,
+    /// The function is [`Engine::wait_longer`]. It is named only where it is needed, so that it is
+    /// not compiled for each kind of reply.
+    WaitLonger(Patience, WaitLonger<T>),
+    PassOn(Box<dyn Fn(TimedOut<T>) + Send + Sync>),
+}
+
+type WaitLonger<T> =
+    fn(&Arc<Engine>, TimedOut<T>, RequestKind, Patience) -> Option<Cold<'static, NodeResult<T>>>;
 
 enum Request<T> {
     Open(Answer<'static, T>),
+    /// A patient request after its timeout.
+    Overdue(Cold<'static, NodeResult<T>>),
     Returned(NodeResult<T>),
 }
 
@@ -120,6 +138,27 @@ impl<T> Answers<T> {
     /// as that was, or a distant node would seem near.
     pub(crate) const fn may_reuse_handshake(mut self) -> Self {
         self.may_reuse_handshake = true;
+        self
+    }
+
+    /// With a `patience`, lets the request outlast its timeout on late nodes.
+    #[inline]
+    pub(crate) fn with_patience(mut self, patience: Option<Patience>) -> Self
+    where
+        T: Send + 'static,
+    {
+        if let Some(patience) = patience {
+            self.at_timeout = AtTimeout::WaitLonger(patience, Engine::wait_longer);
+        }
+        self
+    }
+
+    /// Passes each request that times out to `take`, instead of dropping it.
+    pub(super) fn pass_on_timeouts(
+        mut self,
+        take: impl Fn(TimedOut<T>) + Send + Sync + 'static,
+    ) -> Self {
+        self.at_timeout = AtTimeout::PassOn(Box::new(take));
         self
     }
 
@@ -164,57 +203,87 @@ impl<T> Answers<T> {
             return Poll::Ready(Some(returned));
         }
 
-        let Self {
-            engine,
-            kind,
-            started,
-            timeout,
-            may_be_denied,
-            may_reuse_handshake,
-            ..
-        } = self;
-        let record = |index: usize, reply: NodeResult<T>| {
-            let mut took = engine.clock.now().saturating_since(*started);
-            if *may_reuse_handshake {
-                took = took.max(engine.latencies[index].round_trip());
-            }
-            if reply.is_ok() {
-                engine.latencies[index].record_reply(took);
-            }
-            let counts =
-                |error: &&NodeError| !*may_be_denied || error.remedy() != Some(Remedy::Access);
-            let error = reply.as_ref().err().filter(counts);
-            events::answered(&*engine.nodes[index], *kind, took, error);
-            Request::Returned(reply)
-        };
-
         // Polls every request, so the first poll sends all of them before any reply is counted.
-        let mut is_waiting = !self.requests.is_empty();
-        for (index, request) in &mut self.requests {
-            if let Request::Open(reply) = request
-                && let Poll::Ready(reply) = reply.as_mut().poll(context)
-            {
-                let to_error = |source| NodeError::failed(engine.node_name(*index), source);
-                *request = record(*index, reply.map_err(to_error));
+        let (mut is_waiting, mut has_open) = (!self.requests.is_empty(), false);
+        for at in 0..self.requests.len() {
+            let (index, request) = &mut self.requests[at];
+            let polled = match request {
+                Request::Open(reply) => {
+                    has_open = true;
+                    let to_error =
+                        |source| NodeError::failed(self.engine.node_name(*index), source);
+                    reply.as_mut().poll(context).map_err(to_error)
+                }
+                Request::Overdue(reply) => reply.as_mut().poll(context),
+                Request::Returned(_) => continue,
+            };
+            if let Poll::Ready(reply) = polled {
+                self.record(at, reply);
                 is_waiting = false;
             }
         }
-
-        if is_waiting {
-            // The timer is created lazily, so that it does not delay the requests.
-            let timer = self
-                .timer
-                .get_or_insert_with(|| engine.clock.sleep_until(*started + *timeout));
-            ready!(timer.as_mut().poll(context));
-
-            // The deadline has passed, so all remaining requests time out.
-            for (index, request) in &mut self.requests {
-                let error = NodeError::timeout(engine.node_name(*index), *timeout);
-                *request = record(*index, Err(error));
-            }
+        if !is_waiting {
+            return Poll::Ready(self.take_returned());
+        }
+        if !has_open {
+            return Poll::Pending;
         }
 
-        Poll::Ready(self.take_returned())
+        // The timer is created lazily, so that it does not delay the requests.
+        let sleep = || self.engine.clock.sleep_until(self.started + self.timeout);
+        ready!(self.timer.get_or_insert_with(sleep).as_mut().poll(context));
+        self.time_out();
+        self.poll_next(context)
+    }
+
+    /// Stores the outcome of the request at this position.
+    #[inline]
+    fn record(&mut self, at: usize, reply: NodeResult<T>) {
+        let (engine, (index, request)) = (&self.engine, &mut self.requests[at]);
+        let mut took = engine.clock.now().saturating_since(self.started);
+        if self.may_reuse_handshake {
+            took = took.max(engine.latencies[*index].round_trip());
+        }
+        match (&reply, &request) {
+            (Ok(_), Request::Open(_)) => engine.record_reply(*index, took),
+            _ => engine.record_failure(*index),
+        }
+
+        let counts =
+            |error: &&NodeError| !self.may_be_denied || error.remedy() != Some(Remedy::Access);
+        let error = reply.as_ref().err().filter(counts);
+        events::answered(&*engine.nodes[*index], self.kind, took, error);
+        *request = Request::Returned(reply);
+    }
+
+    /// Handles the deadline, at which all remaining requests are open.
+    #[cold]
+    fn time_out(&mut self) {
+        for at in 0..self.requests.len() {
+            let (index, request) = &mut self.requests[at];
+            let error = NodeError::timeout(self.engine.node_name(*index), self.timeout);
+            let Request::Open(reply) = replace(request, Request::Returned(Err(error.clone())))
+            else {
+                continue;
+            };
+
+            let timed_out = TimedOut {
+                index: *index,
+                sent: self.started,
+                reply,
+            };
+            match &self.at_timeout {
+                AtTimeout::Drop => drop(timed_out),
+                AtTimeout::PassOn(take) => take(timed_out),
+                AtTimeout::WaitLonger(patience, wait_longer) => {
+                    if let Some(rest) = wait_longer(&self.engine, timed_out, self.kind, *patience) {
+                        *request = Request::Overdue(rest);
+                        continue;
+                    }
+                }
+            }
+            self.record(at, Err(error));
+        }
     }
 
     fn awaits(&self, index: usize) -> bool {
@@ -230,7 +299,7 @@ impl<T> Answers<T> {
 
         match self.requests.remove(at) {
             (index, Request::Returned(returned)) => Some((index, returned)),
-            (_, Request::Open(_)) => None,
+            (_, Request::Open(_) | Request::Overdue(_)) => None,
         }
     }
 }

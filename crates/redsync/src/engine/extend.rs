@@ -1,6 +1,6 @@
 //! Extends a token's leases, for the caller or for a renewal. The request goes to each node that
-//! may have the lease, and succeeds if a majority confirms it while the guard is still valid. A
-//! second request may then retake the lease on nodes that lost it.
+//! may have the lease, and succeeds if a majority confirms it while the guard is still valid.
+//! [`repair`](super::repair) may then retake the lease on nodes that lost it.
 //!
 //! Adopting the leases of another process is an extension too.
 
@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use crate::clock::{SystemClock, timeout_at};
 use crate::engine::broadcast::{Answers, NodeResult, OnReply, QuorumCall, Replies, uptime_if};
+use crate::engine::late_replies::IfLate;
+use crate::engine::patience::Patience;
 use crate::engine::settings::AttemptConfig;
 use crate::engine::state::{Inner, TokenState};
 use crate::error::{Error, NodeError, Operation};
-use crate::events::{self, RequestKind};
+use crate::events::RequestKind;
 use crate::node::{Applied, Claim, Extended, FaultKind, IfFree, NodeFault};
 use crate::protocol::leases::{LeaseTerm, RequestNumber, Standing};
 use crate::protocol::{Expiry, Fence, Instant, InvalidOption, RequestTimeout, Withheld, failover};
@@ -211,7 +213,7 @@ impl TokenState {
         self.mark_adopted(pending_expiry);
 
         let Some(fence) = fence else {
-            self.extend_until(self.config.clone(), || true, None)
+            self.extend_until(self.config.clone(), None, || true, None)
                 .await?;
             return self.refuse_after_failover(sent).await;
         };
@@ -224,7 +226,7 @@ impl TokenState {
         }
 
         let is_plausible = || self.is_plausible_fence(fence);
-        self.extend_until(config, is_plausible, None).await?;
+        self.extend_until(config, None, is_plausible, None).await?;
         if !is_plausible() {
             let reason = "its fence is not what the nodes have counted; was it cut off?";
             return Err(InvalidOption::new("lease", reason).into());
@@ -291,11 +293,15 @@ impl TokenState {
     pub(super) fn extend_until(
         self: &Arc<Self>,
         config: AttemptConfig,
+        patience: Option<Patience>,
         is_enough: impl Fn() -> bool,
         extra_wait: Option<Duration>,
     ) -> impl Future<Output = Result<(), Error>> {
         let now = self.engine.clock.now();
-        let request = self.lock().register_extension(config, now);
+        let if_late = patience.map_or(IfLate::Fail, IfLate::Wait);
+        let request = self
+            .lock()
+            .register_extension(config, IfFree::Leave, if_late, now);
         self.send_until(request, is_enough, extra_wait)
     }
 
@@ -305,12 +311,9 @@ impl TokenState {
         is_enough: impl Fn() -> bool,
         extra_wait: Option<Duration>,
     ) -> Result<(), Error> {
-        let RegisteredExtension {
-            config,
-            number,
-            voters,
-        } = request;
-        let mut votes = self.prepare_extension(number, voters, &config, IfFree::Leave);
+        let request = Arc::new(request);
+        let config = &request.config;
+        let mut votes = self.prepare_extension(&request);
 
         // A caller whose lock is already lost waits only until the reason is certain.
         let wanted = || match config.settings.replies() {
@@ -329,20 +332,27 @@ impl TokenState {
 
         let result = votes.result(&config.claim.name);
         if votes.is_open() {
-            self.engine
-                .finish_soon(Arc::clone(self).handle_late_grants(votes));
+            let (state, request) = (Arc::clone(self), Arc::clone(&request));
+            let may_repair_later =
+                result.is_ok() && request.if_late == IfLate::CountLater && !self.needs_repair();
+            self.engine.finish_soon(async move {
+                Arc::clone(&state).handle_late_grants(votes).await;
+                // Only the last replies may show that a node has lost the lease.
+                if may_repair_later && state.needs_repair() {
+                    Box::pin(state.repair(request)).await;
+                }
+            });
         }
 
         let extended = match result {
             Ok(()) if self.is_valid() => {
                 self.lock().outage = None;
                 if self.needs_repair() {
+                    let repair = Arc::clone(self).repair(Arc::clone(&request));
                     if config.options().fail_fast {
-                        self.engine
-                            .tasks
-                            .run_cold(Arc::clone(self).repair(config, number));
+                        self.engine.tasks.run_cold(repair);
                     } else {
-                        Arc::clone(self).repair(config, number).await;
+                        Box::pin(repair).await;
                     }
                 }
                 Ok(())
@@ -355,58 +365,33 @@ impl TokenState {
         extended
     }
 
-    /// Retakes the lease on nodes that lost it, or were out of reach.
-    ///
-    /// SAFETY RULE (protocol §3): a guard does this only after a majority has confirmed its leases.
-    /// So a retaken lease adds a vote, and never replaces a lost one.
-    async fn repair(self: Arc<Self>, config: AttemptConfig, extension: RequestNumber) {
-        // A request with an outdated expiry would limit the guard's validity to that.
-        let is_outdated = |inner: &Inner| {
-            inner.leases.newest() != extension && inner.renewal.expiry != config.timing.expiry
-        };
-        if !self.is_valid() {
-            return;
-        }
-
-        let (term, now) = (config.term(), self.engine.clock.now());
-        let (number, voters) = {
-            let mut inner = self.lock();
-            if is_outdated(&inner) {
-                return;
-            }
-            inner.leases.extend(IfFree::Retake, term, now)
-        };
-
-        // A node that does not grant the lease again changes nothing.
-        self.prepare_extension(number, voters, &config, IfFree::Retake)
-            .finish()
-            .await;
-
-        if self.is_released() {
-            self.retry_release().await;
-        }
-    }
-
-    fn needs_repair(&self) -> bool {
-        // With a single node, no majority of other nodes could confirm a lost lease.
-        let is_wanted = self.config.options().repair_on_extend && self.engine.quorum.nodes() > 1;
-        // Until the fence is agreed, a retake would raise the node's counter to a wrong number.
-        is_wanted && !self.needs_fence() && !self.lock().leases.is_granted_everywhere()
-    }
-
-    /// Prepares the extension with the request `number`. Its replies are recorded as they
-    /// arrive.
-    fn prepare_extension(
+    /// Prepares the requests of an extension. Their replies are recorded as they arrive.
+    pub(super) fn prepare_extension(
         self: &Arc<Self>,
-        number: RequestNumber,
-        voters: Vec<usize>,
-        config: &AttemptConfig,
-        if_free: IfFree,
+        extension: &Arc<RegisteredExtension>,
     ) -> QuorumCall<Extended, impl OnReply<Extended> + use<>> {
-        let state = Arc::clone(self);
-        let on_reply = move |index, returned| state.record_extend_reply(index, number, returned);
-        self.send_extend(voters, config, if_free)
-            .quorum_call(Operation::Extend, on_reply)
+        let answers = self.send_extend(
+            extension.voters.clone(),
+            &extension.config,
+            extension.if_free,
+        );
+        let answers = match extension.if_late {
+            IfLate::Fail => answers,
+            IfLate::Wait(patience) => answers.with_patience(Some(patience)),
+            IfLate::CountLater => {
+                let (state, extension) = (Arc::clone(self), Arc::clone(extension));
+                answers.pass_on_timeouts(move |request| state.keep_overdue(&extension, request))
+            }
+        };
+
+        let (state, extension) = (Arc::clone(self), Arc::clone(extension));
+        answers.quorum_call(Operation::Extend, move |index, returned| match returned {
+            // `keep_overdue` records what becomes of this request.
+            Err(error @ NodeError::Timeout { .. }) if extension.if_late == IfLate::CountLater => {
+                Err(error)
+            }
+            returned => state.record_extend_reply(&extension, index, returned),
+        })
     }
 
     /// Prepares a request to `voters` to extend their leases.
@@ -441,12 +426,13 @@ impl TokenState {
         claim
     }
 
-    fn record_extend_reply(
+    pub(super) fn record_extend_reply(
         self: &Arc<Self>,
+        extension: &RegisteredExtension,
         index: usize,
-        number: RequestNumber,
         returned: NodeResult<Extended>,
     ) -> Result<(), NodeError> {
+        let number = extension.number;
         let returned = match returned {
             Err(error) if self.outlasts_rivals(index, &error) => Ok(Extended::Extended(None)),
             returned => returned,
@@ -456,9 +442,7 @@ impl TokenState {
         let previous_end = self.valid_until();
         let now = self.engine.clock.now();
         self.lock().leases.extended(index, number, &extended, now);
-        if matches!(extended, Extended::Retaken) {
-            events::retaken(&self.config.claim.name, &*self.engine.nodes[index]);
-        }
+        self.continue_repair(extension, index, &extended);
 
         let Err(denial) = self.extension_vote(index, extended) else {
             return Ok(());
@@ -504,29 +488,35 @@ impl TokenState {
 }
 
 impl Inner {
-    /// Registers an extension on all nodes that may have the token.
+    /// Registers an extension on all nodes that may have the token, or a retake on the others.
     ///
     /// SAFETY RULE (protocol §3): choose its expiry without unlocking the token. Otherwise an outdated
     /// choice could count as newer than a caller's extension, and undo it.
     pub(super) fn register_extension(
         &mut self,
         config: AttemptConfig,
+        if_free: IfFree,
+        if_late: IfLate,
         now: Instant,
     ) -> RegisteredExtension {
-        let (number, voters) = self.leases.extend(IfFree::Leave, config.term(), now);
+        let (number, voters) = self.leases.extend(if_free, config.term(), now);
         RegisteredExtension {
             config,
             number,
             voters,
+            if_free,
+            if_late,
         }
     }
 }
 
 /// An extension that counts as unanswered. Send it at once.
 pub(super) struct RegisteredExtension {
-    config: AttemptConfig,
-    number: RequestNumber,
+    pub(super) config: AttemptConfig,
+    pub(super) number: RequestNumber,
     voters: Vec<usize>,
+    pub(super) if_free: IfFree,
+    pub(super) if_late: IfLate,
 }
 
 /// A caller's extensions since the last successful one.

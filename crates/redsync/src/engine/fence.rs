@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::engine::patience::Patience;
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
@@ -25,6 +26,7 @@ impl TokenState {
         course: &mut Course,
         number: Fence,
         at_most: Duration,
+        patience: Option<Patience>,
     ) -> Result<(), Error> {
         events::fences_differ(&self.config.claim.name, number);
 
@@ -50,7 +52,9 @@ impl TokenState {
         };
 
         let is_agreed = || matches!(self.agreement(0), Fenced::Agreed(_));
-        let raised = self.extend_until(config, is_agreed, Some(extra_wait)).await;
+        let raised = self
+            .extend_until(config, patience, is_agreed, Some(extra_wait))
+            .await;
 
         // A reply may just have shown that the next counter is far ahead. Then the round is
         // repeated with the long wait.

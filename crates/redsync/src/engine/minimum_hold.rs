@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::broadcast::{Answers, NodeResult, Replies};
+use crate::engine::patience::Patience;
 use crate::engine::release::MIN_RETRY_DELAY;
 use crate::engine::settings::AttemptConfig;
 use crate::engine::state::TokenState;
@@ -102,8 +103,8 @@ impl MinimumHold {
         })
     }
 
-    /// Retries once if the request may have had no effect. If no majority answers that either, a
-    /// task goes on, for which neither a shutdown nor the exit waits.
+    /// Retries once if the request may have had no effect. If no majority answers that either, or
+    /// a renewal is overdue, a task goes on, for which neither a shutdown nor the exit waits.
     pub(super) async fn follow_up(&self) {
         let engine = &self.state.engine;
         let pause = match self {
@@ -115,7 +116,9 @@ impl MinimumHold {
         };
 
         engine.clock.sleep(pause).await;
-        if !self.lengthen(self.state.config.timing.timeout).await {
+        if !self.lengthen(self.state.config.timing.timeout, None).await
+            || self.is_renewal_expected()
+        {
             engine.tasks.run_uncounted(self.clone().retry());
         }
     }
@@ -129,6 +132,8 @@ impl MinimumHold {
         let leases_end = self.state.lock().leases.horizon();
 
         let timeout = self.state.config.timing.timeout * ROUND_TRIPS;
+        let patience =
+            Patience::of(self.state.config.settings.expiry()).for_round_trips(ROUND_TRIPS);
         let mut pause = MIN_RETRY_DELAY;
         loop {
             pause = (pause * 2).min(MAX_RETRY_DELAY);
@@ -141,18 +146,26 @@ impl MinimumHold {
 
             engine.clock.sleep_until(next).await;
             engine.connect(Some(&self.state.config.claim.name)).await;
-            if self.lengthen(timeout).await {
+            let is_last = !self.is_renewal_expected();
+            if self.lengthen(timeout, Some(patience)).await && is_last {
                 return;
             }
         }
     }
 
+    /// SAFETY RULE (protocol §8): a slow node may apply an overdue renewal after the hold. So the
+    /// retries go on for as long as a guard would have waited for its reply.
+    fn is_renewal_expected(&self) -> bool {
+        let now = self.state.engine.clock.now();
+        self.may_be_overtaken && now < self.state.lock().renewal.overdue.expected_until
+    }
+
     /// Retries once, and returns true if a majority has answered.
     #[inline(never)]
-    fn lengthen(&self, timeout: Duration) -> Cold<'_, bool> {
+    fn lengthen(&self, timeout: Duration, patience: Option<Patience>) -> Cold<'_, bool> {
         Box::pin(async move {
             let state = &self.state;
-            let answers = self.send_again(timeout);
+            let answers = self.send_again(timeout).with_patience(patience);
             let voter = Arc::clone(state);
             let on_reply = move |index, answer: NodeResult<_>| voter.extension_vote(index, answer?);
             let mut votes = answers.quorum_call(Operation::Unlock, on_reply);

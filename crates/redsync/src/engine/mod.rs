@@ -46,25 +46,28 @@ pub(crate) mod deadlines;
 pub(crate) mod ending;
 pub(crate) mod extend;
 pub(crate) mod fence;
+mod late_replies;
 mod lock_order;
 mod loss;
 pub(crate) mod minimum_hold;
 pub(crate) mod node_clocks;
 pub(crate) mod orphaned_releases;
 mod overload;
+pub(crate) mod patience;
 pub(crate) mod queue;
 mod queue_visit;
 mod record_lease;
 pub(crate) mod release;
 pub(crate) mod renewal;
+mod repair;
 pub(crate) mod role;
 pub(crate) mod settings;
 pub(crate) mod state;
 pub(crate) mod waiters;
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -74,13 +77,15 @@ use crate::clock::{Clock, timeout_at};
 use crate::engine::deadlines::Renewer;
 use crate::engine::node_clocks::NodeClocks;
 use crate::engine::orphaned_releases::OrphanedReleases;
+use crate::engine::patience::Lateness;
 use crate::engine::release::PendingReleases;
 use crate::engine::settings::Defaults;
+use crate::engine::waiters::Waiters;
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
 use crate::node::identities::Identities;
 use crate::node::latency::LatencyEstimate;
-use crate::node::{ClientId, Node};
+use crate::node::{ClientId, Listener, Node};
 use crate::protocol::{Instant, LockName, Quorum, Ticket};
 use crate::runtime::closed::finish_closed_runtime;
 use crate::runtime::tasks::TaskTracker;
@@ -106,6 +111,10 @@ pub(crate) struct Engine {
     pub(crate) node_clocks: NodeClocks,
     /// One for each node.
     pub(crate) latencies: Box<[Arc<LatencyEstimate>]>,
+    pub(crate) lateness: Box<[Lateness]>,
+    /// One for each node. They pass its pushes to the `waiters`.
+    pub(crate) listeners: OnceLock<Vec<Arc<dyn Listener>>>,
+    pub(crate) waiters: OnceLock<Weak<Waiters>>,
     pub(crate) defaults: Defaults,
     pub(crate) custom_tokens: RepeatDetector,
     /// True once the first call has described the metrics again. The program may have installed its
@@ -224,7 +233,12 @@ impl Engine {
 
     /// Returns how long it may take until all fast nodes have answered a request.
     pub(crate) fn yield_delay(&self) -> Duration {
-        self.node_clocks.yield_delay(self.fast_nodes())
+        self.yield_delay_of(self.fast_nodes())
+    }
+
+    fn yield_delay_of(&self, nodes: impl Iterator<Item = usize>) -> Duration {
+        let usual = self.node_clocks.yield_delay(nodes);
+        usual.max(self.late_round_trip().unwrap_or_default())
     }
 
     /// Returns true if a failover may replace the server of some node.

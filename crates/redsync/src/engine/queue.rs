@@ -460,13 +460,7 @@ impl Queue {
         }
 
         match reply {
-            Ok(vote) => {
-                engine
-                    .node_clocks
-                    .record_reply(index, sent, now, vote.reply.micros);
-                engine.latencies[index].record_reply(now.saturating_since(sent));
-                self.handle_entered(engine, request, vote, now);
-            }
+            Ok(vote) => self.handle_entered(engine, request, vote, now),
             Err(error) => self.handle_failure(request, error, sent, now),
         }
 
@@ -607,9 +601,7 @@ impl Queue {
             // the delay, but only if the yield would go to that node.
             let affects_delay =
                 |index: &usize| !engine.is_slow(*index) || state.is_granted_on(*index);
-            engine
-                .node_clocks
-                .yield_delay(engine.all_nodes().filter(affects_delay))
+            engine.yield_delay_of(engine.all_nodes().filter(affects_delay))
         });
         let yields_at = self
             .timetable

@@ -17,6 +17,7 @@ use tokio::sync::watch;
 
 use crate::engine::broadcast::{Answers, NodeResult, OnReply, QuorumCall};
 use crate::engine::lock_order::Ordered;
+use crate::engine::patience::Patience;
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, LossReason, RequestKind};
@@ -109,7 +110,11 @@ impl TokenState {
         let pending = self.lock().leases.release(targets == Targets::Known, now);
         self.stop_renewing();
 
-        let answers = self.send_release(pending.iter().copied());
+        let is_retry = targets == Targets::Remaining;
+        let patience = is_retry.then(|| Patience::of(self.config.settings.outage));
+        let answers = self
+            .send_release(pending.iter().copied())
+            .with_patience(patience);
         let mut release = Release {
             state: Arc::clone(self),
             pending,
@@ -172,12 +177,14 @@ impl TokenState {
                     clock.sleep_until(end).await;
                 }
 
-                let mut release = self.prepare_release(Targets::Possible, self.engine.clock.now());
+                let mut release = self.prepare_release(Targets::Remaining, self.engine.clock.now());
                 if !release.is_open() {
                     // No node has the token, or another task is releasing it.
                     return;
                 }
                 release.finish().await;
+                // Late nodes are under strain already.
+                pause = pause.max(self.engine.late_round_trip().unwrap_or_default() * 2);
             }
         })
     }
@@ -205,6 +212,8 @@ pub(super) enum Targets {
     Known,
     /// All that may have one.
     Possible,
+    /// The same, for a retry. No caller waits for it, so it is patient.
+    Remaining,
 }
 
 /// A release in flight. Its nodes get no other release until they have replied, or this is dropped.

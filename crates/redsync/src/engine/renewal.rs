@@ -10,13 +10,15 @@ use std::time::Duration;
 
 use crate::engine::caller::Caller;
 use crate::engine::extend::RegisteredExtension;
+use crate::engine::late_replies::{IfLate, OverdueRequests};
 use crate::engine::loss::{PendingLoss, wake};
 use crate::engine::settings::AttemptConfig;
 use crate::engine::state::{Inner, TokenState};
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
+use crate::node::IfFree;
 use crate::protocol::leases::Standing;
-use crate::protocol::{Expiry, Instant, LockName};
+use crate::protocol::{Expiry, Instant, LockName, RequestTimeout};
 use crate::random;
 use crate::runtime::cold;
 
@@ -29,6 +31,9 @@ impl TokenState {
             inner.renewal.since = now;
             inner.renewal.caller = Caller::current();
             self.plan_renewal(&mut inner, now);
+            // After a wait, the leases are no longer new. A slow renewal must still fit in.
+            let end = inner.leases.valid_until().unwrap_or_default();
+            inner.renewal.renew_by(end - self.config.trusted() / 2);
         }
 
         self.engine.renewer.add(self);
@@ -125,6 +130,52 @@ impl TokenState {
         self.capped_expiry(inner, now)
     }
 
+    /// Returns true if a renewal that began now would ask for `expiry`.
+    pub(super) fn would_renew_with(&self, expiry: Expiry) -> bool {
+        let now = self.engine.clock.now();
+        !self.has_ended_renewals() && self.renewal_expiry(&self.lock(), now) == Some(expiry)
+    }
+
+    /// Returns true if a shutdown has ended the guard's renewals.
+    pub(super) fn has_ended_renewals(&self) -> bool {
+        self.engine.is_shut_down() && !self.has_blocking_work()
+    }
+
+    /// Records that a majority has confirmed an extension after its timeout.
+    pub(super) fn renewed_late(self: &Arc<Self>) {
+        let now = self.engine.clock.now();
+        let was_failing = {
+            let inner = &mut *self.lock();
+            self.plan_renewal(inner, now);
+            let renewal = &mut inner.renewal;
+            // The outcome of a retry in flight no longer matters, but its reply will count too.
+            let retry = renewal.in_flight.take().map(|_| now);
+            let last_sent = retry.or(renewal.overdue.extension).unwrap_or(now);
+            // So the next reply arrives before the guard is at risk.
+            renewal.renew_by(last_sent + renewal.expiry.as_duration() / 4);
+            renewal.was_late = true;
+            std::mem::take(&mut renewal.is_failing)
+        };
+
+        self.record_extension(&Ok(()));
+        self.validity_changed();
+        if was_failing {
+            events::renewed(&self.config.claim.name, self.remaining(), true);
+        }
+    }
+
+    /// Retries a failed renewal at once, because its reply will not come.
+    pub(super) fn retry_renewal(self: &Arc<Self>) {
+        let now = self.engine.clock.now();
+        {
+            let renewal = &mut self.lock().renewal;
+            if renewal.is_failing {
+                renewal.renew_by(now);
+            }
+        }
+        self.engine.renewer.reschedule(self);
+    }
+
     fn is_being_collected(&self) -> bool {
         let call = self.config.settings.role.call();
         call.is_some_and(|call| !call.is_complete())
@@ -206,6 +257,7 @@ impl TokenState {
     pub(super) fn renew(self: Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
         let number = self.lock().renewal.last_number;
         let renewal = Renewal {
+            began: self.engine.clock.now(),
             state: self,
             number,
             result: None,
@@ -253,7 +305,12 @@ impl TokenState {
                 None
             } else if inner.leases.standing(now) == Standing::Held {
                 // This one promises nothing, so it cannot take a promise back.
-                Some(inner.register_extension(self.config.clone(), now))
+                Some(inner.register_extension(
+                    self.config.clone(),
+                    IfFree::Leave,
+                    IfLate::Fail,
+                    now,
+                ))
             } else {
                 return;
             }
@@ -284,8 +341,17 @@ impl TokenState {
                 state: self,
                 until,
                 unanswered_since: Some(sent),
+                is_confirmed: false,
             };
-            (inner.register_extension(config, sent), extension)
+            // Where a renewal would ask for the same, this extension takes its place.
+            let if_late = match (config.options().renew, config.options().max_hold) {
+                (true, None) => IfLate::CountLater,
+                _ => IfLate::Fail,
+            };
+            (
+                inner.register_extension(config, IfFree::Leave, if_late, sent),
+                extension,
+            )
         })
     }
 
@@ -298,7 +364,12 @@ impl TokenState {
             // After a shutdown, an extension by the program still prolongs its work.
             inner.renewal.stop_at.take_if(|stop| now < *stop);
             if inner.renewal.in_flight.is_none() {
+                let planned = inner.renewal.renew_at;
                 self.plan_renewal(&mut inner, now);
+                // Otherwise extensions that fail in a loop would put the renewal off again and again.
+                if let Some(planned) = planned.filter(|_| self.config.options().renew) {
+                    inner.renewal.renew_by(planned);
+                }
             }
             output
         };
@@ -429,14 +500,13 @@ pub(super) struct Extension<'a> {
     state: &'a Arc<TokenState>,
     until: Instant,
     unanswered_since: Option<Instant>,
+    is_confirmed: bool,
 }
 
 impl Extension<'_> {
     pub(super) fn finish(mut self, is_confirmed: bool) {
         self.unanswered_since = None;
-        if is_confirmed {
-            self.state.lock().renewal.promise.confirm(self.until);
-        }
+        self.is_confirmed = is_confirmed;
     }
 }
 
@@ -444,6 +514,10 @@ impl Drop for Extension<'_> {
     fn drop(&mut self) {
         self.state.change_schedule(|Inner { renewal, .. }, _| {
             renewal.promise.in_flight -= 1;
+            if self.is_confirmed {
+                renewal.promise.confirm(self.until);
+                renewal.renew_at = None;
+            }
             if let Some(sent) = self.unanswered_since {
                 renewal.last_cancelled = renewal.last_cancelled.max(sent);
             }
@@ -488,6 +562,9 @@ pub(super) struct RenewalState {
     last_number: u32,
     /// True if the last renewal failed.
     is_failing: bool,
+    /// True if the last renewal succeeded after its timeout.
+    was_late: bool,
+    pub(super) overdue: OverdueRequests,
     /// The last expiry that the caller asked for. Renewals ask for the same.
     pub(super) expiry: Expiry,
     promise: Promise,
@@ -509,12 +586,14 @@ pub(super) struct RenewalState {
 }
 
 impl RenewalState {
-    pub(super) const fn new(expiry: Expiry) -> Self {
+    pub(super) fn new(expiry: Expiry) -> Self {
         Self {
             renew_at: None,
             in_flight: None,
             last_number: 0,
             is_failing: false,
+            was_late: false,
+            overdue: OverdueRequests::default(),
             expiry,
             promise: Promise::NONE,
             last_cancelled: Instant::from_nanos(0),
@@ -525,6 +604,26 @@ impl RenewalState {
             stop_at: None,
             last_error: None,
         }
+    }
+
+    /// Brings the planned renewal forward to `latest`, if there is one.
+    fn renew_by(&mut self, latest: Instant) {
+        self.renew_at = self.renew_at.map(|at| at.min(latest));
+    }
+
+    /// Returns when to retry the renewal that `began` then, for a guard with this much time `left`.
+    fn retry_at(&self, began: Instant, left: Duration, now: Instant) -> Instant {
+        let share = 1.0 - random::number::<f64>() / 2.0;
+        let pause = (left / 8)
+            .clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
+            .mul_f64(share);
+        if !self.was_late || self.overdue.extension < Some(began) {
+            return now + pause;
+        }
+
+        // The reply is probably late again, and retries would only add to the nodes' load.
+        let expected = began + RequestTimeout::patience(self.expiry.as_duration());
+        expected.min(now + left / 2).max(now + pause)
     }
 }
 
@@ -545,6 +644,7 @@ impl Inner {
 struct Renewal {
     state: Arc<TokenState>,
     number: u32,
+    began: Instant,
     result: Option<Result<(), Error>>,
 }
 
@@ -577,7 +677,9 @@ impl Renewal {
             // The expiry itself is valid, but `max_hold` may have cut it too short for a request.
             let expiry = state.renewal_expiry(&inner, now);
             let config = expiry.and_then(|expiry| state.config.with_expiry(expiry).ok());
-            config.map(|config| inner.register_extension(config, now))
+            config.map(|config| {
+                inner.register_extension(config, IfFree::Leave, IfLate::CountLater, now)
+            })
         };
         if let Some(request) = request {
             self.result = Some(state.send_registered(request).await);
@@ -609,11 +711,7 @@ impl Drop for Renewal {
             match &result {
                 Some(Err(_)) => {
                     renewal.is_failing = true;
-                    let share = 1.0 - random::number::<f64>() / 2.0;
-                    let pause = (left / 8)
-                        .clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
-                        .mul_f64(share);
-                    renewal.renew_at = Some(now + pause);
+                    renewal.renew_at = Some(renewal.retry_at(self.began, left, now));
                 }
                 Some(Ok(())) => {
                     renewal.is_failing = false;
@@ -622,6 +720,7 @@ impl Drop for Renewal {
                 // No request was needed, or the runtime dropped the renewal.
                 None => state.plan_renewal(inner, now),
             }
+            inner.renewal.was_late = false;
             was_failing
         };
 

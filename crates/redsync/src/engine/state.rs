@@ -17,6 +17,7 @@ use crate::engine::lock_order::{Ordered, OrderedGuard};
 use crate::engine::loss::LossWakers;
 use crate::engine::queue_visit::QueueVisit;
 use crate::engine::renewal::RenewalState;
+use crate::engine::repair::HolderEntries;
 use crate::engine::settings::AttemptConfig;
 use crate::engine::waiters::Waiters;
 use crate::error::{Error, NodeError};
@@ -48,6 +49,7 @@ pub(super) struct Inner {
     /// A waiter proposes the later of this and its ticket as the fence.
     pub(super) proposed_fence: Ticket,
     pub(super) renewal: RenewalState,
+    pub(super) holder_entries: HolderEntries,
     /// When a `run` future was dropped before its work had ended, unless later work has ended
     /// since.
     pub(super) cancelled_at: Option<Instant>,
@@ -60,7 +62,7 @@ pub(super) struct Inner {
     pub(super) deadline: Option<Deadline>,
     /// The tasks that wait for the loss of the lock.
     pub(super) loss_wakers: LossWakers,
-    /// Set while nodes may push grants for this token. It keeps their listeners alive, even after
+    /// Set while nodes may push grants for this token. It keeps their queues alive, even after
     /// the `Redsync` is dropped.
     pub(super) waiters: Option<Arc<Waiters>>,
     /// Set once the token has left a queue. Boxed, because most tokens never enter one.
@@ -82,6 +84,7 @@ impl TokenState {
             fence: None,
             proposed_fence: Ticket::from_micros(0),
             renewal: RenewalState::new(config.timing.expiry),
+            holder_entries: HolderEntries::default(),
             cancelled_at: None,
             interrupted_at: None,
             expected_until: None,

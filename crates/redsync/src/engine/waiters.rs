@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::clock::timeout_at;
@@ -18,7 +18,7 @@ use crate::engine::lock_order::{Ordered, QUEUES};
 use crate::engine::role::SharedByRoles;
 use crate::node::{Grant, Listener, Node, Succession};
 use crate::protocol::overload::LoadMonitor;
-use crate::protocol::{Instant, LockName, Ticket, Token};
+use crate::protocol::{Instant, LockName, Round, Ticket, Token};
 
 /// The waiters of one [`Redsync`](crate::Redsync), by lock.
 pub(crate) struct Waiters {
@@ -26,7 +26,6 @@ pub(crate) struct Waiters {
     queues: Opaque<Ordered<BTreeMap<LockName, Arc<Queue>>, QUEUES>>,
     /// False if `queues` is empty. This lets uncontended locks skip the mutex.
     has_queues: AtomicBool,
-    listeners: OnceLock<Vec<Arc<dyn Listener>>>,
     /// Tokens that were handed on to another process. A late grant for them must not be released.
     handed_on: Ordered<VecDeque<Token>>,
     pub(super) roles: Opaque<SharedByRoles>,
@@ -34,15 +33,16 @@ pub(crate) struct Waiters {
 
 impl Waiters {
     pub(crate) fn new(engine: Arc<Engine>) -> Arc<Self> {
-        Arc::new(Self {
+        let waiters = Arc::new(Self {
             engine,
             queues: opaque(Ordered::default()),
             has_queues: AtomicBool::new(false),
-            listeners: OnceLock::new(),
             handed_on: Ordered::default(),
 
             roles: opaque(SharedByRoles::default()),
-        })
+        });
+        _ = waiters.engine.waiters.set(Arc::downgrade(&waiters));
+        waiters
     }
 
     /// Returns true if a caller in this process waits for `name`, or did a moment ago. The next
@@ -67,16 +67,7 @@ impl Waiters {
         ticket: Ticket,
         drawn: Instant,
     ) -> Waiter {
-        let engine = &self.engine;
-        self.listeners.get_or_init(|| {
-            let listen = |index| {
-                let waiters = Arc::downgrade(self);
-                let listener: Arc<dyn Listener> = Arc::new(GrantListener { index, waiters });
-                engine.nodes[index].listen(&engine.client, Arc::downgrade(&listener));
-                listener
-            };
-            engine.all_nodes().map(listen).collect()
-        });
+        self.engine.listen();
 
         let name = &state.config.claim.name;
         state.lock().waiters = Some(Arc::clone(self));
@@ -195,6 +186,20 @@ fn opaque<T: Send + Sync + 'static>(value: T) -> Opaque<T> {
     Box::new(Box::new(value))
 }
 
+impl Engine {
+    /// Registers the listeners, once. A node skips the queue entries of a client that has none.
+    pub(super) fn listen(&self) {
+        let listen = |index| {
+            let waiters = self.waiters.get().cloned().unwrap_or_default();
+            let listener: Arc<dyn Listener> = Arc::new(GrantListener { index, waiters });
+            self.nodes[index].listen(&self.client, Arc::downgrade(&listener));
+            listener
+        };
+        self.listeners
+            .get_or_init(|| self.all_nodes().map(listen).collect());
+    }
+}
+
 /// Receives the pushes of one node.
 #[derive(Debug)]
 struct GrantListener {
@@ -204,6 +209,11 @@ struct GrantListener {
 
 impl Listener for GrantListener {
     fn granted(&self, grant: Grant) {
+        // SAFETY RULE (protocol §8): this lease belongs to a holder, which may trust it by now. No
+        // queue knows its token, so it would be released below.
+        if grant.round == Round::HOLDER {
+            return;
+        }
         let Some(waiters) = self.waiters.upgrade() else {
             return;
         };
@@ -244,11 +254,21 @@ impl Listener for GrantListener {
     }
 
     fn interrupted(&self) {
+        self.interrupted_for(&|_| true);
+    }
+
+    fn interrupted_for(&self, concerns: &dyn Fn(&LockName) -> bool) {
         let Some(waiters) = self.waiters.upgrade() else {
             return;
         };
         let engine = &waiters.engine;
-        let queues: Vec<Arc<Queue>> = waiters.queues.lock().values().cloned().collect();
+        let queues: Vec<Arc<Queue>> = waiters
+            .queues
+            .lock()
+            .iter()
+            .filter(|(name, _)| concerns(name))
+            .map(|(_, queue)| Arc::clone(queue))
+            .collect();
         if queues.is_empty() {
             return;
         }

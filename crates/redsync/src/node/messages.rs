@@ -291,6 +291,13 @@ pub trait Listener: fmt::Debug + Send + Sync + 'static {
     /// A push may have been missed, for example because the connection broke. Waiters should repeat
     /// their requests.
     fn interrupted(&self);
+
+    /// As [`interrupted`](Self::interrupted), but only for the locks whose names pass the test.
+    /// Default: for all locks.
+    #[doc(hidden)]
+    fn interrupted_for(&self, _concerns: &dyn Fn(&LockName) -> bool) {
+        self.interrupted();
+    }
 }
 
 /// The fault for an `enter` request with an empty list of waiters.

@@ -40,6 +40,7 @@ pub(crate) mod list;
 mod memory;
 pub(crate) mod messages;
 mod open;
+pub(crate) mod overdue;
 pub(crate) mod prefixed;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;

@@ -312,6 +312,12 @@ impl Listener for Unprefixed {
             listener.interrupted();
         }
     }
+
+    fn interrupted_for(&self, concerns: &dyn Fn(&LockName) -> bool) {
+        if let Some(listener) = self.listener.upgrade() {
+            listener.interrupted_for(&|name| self.prefix.key(name).is_ok_and(|key| concerns(&key)));
+        }
+    }
 }
 
 /// Returns the fault for a name or pattern that is invalid with the prefix. It has a remedy, so

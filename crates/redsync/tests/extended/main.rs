@@ -10,6 +10,7 @@ mod connection {
     mod connect_timeouts;
     mod secrets;
     mod slow_networks;
+    mod slow_servers;
 }
 
 mod failover {

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use super::{Queue, WaiterHandle};
-use crate::clock::{Clock, timeout_at};
+use crate::clock::Clock;
 use crate::engine::Engine;
 use crate::engine::acquire::Vote;
 use crate::engine::broadcast::uptime_if;
+use crate::engine::patience::{Patience, TimedOut};
 use crate::error::NodeError;
 use crate::events::RequestKind;
 use crate::node::{Entered, NodeFault, Place, Placed};
@@ -184,13 +185,20 @@ pub(super) struct Request {
 }
 
 impl Request {
-    pub(super) fn new(engine: &Engine, index: usize, kind: RequestKind, parts: Vec<Part>) -> Self {
+    pub(super) fn new(
+        engine: &Arc<Engine>,
+        index: usize,
+        kind: RequestKind,
+        parts: Vec<Part>,
+    ) -> Self {
         let place = |(entry, number): &Part| entry.waiter.state.queue_entry(entry.ticket, *number);
         let places: Vec<Place> = parts.iter().map(place).collect();
 
         let mut configs = parts.iter().map(|(entry, _)| &entry.waiter.state.config);
         let timeouts = configs.clone().map(|config| config.timing.timeout);
         let timeout = timeouts.max().unwrap_or_default();
+        let expiries = configs.clone().map(|config| config.settings.outage);
+        let patience = Patience::of(expiries.max().unwrap_or_default());
         let has_detector = configs
             .clone()
             .any(|config| config.settings.restart_detector.is_some());
@@ -198,39 +206,58 @@ impl Request {
 
         let node = Arc::clone(&engine.nodes[index]);
         let client = engine.client.clone();
-        let clock = Arc::clone(&engine.clock);
-        let deadline = engine.clock.now() + timeout;
-        let reply = async move {
-            let answer = async {
-                let server_generation =
-                    RestartDetector::generation_before_request(&*node, has_detector).await?;
-                let entered = match kind {
-                    RequestKind::Yield => node.yield_lease(&client, &places[0]).await?,
-                    _ => node.enter(&client, &places).await?,
-                };
-                if entered.places.len() != places.len() {
-                    return Err(NodeFault::nonsense(
-                        "the node's reply has the wrong number of queue entries",
-                    ));
-                }
-
-                let has_granted = entered
-                    .places
-                    .iter()
-                    .any(|placed| matches!(placed, Placed::Granted(_)));
-                let name = &places[0].claim.name;
-                let uptime = uptime_if(has_restart_guard && has_granted, &*node, name).await?;
-                Ok(Vote {
-                    reply: entered,
-                    uptime,
-                    server_generation,
-                })
+        let mut answer = Box::pin(async move {
+            let server_generation =
+                RestartDetector::generation_before_request(&*node, has_detector).await?;
+            let entered = match kind {
+                RequestKind::Yield => node.yield_lease(&client, &places[0]).await?,
+                _ => node.enter(&client, &places).await?,
             };
+            if entered.places.len() != places.len() {
+                return Err(NodeFault::nonsense(
+                    "the node's reply has the wrong number of queue entries",
+                ));
+            }
 
-            timeout_at(&*clock, Some(deadline), answer)
-                .await
-                .ok_or_else(|| NodeError::timeout(node.to_string(), timeout))?
-                .map_err(|source| NodeError::failed(node.to_string(), source))
+            let has_granted = entered
+                .places
+                .iter()
+                .any(|placed| matches!(placed, Placed::Granted(_)));
+            let name = &places[0].claim.name;
+            let uptime = uptime_if(has_restart_guard && has_granted, &*node, name).await?;
+            Ok(Vote {
+                reply: entered,
+                uptime,
+                server_generation,
+            })
+        });
+
+        let (engine, sent) = (Arc::clone(engine), engine.clock.now());
+        let reply = async move {
+            let node = || engine.node_name(index);
+            let in_time = engine.timeout_at(Some(sent + timeout), &mut answer).await;
+            if let Some(Ok(vote)) = &in_time {
+                let now = engine.clock.now();
+                engine
+                    .node_clocks
+                    .record_reply(index, sent, now, vote.reply.micros);
+                engine.record_reply(index, now.saturating_since(sent));
+            } else {
+                engine.record_failure(index);
+            }
+            if let Some(reply) = in_time {
+                return reply.map_err(|source| NodeError::failed(node(), source));
+            }
+
+            let request = TimedOut {
+                index,
+                sent,
+                reply: answer,
+            };
+            match engine.wait_longer(request, kind, patience) {
+                Some(rest) => rest.await,
+                None => Err(NodeError::timeout(node(), timeout)),
+            }
         };
 
         Self {

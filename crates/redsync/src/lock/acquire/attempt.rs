@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::Engine;
+use crate::engine::patience::Patience;
 use crate::engine::settings::{AttemptConfig, Settings};
 use crate::engine::state::TokenState;
 use crate::error::Error;
@@ -105,7 +106,9 @@ impl Attempt {
 
     /// Requests the lease from every node, and stores the result.
     pub(super) async fn request_leases(&mut self) {
-        let requesting = self.state().request_leases(self.if_taken, self.time_left());
+        let requesting =
+            self.state()
+                .request_leases(self.if_taken, self.time_left(), self.patience());
         self.result = Some(requesting.await);
     }
 
@@ -151,12 +154,16 @@ impl Attempt {
 
         loop {
             let step = self.step();
-            let left = self.time_left();
+            let (left, patience) = (self.time_left(), self.patience());
             let Step::Raise(number) = step else {
                 return step;
             };
             let state = &self.guard.state;
-            self.result = Some(state.raise_counters(&mut self.course, number, left).await);
+            self.result = Some(
+                state
+                    .raise_counters(&mut self.course, number, left, patience)
+                    .await,
+            );
         }
     }
 
@@ -181,6 +188,10 @@ impl Attempt {
 
     pub(super) const fn state(&self) -> &Arc<TokenState> {
         &self.guard.state
+    }
+
+    fn patience(&self) -> Option<Patience> {
+        self.state().config.settings.patience(self.limit)
     }
 
     fn time_left(&self) -> Duration {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::caller::Caller;
-use crate::engine::settings::Settings;
+use crate::engine::settings::{AttemptConfig, Settings};
 use crate::engine::waiters::Waiters;
 use crate::error::Error;
 use crate::events;
 use crate::lock::guard::Guard;
 use crate::protocol::course::{Setback, Setbacks, Step};
 use crate::protocol::overload::{Departure, LoadMonitor};
-use crate::protocol::{Instant, Ticket};
+use crate::protocol::{Expiry, Instant, RequestTimeout, Ticket};
 use crate::wait::TryLimit;
 
 use super::CallSoFar;
@@ -131,8 +131,20 @@ impl QueueWait<'_> {
     fn begin(&self, fence: Ticket, limit: TryLimit, tries: &mut u32) -> Result<Attempt, Error> {
         *tries = tries.saturating_add(1);
         let engine = &self.waiters.engine;
-        let config = self.settings.config(engine.clock.wall_micros(), || fence)?;
+        let mut config = self.settings.config(engine.clock.wall_micros(), || fence)?;
+        if self.is_too_short(&config) {
+            config = config.with_expiry(Expiry::new(self.settings.outage)?)?;
+        }
         Attempt::begin(engine, config, IfTaken::Queue, limit)
+    }
+
+    /// Returns true for a semaphore's door whose expiry is too short for the nodes' late replies. It
+    /// then needs the expiry of a permit.
+    #[inline]
+    fn is_too_short(&self, config: &AttemptConfig) -> bool {
+        let expiry = config.timing.expiry.as_duration();
+        expiry < self.settings.outage
+            && self.waiters.engine.late_round_trip() > Some(RequestTimeout::patience(expiry))
     }
 
     /// Begins a later attempt. It proposes the current time as the fence, because a node may have
@@ -275,7 +287,13 @@ impl QueueWait<'_> {
 
         loop {
             let now = engine.clock.now();
-            let step = attempt.step();
+            let step = match attempt.step() {
+                // As after a lost yield, the caller draws a new token and keeps its ticket.
+                Step::Wait if self.is_too_short(&attempt.state().config) => {
+                    Step::GiveUp(Setback::LostYield)
+                }
+                step => step,
+            };
             if step != Step::Wait {
                 self.ticket = waiter.ticket();
                 if !matches!(step, Step::GiveUp(_)) {

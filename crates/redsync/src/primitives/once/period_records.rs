@@ -34,7 +34,7 @@ impl RunRecords {
         };
 
         let (engine, timeout) = (&self.engine, self.query_timeout());
-        let mut answers = engine.ask_all(RequestKind::Look, timeout, |node| {
+        let answers = engine.ask_all(RequestKind::Look, timeout, |node| {
             let job = self.job.clone();
             let waited = waited();
             async move {
@@ -49,6 +49,7 @@ impl RunRecords {
                 Ok(stored)
             }
         });
+        let mut answers = answers.with_patience(self.patience());
 
         let mut is_uptime_hidden = false;
         while let Some((index, result)) = answers.next().await {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::{Once, period_records, schedule_records};
 use crate::engine::Engine;
+use crate::engine::patience::Patience;
 use crate::engine::settings::AttemptConfig;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
@@ -298,7 +299,10 @@ impl RunRecords {
                 Err(NodeError::withheld(shared.node_name(index), wait))
             };
 
-            let Err(error) = engine.await_majority(&self.job, answers, on_reply).await else {
+            let Err(error) = engine
+                .await_majority(&self.job, answers.with_patience(self.patience()), on_reply)
+                .await
+            else {
                 return Ok(());
             };
             // After a shutdown, the caller still needs to know why the record is missing.
@@ -313,6 +317,11 @@ impl RunRecords {
 
     pub(super) fn timeout(&self) -> Duration {
         self.config.timing.timeout * SEQUENTIAL_REQUESTS
+    }
+
+    pub(super) fn patience(&self) -> Option<Patience> {
+        let patience = self.config.settings.patience(self.limit)?;
+        Some(patience.for_round_trips(SEQUENTIAL_REQUESTS))
     }
 
     /// Returns the timeout for a query, which takes two round trips. It gets some time even at the

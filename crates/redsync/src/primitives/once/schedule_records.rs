@@ -26,7 +26,7 @@ impl RunRecords {
         let is_guarded = self.config.settings.restart_guard;
 
         let (engine, timeout) = (&self.engine, self.query_timeout());
-        let mut answers = engine.ask_all(RequestKind::Look, timeout, |node| {
+        let answers = engine.ask_all(RequestKind::Look, timeout, |node| {
             let job = self.job.clone();
             let clock = Arc::clone(&self.engine.clock);
             async move {
@@ -43,6 +43,7 @@ impl RunRecords {
                 Ok((stored, shortest_uptime([one, other], took, is_guarded)))
             }
         });
+        let mut answers = answers.with_patience(self.patience());
 
         let mut votes = Vec::new();
         let mut errors = Vec::new();

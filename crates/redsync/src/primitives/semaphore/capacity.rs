@@ -87,7 +87,7 @@ impl CapacityLease {
             let (lease, shared) = (self.clone(), Arc::clone(engine));
             engine
                 .tasks
-                .run_cold(async move { _ = lease.renew_once(&shared, TryLimit::None).await });
+                .run_cold(async move { _ = lease.renew_once(&shared, TryLimit::NoDeadline).await });
         }
     }
 
@@ -103,7 +103,7 @@ impl CapacityLease {
             // If too few nodes answer, the wait itself reports that.
             engine.connect(Some(&self.settings.name)).await;
             if let Err(error @ Error::InvalidOption(_)) =
-                self.renew_once(engine, TryLimit::None).await
+                self.renew_once(engine, TryLimit::NoDeadline).await
             {
                 return error;
             }
@@ -130,7 +130,9 @@ impl CapacityLease {
             }
         };
 
-        let answers = engine.send_record(&self.claim, timeout);
+        let answers = engine
+            .send_record(&self.claim, timeout)
+            .with_patience(self.settings.patience(limit));
         let renewed = engine.await_majority(&self.settings.name, answers, on_reply);
         renewed.await.map_err(|error| {
             // One node with a different number is enough: two callers that start together may

@@ -134,6 +134,30 @@ async fn a_grant_does_not_count_if_the_importer_has_lost_its_data() {
     moving.finish();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_moved_slot_wakes_only_its_own_waiters() {
+    let cluster = settled().await;
+    // With this expiry, no waiter renews its entry during the test.
+    let builder = Redsync::builder().expiry(secs(600)).max_expiry(secs(600));
+    let locks = builder.urls(cluster.url()).connect().await.unwrap();
+    let (moved, _other) = (
+        locks.mutex(NAME).held().await,
+        locks.mutex("f").held().await,
+    );
+    let [waiter, _other] = [NAME, "f"].map(|name| tokio::spawn(locks.mutex(name).lock()));
+    let source = cluster.server(0);
+    wait_until("both wait", DEADLINE, || {
+        source.waiting(NAME) + source.waiting("f") == 2
+    });
+    let entries = source.command_count("zadd");
+
+    cluster.move_slot(cluster.slot_of(NAME), 1);
+    moved.unlock().await.unwrap();
+
+    let _next = soon(waiter).await.unwrap().unwrap();
+    assert_eq!(source.command_count("zadd"), entries);
+}
+
 async fn settled() -> Cluster {
     let cluster = Cluster::with_node_timeout(secs(7));
     assert_eq!(cluster.owner(cluster.slot_of(NAME)), 0);

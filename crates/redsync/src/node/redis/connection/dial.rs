@@ -4,7 +4,7 @@
 //! if the server may fail over, reads its epoch. While an attempt gets no reply, further ones start
 //! in parallel.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -33,8 +33,8 @@ use crate::node::redis::dialect::faults::{
 };
 use crate::node::redis::dialect::info::{self, ServerInfo};
 use crate::node::redis::dialect::keys::Key;
-use crate::node::redis::dialect::pushes::Pushes;
-use crate::node::redis::dialect::slots::HostAndPort;
+use crate::node::redis::dialect::pushes::{Channels, Pushes};
+use crate::node::redis::dialect::slots::{HostAndPort, slot_of};
 use crate::node::redis::dialect::{replies, scripts};
 use crate::node::redis::wire::{Multiplexer, OnPush, Value};
 use crate::runtime::cold::{self, Cold};
@@ -59,6 +59,8 @@ pub(crate) struct Dialler {
     pub(crate) address: Address,
     /// The listeners for the server's messages.
     pub(crate) pushes: Arc<Pushes>,
+    /// For a member of a cluster: those of its slots in which callers have waited.
+    pub(crate) awaited_slots: Mutex<BTreeSet<u16>>,
     /// True if the server has accepted a connection during the current attempt.
     is_connected: AtomicBool,
     /// The server that the sentinels have named in the latest attempt.
@@ -86,11 +88,22 @@ impl Dialler {
         Self {
             address,
             pushes,
+            awaited_slots: Mutex::default(),
             is_connected: AtomicBool::new(false),
             named_primary: Mutex::default(),
             failed_subscriptions: AtomicU32::new(0),
             lookups: Lookups::default(),
             predecessors,
+        }
+    }
+
+    /// Tells the callers that wait on this server that they may have missed a push.
+    pub(super) fn interrupt_waiters(&self) {
+        if let Target::Member(_) = self.address.target {
+            let slots = self.awaited_slots.lock().clone();
+            self.pushes.interrupted_in(&slots);
+        } else {
+            self.pushes.interrupted();
         }
     }
 
@@ -285,7 +298,9 @@ impl Dialler {
 
         let (gone, is_gone) = watch::channel(false);
         let RawConnection { wire, driver } = open;
-        let driver = driver.with_pushes(self.on_push(&capabilities, gone.clone()));
+        let channels = Arc::<Channels>::default();
+        let driver =
+            driver.with_pushes(self.on_push(&capabilities, Arc::clone(&channels), gone.clone()));
         let logging_in = log_in_again(
             login.clone(),
             self.address.label.clone(),
@@ -346,7 +361,7 @@ impl Dialler {
             }
         };
 
-        let connection = Connection::new(wire, driver, epoch, capabilities);
+        let connection = Connection::new(wire, driver, epoch, capabilities, channels);
         Ok(Dialled {
             connection: Arc::new(connection),
             is_gone,
@@ -357,7 +372,13 @@ impl Dialler {
     /// Returns the handler for the server's pushes. Waiters must confirm a pushed grant unless the
     /// server counts its receivers, and its grants need no check. Setting `gone` ends the
     /// connection.
-    fn on_push(&self, capabilities: &Capabilities, gone: watch::Sender<bool>) -> OnPush {
+    fn on_push(
+        &self,
+        capabilities: &Capabilities,
+        channels: Arc<Channels>,
+        gone: watch::Sender<bool>,
+    ) -> OnPush {
+        let is_member = matches!(self.address.target, Target::Member(_));
         let counts_receivers = Arc::clone(&capabilities.counts_receivers);
         let checks_each_grant = capabilities.checks_each_grant;
         let pushes = Arc::clone(&self.pushes);
@@ -372,6 +393,13 @@ impl Dialler {
                 pushes.message(&String::from_utf8_lossy(channel), payload, is_trusted);
             }
             // The client never unsubscribes. If the server does, the channel's slot has moved.
+            [Value::Text(kind), Value::Text(channel), ..]
+                if is_member && kind == b"sunsubscribe" =>
+            {
+                channels.forget(&String::from_utf8_lossy(channel));
+                pushes.interrupted_in(&BTreeSet::from([slot_of(channel)]));
+            }
+            // With one address for a whole cluster, only a new connection may reach that slot.
             [Value::Text(kind), ..] if kind == b"sunsubscribe" => _ = gone.send_replace(true),
             _ => {}
         })

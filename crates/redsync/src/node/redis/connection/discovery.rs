@@ -4,7 +4,7 @@
 
 use std::future::{Future, poll_fn};
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::handshake::{Established, Handshake, RawConnection};
 use crate::node::NodeFault;
@@ -30,47 +30,66 @@ pub(crate) async fn query_all(
     command: &Command,
     is_enough: impl Fn(&Replies) -> bool,
 ) -> Replies {
-    let connections: Vec<IdleConnection> =
-        servers.iter().map(|_| IdleConnection::default()).collect();
-    query_all_reusing(&connections, servers, (login, account), command, is_enough).await
+    let connections: Vec<IdleConnections> =
+        servers.iter().map(|_| IdleConnections::default()).collect();
+    Query::new(&connections, servers, (login, account), command)
+        .until(is_enough)
+        .await
 }
 
-/// Does what [`query_all`] does, but reuses `connections`, one per server, and leaves them open.
-pub(crate) async fn query_all_reusing(
-    connections: &[IdleConnection],
-    servers: &[Endpoint],
-    (login, account): (&Login, &Account),
-    command: &Command,
-    is_enough: impl Fn(&Replies) -> bool,
-) -> Replies {
-    let mut pending = Vec::with_capacity(servers.len());
-    for (index, (connection, server)) in connections.iter().zip(servers).enumerate() {
-        pending.push((index, connection.request(server, login, account, command)));
+/// The unanswered requests of one command to several servers, each with its server's index.
+/// Dropping them closes their connections.
+pub(crate) struct Query<'a>(Vec<(usize, Cold<'a, Result<Value, NodeFault>>)>);
+
+impl<'a> Query<'a> {
+    /// Prepares a query that reuses `connections`, one entry per server, and leaves them open.
+    pub(crate) fn new(
+        connections: &'a [IdleConnections],
+        servers: &'a [Endpoint],
+        (login, account): (&'a Login, &'a Account),
+        command: &'a Command,
+    ) -> Self {
+        let requests = connections
+            .iter()
+            .zip(servers)
+            .map(|(idle, server)| idle.request(server, login, account, command));
+        Self(requests.enumerate().collect())
     }
 
-    let mut answers = Replies::new();
-    let mut grace = Box::pin(tokio::time::sleep(GRACE));
-    let mut is_late = false;
-    poll_fn(|context| {
-        pending.retain_mut(|(index, reply)| match reply.as_mut().poll(context) {
-            Poll::Pending => true,
-            Poll::Ready(answer) => {
-                answers.push((*index, answer));
-                false
+    /// Collects replies for as long as [`query_all`] does.
+    pub(crate) async fn until(&mut self, is_enough: impl Fn(&Replies) -> bool) -> Replies {
+        let mut answers = Replies::new();
+        let mut grace = Box::pin(tokio::time::sleep(GRACE));
+        let mut is_late = false;
+        poll_fn(|context| {
+            self.0
+                .retain_mut(|(index, reply)| match reply.as_mut().poll(context) {
+                    Poll::Pending => true,
+                    Poll::Ready(answer) => {
+                        answers.push((*index, answer));
+                        false
+                    }
+                });
+
+            is_late = is_late || grace.as_mut().poll(context).is_ready();
+            let has_answer = answers.iter().any(|(_, answer)| answer.is_ok());
+            if self.0.is_empty() || is_enough(&answers) || (is_late && has_answer) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
             }
-        });
+        })
+        .await;
 
-        is_late = is_late || grace.as_mut().poll(context).is_ready();
-        let has_answer = answers.iter().any(|(_, answer)| answer.is_ok());
-        if pending.is_empty() || is_enough(&answers) || (is_late && has_answer) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
+        answers
+    }
+
+    /// Waits for the remaining replies, so that the connections to slow servers stay open.
+    pub(crate) async fn finish(mut self) {
+        while !self.0.is_empty() {
+            self.until(|_| false).await;
         }
-    })
-    .await;
-
-    answers
+    }
 }
 
 /// Returns the fault to report. Prefers one that a person can correct to a refused connection.
@@ -81,11 +100,12 @@ pub(crate) fn most_useful_fault(answers: Replies) -> Option<NodeFault> {
         .max_by_key(|fault| fault.remedy().is_some())
 }
 
-/// A connection to one server that is kept open between queries.
+/// The connections to one server that are kept open between queries. Only a slow server, whose
+/// queries overlap, has more than one.
 #[derive(Default)]
-pub(crate) struct IdleConnection(Mutex<Option<RawConnection>>);
+pub(crate) struct IdleConnections(Mutex<Vec<RawConnection>>);
 
-impl IdleConnection {
+impl IdleConnections {
     #[inline(never)]
     fn request<'a>(
         &'a self,
@@ -96,7 +116,8 @@ impl IdleConnection {
     ) -> Cold<'a, Result<Value, NodeFault>> {
         Box::pin(async move {
             // Taken out, so that a cancelled query closes the connection: the server may never reply.
-            let idle = self.0.lock().take();
+            let idle = self.0.lock().pop();
+            let began = Instant::now();
             let answered = match idle {
                 Some(mut open) => open
                     .request(command)
@@ -126,7 +147,11 @@ impl IdleConnection {
                 Some(answered) => answered,
             };
 
-            *self.0.lock() = Some(open);
+            let mut idle = self.0.lock();
+            if began.elapsed() < GRACE {
+                idle.clear();
+            }
+            idle.push(open);
             match answer {
                 Value::Error(error) => Err(refused(error.code(), error.details(), account)),
                 answer => Ok(answer),

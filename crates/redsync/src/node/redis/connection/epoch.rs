@@ -35,7 +35,7 @@ use crate::node::redis::dialect::keys::{MARKER, marker_in_slot};
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::dialect::shards::{self, Shards};
 use crate::node::redis::dialect::slots::{SlotMap, has_moved};
-use crate::node::redis::wire::{ErrorReply, RequestError, Value};
+use crate::node::redis::wire::{ErrorReply, Multiplexer, Pending, RequestError, Value};
 use crate::node::{NodeFault, Remedy, Uptime};
 use crate::protocol;
 use crate::protocol::failover::Epoch;
@@ -59,6 +59,8 @@ pub(crate) struct PrimaryEpoch {
     predecessors: Arc<Predecessors>,
     /// The start of the epoch. `None` if the server did not report it.
     known: Mutex<Option<EpochStart>>,
+    /// The number of the reply to the last [`send_refresh`](Self::send_refresh), and when it was sent.
+    last_refresh: Mutex<Option<(u64, protocol::Instant)>>,
 }
 
 #[derive(Debug)]
@@ -278,6 +280,7 @@ impl PrimaryEpoch {
             endpoint,
             predecessors,
             known: Mutex::new(None),
+            last_refresh: Mutex::new(None),
         }
     }
 
@@ -376,6 +379,23 @@ impl PrimaryEpoch {
         // this server. INFO reports whole seconds, so the true lag may be one more. Subtracting
         // that second keeps it within the cut-off time.
         script.number(self.cut_off.as_secs().saturating_sub(1).max(1))
+    }
+
+    /// Runs the script for a request that has found the epoch [stale](Self::is_stale). Returns its
+    /// reply, and when it was sent. Requests share a call that is unanswered and not yet stale itself.
+    pub(super) fn send_refresh(&self, wire: &Arc<Multiplexer>) -> (Pending, protocol::Instant) {
+        let now = SystemClock.now();
+        let last = *self.last_refresh.lock();
+        if let Some((number, sent)) = last
+            && now.saturating_since(sent) < CHECKED_EVERY
+            && let Some(reply) = wire.follow(number)
+        {
+            return (reply, sent);
+        }
+
+        let reply = wire.send(&self.refresh_command());
+        *self.last_refresh.lock() = reply.number().map(|number| (number, now));
+        (reply, now)
     }
 
     /// Returns the command that only reads the marker.

@@ -1,15 +1,18 @@
 //! Implements the future of one request on an open connection.
 //!
 //! It reports the outcome to the reconnecting connection: a reply, a broken connection, or a
-//! timeout if the caller drops it. These reports decide when the connection is replaced.
+//! timeout if it is dropped or overdue. These reports decide when the connection is replaced.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
+use std::time::Duration;
 
 use super::open::Connection;
 use super::reconnecting::Shared;
+use super::silence::Timeout;
+use crate::node::overdue::Overdue;
 use crate::node::redis::dialect::client::{Command, Reply};
 use crate::node::redis::wire::{Pending, Value};
 use crate::node::{Answer, NodeFault};
@@ -52,6 +55,8 @@ enum Stage {
     /// Sent when the future is first polled.
     Unsent(Command),
     Sent(Pending),
+    /// Its timeout has been reported, with this patience.
+    Overdue(Pending, Duration),
     Answered,
 }
 
@@ -83,6 +88,24 @@ impl<'a> Exchange<'a> {
             stage: Stage::Sent(reply),
         }
     }
+
+    /// Returns false if the server had no time to answer.
+    fn report_timeout(&self, patience: Option<Duration>) -> bool {
+        let timeout = Timeout::new(self.since, clock::coarse_now(), patience);
+        timeout
+            .inspect(|timeout| self.shared.on_timeout(&self.connection, *timeout))
+            .is_some()
+    }
+
+    #[cold]
+    fn become_overdue(&mut self, patience: Duration) {
+        self.stage = match std::mem::replace(&mut self.stage, Stage::Answered) {
+            Stage::Sent(reply) if self.report_timeout(Some(patience)) => {
+                Stage::Overdue(reply, patience)
+            }
+            stage => stage,
+        };
+    }
 }
 
 impl Future for Exchange<'_> {
@@ -91,13 +114,19 @@ impl Future for Exchange<'_> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
         if let Stage::Unsent(command) = &this.stage {
+            Overdue::check_send()?;
             this.stage = Stage::Sent(this.connection.wire.send(command));
         }
 
-        let Stage::Sent(reply) = &mut this.stage else {
+        let (Stage::Sent(reply) | Stage::Overdue(reply, _)) = &mut this.stage else {
             unreachable!("a future is not polled any more after it has completed");
         };
-        let reply = ready!(Pin::new(reply).poll(context));
+        let Poll::Ready(reply) = Pin::new(reply).poll(context) else {
+            if let Some(overdue) = Overdue::current() {
+                this.become_overdue(overdue.patience);
+            }
+            return Poll::Pending;
+        };
 
         this.stage = Stage::Answered;
         Poll::Ready(this.shared.on_reply(&this.connection, this.since, reply))
@@ -106,8 +135,10 @@ impl Future for Exchange<'_> {
 
 impl Drop for Exchange<'_> {
     fn drop(&mut self) {
-        if matches!(self.stage, Stage::Sent(_)) {
-            self.shared.on_timeout(&self.connection, self.since);
+        match self.stage {
+            Stage::Sent(_) => _ = self.report_timeout(None),
+            Stage::Overdue(_, patience) => _ = self.report_timeout(Some(patience)),
+            Stage::Unsent(_) | Stage::Answered => {}
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! `dial` opens a connection by way of `stream` and `handshake`, after `sentinel` and `discovery`
 //! have found the primary. `open` holds it with its `capabilities`, and `reconnecting` replaces it
-//! when it breaks. `requests` sends each request with its checks: `epoch` and `predecessor` for
+//! when it breaks, or when `silence` says so. `requests` sends each request with its checks: `epoch` and `predecessor` for
 //! failovers, `replicas` for replication, and `lax_servers` for servers that accept writes which
 //! they should refuse. `exchange` is the future of one request. `uptime` shares readings of the
 //! uptime.
@@ -20,5 +20,6 @@ pub(crate) mod reconnecting;
 pub(crate) mod replicas;
 pub(crate) mod requests;
 pub(crate) mod sentinel;
+mod silence;
 pub(crate) mod stream;
 pub(crate) mod uptime;

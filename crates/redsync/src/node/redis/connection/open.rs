@@ -2,7 +2,7 @@
 //! epoch. A new connection starts without any of it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use tokio::runtime::Handle;
@@ -10,6 +10,8 @@ use tokio::task::AbortHandle;
 
 use super::capabilities::Capabilities;
 use super::epoch::PrimaryEpoch;
+use super::replicas::Rounds;
+use super::silence::Silence;
 use crate::clock;
 use crate::node::fault::is_transient;
 use crate::node::redis::dialect::pushes::Channels;
@@ -20,17 +22,17 @@ use crate::runtime::cold;
 /// A connection that works as far as the client knows.
 pub(crate) struct Connection {
     pub(crate) wire: Arc<Multiplexer>,
-    /// Requests in a row that were dropped unanswered.
-    pub(crate) silent_requests: AtomicU32,
-    /// When the client sent the last request that was answered, in nanoseconds of the system's
-    /// clock.
-    pub(crate) used: AtomicU64,
+    pub(super) silence: Silence,
+    /// True once it has been given up for another reason than its silence.
+    pub(super) is_unusable: AtomicBool,
     pub(crate) capabilities: Capabilities,
-    pub(crate) channels: Channels,
+    pub(crate) channels: Arc<Channels>,
     /// For each [`Preloaded`] script, whether it has been sent.
-    preloaded: [AtomicBool; 4],
+    preloaded: [AtomicBool; 5],
     /// Present if the server may fail over.
     pub(crate) epoch: Option<PrimaryEpoch>,
+    /// Used only on a connection for `WAIT`.
+    pub(super) rounds: Rounds,
     pub(crate) since: Instant,
     /// Where the connection's driver runs.
     pub(crate) runtime: Handle,
@@ -53,15 +55,17 @@ impl Connection {
         driver: ConnectionDriver,
         epoch: Option<PrimaryEpoch>,
         capabilities: Capabilities,
+        channels: Arc<Channels>,
     ) -> Self {
         Self {
             wire,
-            silent_requests: AtomicU32::new(0),
-            used: AtomicU64::new(clock::coarse_now().as_nanos()),
+            silence: Silence::new(clock::coarse_now()),
+            is_unusable: AtomicBool::new(false),
             capabilities,
-            channels: Channels::default(),
+            channels,
             preloaded: Default::default(),
             epoch,
+            rounds: Rounds::default(),
             since: Instant::now(),
             runtime: Handle::current(),
             _driver: driver,
@@ -80,6 +84,7 @@ impl Connection {
             Preloaded::Batch => &scripts::BATCH,
             Preloaded::AcquireFenced => &scripts::ACQUIRE_FENCED,
             Preloaded::AcquireChecked => &scripts::ACQUIRE_CHECKED,
+            Preloaded::Extend => &scripts::EXTEND,
         };
         let reply = self.wire.send(&source.load());
         // Set after sending, so that no other thread's call overtakes the load.
@@ -122,4 +127,6 @@ pub(crate) enum Preloaded {
     AcquireFenced,
     /// Likewise.
     AcquireChecked,
+    /// On a slow server, a first renewal would take twice as long as the others.
+    Extend,
 }

@@ -4,7 +4,7 @@
 //! All requests share one multiplexed connection. One task connects at a time. Callers wait for it
 //! before their deadlines begin, and fail fast while the server is known to be down. A connection
 //! is replaced if it leaves requests unanswered, or if its server refuses to write and may have
-//! been demoted.
+//! been demoted. A silent connection is taken back if it answers before another is open.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
+use tokio::task::AbortHandle;
 
 use super::capabilities::Capabilities;
 use super::dial::{CONNECT_TIMEOUT, DIAL_AGAIN, Dialled, Dialler, MAX_FAILED_SUBSCRIPTIONS};
@@ -22,8 +23,10 @@ use super::open::Connection;
 use super::predecessor::Predecessors;
 use super::replicas::Replicas;
 use super::sentinel::{self};
+use super::silence::{Slowness, Timeout};
 use super::uptime::UptimeReadings;
 use crate::node::latency::LatencyEstimate;
+use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::{Address, Failover, Target};
 use crate::node::redis::dialect::client::Reply;
@@ -55,20 +58,6 @@ const RECONNECT_FACTOR: u32 = 3;
 /// with each failure, with jitter.
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
-
-/// A request that is dropped unanswered after this long counts against its connection.
-const SILENCE: Duration = Duration::from_millis(40);
-
-/// After this many such requests in a row, the connection is replaced.
-const SILENT_REQUESTS: u32 = 2;
-
-/// One such request is enough if the connection was idle for this long. Load balancers and NAT
-/// forget idle connections silently.
-const IDLE: Duration = Duration::from_secs(1);
-
-/// One is also enough if nothing has been answered for this long since it was sent. On a machine
-/// that was frozen, no clock may show that the connection was idle.
-const LONG_SILENCE: Duration = Duration::from_millis(300);
 
 /// Reconnects are rate-limited: a burst of this many, then one per [`RECONNECT_INTERVAL`]. Some
 /// servers accept every connection and then break it.
@@ -107,6 +96,9 @@ pub(crate) struct ReconnectingConnection {
 pub(crate) struct Shared {
     pub(crate) dialler: Arc<Dialler>,
     state: Mutex<State>,
+    /// The last connection that has opened. Lock order: after `state`.
+    latest: Mutex<Weak<Connection>>,
+    slowness: Slowness,
     /// The INFO of the current and the previous server. Updated before a connection is used.
     history: ServerHistory,
     readings: UptimeReadings,
@@ -136,6 +128,9 @@ enum State {
         since: Instant,
         /// Where the task runs.
         runtime: runtime::Id,
+        task: AbortHandle,
+        /// How many attempts in a row have failed before.
+        failures: u32,
     },
     Up(Arc<Connection>),
     Down {
@@ -143,6 +138,12 @@ enum State {
         failures: u32,
         retry_at: Instant,
     },
+}
+
+impl State {
+    fn uses(&self, connection: &Arc<Connection>) -> bool {
+        matches!(self, Self::Up(open) if Arc::ptr_eq(open, connection))
+    }
 }
 
 impl ReconnectingConnection {
@@ -180,6 +181,8 @@ impl ReconnectingConnection {
         let shared = Shared {
             dialler: Arc::new(dialler),
             state: Mutex::new(State::Idle),
+            latest: Mutex::default(),
+            slowness: Slowness::default(),
             history: ServerHistory::default(),
             burst_restored_at: Mutex::default(),
             demotions: AtomicU32::new(0),
@@ -253,7 +256,7 @@ impl ReconnectingConnection {
 
     #[inline(never)]
     fn new_connection(&self) -> Cold<'_, Result<Arc<Connection>, NodeFault>> {
-        Box::pin(self.connect_or_join())
+        Box::pin(async { Overdue::ends(self.connect_or_join()).await? })
     }
 
     /// Starts an attempt to connect, or joins the one that is under way.
@@ -309,21 +312,23 @@ impl ReconnectingConnection {
                             runtime,
                             Arc::<Shared>::downgrade(&self.shared),
                         );
-                        *state = State::Connecting {
-                            done: done.clone(),
-                            failed: failed.clone(),
-                            since,
-                            runtime,
-                        };
 
                         let connecting = Arc::clone(&self.shared).connect(failures, finished);
                         if let Some(latency) = LatencyEstimate::current() {
                             *self.shared.latency.lock() = Some(latency);
                         }
-                        cold::spawn(LatencyEstimate::scope(
+                        let task = cold::spawn(LatencyEstimate::scope(
                             LatencyEstimate::current(),
                             connecting,
                         ));
+                        *state = State::Connecting {
+                            done: done.clone(),
+                            failed: failed.clone(),
+                            since,
+                            runtime,
+                            task: task.abort_handle(),
+                            failures,
+                        };
                         (done, failed)
                     }
                 }
@@ -364,6 +369,11 @@ impl ReconnectingConnection {
         if let Some(connection) = self.current() {
             self.shared.replace(&connection, None);
         }
+    }
+
+    /// True if requests time out although the server answers them.
+    pub(crate) fn is_slow(&self) -> bool {
+        self.shared.slowness.is_proved(clock::coarse_now())
     }
 
     /// True if the server may fail over.
@@ -475,6 +485,7 @@ impl Shared {
                     server_info,
                     ..
                 }) => {
+                    *self.latest.lock() = Arc::downgrade(connection);
                     self.history.record(server_info.clone());
                     self.was_genuine
                         .store(connection.capabilities.is_genuine, Ordering::Relaxed);
@@ -499,7 +510,7 @@ impl Shared {
         }) = connected
         {
             // Waiters that could not reach the server may retry now.
-            self.dialler.pushes.interrupted();
+            self.dialler.interrupt_waiters();
             // The connection's driver runs in this runtime. If the runtime ends, this task ends
             // too, and gives the connection up.
             let end = ReplaceOnDrop {
@@ -542,10 +553,9 @@ impl Shared {
     ) -> Result<Value, NodeFault> {
         match reply {
             Ok(value) => {
-                if connection.silent_requests.load(Ordering::Relaxed) > 0 {
-                    connection.silent_requests.store(0, Ordering::Relaxed);
+                if connection.silence.record_reply(since) {
+                    self.take_back(connection);
                 }
-                connection.used.store(since.as_nanos(), Ordering::Relaxed);
 
                 match &value {
                     Value::Error(error) if is_demotion(error) => {
@@ -586,22 +596,63 @@ impl Shared {
         }
     }
 
-    /// Counts a request that its caller has dropped, if the server had time to
-    /// answer. Without this count, a half-open connection would time out forever, and never be
-    /// replaced.
-    pub(crate) fn on_timeout(&self, connection: &Arc<Connection>, since: protocol::Instant) {
-        let waited = clock::coarse_now().saturating_since(since);
-        if waited < SILENCE {
+    /// Gives the connection up if it seems dead. Otherwise a half-open one would time out forever.
+    /// It stays open for a while, because a reply would show that its server is only slow.
+    pub(super) fn on_timeout(self: &Arc<Self>, connection: &Arc<Connection>, timeout: Timeout) {
+        let replies = connection.wire.replies();
+        if !self.state.lock().uses(connection)
+            || !connection
+                .silence
+                .record_timeout(timeout, replies, &self.slowness)
+        {
             return;
         }
 
-        let silent = connection.silent_requests.fetch_add(1, Ordering::Relaxed) + 1;
-        let used = protocol::Instant::from_nanos(connection.used.load(Ordering::Relaxed));
-        let was_idle = since.saturating_since(used) >= IDLE;
-        let is_long_silent = used <= since && waited >= LONG_SILENCE;
-        if silent >= SILENT_REQUESTS || was_idle || is_long_silent {
-            self.replace(connection, None);
+        let next_reply = connection.wire.follow(replies);
+        self.give_up(connection, || self.state_after_replacement(None));
+
+        let (shared, silent) = (Arc::downgrade(self), Arc::clone(connection));
+        cold::spawn_in(&connection.runtime, async move {
+            if let Some(reply) = next_reply {
+                _ = tokio::time::timeout(timeout.expiry(), reply).await;
+            }
+            if let Some(shared) = shared.upgrade().filter(|_| silent.wire.replies() > replies) {
+                shared.slowness.record(timeout, clock::coarse_now());
+                shared.take_back(&silent);
+            }
+        });
+    }
+
+    /// Uses a connection again that has ended its silence.
+    ///
+    /// SAFETY RULE (protocol §5): not once another has opened, because the uptime that the client
+    /// knows is then that of the other's server.
+    #[cold]
+    fn take_back(&self, connection: &Arc<Connection>) {
+        let former = {
+            let mut state = self.state.lock();
+            let is_latest = self.latest.lock().as_ptr() == Arc::as_ptr(connection);
+            if !is_latest
+                || state.uses(connection)
+                || connection.is_unusable.load(Ordering::Relaxed)
+            {
+                return;
+            }
+            std::mem::replace(&mut *state, State::Up(Arc::clone(connection)))
+        };
+
+        if let State::Connecting { task, .. } = &former {
+            // That also wakes the callers that wait for it.
+            task.abort();
         }
+        if let State::Connecting { failures, .. } | State::Down { failures, .. } = former
+            && failures > 0
+            && self.is_reported
+        {
+            events::connected(&self.dialler.address.label, failures, &[]);
+        }
+        // Waiters that could not reach the server may retry now.
+        self.dialler.interrupt_waiters();
     }
 
     /// Gives up the connection to a server that refused to write. It may have been demoted, and its
@@ -620,9 +671,7 @@ impl Shared {
                 .min(MAX_DEMOTED_BACKOFF),
         };
 
-        if age < pause
-            || !matches!(&*self.state.lock(), State::Up(open) if Arc::ptr_eq(open, connection))
-        {
+        if age < pause || !self.state.lock().uses(connection) {
             return;
         }
 
@@ -633,33 +682,40 @@ impl Shared {
 
     /// Gives a connection up. `why` is the cause, if it is known. The next caller opens a new one.
     pub(crate) fn replace(&self, gone: &Arc<Connection>, why: Option<&NodeFault>) {
-        self.give_up(gone, || {
-            let Some(retry_at) = self.count_replacement() else {
-                return State::Idle;
-            };
-            let is_too_large = why.is_some_and(NodeFault::is_reply_too_large);
-            let why = why.map(|fault| format!(": {fault}")).unwrap_or_default();
-            let fault = NodeFault::unreachable(format!("{KEEPS_BREAKING}{why}"))
-                .with_reply_too_large(is_too_large);
-            State::Down {
-                fault: self.dialler.name_server(fault),
-                failures: 0,
-                retry_at,
-            }
-        });
+        self.give_up_for_good(gone, || self.state_after_replacement(why));
+    }
+
+    fn state_after_replacement(&self, why: Option<&NodeFault>) -> State {
+        let Some(retry_at) = self.count_replacement() else {
+            return State::Idle;
+        };
+        let is_too_large = why.is_some_and(NodeFault::is_reply_too_large);
+        let why = why.map(|fault| format!(": {fault}")).unwrap_or_default();
+        let fault = NodeFault::unreachable(format!("{KEEPS_BREAKING}{why}"))
+            .with_reply_too_large(is_too_large);
+        State::Down {
+            fault: self.dialler.name_server(fault),
+            failures: 0,
+            retry_at,
+        }
     }
 
     /// Gives up a connection whose runtime has ended. That says nothing about its server, so the
     /// rate limit does not count it.
     fn lose_runtime(&self, gone: &Arc<Connection>) {
-        self.give_up(gone, || State::Idle);
+        self.give_up_for_good(gone, || State::Idle);
+    }
+
+    fn give_up_for_good(&self, gone: &Arc<Connection>, next: impl FnOnce() -> State) {
+        gone.is_unusable.store(true, Ordering::Relaxed);
+        self.give_up(gone, next);
     }
 
     /// Changes the state, unless this connection has already been replaced.
     fn give_up(&self, gone: &Arc<Connection>, next: impl FnOnce() -> State) {
         {
             let mut state = self.state.lock();
-            if !matches!(&*state, State::Up(connection) if Arc::ptr_eq(connection, gone)) {
+            if !state.uses(gone) {
                 return;
             }
             *state = next();
@@ -671,7 +727,7 @@ impl Shared {
                     .store(0, Ordering::Relaxed);
             }
         }
-        self.dialler.pushes.interrupted();
+        self.dialler.interrupt_waiters();
     }
 
     /// Counts a replaced connection. If there were too many, returns when the next caller may

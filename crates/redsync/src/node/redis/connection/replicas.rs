@@ -20,16 +20,11 @@ pub(crate) struct Replicas {
     pub(crate) needed: u32,
     /// A second connection, because `WAIT` blocks it.
     server: ReconnectingConnection,
-    rounds: Rounds,
 }
 
 impl Replicas {
     pub(crate) fn new(needed: u32, server: ReconnectingConnection) -> Self {
-        Self {
-            needed,
-            server,
-            rounds: Rounds::default(),
-        }
+        Self { needed, server }
     }
 
     /// Waits until enough replicas have the lease that the server has just granted.
@@ -64,7 +59,13 @@ impl Replicas {
             }
         };
 
-        let confirmed = match self.rounds.next(count).await {
+        // The rounds belong to their connection, so that one on a dead connection holds nobody up.
+        let waiting = self
+            .server
+            .connection()
+            .await
+            .map_err(NodeFault::perhaps_applied)?;
+        let confirmed = match waiting.rounds.next(count).await {
             Ok(confirmed) => confirmed,
             Err(fault) => {
                 if fault.code() == Some(TAKEN_OVER) {
@@ -122,7 +123,7 @@ impl Replicas {
 
 /// Coalesces calls of `WAIT`: one round serves all callers that arrived before it began.
 #[derive(Default)]
-struct Rounds {
+pub(super) struct Rounds {
     /// The number of the latest caller.
     callers: AtomicU64,
     last: Mutex<Round>,

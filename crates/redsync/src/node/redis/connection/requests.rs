@@ -15,6 +15,7 @@ use super::exchange::{Exchange, Executing};
 use super::open::Connection;
 use super::sentinel::Sentinels;
 use crate::clock::{Clock, SystemClock};
+use crate::node::overdue::Overdue;
 use crate::node::redis::dialect::client::{Command, Effect};
 use crate::node::redis::dialect::faults::unless_transient;
 use crate::node::redis::dialect::pushes::echo_command;
@@ -81,6 +82,7 @@ impl ReconnectingConnection {
                 return Ok((refusal, None));
             }
 
+            Overdue::check_send()?;
             // ASKING applies only to the next command, so both are sent together.
             let request = || {
                 let [_, reply] = connection
@@ -116,13 +118,8 @@ impl ReconnectingConnection {
             return Ok(None);
         };
 
-        let asked = SystemClock.now();
-        let reply = Exchange::begin(
-            &self.shared,
-            Arc::clone(connection),
-            epoch.refresh_command(),
-        )
-        .await?;
+        let (reply, asked) = epoch.send_refresh(&connection.wire);
+        let reply = Exchange::sent(&self.shared, Arc::clone(connection), reply).await?;
         epoch.record_refresh(&reply, asked);
 
         if has_moved(&reply) {

@@ -15,7 +15,8 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::discovery::{IdleConnection, Replies, most_useful_fault, query_all_reusing};
+use super::dial::CONNECT_TIMEOUT;
+use super::discovery::{IdleConnections, Query, Replies, most_useful_fault};
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::config::address::SentinelPrimary;
 use crate::node::redis::config::endpoint::Endpoint;
@@ -39,10 +40,10 @@ impl SentinelPrimary {
     pub(crate) fn find(&self) -> Cold<'_, Result<(Endpoint, Sentinels), NodeFault>> {
         Box::pin(async move {
             let polled_at = SystemClock.now();
-            let connections: Vec<IdleConnection> = self
+            let connections: Vec<IdleConnections> = self
                 .sentinels
                 .iter()
-                .map(|_| IdleConnection::default())
+                .map(|_| IdleConnections::default())
                 .collect();
             let answers = self.query(&connections).await;
 
@@ -88,7 +89,7 @@ impl SentinelPrimary {
 
     /// Returns the answers as soon as most sentinels agree. Waits for the others at most for
     /// [`REPLY_TIMEOUT`] after the first address.
-    async fn query(&self, connections: &[IdleConnection]) -> Replies {
+    async fn query(&self, connections: &[IdleConnections]) -> Replies {
         let (received, mut so_far) = watch::channel(Replies::new());
         let is_decided = |answers: &Replies| {
             received.send_if_modified(|known| {
@@ -107,9 +108,10 @@ impl SentinelPrimary {
 
         let login = (&self.login, &self.account);
         let command = self.command();
+        let mut query = Query::new(connections, &self.sentinels, login, &command);
         tokio::select! {
             biased;
-            answers = query_all_reusing(connections, &self.sentinels, login, &command, is_decided) => answers,
+            answers = query.until(is_decided) => answers,
             () = others_are_silent => received.borrow().clone(),
         }
     }
@@ -134,7 +136,7 @@ impl SentinelPrimary {
 /// taken while they are down.
 pub(crate) struct Sentinels {
     watched: SentinelPrimary,
-    connections: Vec<IdleConnection>,
+    connections: Vec<IdleConnections>,
     /// The server to which the connection leads.
     server: Named,
     status: watch::Sender<Status>,
@@ -184,16 +186,14 @@ impl Sentinels {
 
         let sentinels = Arc::clone(self);
         cold::spawn_in(runtime, async move {
-            if sentinels.poll(now).await == Verdict::Another {
-                leave();
-            }
+            sentinels.poll(now, Box::new(leave)).await;
         });
     }
 
     /// Polls all sentinels. Publishes the verdict as soon as enough have replied, so that requests
     /// need not wait for the slowest.
     #[inline(never)]
-    fn poll(&self, polled_at: Instant) -> Cold<'_, Verdict> {
+    fn poll(&self, polled_at: Instant, leave: Box<dyn FnOnce() + Send>) -> Cold<'_, ()> {
         Box::pin(async move {
             let SentinelPrimary {
                 sentinels,
@@ -215,15 +215,9 @@ impl Sentinels {
             };
 
             let command = self.watched.command();
-            let answers = query_all_reusing(
-                &self.connections,
-                sentinels,
-                (login, account),
-                &command,
-                is_replaced,
-            );
+            let mut query = Query::new(&self.connections, sentinels, (login, account), &command);
 
-            let verdict = match timeout(POLL_INTERVAL, answers).await {
+            let verdict = match timeout(POLL_INTERVAL, query.until(is_replaced)).await {
                 Ok(answers) => {
                     self.record_agreement(polled_at, &answers);
                     let votes = count_votes(&self.server, &answers);
@@ -237,7 +231,10 @@ impl Sentinels {
             };
 
             self.record(polled_at, verdict);
-            verdict
+            if verdict == Verdict::Another {
+                return leave();
+            }
+            _ = timeout(CONNECT_TIMEOUT, query.finish()).await;
         })
     }
 

@@ -2,7 +2,7 @@
 //! free lock. Each client has its own channel. This file parses a message, and passes it to that
 //! client's listener.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::sync::{Arc, Weak};
 
@@ -11,6 +11,7 @@ use tokio::sync::OnceCell;
 use super::client::Command;
 use super::keys;
 use super::scripts::ECHO;
+use super::slots::slot_of;
 use crate::node::{ClientId, Grant, Listener, NodeFault};
 use crate::protocol::{Fence, LockName, Round, Token};
 use crate::sync::Mutex;
@@ -50,10 +51,20 @@ impl Pushes {
 
     /// Notifies all listeners that messages may have been lost.
     pub(crate) fn interrupted(&self) {
-        let listeners: Vec<_> = self.0.lock().values().filter_map(Weak::upgrade).collect();
-        for listener in &listeners {
+        for listener in self.listeners() {
             listener.interrupted();
         }
+    }
+
+    /// Does the same for the locks in these `slots` of a cluster.
+    pub(crate) fn interrupted_in(&self, slots: &BTreeSet<u16>) {
+        for listener in self.listeners() {
+            listener.interrupted_for(&|name| slots.contains(&slot_of(name.as_str().as_bytes())));
+        }
+    }
+
+    fn listeners(&self) -> Vec<Arc<dyn Listener>> {
+        self.0.lock().values().filter_map(Weak::upgrade).collect()
     }
 }
 
@@ -94,6 +105,11 @@ impl Channels {
     /// Returns the result of the subscription to `channel`, if there has been one.
     pub(crate) fn is_subscribed(&self, channel: &str) -> Option<bool> {
         self.0.lock().get(channel)?.get().copied()
+    }
+
+    /// Records that the server has ended the subscription to `channel`.
+    pub(crate) fn forget(&self, channel: &str) {
+        self.0.lock().remove(channel);
     }
 
     /// Subscribes once. Returns false if the server or the client refuses subscriptions. After a

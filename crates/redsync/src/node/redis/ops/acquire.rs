@@ -373,6 +373,10 @@ pub(crate) async fn extend_lease(
         (true, _) => (&scripts::EXTEND_SHARED, &shared[..]),
     };
 
+    if !claim.token.is_shared() {
+        preload(route, &claim.name, Preloaded::Extend);
+    }
+
     let mut reply = None;
     if claim.purpose == Purpose::Hold {
         let with_queue = Keys::new(&claim.name).all();

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::node::fault::is_transient;
+use crate::node::overdue::Overdue;
 use crate::node::redis::connection::capabilities::Probe;
 use crate::node::redis::connection::exchange::{Exchange, Executing};
 use crate::node::redis::connection::open::{Connection, Preloaded};
@@ -39,6 +40,7 @@ pub(crate) fn add_to_batch<'a>(
         connection.preload(Preloaded::Batch);
     }
 
+    Overdue::check_send().ok()?;
     let begin = |is_uncached| BATCH.head(is_uncached || connection.capabilities.needs_sources);
     let reply = connection.wire.send_in_batch(name.as_str(), begin, add)?;
 

@@ -10,7 +10,7 @@
 mod resharding;
 mod slot_records;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use self::slot_records::SlotRecords;
 use crate::clock::{Clock, SystemClock};
+use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::{Address, Members, Target};
 use crate::node::redis::config::endpoint::Endpoint;
@@ -55,6 +56,8 @@ struct Topology {
     /// The primary that keeps each slot. Empty until the first refresh.
     owners: Vec<Option<HostAndPort>>,
     records: SlotRecords,
+    /// For each slot that is half moved, since when it has turned waiters away.
+    half_moved: HashMap<u16, Instant>,
     /// All members in the latest slot map, including replicas.
     known_members: Vec<HostAndPort>,
     /// Identifies the cluster: the smallest server id. It is the same on all clients, and a
@@ -72,17 +75,32 @@ impl Topology {
         self.owners.get(usize::from(slot))?.as_ref()
     }
 
-    /// Gives `slot` to `owner`, and adds the change to the slot's history.
-    fn set_owner(&mut self, slot: u16, owner: Option<HostAndPort>) {
-        let Some(present) = self.owners.get_mut(usize::from(slot)) else {
-            return;
+    /// Gives `slot` to `owner`, and adds the change to the slot's history. Returns true if it is a
+    /// change.
+    fn set_owner(&mut self, slot: u16, owner: Option<HostAndPort>) -> bool {
+        let Some(present) = self
+            .owners
+            .get_mut(usize::from(slot))
+            .filter(|it| **it != owner)
+        else {
+            return false;
         };
         let former = std::mem::replace(present, owner);
-        if former != *present
-            && let Some(history) = self.records.history(slot)
-        {
+        self.half_moved.remove(&slot);
+        if let Some(server) = former.as_ref().and_then(|former| self.servers.get(former)) {
+            server.shared.dialler.awaited_slots.lock().remove(&slot);
+        }
+        if let Some(history) = self.records.history(slot) {
             history.record_change(former, present.as_ref());
         }
+        true
+    }
+
+    /// Returns the least pause of a waiter that a half-moved `slot` has turned away. It grows with
+    /// the move, because each of the waiter's requests begins its own backoff anew.
+    fn waiter_pause(&mut self, slot: u16) -> Duration {
+        let since = self.half_moved.entry(slot).or_insert_with(Instant::now);
+        (since.elapsed() / 4).min(MAX_WAITER_PAUSE)
     }
 }
 
@@ -180,7 +198,10 @@ impl Cluster {
                 // The slot is moving. Only some of the lock's keys have moved, or the importer
                 // disagrees with the owner for a moment. The next try begins at the owner again.
                 "TRYAGAIN" | "MOVED" | "ASK" => {
-                    sleep(pause).await;
+                    if let Some(slot) = slot.filter(|_| command.effect() == Effect::Queues) {
+                        pause = pause.max(self.topology.lock().waiter_pause(slot));
+                    }
+                    Overdue::ends(sleep(pause)).await?;
                     pause = (pause * 2).min(MAX_PAUSE);
                 }
                 "CLUSTERDOWN" => {
@@ -241,12 +262,16 @@ impl Cluster {
                 return answer;
             }
 
-            if !self.topology.lock().servers.contains_key(address) {
+            let Some(server) = self.topology.lock().servers.get(address).cloned() else {
                 let (host, port) = address;
                 let message = format!(
                     "{host}:{port} does not answer, and another server has taken its place"
                 );
                 return Err(NodeFault::disconnected(message));
+            };
+            // The retries of an overdue request show whether the server is still silent.
+            if server.is_slow() || Overdue::current().is_some() {
+                continue;
             }
 
             let before = self
@@ -302,7 +327,7 @@ impl Cluster {
         if let Some(found) = self.known_server(slot) {
             return Ok(found);
         }
-        self.refresh_slots().await?;
+        Overdue::ends(self.refresh_slots()).await??;
         self.known_server(slot).ok_or_else(|| {
             NodeFault::refused(
                 "CLUSTERDOWN",
@@ -387,7 +412,9 @@ impl Cluster {
         match to {
             Redirected::To(owner) => {
                 self.get_or_add_server(&owner);
-                self.topology.lock().set_owner(slot, Some(owner));
+                if self.topology.lock().set_owner(slot, Some(owner)) {
+                    self.pushes.interrupted_in(&BTreeSet::from([slot]));
+                }
             }
             // The redirection names no host, but the slot map does.
             Redirected::Unnamed(_) => self.apply_slots(self.fetch_slots(from).await?),
@@ -463,7 +490,7 @@ impl Cluster {
             .lock()
             .refreshed_at
             .is_some_and(|at| at.elapsed() < REFRESH_INTERVAL);
-        if !is_recent && self.refresh_slots().await.is_ok() {
+        if !is_recent && matches!(Overdue::ends(self.refresh_slots()).await, Ok(Ok(()))) {
             tracing::debug!(suspect = %suspect.0, port = suspect.1, "asked the cluster for its slots");
         }
     }
@@ -563,7 +590,7 @@ impl Cluster {
         }
 
         let mut topology = self.topology.lock();
-        let has_moved = !topology.owners.is_empty() && topology.owners != owners;
+        let is_first = topology.owners.is_empty();
         topology
             .servers
             .retain(|address, _| map.has_primary(address));
@@ -582,16 +609,19 @@ impl Cluster {
             .map(|member| member.address)
             .collect();
         topology.owners.resize(owners.len(), None);
+        let mut moved = BTreeSet::new();
         for (slot, owner) in (0..).zip(owners) {
-            topology.set_owner(slot, owner);
+            if topology.set_owner(slot, owner) && !is_first {
+                moved.insert(slot);
+            }
         }
         topology.refreshed_at = Some(Instant::now());
         topology.refresh_fault = None;
         drop(topology);
 
-        if has_moved {
+        if !moved.is_empty() {
             // Makes the waiters subscribe and enter again, on the new servers.
-            self.pushes.interrupted();
+            self.pushes.interrupted_in(&moved);
         }
     }
 }
@@ -639,6 +669,7 @@ const MAX_MOVES: u32 = 100;
 /// The first and the longest backoff while a slot is migrating.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(20);
+const MAX_WAITER_PAUSE: Duration = Duration::from_millis(500);
 
 /// The shortest interval between refreshes of the slot map after faults.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);

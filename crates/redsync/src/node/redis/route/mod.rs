@@ -19,6 +19,7 @@ use std::sync::{Arc, LazyLock};
 
 use self::checked_prefixes::CheckedPrefixes;
 use self::cluster::Cluster;
+use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address;
 use crate::node::redis::config::credentials::CredentialsFn;
@@ -163,7 +164,10 @@ impl Route {
         match &self.server {
             Server::Single(server) => server.execute(command),
             Server::Cluster(cluster) => Executing::Boxed(cluster.execute(command)),
-            Server::Client { client, .. } => Executing::Boxed(client.execute(command)),
+            Server::Client { client, .. } => Executing::Boxed(match Overdue::check_send() {
+                Ok(()) => client.execute(command),
+                Err(fault) => Box::pin(std::future::ready(Err(fault))),
+            }),
         }
     }
 

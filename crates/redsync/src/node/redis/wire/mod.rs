@@ -129,6 +129,17 @@ impl Multiplexer {
         self.state.lock().callers() >= FEW_CALLERS
     }
 
+    /// Returns how many replies have arrived, which is also the number of the next one.
+    pub(crate) fn replies(&self) -> u64 {
+        self.state.lock().requests.outstanding().start
+    }
+
+    /// Returns a copy of the reply with this `number`, if that is still to come.
+    pub(crate) fn follow(self: &Arc<Self>, number: u64) -> Option<Pending> {
+        let slot = self.state.lock().requests.follow(number)?;
+        Some(Pending(PendingState::Slot(Arc::clone(self), slot)))
+    }
+
     /// Sends a request.
     pub(crate) fn send(self: &Arc<Self>, command: &Command) -> Pending {
         let [reply] = self.send_all([command]);
@@ -271,6 +282,16 @@ enum PendingState {
     Failed(RequestError),
     Refused,
     Taken,
+}
+
+impl Pending {
+    /// Returns the number by which others can [follow](Multiplexer::follow) this reply.
+    pub(crate) fn number(&self) -> Option<u64> {
+        match &self.0 {
+            PendingState::Slot(wire, slot) => wire.state.lock().requests.number_of(*slot),
+            _ => None,
+        }
+    }
 }
 
 impl Future for Pending {

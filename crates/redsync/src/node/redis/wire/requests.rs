@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 use std::mem::{replace, take};
+use std::ops::Range;
 use std::task::{Poll, Waker};
 
 use slab::Slab;
@@ -32,6 +33,10 @@ pub(super) struct Requests {
     has_lost_script: bool,
     /// The recipients of the next replies, in order.
     expected: VecDeque<Expected>,
+    /// How many replies have arrived, which is also the number of the next one.
+    replies: u64,
+    /// Further recipients: the number of a reply, and the slot for a copy of it.
+    followers: Vec<(u64, usize)>,
     slots: Slab<Slot>,
     /// How many requests have no reply yet.
     waiting: usize,
@@ -142,6 +147,36 @@ impl Requests {
         });
     }
 
+    /// Returns the numbers of the replies that are still to come.
+    pub(super) fn outstanding(&self) -> Range<u64> {
+        self.replies..self.replies + self.expected.len() as u64
+    }
+
+    /// Returns the number of the reply for `slot`, unless it has arrived or is part of a batch.
+    pub(super) fn number_of(&self, slot: usize) -> Option<u64> {
+        let is_own = |it: &Expected| matches!(it.recipient, Recipient::One(own) if own == slot);
+        Some(self.replies + self.expected.iter().rposition(is_own)? as u64)
+    }
+
+    /// Returns a slot for a copy of the reply with this `number`, unless it has arrived already.
+    pub(super) fn follow(&mut self, number: u64) -> Option<usize> {
+        self.outstanding().contains(&number).then(|| {
+            self.waiting += 1;
+            let slot = self.slots.insert(Slot::Waiting(None));
+            self.followers.push((number, slot));
+            slot
+        })
+    }
+
+    #[cold]
+    fn answer_followers(&mut self, value: &Value, woken: &mut Vec<Waker>) {
+        let is_due = |(number, _): &mut (u64, usize)| *number == self.replies;
+        let due: Vec<_> = self.followers.extract_if(.., is_due).collect();
+        for (_, slot) in due {
+            self.fill(slot, Ok(value.clone()), woken);
+        }
+    }
+
     /// Returns how many requests have no reply yet.
     pub(super) const fn in_flight(&self) -> usize {
         self.waiting
@@ -178,6 +213,11 @@ impl Requests {
         let Some(Expected { recipient, .. }) = self.expected.pop_front() else {
             return false;
         };
+        if !self.followers.is_empty() {
+            self.answer_followers(&value, woken);
+        }
+        self.replies += 1;
+
         match recipient {
             Recipient::One(slot) | Recipient::Subscriber(slot) => self.fill(slot, Ok(value), woken),
             Recipient::Batch(slots) => {
@@ -218,6 +258,9 @@ impl Requests {
     pub(super) fn fail(&mut self, written: u64, broken: &RequestError, woken: &mut Vec<Waker>) {
         self.close_batch();
         self.out.clear();
+        for (_, slot) in take(&mut self.followers) {
+            self.fill(slot, Err(broken.clone()), woken);
+        }
 
         for Expected { recipient, end } in take(&mut self.expected) {
             let broken = RequestError {

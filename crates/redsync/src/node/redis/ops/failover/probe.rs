@@ -2,6 +2,7 @@
 
 use super::NO_REPLICAS;
 use crate::node::Claim;
+use crate::node::overdue::Overdue;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::predecessor::Predecessor;
 use crate::node::redis::dialect::info::field;
@@ -19,6 +20,7 @@ impl LeaseProbe {
     /// Extends the lease without checking the server's epoch. The script writes only if the token
     /// holds the lease, so a refused write also proves that it does.
     pub(super) async fn send(connection: &Connection, claim: &Claim) -> Option<Self> {
+        Overdue::check_send().ok()?;
         let [info, reply] = connection
             .wire
             .send_all([&Command::new("INFO"), &plain_extension(claim)]);

@@ -1,0 +1,166 @@
+//! Counts the reply to a renewal that has timed out (protocol §8).
+//!
+//! Such a renewal fails and is retried, because its connection may be dead. But a lease counts from
+//! before its request was sent, so a late reply proves as much as an early one. A task waits for it.
+//! If it completes a majority, the renewal has succeeded after all.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+
+use crate::engine::extend::RegisteredExtension;
+use crate::engine::patience::{Patience, TimedOut};
+use crate::engine::state::TokenState;
+use crate::error::NodeError;
+use crate::node::{Extended, IfFree, NodeFault};
+use crate::protocol::Instant;
+
+/// What an extension does about a node that has not answered by the timeout.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum IfLate {
+    Fail,
+    /// See [`patience`](super::patience).
+    Wait(Patience),
+    /// It fails, but the reply counts when it arrives.
+    CountLater,
+}
+
+/// A guard's last overdue requests.
+#[derive(Default)]
+pub(super) struct OverdueRequests {
+    /// When the extension was sent, and when the retake.
+    pub(super) extension: Option<Instant>,
+    retake: Option<Instant>,
+    /// When the client stops expecting a reply to any of them.
+    pub(super) expected_until: Instant,
+}
+
+impl OverdueRequests {
+    /// Adds a request, unless it closely follows another. `Leases` tracks only 16 for each node, and
+    /// would forget the oldest, which a slow node answers first.
+    fn add(&mut self, if_free: IfFree, sent: Instant, patience: Patience) -> bool {
+        let last = match if_free {
+            IfFree::Leave => &mut self.extension,
+            IfFree::Retake => &mut self.retake,
+        };
+        let is_added =
+            last.is_none_or(|last| last == sent || last + patience.round_trip / 4 <= sent);
+        if is_added {
+            *last = Some(sent);
+            self.expected_until = self.expected_until.max(sent + patience.limit());
+        }
+        is_added
+    }
+}
+
+impl TokenState {
+    /// Starts the task that waits for the reply to `request`, or else records that it is lost.
+    pub(super) fn keep_overdue(
+        self: &Arc<Self>,
+        extension: &Arc<RegisteredExtension>,
+        mut request: TimedOut<Extended>,
+    ) {
+        // A first renewal on a node that may fail over takes up to three round trips.
+        let patience = Patience::of(self.expiry().as_duration()).for_round_trips(3);
+        let is_kept = request.become_overdue(patience)
+            && self
+                .lock()
+                .renewal
+                .overdue
+                .add(extension.if_free, request.sent, patience);
+        let late = LateReply {
+            state: Arc::clone(self),
+            extension: Arc::clone(extension),
+            request,
+            patience,
+            waker_key: None,
+        };
+        if is_kept {
+            self.engine.tasks.run_uncounted(late.run());
+        }
+    }
+}
+
+/// One node's outstanding reply. If it is dropped before that arrives, the request counts as lost.
+struct LateReply {
+    state: Arc<TokenState>,
+    extension: Arc<RegisteredExtension>,
+    request: TimedOut<Extended>,
+    patience: Patience,
+    /// Its registration for the end of the guard.
+    waker_key: Option<u64>,
+}
+
+impl LateReply {
+    async fn run(mut self) {
+        if let Some(reply) = self.wait().await {
+            self.record(reply);
+        }
+    }
+
+    /// SAFETY RULE (protocol §8): the request may have commands left to send. It is never polled after
+    /// the guard or its renewals have ended, and it sends nothing that a new renewal would not.
+    async fn wait(&mut self) -> Option<Result<Extended, NodeFault>> {
+        let state = &self.state;
+        let deadline = self.request.sent + self.patience.limit();
+        let reply = poll_fn(|context| {
+            self.waker_key = Some(state.listen(self.waker_key, context.waker()));
+            if !state.is_valid() || state.has_ended_renewals() {
+                return Poll::Ready(None);
+            }
+            let may_send = state.would_renew_with(self.extension.config.timing.expiry);
+            self.request
+                .poll(self.patience, may_send, context)
+                .map(Some)
+        });
+        state
+            .engine
+            .timeout_at(Some(deadline), reply)
+            .await
+            .flatten()
+    }
+
+    fn record(&self, reply: Result<Extended, NodeFault>) {
+        let Self {
+            state, extension, ..
+        } = self;
+        let (engine, index, sent) = (&state.engine, self.request.index, self.request.sent);
+        if reply.is_ok() {
+            engine.lateness[index].record_late_reply(sent, engine.clock.now(), self.patience);
+        }
+
+        let is_confirmed = || state.lock().leases.is_confirmed(extension.number);
+        let was_confirmed = is_confirmed();
+        let reply = reply.map_err(|fault| NodeError::failed(engine.node_name(index), fault));
+        let vote = state.record_extend_reply(extension, index, reply);
+        if extension.if_free == IfFree::Retake || !state.is_valid() {
+            return;
+        }
+
+        match (was_confirmed, is_confirmed(), vote) {
+            (false, true, _) => state.renewed_late(),
+            (_, false, Err(error)) if !error.is_answer() => return state.retry_renewal(),
+            // The node has lost the lease.
+            (true, true, Err(error)) if error.is_answer() => {}
+            _ => return,
+        }
+        if state.needs_repair() && state.would_renew_with(extension.config.timing.expiry) {
+            engine
+                .tasks
+                .run_cold(Arc::clone(state).repair(Arc::clone(extension)));
+        }
+    }
+}
+
+impl Drop for LateReply {
+    fn drop(&mut self) {
+        // This does nothing if the reply has been recorded.
+        self.state
+            .lock()
+            .leases
+            .lost(self.request.index, self.extension.number);
+        if let Some(key) = self.waker_key {
+            self.state.stop_listening(key);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Tells a node that the request which it serves is *overdue*: it has timed out, but the engine
+//! still waits for its reply (protocol §3).
+//!
+//! The engine polls such a request inside [`Overdue::scope`]. A Redis node then judges its connection
+//! as if the request had been dropped, and waits for nothing but replies.
+
+use std::time::Duration;
+
+use super::NodeFault;
+
+#[derive(Clone, Copy)]
+#[cfg_attr(not(feature = "redis"), expect(dead_code))]
+pub(crate) struct Overdue {
+    /// How long a reply of a slow server may take.
+    pub(crate) patience: Duration,
+    /// False if the request must send no further command, such as a script after `NOSCRIPT`.
+    pub(crate) may_send: bool,
+}
+
+tokio::task_local! {
+    static CURRENT: Overdue;
+}
+
+impl Overdue {
+    /// Runs `poll`, which polls an overdue request.
+    pub(crate) fn scope<T>(self, poll: impl FnOnce() -> T) -> T {
+        CURRENT.sync_scope(self, poll)
+    }
+
+    /// Returns true if a request has ended with `fault` because it was not allowed to send its next
+    /// command. So the server has answered the previous one.
+    pub(crate) fn has_stopped(fault: &NodeFault) -> bool {
+        fault.code() == Some(STOPPED)
+    }
+
+    /// Returns true if a request has ended with `fault` because it was not waiting for a reply.
+    pub(crate) fn has_ended(fault: &NodeFault) -> bool {
+        fault.code() == Some(ENDED)
+    }
+}
+
+#[cfg(feature = "redis")]
+impl Overdue {
+    /// Returns `None` unless the request that is being polled is overdue.
+    #[inline]
+    pub(crate) fn current() -> Option<Self> {
+        CURRENT.try_with(|overdue| *overdue).ok()
+    }
+
+    /// Fails if the current request must send no further command.
+    #[inline]
+    pub(crate) fn check_send() -> Result<(), NodeFault> {
+        match Self::current() {
+            Some(overdue) if !overdue.may_send => Err(timed_out(STOPPED)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits for something other than a reply, and fails once the current request is overdue.
+    /// Otherwise all retries of a request would pile up, and be sent together.
+    pub(crate) async fn ends<T>(wait: impl Future<Output = T>) -> Result<T, NodeFault> {
+        let mut wait = std::pin::pin!(wait);
+        std::future::poll_fn(|context| match Self::current() {
+            Some(_) => Err(timed_out(ENDED)).into(),
+            None => wait.as_mut().poll(context).map(Ok),
+        })
+        .await
+    }
+}
+
+#[cfg(feature = "redis")]
+#[cold]
+fn timed_out(code: &str) -> NodeFault {
+    NodeFault::refused(code, "the request has timed out").perhaps_applied()
+}
+
+const STOPPED: &str = "OUTDATED";
+const ENDED: &str = "OVERDUE";

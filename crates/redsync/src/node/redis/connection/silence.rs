@@ -1,0 +1,163 @@
+//! Decides whether a connection whose requests time out is dead, or only slow (protocol §5).
+//!
+//! The two look the same until a reply arrives. So at first a short silence is enough to give a
+//! connection up. If that connection then answers, its server has *proved slow*, and may stay silent
+//! for as long as a request's patience. That ends with a longer silence, or once no request has timed
+//! out for about one expiry.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::time::Duration;
+
+use crate::protocol::Instant;
+use crate::sync::Mutex;
+
+/// A request that has got no reply in time.
+#[derive(Clone, Copy)]
+pub(super) struct Timeout {
+    sent: Instant,
+    now: Instant,
+    /// How long the reply of a slow server may take.
+    patience: Duration,
+}
+
+impl Timeout {
+    /// Returns `None` if the server had no time to answer. Only an overdue request states its
+    /// `patience`. For any other, it is what the default options give for such a timeout.
+    pub(super) fn new(sent: Instant, now: Instant, patience: Option<Duration>) -> Option<Self> {
+        let waited = now.saturating_since(sent);
+        let by_default = (waited * 5).clamp(Duration::from_secs(2), Duration::from_secs(10));
+        (waited >= SILENCE).then(|| Self {
+            sent,
+            now,
+            patience: patience.unwrap_or(by_default),
+        })
+    }
+
+    /// Returns about the expiry of the request's lock.
+    pub(super) fn expiry(self) -> Duration {
+        self.patience * 4
+    }
+}
+
+/// Until when a server counts as slow.
+#[derive(Default)]
+pub(super) struct Slowness(AtomicU64);
+
+impl Slowness {
+    pub(super) fn is_proved(&self, now: Instant) -> bool {
+        now.as_nanos() < self.0.load(Relaxed)
+    }
+
+    /// Records that the server was only slow at this `timeout`.
+    pub(super) fn record(&self, timeout: Timeout, now: Instant) {
+        self.0
+            .fetch_max((now + timeout.expiry()).as_nanos(), Relaxed);
+    }
+}
+
+/// What one connection has left unanswered.
+pub(super) struct Silence {
+    /// The timeouts since the last reply that a caller has read.
+    timeouts: AtomicU32,
+    /// When the request of that reply was sent, in nanoseconds.
+    used: AtomicU64,
+    /// How many replies had arrived at the last timeout, and since when the next one is awaited.
+    awaited: Mutex<Option<(u64, Instant)>>,
+}
+
+impl Silence {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            timeouts: AtomicU32::new(0),
+            used: AtomicU64::new(now.as_nanos()),
+            awaited: Mutex::default(),
+        }
+    }
+
+    /// Records the reply to a request that was `sent` then. Returns true if it follows a timeout.
+    #[inline]
+    pub(super) fn record_reply(&self, sent: Instant) -> bool {
+        self.used.store(sent.as_nanos(), Relaxed);
+        self.timeouts.load(Relaxed) > 0 && self.timeouts.swap(0, Relaxed) > 0
+    }
+
+    /// Records a timeout on a connection that has had so many `replies`. Returns true if the
+    /// connection seems dead.
+    pub(super) fn record_timeout(&self, timeout: Timeout, replies: u64, server: &Slowness) -> bool {
+        let Timeout {
+            sent,
+            now,
+            patience,
+        } = timeout;
+        let timeouts = self.timeouts.fetch_add(1, Relaxed) + 1;
+        if !server.is_proved(now) {
+            let used = Instant::from_nanos(self.used.load(Relaxed));
+            let was_idle = sent.saturating_since(used) >= IDLE;
+            let is_long_silent = used <= sent && now.saturating_since(sent) >= LONG_SILENCE;
+            return timeouts >= SILENT_REQUESTS || was_idle || is_long_silent;
+        }
+
+        let mut awaited = self.awaited.lock();
+        awaited.take_if(|(known, _)| *known != replies);
+        let (_, since) = *awaited.get_or_insert((replies, sent));
+        let seems_dead = now.saturating_since(since) >= patience;
+        if seems_dead {
+            server.0.store(0, Relaxed);
+        } else {
+            server.record(timeout, now);
+        }
+        seems_dead
+    }
+}
+
+/// A request that is still unanswered after this long counts against its connection.
+const SILENCE: Duration = Duration::from_millis(40);
+
+/// After this many such requests in a row, the connection is replaced.
+const SILENT_REQUESTS: u32 = 2;
+
+/// One such request is enough if the connection was idle for this long. Load balancers and NAT
+/// forget idle connections silently.
+const IDLE: Duration = Duration::from_secs(1);
+
+/// One is also enough if nothing has been answered for this long since it was sent. On a machine
+/// that was frozen, no clock may show that the connection was idle.
+const LONG_SILENCE: Duration = Duration::from_millis(300);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(millis: u64) -> Instant {
+        Instant::default() + Duration::from_millis(millis)
+    }
+
+    fn timeout(sent: u64) -> Timeout {
+        Timeout::new(at(sent), at(sent + 400), None).unwrap()
+    }
+
+    /// Takes the send time of each request that times out, and the count of replies by then.
+    fn verdicts_on_slow_server<const N: usize>(timeouts: [(u64, u64); N]) -> [bool; N] {
+        let (server, silence) = (Slowness::default(), Silence::new(at(0)));
+        server.record(timeout(0), at(600));
+        timeouts.map(|(sent, replies)| silence.record_timeout(timeout(sent), replies, &server))
+    }
+
+    #[test]
+    fn a_slow_connection_stays_while_replies_arrive() {
+        let timeouts = [(1_000, 1), (2_000, 1), (8_000, 3), (15_000, 4)];
+        assert_eq!(verdicts_on_slow_server(timeouts), [false; 4]);
+    }
+
+    #[test]
+    fn a_silence_as_long_as_the_patience_ends_the_proof() {
+        let timeouts = [(1_000, 1), (2_600, 1), (3_000, 0)];
+        assert_eq!(verdicts_on_slow_server(timeouts), [false, true, true]);
+    }
+
+    #[test]
+    fn an_expiry_without_timeouts_ends_the_proof() {
+        assert_eq!(verdicts_on_slow_server([(8_300, 1)]), [true]);
+    }
+}
