@@ -34,6 +34,7 @@ exceptions! {
     SOME_WAITERS_GET_NO_OFFERS: "crates/redsync/src/primitives/semaphore.rs", "waiters are admitted one at a time";
     JOBS_HAVE_NO_MINIMUM_HOLD: "crates/redsync/src/primitives/once.rs", "does nothing here";
     A_BARE_MAJORITY_HAS_NO_RESERVE: "docs/safety.md", "A contended lock may be granted by a bare majority";
+    LEFTOVER_LEASES_EXPIRE_FIRST: "docs/safety.md", "that nobody gives up, such as a crashed waiter's, must expire first";
     LATE_CALLS_GET_LESS_TIME: "crates/redsync/src/lock/mutex.rs", "If the call is polled late, the guard has less time left";
     FIRST_TRIES_OUTLAST_THE_LIMIT: "crates/redsync/src/wait.rs", "There are two exceptions, so that a short wait still gets a free lock";
     IGNORED_CALLS_DELAY_OTHERS: "docs/safety.md", "a frozen waiter delays other callers by one";

@@ -8,8 +8,10 @@
 //! A seed replays exactly, as long as the code stays the same.
 
 mod caller;
+mod clock;
 mod exceptions;
 mod history;
+mod holding;
 mod link;
 mod nested;
 mod promises;

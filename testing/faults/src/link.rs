@@ -51,6 +51,7 @@ impl FaultyLink {
         for fault in self.current_faults() {
             match fault.effect {
                 Effect::Delay(most) => delay += random.within(0..most),
+                Effect::Slow(time) => delay += time,
                 Effect::Reorder(most) => {
                     delay += random.within(0..most);
                     is_in_order = false;
@@ -119,6 +120,15 @@ impl Link for FaultyLink {
             Fate::Lost
         } else {
             self.fate()
+        };
+        // A process that continues sees its timers before the replies in its socket.
+        let (now, scenario) = (self.world.now(), &self.world.scenario);
+        let fate = match fate {
+            Fate::InOrder(delay) => match scenario.next_run(self.client, now + delay) - now {
+                stopped if stopped > delay => Fate::InOrder(stopped + 1),
+                _ => fate,
+            },
+            _ => fate,
         };
         self.trace(format_args!("returns {reply:?}: {fate:?}"));
         fate

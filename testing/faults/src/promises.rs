@@ -11,13 +11,17 @@ use redsync_simulation::{Millis, ensure};
 
 use crate::exceptions as except;
 use crate::history::{Call, History, Hold, NEVER, Outcome, WaitMode};
+use crate::holding::{holders_regain_their_reserve, slow_nodes_serve_callers, work_keeps_its_lock};
 use crate::scenario::{Effect, Fault, Kind};
 
-pub(crate) const PROMISES: [(&str, Check); 14] = [
+pub(crate) const PROMISES: [(&str, Check); 17] = [
     ("holders exclude each other", holders_exclude_each_other),
     ("a majority backs each guard", a_majority_backs_each_guard),
     ("promised time stays", promised_time_stays),
     ("work keeps its lock", work_keeps_its_lock),
+    ("holders regain their reserve", holders_regain_their_reserve),
+    ("slow nodes serve callers", slow_nodes_serve_callers),
+    ("losses are reported once", losses_are_reported_once),
     ("caps are kept", caps_are_kept),
     ("minimum holds are kept", minimum_holds_are_kept),
     ("fences grow", fences_grow),
@@ -111,39 +115,8 @@ fn promised_time_stays(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Without a fault of a majority, only its maximum hold time ends a guard. A loss is reported once.
-fn work_keeps_its_lock(history: &History) -> Result<(), String> {
+fn losses_are_reported_once(history: &History) -> Result<(), String> {
     let scenario = &history.scenario;
-    for hold in history.holds.iter().filter(|hold| hold.is_lost()) {
-        let (call, lost_at) = (history.call_of(hold), hold.valid().end);
-        let faulty = history.faulty_nodes(call.client, call.time.start..lost_at);
-        let was_renewed_on_healthy_majority = hold.samples.iter().any(|sample| {
-            let healthy = (0..scenario.nodes).filter(|node| !faulty.contains(node));
-            // A lease that ends much later than the guard is a late hand-over, and no renewal.
-            let latest = sample.valid_until
-                + scenario.terms.lock_delay
-                + scenario.terms.expiry / 100
-                + scenario.round_trip() * 2;
-            let renewed = healthy.filter(|node| {
-                (hold.samples[0].lease_ends[*node] + 1..=latest).contains(&sample.lease_ends[*node])
-            });
-            renewed.count() >= scenario.majority() && sample.at + scenario.round_trip() < lost_at
-        });
-        let is_excused = scenario.nodes - faulty.len() < scenario.majority()
-            || except::A_BARE_MAJORITY_HAS_NO_RESERVE
-                .applies_if(!faulty.is_empty() && !was_renewed_on_healthy_majority)
-            || except::LATE_CALLS_GET_LESS_TIME.applies_if(
-                call.was_polled_late()
-                    && hold.samples[0].valid_until < hold.time.start + scenario.round_trip() * 3,
-            );
-        ensure!(
-            lost_at >= history.due_until(hold) || is_excused,
-            "call {} lost {} at {lost_at}",
-            hold.call,
-            hold.name
-        );
-    }
-
     for (index, call) in history.calls.iter().enumerate() {
         let holds = || history.holds.iter().filter(move |hold| hold.call == index);
         let is_lost = holds().any(Hold::is_lost);
@@ -349,8 +322,14 @@ fn limits_are_kept(history: &History) -> Result<(), String> {
         } else {
             0
         };
+        let is_stopped =
+            history.scenario.faults.iter().any(|fault| {
+                matches!(fault.effect, Effect::Stops(_)) && fault.overlaps(&call.time)
+            });
         ensure!(
-            took <= limit + SOON + first_try + rereading + readings || call.was_polled_late(),
+            took <= limit + SOON + first_try + rereading + readings
+                || call.was_polled_late()
+                || is_stopped,
             "call {index} took {took} ms, with a limit of {limit} ms"
         );
         let is_exhausted = call.outcome == Outcome::Failed(ErrorKind::ValidityExhausted)
@@ -546,7 +525,7 @@ fn nothing_is_left(history: &History) -> Result<(), String> {
 
 /// # What the faults and the options allow
 impl History {
-    fn terms(&self) -> Terms {
+    pub(crate) fn terms(&self) -> Terms {
         match except::JOBS_HAVE_NO_MINIMUM_HOLD.applies_if(self.scenario.kind == Kind::Once) {
             true => Terms {
                 at_least: 0,
@@ -597,42 +576,14 @@ impl History {
         })
     }
 
-    /// Returns until when `hold` must stay valid if the nodes answer.
-    fn due_until(&self, hold: &Hold) -> Millis {
-        let scenario = &self.scenario;
-        let Some(capped) = self.terms().capped_between(hold.time.start) else {
-            return NEVER;
-        };
-
-        let margin = scenario.terms.expiry / 8 + scenario.round_trip() * 3;
-        let by_cap = capped.start.saturating_sub(scenario.round_trip() * 3);
-        let by_cap = if except::LATE_CALLS_GET_LESS_TIME
-            .applies_if(self.call_of(hold).was_polled_late() && !scenario.renew)
-        {
-            0
-        } else {
-            by_cap
-        };
-        let extended = hold.extensions.iter().fold(by_cap, |due, extension| {
-            let end = (extension.time.start + extension.expiry).saturating_sub(margin);
-            if extension.result == Some(Ok(())) {
-                end
-            } else {
-                end.min(due)
-            }
-        });
-        if scenario.renew {
-            extended.max(by_cap)
-        } else {
-            extended
-        }
-    }
-
     /// Returns the nodes whose faults may affect `client` during `time`.
-    fn faulty_nodes(&self, client: usize, time: Range<Millis>) -> Vec<usize> {
+    pub(crate) fn faulty_nodes(&self, client: usize, time: Range<Millis>) -> Vec<usize> {
         let affects = |fault: &&Fault| {
             let lasts = match fault.effect {
-                Effect::Delay(most) | Effect::Reorder(most) => most * 2,
+                Effect::Delay(most)
+                | Effect::Reorder(most)
+                | Effect::Slow(most)
+                | Effect::Stops(most) => most * 2,
                 Effect::Restart => self.scenario.terms.quarantine(),
                 Effect::Crash => NEVER / 2,
                 _ => 0,

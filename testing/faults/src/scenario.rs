@@ -76,6 +76,10 @@ pub(crate) enum Effect {
     Delay(Millis),
     /// The same, and messages overtake each other.
     Reorder(Millis),
+    /// Each message takes exactly this much longer.
+    Slow(Millis),
+    /// The client's process is stopped for this long at a time, and runs only briefly in between.
+    Stops(Millis),
     /// Messages wait until the fault ends.
     Stall,
     /// This percentage of the messages is lost.
@@ -92,6 +96,8 @@ pub(crate) enum Effect {
     /// The client's process dies.
     Crash,
 }
+
+const RUN_BETWEEN_STOPS: Millis = 5;
 
 /// The name of the only lock, or of the first one.
 pub(crate) const NAME: &str = "a";
@@ -167,7 +173,56 @@ impl Scenario {
             scenario.terms.at_least = terms.at_least.min(max_hold);
         }
         scenario.faults = scenario.draw_faults(&mut random);
+        if seed % 4 == 3 {
+            scenario.faults = scenario.draw_strain(&mut random);
+            scenario.work = expiry * random.choose(&[1, 4]);
+        }
         scenario
+    }
+
+    /// Draws long faults that no holder may lose its lock to.
+    fn draw_strain(&self, random: &mut Random) -> Vec<Fault> {
+        let (expiry, duration) = (self.terms.expiry, self.duration());
+        let start = random.within(0..expiry * 2);
+        let spare = (expiry / 4 - self.round_trip()) * random.within(30..100) / 100;
+        let (effect, nodes) = match random.index(if self.nodes > 2 { 5 } else { 3 }) {
+            0 => (Effect::Slow(spare / 2), part_of(self.nodes, random)),
+            1 => (Effect::Delay(spare / 2), part_of(self.nodes, random)),
+            2 => (Effect::Stops(spare), 0..self.nodes),
+            _ => {
+                // A rolling restart.
+                let restart = |node: usize| {
+                    let at = start + node as Millis * (self.terms.quarantine() + expiry / 4);
+                    Fault {
+                        effect: Effect::Restart,
+                        during: at..at,
+                        clients: 0..self.clients,
+                        nodes: node..node + 1,
+                    }
+                };
+                return (0..self.nodes).map(restart).collect();
+            }
+        };
+        vec![Fault {
+            effect,
+            during: start..start + duration * 2,
+            clients: part_of(self.clients, random),
+            nodes,
+        }]
+    }
+
+    /// Returns the first moment from `time` on at which the process of `client` runs.
+    pub(crate) fn next_run(&self, client: usize, time: Millis) -> Millis {
+        let resumes = |fault: &Fault| match fault.effect {
+            Effect::Stops(stop)
+                if fault.clients.contains(&client) && fault.during.contains(&time) =>
+            {
+                let phase = (time - fault.during.start) % (stop + RUN_BETWEEN_STOPS);
+                Some(time + stop.saturating_sub(phase))
+            }
+            _ => None,
+        };
+        self.faults.iter().find_map(resumes).unwrap_or(time)
     }
 
     fn draw_faults(&self, random: &mut Random) -> Vec<Fault> {
@@ -305,6 +360,15 @@ impl Scenario {
 impl Fault {
     pub(crate) fn overlaps(&self, time: &Range<Millis>) -> bool {
         self.during.start <= time.end && time.start <= self.during.end
+    }
+
+    /// Returns by how much the fault lengthens a round trip at most, if that is all it does.
+    pub(crate) const fn delay(&self) -> Option<Millis> {
+        match self.effect {
+            Effect::Delay(most) | Effect::Slow(most) => Some(most * 2),
+            Effect::Stops(stop) => Some(stop),
+            _ => None,
+        }
     }
 
     pub(crate) const fn loses_data(&self) -> bool {

@@ -40,7 +40,7 @@ fn a_seed_replays_exactly() {
 #[test]
 fn each_promise_notices_when_it_is_broken() {
     type Forgery = fn(&mut History);
-    let forgeries: [Forgery; 14] = [
+    let forgeries: [Forgery; 17] = [
         |history| history.holds[1].time.start = history.holds[0].time.start,
         |history| history.holds[0].samples[0].lease_ends.fill(0),
         |history| {
@@ -49,6 +49,14 @@ fn each_promise_notices_when_it_is_broken() {
             hold.samples[0].valid_until += 1;
         },
         |history| history.holds[0].ending = Some(Ending::Lost),
+        |history| {
+            let sample = &mut history.holds[0].samples[0];
+            sample.at += history.scenario.duration();
+            sample.valid_until += history.scenario.duration();
+            sample.lease_ends[0] = 0;
+        },
+        |history| history.calls[0].outcome = Outcome::Failed(ErrorKind::NoQuorum),
+        |history| history.calls[0].reported_losses = 1,
         |history| history.scenario.terms.cap = Some(history.scenario.terms.expiry / 2),
         |history| history.scenario.terms.at_least = history.scenario.duration(),
         |history| history.holds[1].fence = history.holds[0].fence,

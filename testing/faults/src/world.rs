@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::caller::{Caller, Held};
+use crate::clock::ProcessClock;
 use crate::history::{History, Hold, NEVER, Outcome, Sample};
 use crate::link::FaultyLink;
 use crate::scenario::{Effect, Fault, Scenario, WrongClock, millis};
@@ -93,7 +94,11 @@ impl World {
         };
         let builder = Redsync::builder()
             .nodes(connections.clone())
-            .clock(clock)
+            .clock(ProcessClock {
+                clock,
+                scenario: scenario.clone(),
+                client: index,
+            })
             .owner("client");
         let redsync = builder.build().expect("the settings are valid");
 
@@ -141,7 +146,11 @@ impl World {
                     Effect::Restart => self.servers[node].restart(),
                     Effect::Flush => self.servers[node].flush(),
                     Effect::Crash => connections.for_each(Connection::cut),
-                    Effect::Delay(_) | Effect::Reorder(_) | Effect::Stall => {}
+                    Effect::Delay(_)
+                    | Effect::Reorder(_)
+                    | Effect::Slow(_)
+                    | Effect::Stops(_)
+                    | Effect::Stall => {}
                     Effect::Loss(_) | Effect::NoReplies | Effect::Resets | Effect::Down => {
                         connections.for_each(Connection::interrupt);
                     }
