@@ -261,7 +261,7 @@ fn jobs_run_once(history: &History) -> Result<(), String> {
                 .is_some_and(|at| at <= call.time.end && run.time.end < call.time.end)
                 && call.time.end < run.time.start + period * 2 / 3
                 && history
-                    .data_losses(run.time.start..call.time.end)
+                    .data_losses(run.time.start.min(call.time.start)..call.time.end)
                     .next()
                     .is_none()
         };

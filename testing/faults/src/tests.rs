@@ -14,10 +14,10 @@ fn a_sample_of_seeds_keeps_the_promises() {
 }
 
 /// These seeds find faults that few others find: in the retry of a minimum hold, in a counter that a
-/// waiter creates, and in a renewal beside `extend_by`.
+/// waiter creates, in a holder's queue entry, and in a renewal beside `extend_by`.
 #[test]
 fn rare_seeds_keep_the_promises() {
-    assert_pass([32, 146, 165, 354, 368, 773_244]);
+    assert_pass([32, 146, 165, 354, 368, 4_700, 773_244]);
 }
 
 #[test]

@@ -480,7 +480,6 @@ pub(crate) fn all() -> Vec<Configuration> {
                 Action::Apply(0, 0),
                 Action::Apply(0, 1),
                 Action::Apply(0, 2),
-                Action::Yield(1),
             ],
             search: Search::Depth(11),
             is_quick: false,
@@ -496,7 +495,11 @@ pub(crate) fn all() -> Vec<Configuration> {
                         regains: true,
                         ..tries
                     },
-                    Role { yields: 2, ..waits },
+                    Role {
+                        yields: 2,
+                        cancels: true,
+                        ..waits
+                    },
                 ],
             )
         },

@@ -205,7 +205,7 @@ impl<'a> Driver<'a> {
         let agrees = match said {
             _ if request.what == RequestBody::EnterAsHolder => {
                 match remembers_entry {
-                    true => leases.queued(index, number, now),
+                    true => leases.entered_as_holder(index, number, now),
                     false => leases.refused(index, number, now),
                 }
                 false

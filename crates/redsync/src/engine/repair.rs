@@ -138,7 +138,7 @@ impl TokenState {
                 state.failed(index, number, &error);
             } else {
                 let now = state.engine.clock.now();
-                state.lock().leases.queued(index, number, now);
+                state.lock().leases.entered_as_holder(index, number, now);
             }
             if state.is_released() {
                 state.retry_release().await;

@@ -150,9 +150,8 @@ impl Leases {
         (number, nodes)
     }
 
-    /// Registers a holder's request to enter the queue of `node`, where it lacks the lease. Pass any
-    /// reply to [`queued`](Self::queued): only a later extension makes the lease count. Returns `None`
-    /// if the request must not be sent.
+    /// Registers a holder's request to enter the queue of `node`, where it lacks the lease. Returns
+    /// `None` if the request must not be sent.
     ///
     /// SAFETY RULE (protocol §8): a node that applies this request late sets the lease to its `term`,
     /// which is shorter than usual. So it limits the trust in that node, like any unanswered request.
@@ -286,6 +285,16 @@ impl Leases {
             if let Some(request) = request.filter(|_| !self.is_released) {
                 self.requests.reinsert(request, RequestState::Queued);
             }
+        }
+    }
+
+    /// Records any reply to [`enter_as_holder`](Self::enter_as_holder). It neither adds validity nor
+    /// takes any away: only extensions do.
+    pub fn entered_as_holder(&mut self, node: usize, number: RequestNumber, now: Instant) {
+        if self.is_granted_on(node) {
+            self.answered(node, number);
+        } else {
+            self.queued(node, number, now);
         }
     }
 
