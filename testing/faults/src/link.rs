@@ -47,7 +47,7 @@ impl FaultyLink {
     fn fate(&self) -> Fate {
         let (random, scenario) = (&mut *locked(&self.random), &self.world.scenario);
         let mut delay = random.within(scenario.latency / 2..scenario.latency + 1);
-        let mut is_in_order = true;
+        let (mut is_in_order, mut stalled) = (true, 0);
         for fault in self.current_faults() {
             match fault.effect {
                 Effect::Delay(most) => delay += random.within(0..most),
@@ -61,12 +61,13 @@ impl FaultyLink {
                     delay += random.within(0..scenario.terms.expiry / 40);
                     is_in_order = false;
                 }
-                Effect::Stall => delay += fault.during.end - self.world.now(),
+                Effect::Stall => stalled = stalled.max(fault.during.end - self.world.now()),
                 Effect::Loss(percent) if random.chance(percent) => return Fate::Lost,
                 Effect::Down => return Fate::Lost,
                 _ => {}
             }
         }
+        let delay = delay + stalled;
         if is_in_order {
             Fate::InOrder(delay)
         } else {

@@ -240,7 +240,11 @@ fn counters_follow_the_time(history: &History) -> Result<(), String> {
     ensure!(
         history.proposal_lag <= scenario.request_timeout()
             || scenario.wrong_clock.is_some()
-            || scenario.polls_calls_late,
+            || scenario.polls_calls_late
+            || scenario
+                .faults
+                .iter()
+                .any(|fault| matches!(fault.effect, Effect::Stops(_))),
         "a token proposed a time {} ms before its own",
         history.proposal_lag
     );

@@ -245,7 +245,9 @@ impl<T> Answers<T> {
             took = took.max(engine.latencies[*index].round_trip());
         }
         match (&reply, &request) {
-            (Ok(_), Request::Open(_)) => engine.record_reply(*index, took),
+            (Ok(_), Request::Open(_)) => {
+                engine.record_reply(*index, self.started, took, self.timeout)
+            }
             _ => engine.record_failure(*index),
         }
 

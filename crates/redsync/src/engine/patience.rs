@@ -1,7 +1,7 @@
 //! Lets waiters, and calls without a limit, outlast the timeout on nodes that answer late (protocol §3).
 //!
 //! Their requests are *patient*. Such a request first times out like any other, but a task watches for
-//! its reply. If that comes, the node counts as *late* for one expiry, and patient requests wait longer
+//! its reply. If that comes, the node counts as *late* for a while, and patient requests wait longer
 //! for it. A node that hangs never becomes late, so it delays nothing for more than the timeout.
 
 use std::future::poll_fn;
@@ -17,6 +17,7 @@ use crate::engine::settings::Settings;
 use crate::error::NodeError;
 use crate::events::RequestKind;
 use crate::node::overdue::Overdue;
+use crate::node::slowness::Slowness;
 use crate::node::{Answer, NodeFault};
 use crate::protocol::{Instant, RequestTimeout};
 use crate::runtime::cold::Cold;
@@ -105,19 +106,30 @@ impl Engine {
     ) -> Option<Cold<'static, NodeResult<T>>> {
         let (index, sent) = (request.index, request.sent);
         let is_worth_it = matches!(kind, RequestKind::Enter) || self.late_round_trip().is_some();
-        if !is_worth_it || !self.lateness[index].is_late(self.clock.now()) {
+        let longest = self.lateness[index]
+            .slowness
+            .longest_reply(self.clock.now());
+        let Some(longest) = longest.filter(|_| is_worth_it) else {
             let reply = Box::pin(async move { request.reply.await.map(drop) });
             self.watch(TimedOut { index, sent, reply }, patience);
             return None;
-        }
+        };
 
+        // The node may have died since, so the request waits little longer than its replies took.
+        let expected = Patience {
+            round_trip: patience.round_trip.min(longest * 5 / 4),
+            ..patience
+        };
+        // A process that was stopped sees its timers before the replies that have arrived.
+        let deadline = (sent + expected.limit()).max(self.clock.now() + RequestTimeout::LEAST);
         let engine = Arc::clone(self);
         Some(Box::pin(async move {
-            let reply = poll_fn(|context| request.poll(patience, true, context));
-            let reply = engine
-                .timeout_at(Some(sent + patience.limit()), reply)
-                .await;
+            let reply = poll_fn(|context| request.poll(expected, true, context));
+            let reply = engine.timeout_at(Some(deadline), reply).await;
             let (node, now) = (engine.node_name(index), engine.clock.now());
+            if reply.is_none() {
+                engine.lateness[index].slowness.record_silence(sent);
+            }
             match reply {
                 Some(Ok(reply)) => {
                     engine.lateness[index].record_late_reply(sent, now, patience);
@@ -164,10 +176,20 @@ impl Engine {
         (prompt < self.quorum.majority()).then(|| Duration::from_nanos(quickest))
     }
 
-    /// Records a reply of node `index` that has come before its timeout.
+    /// Records a reply of node `index` that was read before its timer fired. In a process that was
+    /// stopped, it may still have taken longer than the `timeout`.
     #[inline]
-    pub(super) fn record_reply(&self, index: usize, took: Duration) {
+    pub(super) fn record_reply(
+        &self,
+        index: usize,
+        sent: Instant,
+        took: Duration,
+        timeout: Duration,
+    ) {
         let lateness = &self.lateness[index];
+        if took < timeout {
+            lateness.slowness.record_timely(sent);
+        }
         lateness.is_failing.store(false, Relaxed);
         lateness.last_reply.store(took.as_nanos() as u64, Relaxed);
         self.latencies[index].record_reply(took);
@@ -182,7 +204,7 @@ impl Engine {
 /// Whether one node answers late. All times are in nanoseconds.
 #[derive(Debug, Default)]
 pub(crate) struct Lateness {
-    late_until: AtomicU64,
+    slowness: Slowness,
     /// How long the last reply took, late or not.
     last_reply: AtomicU64,
     /// True if the last request got no reply in time.
@@ -193,14 +215,12 @@ pub(crate) struct Lateness {
 
 impl Lateness {
     pub(super) fn record_late_reply(&self, sent: Instant, now: Instant, patience: Patience) {
-        // One expiry, and at most two minutes.
-        let until = now + patience.round_trip * 4;
-        self.late_until.fetch_max(until.as_nanos(), Relaxed);
+        self.slowness.record_late(sent, now, patience.round_trip);
         self.last_reply
             .store(now.saturating_since(sent).as_nanos() as u64, Relaxed);
     }
 
     fn is_late(&self, now: Instant) -> bool {
-        now.as_nanos() < self.late_until.load(Relaxed)
+        self.slowness.is_marked(now)
     }
 }

@@ -83,6 +83,7 @@ impl Waiter {
     /// start of that attempt.
     pub(crate) fn record_refusal(&self, error: &Error, began: Instant) {
         let engine = &self.entry.waiter.state.engine;
+        let timeout = self.entry.waiter.state.config.timing.timeout;
         for error in error.nodes() {
             let Some(index) = engine.node_index(error) else {
                 continue;
@@ -103,6 +104,11 @@ impl Waiter {
                             .lock()
                             .ask_by(&self.entry.token, index, at);
                     }
+                }
+                // The time for which the attempt was patient is a part of the outage.
+                NodeError::Timeout { after, .. } if *after > timeout => {
+                    let since = engine.clock.now() - after.saturating_sub(timeout);
+                    self.queue.views.lock()[index].record_failure(error.clone(), since);
                 }
                 // The request to enter the queue will show whether the node still fails.
                 _ => {}

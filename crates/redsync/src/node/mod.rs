@@ -44,6 +44,7 @@ pub(crate) mod overdue;
 pub(crate) mod prefixed;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
+pub(crate) mod slowness;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
 pub(crate) mod url;

@@ -275,7 +275,7 @@ impl Once {
 
         // A caller that waits until the nodes can decide may end a second after its limit.
         let limit = if call.arrival.has_waited_out_doubt {
-            TryLimit::None
+            TryLimit::NoDeadline
         } else {
             wait.first_try(began)
         };
@@ -668,7 +668,7 @@ impl JobCall {
     ///
     /// As [`Once::begin`].
     pub async fn begin_under(self, guard: Guard) -> Result<Option<Turn>, Error> {
-        self.turn(guard, TryLimit::None).await
+        self.turn(guard, TryLimit::NoDeadline).await
     }
 
     /// Checks under `guard` that the job is still due, and starts the caller's turn if so.

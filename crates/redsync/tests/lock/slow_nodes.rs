@@ -203,6 +203,34 @@ async fn other_calls_keep_their_time_limits_on_a_node_that_is_known_to_be_late()
     assert_eq!(began.elapsed(), ms(4 * 400 + 100));
 }
 
+#[tokio::test(start_paused = true)]
+async fn after_a_single_stall_a_lost_request_delays_a_call_only_by_its_timeout() {
+    let (locks, nodes) = client(1);
+    slow_down(&nodes, ms(600));
+    let guard = locks.mutex("name").lock().await.unwrap();
+    nodes[0].answers(Kind::ALL);
+    guard.unlock().await.unwrap();
+    nodes[0].hangs(&[Kind::Acquire]);
+    let began = Instant::now();
+
+    let _guard = locks.mutex("other").lock().await.unwrap();
+
+    assert_eq!(began.elapsed(), ms(400));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_without_a_limit_fails_after_one_expiry_if_a_late_node_hangs() {
+    let (locks, nodes) = client(1);
+    slow_down(&nodes, ms(1_900));
+    let _guard = locks.mutex("name").lock().await.unwrap();
+    nodes[0].hangs(Kind::ALL);
+    let began = Instant::now();
+
+    locks.mutex("other").lock().await.unwrap_err();
+
+    assert!((secs(8)..ms(8_500)).contains(&began.elapsed()));
+}
+
 fn client(count: usize) -> (Redsync, Vec<Scripted>) {
     let calendar = Calendar::new();
     let nodes = calendar.nodes(count);

@@ -241,7 +241,7 @@ impl Request {
                 engine
                     .node_clocks
                     .record_reply(index, sent, now, vote.reply.micros);
-                engine.record_reply(index, now.saturating_since(sent));
+                engine.record_reply(index, sent, now.saturating_since(sent), timeout);
             } else {
                 engine.record_failure(index);
             }

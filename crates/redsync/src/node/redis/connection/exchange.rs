@@ -128,6 +128,9 @@ impl Future for Exchange<'_> {
             return Poll::Pending;
         };
 
+        if Overdue::current().is_none() {
+            this.shared.slowness.record_timely(this.since);
+        }
         this.stage = Stage::Answered;
         Poll::Ready(this.shared.on_reply(&this.connection, this.since, reply))
     }

@@ -23,7 +23,7 @@ use super::open::Connection;
 use super::predecessor::Predecessors;
 use super::replicas::Replicas;
 use super::sentinel::{self};
-use super::silence::{Slowness, Timeout};
+use super::silence::Timeout;
 use super::uptime::UptimeReadings;
 use crate::node::latency::LatencyEstimate;
 use crate::node::overdue::Overdue;
@@ -37,6 +37,7 @@ use crate::node::redis::dialect::info::{ServerHistory, ServerInfo};
 use crate::node::redis::dialect::pushes::Pushes;
 use crate::node::redis::dialect::replies;
 use crate::node::redis::wire::{ErrorReply, RequestError, Value};
+use crate::node::slowness::Slowness;
 use crate::node::{NodeFault, Uptime};
 use crate::runtime::cold::{self, Cold};
 use crate::runtime::connection_owners::{self, ConnectionOwner};
@@ -98,7 +99,7 @@ pub(crate) struct Shared {
     state: Mutex<State>,
     /// The last connection that has opened. Lock order: after `state`.
     latest: Mutex<Weak<Connection>>,
-    slowness: Slowness,
+    pub(super) slowness: Slowness,
     /// The INFO of the current and the previous server. Updated before a connection is used.
     history: ServerHistory,
     readings: UptimeReadings,
@@ -373,7 +374,7 @@ impl ReconnectingConnection {
 
     /// True if requests time out although the server answers them.
     pub(crate) fn is_slow(&self) -> bool {
-        self.shared.slowness.is_proved(clock::coarse_now())
+        self.shared.slowness.is_marked(clock::coarse_now())
     }
 
     /// True if the server may fail over.
@@ -617,7 +618,9 @@ impl Shared {
                 _ = tokio::time::timeout(timeout.expiry(), reply).await;
             }
             if let Some(shared) = shared.upgrade().filter(|_| silent.wire.replies() > replies) {
-                shared.slowness.record(timeout, clock::coarse_now());
+                shared
+                    .slowness
+                    .record_late(timeout.sent, clock::coarse_now(), timeout.patience);
                 shared.take_back(&silent);
             }
         });

@@ -2,23 +2,23 @@
 //!
 //! The two look the same until a reply arrives. So at first a short silence is enough to give a
 //! connection up. If that connection then answers, its server has *proved slow*, and may stay silent
-//! for as long as a request's patience. That ends with a longer silence, or once no request has timed
-//! out for about one expiry.
+//! for as long as a request's patience. [`Slowness`] says when that ends.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
+use crate::node::slowness::Slowness;
 use crate::protocol::Instant;
 use crate::sync::Mutex;
 
 /// A request that has got no reply in time.
 #[derive(Clone, Copy)]
 pub(super) struct Timeout {
-    sent: Instant,
+    pub(super) sent: Instant,
     now: Instant,
     /// How long the reply of a slow server may take.
-    patience: Duration,
+    pub(super) patience: Duration,
 }
 
 impl Timeout {
@@ -37,22 +37,6 @@ impl Timeout {
     /// Returns about the expiry of the request's lock.
     pub(super) fn expiry(self) -> Duration {
         self.patience * 4
-    }
-}
-
-/// Until when a server counts as slow.
-#[derive(Default)]
-pub(super) struct Slowness(AtomicU64);
-
-impl Slowness {
-    pub(super) fn is_proved(&self, now: Instant) -> bool {
-        now.as_nanos() < self.0.load(Relaxed)
-    }
-
-    /// Records that the server was only slow at this `timeout`.
-    pub(super) fn record(&self, timeout: Timeout, now: Instant) {
-        self.0
-            .fetch_max((now + timeout.expiry()).as_nanos(), Relaxed);
     }
 }
 
@@ -91,7 +75,7 @@ impl Silence {
             patience,
         } = timeout;
         let timeouts = self.timeouts.fetch_add(1, Relaxed) + 1;
-        if !server.is_proved(now) {
+        if !server.is_marked(now) {
             let used = Instant::from_nanos(self.used.load(Relaxed));
             let was_idle = sent.saturating_since(used) >= IDLE;
             let is_long_silent = used <= sent && now.saturating_since(sent) >= LONG_SILENCE;
@@ -103,9 +87,9 @@ impl Silence {
         let (_, since) = *awaited.get_or_insert((replies, sent));
         let seems_dead = now.saturating_since(since) >= patience;
         if seems_dead {
-            server.0.store(0, Relaxed);
+            server.record_silence(sent);
         } else {
-            server.record(timeout, now);
+            server.record_late(sent, now, patience);
         }
         seems_dead
     }
@@ -140,7 +124,7 @@ mod tests {
     /// Takes the send time of each request that times out, and the count of replies by then.
     fn verdicts_on_slow_server<const N: usize>(timeouts: [(u64, u64); N]) -> [bool; N] {
         let (server, silence) = (Slowness::default(), Silence::new(at(0)));
-        server.record(timeout(0), at(600));
+        server.record_late(at(0), at(600), timeout(0).patience);
         timeouts.map(|(sent, replies)| silence.record_timeout(timeout(sent), replies, &server))
     }
 

@@ -29,7 +29,7 @@ use crate::node::{
     Acquired, Answer, Applied, Claim, Extended, Holder, IfFree, NodeFault, Purpose, Remedy,
     TimeLeft,
 };
-use crate::protocol::Proposal;
+use crate::protocol::{Fence, Proposal};
 
 /// Acquires the lease, after the checks that this user, name and server need.
 pub(crate) fn acquire<'a>(
@@ -221,7 +221,9 @@ async fn acquire_in_batch(
     claim: &Claim,
     proposal: Proposal,
 ) -> Result<Option<Acquired>, NodeFault> {
-    if !is_unsharded(route, &claim.name) {
+    // A batch grants only free names. A semaphore's capacity lease, which proposes the lowest fence,
+    // usually exists already.
+    if proposal.fence == Fence::MIN || !is_unsharded(route, &claim.name) {
         return Ok(None);
     }
 
