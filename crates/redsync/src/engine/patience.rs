@@ -207,6 +207,8 @@ pub(crate) struct Lateness {
     slowness: Slowness,
     /// How long the last reply took, late or not.
     last_reply: AtomicU64,
+    /// When the request of the last late reply was sent.
+    last_late_request: AtomicU64,
     /// True if the last request got no reply in time.
     is_failing: AtomicBool,
     /// When a task last began to watch for a reply.
@@ -216,8 +218,13 @@ pub(crate) struct Lateness {
 impl Lateness {
     pub(super) fn record_late_reply(&self, sent: Instant, now: Instant, patience: Patience) {
         self.slowness.record_late(sent, now, patience.round_trip);
+        self.last_late_request.fetch_max(sent.as_nanos(), Relaxed);
         self.last_reply
             .store(now.saturating_since(sent).as_nanos() as u64, Relaxed);
+    }
+
+    pub(super) fn last_late_request(&self) -> Instant {
+        Instant::from_nanos(self.last_late_request.load(Relaxed))
     }
 
     fn is_late(&self, now: Instant) -> bool {

@@ -165,11 +165,21 @@ impl Waiter {
         let (remedy, outage_began) = {
             let views = self.queue.views.lock();
             let failing = views.iter().filter_map(|view| view.failing.as_ref());
-            let remedies = failing.clone().filter_map(|(error, _)| error.remedy());
+            let remedies = failing.filter_map(|(error, _)| error.remedy());
             let remedy = Remedy::of_too_many(remedies, quorum);
 
+            // A late reply ends a node's outage. It may come from another shard, so it puts the
+            // failure off by one expiry at most.
+            let failing =
+                views
+                    .iter()
+                    .zip(&state.engine.lateness)
+                    .filter_map(|(view, lateness)| {
+                        let (_, since) = *view.failing.as_ref()?;
+                        Some(lateness.last_late_request().clamp(since, since + outage))
+                    });
             // The outage began when one more node failed than the quorum tolerates.
-            let mut failing: Vec<Instant> = failing.map(|(_, since)| *since).collect();
+            let mut failing: Vec<Instant> = failing.collect();
             failing.sort_unstable();
             (remedy, failing.get(quorum.tolerated()).copied())
         };
