@@ -207,20 +207,22 @@ impl<T> Answers<T> {
         let (mut is_waiting, mut has_open) = (!self.requests.is_empty(), false);
         for at in 0..self.requests.len() {
             let (index, request) = &mut self.requests[at];
-            let polled = match request {
+            let reply = match request {
                 Request::Open(reply) => {
-                    has_open = true;
-                    let to_error =
-                        |source| NodeError::failed(self.engine.node_name(*index), source);
-                    reply.as_mut().poll(context).map_err(to_error)
+                    let Poll::Ready(reply) = reply.as_mut().poll(context) else {
+                        has_open = true;
+                        continue;
+                    };
+                    reply.map_err(|source| NodeError::failed(self.engine.node_name(*index), source))
                 }
-                Request::Overdue(reply) => reply.as_mut().poll(context),
+                Request::Overdue(reply) => match reply.as_mut().poll(context) {
+                    Poll::Ready(reply) => reply,
+                    Poll::Pending => continue,
+                },
                 Request::Returned(_) => continue,
             };
-            if let Poll::Ready(reply) = polled {
-                self.record(at, reply);
-                is_waiting = false;
-            }
+            self.record(at, reply);
+            is_waiting = false;
         }
         if !is_waiting {
             return Poll::Ready(self.take_returned());
@@ -237,7 +239,7 @@ impl<T> Answers<T> {
     }
 
     /// Stores the outcome of the request at this position.
-    #[inline]
+    #[inline(always)]
     fn record(&mut self, at: usize, reply: NodeResult<T>) {
         let (engine, (index, request)) = (&self.engine, &mut self.requests[at]);
         let mut took = engine.clock.now().saturating_since(self.started);
@@ -246,7 +248,7 @@ impl<T> Answers<T> {
         }
         match (&reply, &request) {
             (Ok(_), Request::Open(_)) => {
-                engine.record_reply(*index, self.started, took, self.timeout)
+                engine.record_reply(*index, self.started, took, self.timeout);
             }
             _ => engine.record_failure(*index),
         }

@@ -283,7 +283,7 @@ impl TokenState {
     /// Sends an extension, and waits for a majority.
     pub(super) fn send_registered(
         self: &Arc<Self>,
-        request: RegisteredExtension,
+        request: Arc<RegisteredExtension>,
     ) -> impl Future<Output = Result<(), Error>> {
         self.send_until(request, || true, None)
     }
@@ -307,11 +307,10 @@ impl TokenState {
 
     async fn send_until(
         self: &Arc<Self>,
-        request: RegisteredExtension,
+        request: Arc<RegisteredExtension>,
         is_enough: impl Fn() -> bool,
         extra_wait: Option<Duration>,
     ) -> Result<(), Error> {
-        let request = Arc::new(request);
         let config = &request.config;
         let mut votes = self.prepare_extension(&request);
 
@@ -498,15 +497,15 @@ impl Inner {
         if_free: IfFree,
         if_late: IfLate,
         now: Instant,
-    ) -> RegisteredExtension {
+    ) -> Arc<RegisteredExtension> {
         let (number, voters) = self.leases.extend(if_free, config.term(), now);
-        RegisteredExtension {
+        Arc::new(RegisteredExtension {
             config,
             number,
             voters,
             if_free,
             if_late,
-        }
+        })
     }
 }
 

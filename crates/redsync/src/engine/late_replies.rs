@@ -44,7 +44,7 @@ impl OverdueRequests {
             IfFree::Retake => &mut self.retake,
         };
         let is_added =
-            last.is_none_or(|last| last == sent || last + patience.round_trip / 4 <= sent);
+            last.is_none_or(|last| last == sent || last + patience.round_trip() / 4 <= sent);
         if is_added {
             *last = Some(sent);
             self.expected_until = self.expected_until.max(sent + patience.limit());

@@ -26,16 +26,15 @@ use crate::wait::{TryLimit, WaitLimit};
 /// How long a request may take on a late node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Patience {
-    /// How long one round trip may take.
-    pub(super) round_trip: Duration,
+    expiry: Duration,
     round_trips: u32,
 }
 
 impl Patience {
     /// A request may need a second round trip, to subscribe or to read the uptime.
-    pub(super) fn of(expiry: Duration) -> Self {
+    pub(super) const fn of(expiry: Duration) -> Self {
         Self {
-            round_trip: RequestTimeout::patience(expiry),
+            expiry,
             round_trips: 2,
         }
     }
@@ -47,9 +46,14 @@ impl Patience {
         }
     }
 
+    /// Returns how long one round trip may take.
+    pub(super) fn round_trip(self) -> Duration {
+        RequestTimeout::patience(self.expiry)
+    }
+
     /// Returns how long the whole request may take, with a margin.
     pub(super) fn limit(self) -> Duration {
-        self.round_trip * self.round_trips + self.round_trip / 4
+        self.round_trip() * self.round_trips + self.round_trip() / 4
     }
 }
 
@@ -58,7 +62,7 @@ impl Settings {
     #[inline]
     pub(crate) fn patience(&self, limit: TryLimit) -> Option<Patience> {
         let is_unlimited = limit == TryLimit::NoDeadline && self.limit == WaitLimit::Unbounded;
-        is_unlimited.then(|| Patience::of(self.outage))
+        is_unlimited.then_some(Patience::of(self.outage))
     }
 }
 
@@ -85,7 +89,7 @@ impl<T> TimedOut<T> {
         context: &mut Context<'_>,
     ) -> Poll<Result<T, NodeFault>> {
         let overdue = Overdue {
-            patience: patience.round_trip,
+            patience: patience.round_trip(),
             may_send,
         };
         overdue.scope(|| self.reply.as_mut().poll(context))
@@ -115,9 +119,10 @@ impl Engine {
             return None;
         };
 
-        // The node may have died since, so the request waits little longer than its replies took.
+        // The node may have died since, so each round trip gets only a quarter more than the longest
+        // reply took.
         let expected = Patience {
-            round_trip: patience.round_trip.min(longest * 5 / 4),
+            expiry: patience.expiry.min(longest * 5),
             ..patience
         };
         // A process that was stopped sees its timers before the replies that have arrived.
@@ -187,11 +192,13 @@ impl Engine {
         timeout: Duration,
     ) {
         let lateness = &self.lateness[index];
-        if took < timeout {
-            lateness.slowness.record_timely(sent);
+        if lateness.slowness.is_remembered(sent) {
+            lateness.last_reply.store(took.as_nanos() as u64, Relaxed);
+            if took < timeout {
+                lateness.slowness.record_timely(sent);
+            }
         }
         lateness.is_failing.store(false, Relaxed);
-        lateness.last_reply.store(took.as_nanos() as u64, Relaxed);
         self.latencies[index].record_reply(took);
     }
 
@@ -217,7 +224,7 @@ pub(crate) struct Lateness {
 
 impl Lateness {
     pub(super) fn record_late_reply(&self, sent: Instant, now: Instant, patience: Patience) {
-        self.slowness.record_late(sent, now, patience.round_trip);
+        self.slowness.record_late(sent, now, patience.round_trip());
         self.last_late_request.fetch_max(sent.as_nanos(), Relaxed);
         self.last_reply
             .store(now.saturating_since(sent).as_nanos() as u64, Relaxed);

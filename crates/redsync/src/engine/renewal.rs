@@ -327,7 +327,7 @@ impl TokenState {
     pub(super) fn begin_extension(
         self: &Arc<Self>,
         config: AttemptConfig,
-    ) -> (RegisteredExtension, Extension<'_>) {
+    ) -> (Arc<RegisteredExtension>, Extension<'_>) {
         self.change_schedule(|inner, sent| {
             let renewal = &mut inner.renewal;
             renewal.expiry = config.timing.expiry;

@@ -47,7 +47,7 @@ impl TokenState {
         };
 
         // A node that does not grant the lease again changes nothing.
-        self.prepare_extension(&Arc::new(retake)).finish().await;
+        self.prepare_extension(&retake).finish().await;
 
         if self.is_released() {
             self.retry_release().await;

@@ -73,7 +73,7 @@ impl Slowness {
     }
 
     #[inline]
-    fn is_remembered(&self, now: Instant) -> bool {
+    pub(crate) fn is_remembered(&self, now: Instant) -> bool {
         now.as_nanos() < self.until.load(Relaxed)
     }
 }

@@ -113,8 +113,11 @@ impl Future for Exchange<'_> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
+        let overdue = Overdue::current();
         if let Stage::Unsent(command) = &this.stage {
-            Overdue::check_send()?;
+            if overdue.is_some() {
+                Overdue::check_send()?;
+            }
             this.stage = Stage::Sent(this.connection.wire.send(command));
         }
 
@@ -122,13 +125,13 @@ impl Future for Exchange<'_> {
             unreachable!("a future is not polled any more after it has completed");
         };
         let Poll::Ready(reply) = Pin::new(reply).poll(context) else {
-            if let Some(overdue) = Overdue::current() {
+            if let Some(overdue) = overdue {
                 this.become_overdue(overdue.patience);
             }
             return Poll::Pending;
         };
 
-        if Overdue::current().is_none() {
+        if overdue.is_none() {
             this.shared.slowness.record_timely(this.since);
         }
         this.stage = Stage::Answered;

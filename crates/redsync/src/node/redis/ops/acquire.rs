@@ -348,7 +348,15 @@ pub(crate) async fn extend_lease(
     if let Some(extended) = extend_in_batch(route, claim, if_free).await? {
         return Ok(extended);
     }
+    // Boxed, because after a pause thousands of renewals wait for their batches.
+    Box::pin(extend_alone(route, claim, if_free)).await
+}
 
+async fn extend_alone(
+    route: &Route,
+    claim: &Claim,
+    if_free: IfFree,
+) -> Result<Extended, NodeFault> {
     let (fence, retention) = fence_arguments(claim.fence);
     let arguments = |command: Command| {
         let command = command
