@@ -419,7 +419,12 @@ fn waiters_start_promptly(history: &History) -> Result<(), String> {
     } else {
         0
     };
-    let slack = SOON + scenario.round_trip() * 10 + polling + agreeing;
+    // A `lock_all` that polls keeps its earlier locks until its next try.
+    let collecting = match scenario.kind == Kind::LockAll && scenario.has_limits {
+        true => scenario.terms.expiry / 20,
+        false => 0,
+    };
+    let slack = SOON + scenario.round_trip() * 10 + polling + agreeing + collecting;
     let taken: Vec<_> = history
         .holds
         .iter()

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use redsync_proto::course::{Course, Phase, Setback, Step};
-use redsync_proto::leases::{LeaseTerm, Leases, Push, RequestNumber, Standing};
+use redsync_proto::leases::{Leases, Push, RequestNumber, Standing};
 use redsync_proto::{Fence, Fenced, IfFree, Instant, Round, Tally, Uptime, Verdict};
 
 use crate::client::{Attempt, Call};
@@ -241,14 +241,7 @@ impl<'a> Driver<'a> {
 
     /// Queues ahead of the waiters on `node`, so that the next yield there brings the lease.
     fn enter_as_holder(&mut self, node: usize) {
-        let (whole, now) = (self.world.term, self.now());
-        let term = match self.world.keeps(Rule::HoldersEntriesLimitTrust) {
-            true => LeaseTerm {
-                expiry: whole.expiry / 2,
-                trusted: whole.trusted / 2,
-            },
-            false => whole,
-        };
+        let (term, now) = (self.world.term, self.now());
         if let Some(number) = self.leases().enter_as_holder(node, term, now) {
             self.send([node], number, RequestBody::EnterAsHolder, 0);
         }

@@ -73,8 +73,8 @@ rules! {
         "a holder that lacks a lease queues ahead of all waiters", "it queues behind them";
     HoldersIgnorePushes, "holder-passes-on", in "three-regains",
         "it ignores the push of that lease", "it releases the lease, because no waiter wants it";
-    HoldersEntriesLimitTrust, "holder-trusts-whole-term", in "three-regains",
-        "while that request is unanswered, it trusts the node for half an expiry", "it trusts it for the whole expiry";
+    HoldersEntriesShortenNothing, "holder-shortens-lease", in "three-regains",
+        "if that request arrives late, it leaves the holder's lease as it is", "it sets the lease to half an expiry";
     HoldersLeaveTheQueue, "holder-stays-queued", in "three-regains",
         "its release goes to that node too", "it forgets the queue entry";
     // What guards waiters against the restart of a single server.

@@ -4,7 +4,7 @@
 use std::mem::take;
 
 use redsync_proto::leases::RequestNumber;
-use redsync_proto::{Expiry, Fence, Proposal, Round, Ticket};
+use redsync_proto::{Fence, Proposal, Round, Ticket};
 
 use crate::configuration::Action;
 use crate::driver::Driver;
@@ -75,14 +75,16 @@ impl World {
                 (ReplyBody::Placed(step.reply[0]), step.told)
             }
             RequestBody::EnterAsHolder => {
-                let expiry =
-                    Expiry::new(self.granted.as_duration() / 2).expect("it is half a tick");
+                let claim = Claim {
+                    fence: None,
+                    ..claim
+                };
+                if !self.keeps(Rule::HoldersEntriesShortenNothing) {
+                    let expiry = Round::HOLDER.term(claim.expiry);
+                    target.extend(now, Claim { expiry, ..claim }, false);
+                }
                 let place = Place {
-                    claim: Claim {
-                        expiry,
-                        fence: None,
-                        ..claim
-                    },
+                    claim,
                     ticket: match self.keeps(Rule::HoldersQueueFirst) {
                         true => Ticket::HOLDER,
                         false => Ticket::MAX,

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use super::{
     Acquired, Claim, Entry, Lock, NodeToken, Place, Placed, Push, Queue, Reserved, Succession,
 };
-use crate::{Extended, Fence, IfFree, Instant, Proposal, QueuedWaiter, Released, Ticket};
+use crate::{Extended, Fence, IfFree, Instant, Proposal, QueuedWaiter, Released, Round, Ticket};
 
 /// One request on one name. It runs alone and at one instant, and fails only if the [`Queue`] does.
 pub struct Step<'a, T, Q: Queue<T>> {
@@ -123,10 +123,15 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
                 expiry,
                 fence,
             } = place.claim;
+            let expiry = place.round.term(expiry);
             let deadline = self.now + expiry.as_duration();
 
             if self.lock.is_held_by(token) {
-                self.lock.grant(token, deadline);
+                // SAFETY RULE (protocol §8): a holder's request may arrive after it has regained its
+                // lease, and must not shorten that.
+                if place.round != Round::HOLDER {
+                    self.lock.grant(token, deadline);
+                }
                 if let Some(proposal) = fence {
                     self.lock.restart_retention(proposal, self.now);
                 }

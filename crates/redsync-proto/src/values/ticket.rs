@@ -3,6 +3,8 @@
 
 use core::fmt;
 
+use crate::Expiry;
+
 /// A waiter's time of arrival, in microseconds since 1970. The waiter with the lowest ticket is
 /// next, and the lower token breaks a tie. All nodes use this order, so they converge on one
 /// waiter. This is the number of Lamport's bakery algorithm.
@@ -61,6 +63,16 @@ impl Round {
     /// The round of a holder that queues to regain a lease. No waiter reaches it.
     #[doc(hidden)]
     pub const HOLDER: Self = Self(u32::MAX);
+
+    /// Returns how long a queue entry of this round lasts, and the lease that it brings. A holder's
+    /// has half the expiry, so that after a crash, that lease ends no later than its others.
+    #[doc(hidden)]
+    pub fn term(self, expiry: Expiry) -> Expiry {
+        match self {
+            Self::HOLDER => Expiry::new(expiry.as_duration() / 2).unwrap_or(expiry),
+            _ => expiry,
+        }
+    }
 
     /// Creates a round from its number.
     pub const fn new(number: u32) -> Self {

@@ -24,16 +24,22 @@ use crate::runtime::cold;
 
 impl TokenState {
     /// Starts renewing the guard. Call this when the lock is acquired.
+    #[inline]
     pub(crate) fn start_renewing(self: &Arc<Self>) {
+        // After a wait, the leases are no longer new. A slow renewal must still fit in.
+        self.start_renewing_with(self.config.trusted() / 2);
+    }
+
+    /// Starts renewing the guard, no later than when its validity is down to `reserve`.
+    pub(crate) fn start_renewing_with(self: &Arc<Self>, reserve: Duration) {
         let now = self.engine.clock.now();
         {
             let mut inner = self.lock();
             inner.renewal.since = now;
             inner.renewal.caller = Caller::current();
             self.plan_renewal(&mut inner, now);
-            // After a wait, the leases are no longer new. A slow renewal must still fit in.
             let end = inner.leases.valid_until().unwrap_or_default();
-            inner.renewal.renew_by(end - self.config.trusted() / 2);
+            inner.renewal.renew_by(end - reserve);
         }
 
         self.engine.renewer.add(self);

@@ -11,7 +11,7 @@ use crate::engine::patience::Patience;
 use crate::engine::state::TokenState;
 use crate::events::{self, RequestKind};
 use crate::node::{Claim, Extended, IfFree, Place, TimeLeft};
-use crate::protocol::{Expiry, Instant, Round, Ticket};
+use crate::protocol::{Instant, Round, Ticket};
 
 /// The nodes in whose queues a holder waits, each with the time at which it last entered.
 #[derive(Default)]
@@ -85,14 +85,10 @@ impl TokenState {
     }
 
     /// Enters the queue of node `index`, if the guard has a renewal to come that can use the lease.
-    ///
-    /// The entry lasts for half the expiry, and so does the lease that it brings. So if the holder
-    /// crashes, that lease ends no later than its others.
     #[cold]
     fn enter_as_holder(self: &Arc<Self>, index: usize) -> Option<()> {
         let (engine, expiry) = (&self.engine, self.expiry());
-        let half = Expiry::new(expiry.as_duration() / 2).ok()?;
-        let config = self.config.with_expiry(half).ok()?;
+        let config = self.config.with_expiry(expiry).ok()?;
         // The caller may extend the lock in a loop, or hold it only for a moment.
         let least_gap = expiry.as_duration() / 8;
         if !config.options().renew || self.held_for() < least_gap || !self.would_renew_with(expiry)

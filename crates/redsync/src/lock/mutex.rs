@@ -613,7 +613,7 @@ impl<F: MaybeFence> Mutex<F> {
         adopted?;
 
         let guard = Guard::new(Arc::clone(&state)).announced();
-        state.start_renewing();
+        state.start_renewing_with(std::time::Duration::ZERO);
         if self.redsync.engine.is_shut_down() {
             // The lock stays with its former holder.
             guard.into_lease();

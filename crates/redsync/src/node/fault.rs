@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::overdue::Cutoff;
 use crate::error::debug_error;
 use crate::protocol::Quorum;
 use crate::protocol::words::{Message, clean};
@@ -121,6 +122,8 @@ pub struct NodeFault {
     has_acl_command: bool,
     /// In milliseconds; see [`rivals_for`](Self::rivals_for).
     rivals_for: Option<u32>,
+    /// Set if the client has ended the request, because it was overdue.
+    pub(super) overdue: Option<Cutoff>,
     #[cfg(feature = "redis")]
     is_reply_too_large: bool,
     #[cfg(feature = "redis")]
@@ -186,6 +189,7 @@ impl NodeFault {
             remedy: None,
             has_acl_command: false,
             rivals_for: None,
+            overdue: None,
             code: None,
             message,
             #[cfg(feature = "redis")]

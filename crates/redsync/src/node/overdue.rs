@@ -30,12 +30,12 @@ impl Overdue {
     /// Returns true if a request has ended with `fault` because it was not allowed to send its next
     /// command. So the server has answered the previous one.
     pub(crate) fn has_stopped(fault: &NodeFault) -> bool {
-        fault.code() == Some(STOPPED)
+        fault.overdue == Some(Cutoff::BeforeCommand)
     }
 
     /// Returns true if a request has ended with `fault` because it was not waiting for a reply.
     pub(crate) fn has_ended(fault: &NodeFault) -> bool {
-        fault.code() == Some(ENDED)
+        fault.overdue == Some(Cutoff::DuringWait)
     }
 }
 
@@ -51,7 +51,7 @@ impl Overdue {
     #[inline]
     pub(crate) fn check_send() -> Result<(), NodeFault> {
         match Self::current() {
-            Some(overdue) if !overdue.may_send => Err(timed_out(STOPPED)),
+            Some(overdue) if !overdue.may_send => Err(Cutoff::BeforeCommand.into()),
             _ => Ok(()),
         }
     }
@@ -61,18 +61,27 @@ impl Overdue {
     pub(crate) async fn ends<T>(wait: impl Future<Output = T>) -> Result<T, NodeFault> {
         let mut wait = std::pin::pin!(wait);
         std::future::poll_fn(|context| match Self::current() {
-            Some(_) => Err(timed_out(ENDED)).into(),
+            Some(_) => Err(Cutoff::DuringWait.into()).into(),
             None => wait.as_mut().poll(context).map(Ok),
         })
         .await
     }
 }
 
-#[cfg(feature = "redis")]
-#[cold]
-fn timed_out(code: &str) -> NodeFault {
-    NodeFault::refused(code, "the request has timed out").perhaps_applied()
+/// Where the client has ended an overdue request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cutoff {
+    BeforeCommand,
+    DuringWait,
 }
 
-const STOPPED: &str = "OUTDATED";
-const ENDED: &str = "OVERDUE";
+/// SAFETY RULE (protocol §5): this is no refusal. The client remembers refusals, such as that of a
+/// node's identity, as facts about the server.
+impl From<Cutoff> for NodeFault {
+    #[cold]
+    fn from(cutoff: Cutoff) -> Self {
+        let mut fault = Self::disconnected("the request has timed out");
+        fault.overdue = Some(cutoff);
+        fault
+    }
+}

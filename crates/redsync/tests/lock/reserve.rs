@@ -50,6 +50,20 @@ async fn a_holder_that_freezes_in_the_queue_delays_no_waiter_beside_a_hung_node(
     assert!(froze.elapsed() <= ms(8_010));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_lost_request_to_queue_does_not_shorten_the_trust_in_a_regained_lease() {
+    let (_locks, nodes, guard, _waiters) = contended(false).await;
+    nodes[0].disconnects(&[Kind::Enter]);
+    queue_holder(&nodes[0], &guard).await;
+    nodes[0].answers(Kind::ALL);
+    sleep(secs(16)).await;
+
+    nodes[1].refuses_connection(Kind::ALL);
+    guard.extend().await.unwrap();
+
+    assert!(guard.remaining() > secs(7), "{guard:?}");
+}
+
 async fn contended(waiters_read: bool) -> (Redsync, Vec<Scripted>, Guard, Vec<JoinHandle<Guard>>) {
     let calendar = Calendar::new();
     let nodes = calendar.nodes(3);

@@ -171,7 +171,9 @@ fn advance(distances: &'static [i64]) -> impl Strategy<Value = Advance> {
 }
 
 fn stand() -> impl Strategy<Value = EntryRequest> {
-    (wish(0..TOKENS_EACH), 0_u64..6, 1_u32..9).prop_map(|(wish, ticket, round)| EntryRequest {
+    // The highest round is that of a holder.
+    let round = prop_oneof![8 => 1_u32..9, 1 => Just(u32::MAX)];
+    (wish(0..TOKENS_EACH), 0_u64..6, round).prop_map(|(wish, ticket, round)| EntryRequest {
         wish,
         ticket,
         round,

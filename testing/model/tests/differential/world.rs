@@ -282,10 +282,17 @@ impl World {
     /// Keeps account of when what ends.
     fn take_down(&mut self, name: usize, request: &Request, outcome: &Outcome) {
         let now = self.now();
+        let for_its_term = |place: &Place| Claim {
+            expiry_millis: match place.round {
+                u32::MAX => (place.claim.expiry_millis / 2).max(1),
+                _ => place.claim.expiry_millis,
+            },
+            ..place.claim
+        };
         let claims: Vec<Claim> = match request {
             Request::Acquire(claim) | Request::Extend { claim, .. } => vec![*claim],
-            Request::Enter { places, .. } => places.iter().map(|place| place.claim).collect(),
-            Request::Yield { place, .. } => vec![place.claim],
+            Request::Enter { places, .. } => places.iter().map(for_its_term).collect(),
+            Request::Yield { place, .. } => vec![for_its_term(place)],
             Request::Release { .. } | Request::Inspect => Vec::new(),
         };
         if let Reply::Entered { places, .. } = &outcome.reply {

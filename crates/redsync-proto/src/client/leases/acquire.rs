@@ -153,8 +153,8 @@ impl Leases {
     /// Registers a holder's request to enter the queue of `node`, where it lacks the lease. Returns
     /// `None` if the request must not be sent.
     ///
-    /// SAFETY RULE (protocol §8): a node that applies this request late sets the lease to its `term`,
-    /// which is shorter than usual. So it limits the trust in that node, like any unanswered request.
+    /// SAFETY RULE (protocol §8): a node of another crate that applies this request late sets the
+    /// lease to its `term`. So it limits the trust in that node, like any unanswered request.
     pub fn enter_as_holder(
         &mut self,
         node: usize,

@@ -7,7 +7,7 @@ use redsync::{Guard, Redsync};
 use redsync_testkit::{Proxy, RedisServer, ms, secs, servers, wait_until};
 use tokio::time::sleep;
 
-use crate::support::{DEADLINE, cluster, default_client};
+use crate::support::{DEADLINE, cluster, default_client, soon};
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
@@ -23,7 +23,7 @@ enum Kind {
 fn slow_servers_cost_no_lock_and_few_requests_or_connections() {
     let table = [
         (Kind::One, ms(600)),
-        (Kind::One, ms(1_900)),
+        (Kind::One, ms(1_500)),
         (Kind::Three, ms(1_200)),
         (Kind::StableAddress, ms(900)),
         (Kind::Sentinel, ms(600)),
@@ -120,14 +120,8 @@ async fn a_silent_connection_is_not_taken_back_once_another_has_opened() {
         proxies,
         servers,
     } = Deployment::start(Kind::One).await;
-    locks
-        .mutex("warm")
-        .lock()
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    let warm = locks.mutex("warm").expiry(secs(600)).timeout_factor(0.25);
+    let _warm = warm.lock().await.unwrap();
     let successor = RedisServer::start();
     proxies[0].hold();
     proxies[0].lead_to(&successor);
@@ -144,6 +138,50 @@ async fn a_silent_connection_is_not_taken_back_once_another_has_opened() {
 
     let _second = locks.mutex("second").lock().await.unwrap();
     assert!(successor.get("second").is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_was_still_connecting_at_a_timeout_does_not_vote_twice() {
+    let [twice, other] = [RedisServer::start(), RedisServer::start()];
+    let proxy = Proxy::before(&twice);
+    proxy.hold();
+    // In another database, so that the server would grant the name to both nodes.
+    let urls = [twice.url(), format!("{}/1", proxy.url()), other.url()];
+    let builder = Redsync::builder().restart_guard(false).urls(urls);
+    let locks = builder.connect().await.unwrap();
+    let waits_for_all = locks.mutex("first").fail_fast(false);
+    let _first = waits_for_all.lock().await.unwrap();
+
+    proxy.pass();
+    other.kill();
+
+    soon(async {
+        loop {
+            let error = locks.mutex("second").try_lock().await.unwrap_err();
+            if error.to_string().contains("must not vote twice") {
+                break;
+            }
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_holds_writes_back_collects_few_silent_connections() {
+    let Deployment {
+        locks,
+        proxies,
+        servers,
+    } = Deployment::start(Kind::One).await;
+    servers[0].command(&["CLIENT", "PAUSE", "600000", "WRITE"]);
+
+    while proxies[0].connections() < 12 {
+        locks.mutex("name").try_lock().await.unwrap_err();
+    }
+
+    // Requests that still await their replies keep their own connections open.
+    let open = proxies[0].open_connections();
+    assert!(open <= 9, "{open} connections");
 }
 
 fn await_renewal(guard: &Guard) {
@@ -189,7 +227,8 @@ impl Deployment {
 
         if !matches!(kind, Kind::One | Kind::Three) {
             // The first client writes the marker.
-            default_client(urls.clone()).inspect("name").await.unwrap();
+            let first = default_client(urls.clone());
+            soon(async { while first.inspect("name").await.is_err() {} }).await;
             servers[0].age_markers();
         }
         Self {

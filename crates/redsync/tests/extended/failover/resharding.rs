@@ -3,6 +3,8 @@
 //! Each guard is valid for 7 s, and a primary that is cut off may grant for 8 s. So no lease
 //! outlasts a marker that is written after its last extension.
 
+use std::time::Instant;
+
 use redsync::{Guard, LockOptions, Redsync};
 use redsync_testkit::{Cluster, RedisServer, secs, wait_until};
 
@@ -156,6 +158,24 @@ async fn a_moved_slot_wakes_only_its_own_waiters() {
 
     let _next = soon(waiter).await.unwrap().unwrap();
     assert_eq!(source.command_count("zadd"), entries);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn renewals_in_a_half_moved_slot_open_few_connections_to_an_empty_shard() {
+    let mut cluster = settled().await;
+    let new = cluster.add_primary();
+    let (_, guard) = holder(&cluster).await;
+    let moving = cluster.begin_move(cluster.slot_of(NAME), new);
+    moving.move_key(NAME);
+    let handshakes = || cluster.server(new).command_count("hello");
+    let (before, began) = (handshakes(), Instant::now());
+
+    while began.elapsed() < secs(2) {
+        guard.extend().await.unwrap();
+    }
+
+    assert!(handshakes() - before <= 3);
+    moving.finish();
 }
 
 async fn settled() -> Cluster {

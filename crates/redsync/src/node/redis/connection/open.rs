@@ -28,7 +28,7 @@ pub(crate) struct Connection {
     pub(crate) capabilities: Capabilities,
     pub(crate) channels: Arc<Channels>,
     /// For each [`Preloaded`] script, whether it has been sent.
-    preloaded: [AtomicBool; 5],
+    preloaded: [AtomicBool; 6],
     /// Present if the server may fail over.
     pub(crate) epoch: Option<PrimaryEpoch>,
     /// Used only on a connection for `WAIT`.
@@ -85,6 +85,7 @@ impl Connection {
             Preloaded::AcquireFenced => &scripts::ACQUIRE_FENCED,
             Preloaded::AcquireChecked => &scripts::ACQUIRE_CHECKED,
             Preloaded::Extend => &scripts::EXTEND,
+            Preloaded::ExtendShared => &scripts::EXTEND_SHARED,
         };
         let reply = self.wire.send(&source.load());
         // Set after sending, so that no other thread's call overtakes the load.
@@ -129,4 +130,6 @@ pub(crate) enum Preloaded {
     AcquireChecked,
     /// On a slow server, a first renewal would take twice as long as the others.
     Extend,
+    /// Likewise.
+    ExtendShared,
 }

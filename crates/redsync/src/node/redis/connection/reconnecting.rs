@@ -23,7 +23,7 @@ use super::open::Connection;
 use super::predecessor::Predecessors;
 use super::replicas::Replicas;
 use super::sentinel::{self};
-use super::silence::Timeout;
+use super::silence::{Timeout, Watchers};
 use super::uptime::UptimeReadings;
 use crate::node::latency::LatencyEstimate;
 use crate::node::overdue::Overdue;
@@ -100,6 +100,7 @@ pub(crate) struct Shared {
     /// The last connection that has opened. Lock order: after `state`.
     latest: Mutex<Weak<Connection>>,
     pub(super) slowness: Slowness,
+    watchers: Watchers,
     /// The INFO of the current and the previous server. Updated before a connection is used.
     history: ServerHistory,
     readings: UptimeReadings,
@@ -184,6 +185,7 @@ impl ReconnectingConnection {
             state: Mutex::new(State::Idle),
             latest: Mutex::default(),
             slowness: Slowness::default(),
+            watchers: Watchers::default(),
             history: ServerHistory::default(),
             burst_restored_at: Mutex::default(),
             demotions: AtomicU32::new(0),
@@ -613,9 +615,9 @@ impl Shared {
         self.give_up(connection, || self.state_after_replacement(None));
 
         let (shared, silent) = (Arc::downgrade(self), Arc::clone(connection));
-        cold::spawn_in(&connection.runtime, async move {
+        let watcher = cold::spawn_in(&connection.runtime, async move {
             if let Some(reply) = next_reply {
-                _ = tokio::time::timeout(timeout.expiry(), reply).await;
+                _ = tokio::time::timeout(timeout.expiry, reply).await;
             }
             if let Some(shared) = shared.upgrade().filter(|_| silent.wire.replies() > replies) {
                 shared
@@ -624,6 +626,7 @@ impl Shared {
                 shared.take_back(&silent);
             }
         });
+        self.watchers.add(watcher.abort_handle());
     }
 
     /// Uses a connection again that has ended its silence.

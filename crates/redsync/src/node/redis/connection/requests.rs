@@ -58,13 +58,16 @@ impl ReconnectingConnection {
             return Exchange::begin(&self.shared, connection, command).await;
         }
 
-        if let Some(refusal) = self.refresh_epoch(&mut connection).await? {
+        if let Some(refusal) = self.refresh_epoch(&mut connection, Role::Owner).await? {
             return Ok(refusal);
         }
         self.refuse_replica(&connection).await?;
         let request = || self.exchange_if_writable(&connection, command);
         match &connection.epoch {
-            Some(epoch) => self.exchange_with_epoch(&connection, epoch, request).await,
+            Some(epoch) => {
+                self.exchange_with_epoch(&connection, epoch, Role::Owner, request)
+                    .await
+            }
             None => request().await,
         }
     }
@@ -78,7 +81,7 @@ impl ReconnectingConnection {
     ) -> Cold<'_, Result<(Value, Option<Epoch>), NodeFault>> {
         Box::pin(async move {
             let mut connection = self.connection().await?;
-            if let Some(refusal) = self.refresh_epoch(&mut connection).await? {
+            if let Some(refusal) = self.refresh_epoch(&mut connection, Role::Importer).await? {
                 return Ok((refusal, None));
             }
 
@@ -94,7 +97,7 @@ impl ReconnectingConnection {
                 return Ok((request().await?, None));
             };
             let value = self
-                .exchange_with_epoch(&connection, epoch, request)
+                .exchange_with_epoch(&connection, epoch, Role::Importer, request)
                 .await?;
             Ok((value, Some(epoch.present())))
         })
@@ -105,6 +108,7 @@ impl ReconnectingConnection {
     async fn refresh_epoch(
         &self,
         connection: &mut Arc<Connection>,
+        role: Role,
     ) -> Result<Option<Value>, NodeFault> {
         if let Some(sentinels) = connection
             .epoch
@@ -123,7 +127,7 @@ impl ReconnectingConnection {
         epoch.record_refresh(&reply, asked);
 
         if has_moved(&reply) {
-            self.relocate_marker(connection, epoch);
+            self.relocate_marker(connection, epoch, role, &reply);
             *connection = self.connection().await?;
             return Ok(None);
         }
@@ -132,10 +136,21 @@ impl ReconnectingConnection {
 
     /// Replaces a connection whose marker is not on its server, so that the next one chooses again.
     ///
-    /// No choice works while the server has no slot, or while the marker's slot is half moved. A
-    /// reconnect for each request would then exceed the rate limit, and fail all renewals.
-    fn relocate_marker(&self, connection: &Arc<Connection>, epoch: &PrimaryEpoch) {
-        if !epoch.began_without_marker || connection.since.elapsed() >= RELOCATE_INTERVAL {
+    /// No choice works while the marker's slot is half moved, or while an importer has no slot yet.
+    /// That may last, and each reconnect wakes the server's waiters.
+    fn relocate_marker(
+        &self,
+        connection: &Arc<Connection>,
+        epoch: &PrimaryEpoch,
+        role: Role,
+        redirection: &Value,
+    ) {
+        let is_half_moved = matches!(redirection, Value::Error(error) if error.code() == "ASK");
+        let interval = match is_half_moved || role == Role::Importer {
+            true => RELOCATE_INTERVAL_DURING_MOVE,
+            false => RELOCATE_INTERVAL,
+        };
+        if !epoch.began_without_marker || connection.since.elapsed() >= interval {
             self.shared.replace(connection, None);
         }
     }
@@ -193,6 +208,7 @@ impl ReconnectingConnection {
         &self,
         connection: &Arc<Connection>,
         epoch: &PrimaryEpoch,
+        role: Role,
         request: impl FnOnce() -> F,
     ) -> Result<Value, NodeFault> {
         let begin = |command| Exchange::begin(&self.shared, Arc::clone(connection), command);
@@ -209,7 +225,7 @@ impl ReconnectingConnection {
             let reply = begin(epoch.refresh_command()).await.unwrap_or(Value::Nil);
             epoch.record_refresh(&reply, asked);
             if has_moved(&reply) {
-                self.relocate_marker(connection, epoch);
+                self.relocate_marker(connection, epoch, role, &reply);
             }
         }
 
@@ -297,5 +313,13 @@ impl ReconnectingConnection {
     }
 }
 
+/// What a server is for the slot of a request. Outside a cluster, it is the owner.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Owner,
+    Importer,
+}
+
 /// How often the client looks for a slot for the marker while there is none.
 const RELOCATE_INTERVAL: Duration = Duration::from_millis(250);
+const RELOCATE_INTERVAL_DURING_MOVE: Duration = Duration::from_secs(8);

@@ -8,6 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
+use tokio::task::AbortHandle;
+
 use crate::node::slowness::Slowness;
 use crate::protocol::Instant;
 use crate::sync::Mutex;
@@ -19,6 +21,8 @@ pub(super) struct Timeout {
     now: Instant,
     /// How long the reply of a slow server may take.
     pub(super) patience: Duration,
+    /// About the expiry of the request's lock.
+    pub(super) expiry: Duration,
 }
 
 impl Timeout {
@@ -26,17 +30,31 @@ impl Timeout {
     /// `patience`. For any other, it is what the default options give for such a timeout.
     pub(super) fn new(sent: Instant, now: Instant, patience: Option<Duration>) -> Option<Self> {
         let waited = now.saturating_since(sent);
-        let by_default = (waited * 5).clamp(Duration::from_secs(2), Duration::from_secs(10));
+        let by_default = (waited * 5).min(Duration::from_secs(10));
         (waited >= SILENCE).then(|| Self {
             sent,
             now,
-            patience: patience.unwrap_or(by_default),
+            patience: patience.unwrap_or(by_default.max(Duration::from_secs(2))),
+            expiry: patience.unwrap_or(by_default) * 4,
         })
     }
+}
 
-    /// Returns about the expiry of the request's lock.
-    pub(super) fn expiry(self) -> Duration {
-        self.patience * 4
+/// The tasks that keep a server's silent connections open: the first, which a slow server answers
+/// first, and the last, which alone can be used again. A stalled server would collect any number.
+#[derive(Default)]
+pub(super) struct Watchers(Mutex<[Option<AbortHandle>; 2]>);
+
+impl Watchers {
+    pub(super) fn add(&self, task: AbortHandle) {
+        let replaced = {
+            let [first, last] = &mut *self.0.lock();
+            if first.as_ref().is_none_or(AbortHandle::is_finished) {
+                *first = last.take();
+            }
+            last.replace(task)
+        };
+        replaced.inspect(|task| task.abort());
     }
 }
 
@@ -73,6 +91,7 @@ impl Silence {
             sent,
             now,
             patience,
+            ..
         } = timeout;
         let timeouts = self.timeouts.fetch_add(1, Relaxed) + 1;
         if !server.is_marked(now) {

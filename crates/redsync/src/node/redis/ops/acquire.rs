@@ -383,9 +383,11 @@ async fn extend_alone(
         (true, _) => (&scripts::EXTEND_SHARED, &shared[..]),
     };
 
-    if !claim.token.is_shared() {
-        preload(route, &claim.name, Preloaded::Extend);
-    }
+    let preloaded = match claim.token.is_shared() {
+        true => Preloaded::ExtendShared,
+        false => Preloaded::Extend,
+    };
+    preload(route, &claim.name, preloaded);
 
     let mut reply = None;
     if claim.purpose == Purpose::Hold {

@@ -46,7 +46,7 @@ pub(crate) async fn enter_queue(
             let (fence, retention) = fence_arguments(place.claim.fence);
             command
                 .arg(place.claim.token.as_str())
-                .number(place.claim.expiry.as_millis())
+                .number(place.round.term(place.claim.expiry).as_millis())
                 .number(place.ticket.as_micros())
                 .number(place.round.as_u32().into())
                 .number(fence)

@@ -1,6 +1,6 @@
 -- Queues tokens, or renews their queue entries. If the name is then free, grants it to the first
--- live waiter. A token that already has the lease keeps it, and its expiry restarts. If it yields
--- instead, its lease ends and it is queued.
+-- live waiter. A token that already has the lease keeps it, and its expiry restarts, except in
+-- the round of a holder. If it yields instead, its lease ends and it is queued.
 --
 -- KEYS     as in lib/queue.lua
 -- ARGV[1]  the waiters' contact; see lib/queue.lua
@@ -70,11 +70,16 @@ for i = 3, #ARGV, 6 do
   local reads = is_read and is_shared(token) and reads_until(token, now)
 
   if (token == holder or reads) and not yields then
+    -- SAFETY RULE (protocol §8): a holder's request, which has this round, may arrive after it has
+    -- regained its lease, and must not shorten that.
+    local restarts = ARGV[i + 3] ~= '4294967295'
     if reads then
-      grant_to_reader(token, expiry, now, false)
+      if restarts then
+        grant_to_reader(token, expiry, now, false)
+      end
       -- It may still have a queue entry, which counts only if it has not expired.
       callers[token] = 'holds'
-    else
+    elseif restarts then
       redis.call('PEXPIRE', LEASE, expiry)
     end
 
