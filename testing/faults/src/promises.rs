@@ -306,7 +306,9 @@ fn limits_are_kept(history: &History) -> Result<(), String> {
         let first_try = if except::FIRST_TRIES_OUTLAST_THE_LIMIT
             .applies_if(limit < SOON || history.scenario.kind == Kind::Once)
         {
-            timeout * 3
+            // Amid faults, a try may find a split vote several times.
+            let is_calm = history.is_calm(call.client, call.time.clone());
+            timeout * if is_calm { 3 } else { 12 }
         } else if history.is_calm(call.client, call.time.clone()) {
             0
         } else {

@@ -15,10 +15,10 @@ fn a_sample_of_seeds_keeps_the_promises() {
 
 /// These seeds find faults that few others find: in the retry of a minimum hold, in a counter that a
 /// waiter creates, in a holder's queue entry, in a stopped waiter,
-/// and in a renewal beside `extend_by`.
+/// in a renewal beside `extend_by`, and in a job's slow query.
 #[test]
 fn rare_seeds_keep_the_promises() {
-    assert_pass([32, 146, 165, 354, 368, 4_700, 11_467, 773_244]);
+    assert_pass([32, 146, 165, 354, 368, 4_700, 11_467, 773_244, 2_600_947]);
 }
 
 #[test]

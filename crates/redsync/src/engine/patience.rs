@@ -161,7 +161,8 @@ impl Engine {
         let engine = Arc::clone(self);
         self.tasks.run_uncounted(async move {
             let reply = poll_fn(|context| request.poll(patience, false, context));
-            let deadline = sent + patience.for_round_trips(1).limit();
+            // A request usually needs only half of the round trips that it may take.
+            let deadline = sent + patience.for_round_trips(patience.round_trips / 2).limit();
             let reply = engine.timeout_at(Some(deadline), reply).await;
             if reply.is_some_and(|reply| reply.as_ref().err().is_none_or(Overdue::has_stopped)) {
                 engine.lateness[index].record_late_reply(sent, engine.clock.now(), patience);
