@@ -166,10 +166,33 @@ rules! {
         "each former owner has redirected the client, or names the same owner", "the client does not ask them";
     NewOwnersWereNeverPromoted, "promoted-new-owner", in "reshard-old",
         "a slot's new owner shows no promotion", "it may be a promoted replica";
-    NewOwnersHaveRunForLong, "restarted-new-owner", in "reshard-old",
-        "its process has run for the cut-off time", "its uptime is ignored";
+    NewOwnersHaveRunForLong, "restarted-new-owner", in "reshard-impostor",
+        "its process has run for the cut-off time, or the sighted one has left", "its uptime is ignored";
     NewOwnersKeepTheirBacklog, "freed-backlog", in "reshard-old",
         "it keeps its backlog for the cut-off time", "freeing it may have hidden a promotion";
+    ZerosProveNothingAlone, "unsynchronised-promotion", in "reshard-unsynced",
+        "a member that has accepted CLUSTER FAILOVER counts as promoted", "zeros in master_replid2 are enough";
+    OldMarkersNameThePrimary, "any-old-marker", in "reshard-old",
+        "an old marker vouches only for the primary that it names", "it vouches for a successor too";
+    OldMarkersOutlastRivals, "marker-of-any-age", in "reshard-unsynced",
+        "it is as old as the cut-off time", "a younger one is enough";
+    YoungOwnersNeedTheSightedProcess, "any-process-leaves", in "reshard-impostor",
+        "a young owner counts once the sighted process has left", "any process at that address is believed";
+    EmptyMapsComeFromTheSightedProcess, "any-empty-map", in "reshard-reset",
+        "an empty slot map counts only from the sighted process", "any process at that address is believed";
+    AsksAreNoSightings, "sighted-after-ask", in "reshard-importer",
+        "a reply after ASK is no sighting", "it counts as one of the slot's owner";
+    // One primary whose replication id changes.
+    SinglePrimariesAreTheSameProcess, "single-any-process", in "backlog",
+        "outside a cluster, only the sighted process counts", "any process that shows no promotion does";
+    SinglePrimariesShowNoPromotion, "single-promoted", in "backlog-uncounted",
+        "its master_replid2 is all zeros", "its counts are enough, although a provider uses other commands";
+    RolesAreUnchanged, "single-recounted", in "backlog",
+        "its counts of REPLICAOF, SLAVEOF and FAILOVER are unchanged", "they are ignored";
+    CountsWereNotReset, "single-reset", in "backlog",
+        "they were not reset", "a reset hides a promotion";
+    SinglePrimariesAreNamed, "single-unnamed", in "backlog-sentinels",
+        "the sentinels still name it", "they are not asked";
     // Tries at the same moment.
     SplitVotesAreSettled, "split-is-taken", in "simultaneous-tries",
         "a try asks again if only later callers keep it from a majority", "it reports that the lock is taken";

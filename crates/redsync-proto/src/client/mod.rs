@@ -13,3 +13,5 @@ pub(crate) mod retry;
 pub mod timetable;
 pub(crate) mod validity;
 pub(crate) mod witness;
+#[doc(hidden)]
+pub mod young_marker;

@@ -1,10 +1,5 @@
-//! Decides when a holder may trust its lease while a cluster is resharded (protocol §10).
-//!
-//! A young marker usually means that a primary has replaced another one, which may still grant the
-//! lock. But a new shard has a young marker too, and so has a primary whose marker has changed its
-//! slot. A client tells these from a takeover by the [`SlotHistory`] of its lock's slot.
-//!
-//! That helps only a valid guard whose extension has found its token. No grant counts earlier.
+//! Describes what a client sees while a cluster is resharded: the history of a slot, and its present
+//! owner (protocol §10). The module `young_marker` decides by these whether an extension counts.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -37,14 +32,13 @@ impl<Member: PartialEq, Id: PartialEq> SlotHistory<Member, Id> {
         }
     }
 
-    /// Returns true if no server but `owner` may grant the slot's locks, however young its marker
-    /// is. A primary that is cut off goes on granting for `cut_off`.
-    ///
-    /// SAFETY RULE: a former owner that has not given the slot up may be cut off, and still grant.
+    /// Returns true if this history and the `owner` alone show that no other server may grant the
+    /// slot's locks. A primary that is cut off goes on granting for `cut_off`.
     pub fn rules_out_rivals(&self, owner: &Owner<Id>, cut_off: Duration) -> bool {
-        let has_replaced_nobody =
-            self.has_received_slot(owner) && owner.unpromoted_for() >= cut_off;
-        self.is_kept_by(&owner.primary) || (has_replaced_nobody && self.former_owners.is_empty())
+        let is_long_unpromoted =
+            !owner.shows_promotion && owner.uptime.min(owner.backlog_ttl) >= cut_off;
+        let is_alone = self.has_received_slot(owner) && self.former_owners.is_empty();
+        self.is_kept_by(&owner.primary) || (is_alone && is_long_unpromoted)
     }
 
     /// Returns true if the identity of the slot's owner alone rules out rivals.
@@ -57,7 +51,7 @@ impl<Member: PartialEq, Id: PartialEq> SlotHistory<Member, Id> {
     ///
     /// SAFETY RULE: the process must have run at the last sight. Otherwise it may be a replaced
     /// primary that has restarted, and has loaded the slot from its disk.
-    fn has_received_slot(&self, owner: &Owner<Id>) -> bool {
+    pub(super) fn has_received_slot(&self, owner: &Owner<Id>) -> bool {
         (self.has_changed_owner || owner.primary.run == self.trusted.run)
             && owner.uptime > self.unseen
     }
@@ -109,25 +103,14 @@ pub struct Primary<Id> {
 pub struct Owner<Id> {
     /// Its identity.
     pub primary: Primary<Id>,
-    /// True unless its `master_replid2` is all zeros.
+    /// True unless its `master_replid2` is all zeros. A replica that is promoted before it has
+    /// synchronised shows zeros too, once it has a replica of its own. So for a member of a cluster,
+    /// this is also true if it has accepted `CLUSTER FAILOVER`.
     pub shows_promotion: bool,
     /// A lower bound of the time for which its process has run.
     pub uptime: Duration,
     /// How long it keeps its replication backlog without a replica.
     pub backlog_ttl: Duration,
-}
-
-impl<Id> Owner<Id> {
-    /// Returns for how long it has certainly not been promoted.
-    ///
-    /// SAFETY RULE: a server forgets a promotion when it restarts, and when it frees its backlog.
-    fn unpromoted_for(&self) -> Duration {
-        if self.shows_promotion {
-            Duration::ZERO
-        } else {
-            self.uptime.min(self.backlog_ttl)
-        }
-    }
 }
 
 /// Returns the uptime by which a grant is judged if a slot's `owner` has sent the client on to an

@@ -4,7 +4,7 @@ use std::ops::{Index, IndexMut, Range};
 
 use redsync_proto::resharding::Primary;
 
-use super::{CUT_OFF, EXPIRY};
+use super::{Resharding, Twist};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Cluster {
@@ -13,11 +13,14 @@ pub(super) struct Cluster {
     pub(super) owner: u8,
     moves_left: u8,
     faults_left: u8,
+    times: Times,
 }
 
 impl Cluster {
-    pub(super) fn new(shards: &[Shard], moves_left: u8, faults_left: u8) -> Self {
-        let roles = shards
+    pub(super) fn new(world: &Resharding) -> Self {
+        let times = world.times;
+        let roles = world
+            .shards
             .iter()
             .flat_map(|shard| [(*shard, Role::Primary), (*shard, Role::Replica)]);
         let server = |(number, (shard, role)): (u8, (Shard, Role))| Server {
@@ -25,10 +28,11 @@ impl Cluster {
             ids: if number == 0 { TRUSTED } else { OTHER },
             is_revived: false,
             shows_promotion: false,
+            counts: Counts::Unchanged,
             frees_backlog: false,
-            uptime: LONG,
-            marker: (shard == Shard::Old).then_some(LONG),
-            lease: if number == 0 { EXPIRY } else { 0 },
+            uptime: times.long(),
+            marker: (shard == Shard::Old).then_some(times.long()),
+            lease: if number == 0 { times.expiry } else { 0 },
             stale_owner: None,
             importer: None,
         };
@@ -36,8 +40,9 @@ impl Cluster {
         Self {
             servers,
             owner: 0,
-            moves_left,
-            faults_left,
+            moves_left: world.moves,
+            faults_left: world.faults,
+            times,
         }
     }
 
@@ -67,7 +72,7 @@ impl Cluster {
     }
 
     /// What can happen next.
-    pub(super) fn events(&self) -> Vec<Event> {
+    pub(super) fn events(&self, world: &Resharding) -> Vec<Event> {
         let mut events = Vec::new();
         let importer = self[self.owner].importer;
         match importer.map(|importer| self[importer].role) {
@@ -75,6 +80,16 @@ impl Cluster {
             Some(Role::Primary) => events.push(Event::FinishMove),
             Some(_) => events.push(Event::FollowImporter),
             None => {}
+        }
+        let replaced = importer.filter(|it| matches!(self[*it].role, Role::CutOff { .. }));
+        if let Some(importer) = replaced
+            && world.twist == Some(Twist::ClaimingImporter)
+            && self[self.owner].lease == 0
+        {
+            events.push(match self[importer].stale_owner == Some(importer) {
+                false => Event::TellImporter(importer),
+                true => Event::FinishOnSuccessor(importer),
+            });
         }
 
         for server in self.numbers() {
@@ -85,19 +100,34 @@ impl Cluster {
                 {
                     events.push(Event::BeginMove { to: server });
                 }
-                Role::CutOff { .. } => events.push(Event::Rejoin(server)),
+                Role::CutOff { .. } => {
+                    let keeps_data = world.twist == Some(Twist::Unsynchronised);
+                    events.push(Event::Rejoin { server, keeps_data });
+                    if world.twist == Some(Twist::Reset) {
+                        events.push(Event::Reset(server));
+                    }
+                }
                 Role::Loading => events.push(Event::FinishLoading(server)),
-                Role::Primary | Role::Replica => {}
+                Role::Primary | Role::Replica | Role::Reset => {}
+            }
+            let is_drained = role == Role::Primary && server != self.owner && self.moves_left == 0;
+            if is_drained && importer.is_none() && world.twist == Some(Twist::Reset) {
+                events.push(Event::Reset(server));
+            }
+            if self[server].counts == Counts::Changed && world.setup != Setup::Cluster {
+                events.push(Event::ResetStats(server));
             }
             // Later, it would hide nothing that matters.
             if self[server].shows_promotion && self[server].marker == Some(0) {
                 events.push(Event::FreeBacklog(server));
             }
 
-            let is_at_an_end = server == self.owner_by(server) || Some(server) == importer;
+            let is_at_an_end = server == self.owner_by(server)
+                || Some(server) == importer
+                || Some(partner(server)) == replaced;
             if self.faults_left == 0
                 || !is_at_an_end
-                || matches!(role, Role::Replica | Role::Loading)
+                || matches!(role, Role::Replica | Role::Loading | Role::Reset)
             {
                 continue;
             }
@@ -114,8 +144,13 @@ impl Cluster {
                     events.push(Event::FailOver {
                         server,
                         keeps_lease,
+                        is_counted: world.twist != Some(Twist::UncountedPromotions),
                     });
                 }
+            }
+            let has_replica = role == Role::Primary && self[partner(server)].role == Role::Replica;
+            if has_replica && world.twist == Some(Twist::Unsynchronised) {
+                events.push(Event::PromoteUnsynchronised(partner(server)));
             }
         }
         events
@@ -129,13 +164,22 @@ impl Cluster {
                 self.moves_left -= 1;
                 self[source].importer = Some(to);
             }
-            Event::MoveKey => self[target].lease = std::mem::take(&mut self[source].lease),
+            // `MIGRATE` does not replace a key that the importer has already.
+            Event::MoveKey => {
+                self[target].lease = self[target].lease.max(self[source].lease);
+                self[source].lease = 0;
+            }
             Event::FinishMove => {
                 self[source].importer = None;
                 self[target].marker.get_or_insert(0);
                 self.owner = target;
             }
             Event::FollowImporter => self[source].importer = Some(partner(target)),
+            Event::TellImporter(importer) => self[importer].stale_owner = Some(importer),
+            Event::FinishOnSuccessor(_) => {
+                self.apply(Event::FollowImporter);
+                self.apply(Event::FinishMove);
+            }
             Event::Flush(server) => self.begin_epoch(server, false),
             Event::Restart {
                 server,
@@ -147,23 +191,41 @@ impl Cluster {
             Event::FailOver {
                 server,
                 keeps_lease,
+                is_counted,
             } => {
                 self.replace(server);
                 self.begin_epoch(partner(server), keeps_lease);
+                if is_counted {
+                    self[partner(server)].counts = Counts::Changed;
+                }
+            }
+            Event::PromoteUnsynchronised(replica) => {
+                let own_lease = self[replica].lease;
+                self.replace(partner(replica));
+                self.begin_epoch(replica, true);
+                let it = &mut self[replica];
+                (it.lease, it.shows_promotion, it.counts) = (own_lease, false, Counts::Changed);
+            }
+            Event::ResetStats(server) => self[server].counts = Counts::Reset,
+            Event::Reset(server) => {
+                self.apply(Event::Rejoin {
+                    server,
+                    keeps_data: false,
+                });
+                self[server].role = Role::Reset;
             }
             Event::CreateBacklog(server) => {
                 self.begin_epoch(server, true);
                 self[server].ids.history = OTHER.history;
             }
             Event::FinishLoading(server) => {
-                self[server].role = Role::CutOff {
-                    serves_for: CUT_OFF,
-                };
+                self[server].role = self.times.cut_off_role();
                 self[server].marker = Some(0);
             }
-            Event::Rejoin(server) => {
+            Event::Rejoin { server, keeps_data } => {
                 let it = &mut self[server];
-                (it.role, it.lease, it.marker) = (Role::Replica, 0, None);
+                let lease = if keeps_data { it.lease } else { 0 };
+                (it.role, it.lease, it.marker) = (Role::Replica, lease, None);
                 (it.stale_owner, it.importer, it.is_revived) = (None, None, false);
             }
             Event::FreeBacklog(server) => {
@@ -175,10 +237,11 @@ impl Cluster {
     }
 
     pub(super) fn tick(&mut self) {
+        let long = self.times.long();
         for server in &mut self.servers {
             server.lease = server.lease.saturating_sub(1);
-            server.uptime = LONG.min(server.uptime + 1);
-            server.marker = server.marker.map(|age| LONG.min(age + 1));
+            server.uptime = long.min(server.uptime + 1);
+            server.marker = server.marker.map(|age| long.min(age + 1));
             if let Role::CutOff { serves_for } = &mut server.role {
                 *serves_for = serves_for.saturating_sub(1);
             }
@@ -204,13 +267,15 @@ impl Cluster {
             let matters = match self[server].role {
                 Role::Replica | Role::CutOff { serves_for: 0 } => self.faults_left > 0,
                 Role::Primary => has_slot || self.moves_left > 0,
-                Role::CutOff { .. } | Role::Loading => true,
+                Role::CutOff { .. } | Role::Loading | Role::Reset => true,
             };
+            // The holder may still ask the process that it has sighted.
             if !matters {
+                let long = self.times.long();
                 let it = &mut self[server];
-                (it.ids, it.uptime, it.marker, it.lease) = (OTHER, LONG, None, 0);
+                (it.ids.history, it.uptime, it.marker, it.lease) = (OTHER.history, long, None, 0);
                 (it.shows_promotion, it.frees_backlog, it.is_revived) = (false, false, false);
-                it.importer = None;
+                (it.importer, it.counts) = (None, Counts::Unchanged);
             }
         }
     }
@@ -233,9 +298,7 @@ impl Cluster {
         successor.importer = former.importer;
         successor.ids.history = OTHER.history;
 
-        self[server].role = Role::CutOff {
-            serves_for: CUT_OFF,
-        };
+        self[server].role = self.times.cut_off_role();
         self[server].stale_owner = Some(self.owner);
         if self.owner == server {
             self.owner = partner(server);
@@ -266,6 +329,10 @@ pub(crate) enum Event {
     FinishMove,
     /// The move goes on with the successor of an importer that was replaced.
     FollowImporter,
+    /// An importer that was replaced learns that the slot is its own.
+    TellImporter(u8),
+    /// The operator then gives the slot to that importer's successor.
+    FinishOnSuccessor(u8),
     Flush(u8),
     Restart {
         server: u8,
@@ -274,10 +341,19 @@ pub(crate) enum Event {
     FailOver {
         server: u8,
         keeps_lease: bool,
+        is_counted: bool,
     },
+    /// It takes over with its own data. Its first replica then clears its `master_replid2`.
+    PromoteUnsynchronised(u8),
     FinishLoading(u8),
-    /// A primary that was cut off becomes a replica.
-    Rejoin(u8),
+    /// A primary that was cut off becomes a replica. It keeps its data until it has synchronised.
+    Rejoin {
+        server: u8,
+        keeps_data: bool,
+    },
+    /// A member forgets the cluster, as after `del-node`.
+    Reset(u8),
+    ResetStats(u8),
     /// A primary gets its first replica, and with it a new replication id.
     CreateBacklog(u8),
     FreeBacklog(u8),
@@ -289,7 +365,9 @@ pub(super) struct Server {
     pub(super) ids: Primary<u8>,
     /// True if it has restarted after it was replaced, and does not know of that.
     pub(super) is_revived: bool,
+    /// True unless its `master_replid2` is all zeros.
     pub(super) shows_promotion: bool,
+    pub(super) counts: Counts,
     /// True if its `repl-backlog-ttl` is shorter than a tick.
     pub(super) frees_backlog: bool,
     pub(super) uptime: u8,
@@ -311,7 +389,7 @@ impl Server {
     /// The replication id may survive this.
     fn restart(&mut self) {
         self.ids.run = OTHER.run;
-        (self.uptime, self.shows_promotion) = (0, false);
+        (self.uptime, self.shows_promotion, self.counts) = (0, false, Counts::Unchanged);
         if self.role != Role::Primary {
             (self.role, self.is_revived) = (Role::Loading, true);
         }
@@ -328,6 +406,45 @@ pub(super) enum Role {
     },
     /// It has restarted while it was cut off. Its node timeout does not run yet.
     Loading,
+    /// It has forgotten the cluster.
+    Reset,
+}
+
+/// A server's counts of the commands that promote it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Counts {
+    Unchanged,
+    Changed,
+    /// They were changed, and then reset.
+    Reset,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Setup {
+    Cluster,
+    StableAddress,
+    Sentinels,
+}
+
+/// In ticks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Times {
+    /// How long a primary grants leases after it was cut off.
+    pub(super) cut_off: u8,
+    pub(super) expiry: u8,
+}
+
+impl Times {
+    /// The length of a pause. All greater ages count as this one.
+    pub(super) const fn long(self) -> u8 {
+        self.cut_off + self.expiry
+    }
+
+    const fn cut_off_role(self) -> Role {
+        Role::CutOff {
+            serves_for: self.cut_off,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -338,13 +455,10 @@ pub(super) enum Shard {
 }
 
 /// The other server of the same shard.
-const fn partner(server: u8) -> u8 {
+pub(super) const fn partner(server: u8) -> u8 {
     server ^ 1
 }
 
-/// The length of a pause. All greater ages count as this one.
-pub(super) const LONG: u8 = CUT_OFF + EXPIRY;
-
 /// It only matters whether an id is that of the primary which the holder remembers.
 pub(super) const TRUSTED: Primary<u8> = Primary { run: 0, history: 0 };
-const OTHER: Primary<u8> = Primary { run: 1, history: 1 };
+pub(super) const OTHER: Primary<u8> = Primary { run: 1, history: 1 };
