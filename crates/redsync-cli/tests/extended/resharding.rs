@@ -13,8 +13,9 @@ mod fleet;
 mod support;
 
 use std::env;
+use std::time::Instant;
 
-use redsync::{Guard, LockOptions, Redsync};
+use redsync::{Guard, Redsync};
 use redsync_testkit::{Cluster, secs, wait_until};
 use tokio::task::JoinSet;
 
@@ -24,18 +25,18 @@ use crate::support::{Machine, Running};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn holders_keep_their_locks_while_a_shard_is_added_rebalanced_and_removed() {
-    // No lease outlasts this timeout, so a young marker alone would end it.
-    let mut cluster = Cluster::with_node_timeout(secs(7));
-    let (new, replica) = (cluster.add_primary(), cluster.add_primary());
-    let (first, new_id) = (cluster.server(0).address(), cluster.id(new));
-    cluster
-        .server(replica)
-        .command(&["CLUSTER", "REPLICATE", &new_id]);
-    // Otherwise it becomes a replica with its last slot, and `rebalance` may fail halfway.
-    cluster
-        .server(new)
-        .command(&["CONFIG", "SET", "cluster-allow-replica-migration", "no"]);
+    // This is the default. No lease outlasts it, so a young marker alone would end a lock.
+    let mut cluster = Cluster::with_node_timeout(secs(15));
+    // As after a rolling upgrade, each primary was once a replica.
+    let primaries = [0, 1, 2].map(|former| {
+        cluster.server(former + 3).command(&["CLUSTER", "FAILOVER"]);
+        cluster.await_failover(former)
+    });
     let operator = Machine::with_urls(&cluster.url()).with_restart_guard();
+    operator.redsync(["doctor", "-v"]);
+    for primary in primaries {
+        cluster.server(primary).age_markers();
+    }
     await_end_of_pause(&operator);
 
     let mut fleet = Fleet::start(&[cluster.url()]);
@@ -46,11 +47,9 @@ async fn holders_keep_their_locks_while_a_shard_is_added_rebalanced_and_removed(
         guards.push(holder.mutex(&names[0]).lock().await.unwrap());
         guards.push(holder.rw_mutex(&names[1]).read().lock().await.unwrap());
         let guard = holder.mutex(&names[2]).fenced().lock().await.unwrap();
-        if number < 30 {
-            let earlier = (number % 3 == 2).then(|| guard.fence());
-            let waiting = rival.mutex(&names[number % 3]).fenced().lock();
-            waiters.spawn(async move { assert!(Some(waiting.await.unwrap().fence()) > earlier) });
-        }
+        let earlier = (number % 3 == 2).then(|| guard.fence());
+        let waiting = rival.mutex(&names[number % 3]).fenced().lock();
+        waiters.spawn(async move { assert!(Some(waiting.await.unwrap().fence()) > earlier) });
         fenced.push(guard);
     }
 
@@ -68,14 +67,27 @@ async fn holders_keep_their_locks_while_a_shard_is_added_rebalanced_and_removed(
         waiting.push(start(format!("plain{number} -- touch ran")));
     }
 
+    let started = Instant::now();
+    let (new, replica) = (cluster.add_primary(), cluster.add_primary());
+    let (first, new_id) = (cluster.server(0).address(), cluster.id(new));
+    cluster
+        .server(replica)
+        .command(&["CLUSTER", "REPLICATE", &new_id]);
+    // Otherwise it becomes a replica with its last slot, and `rebalance` may fail halfway.
+    cluster
+        .server(new)
+        .command(&["CONFIG", "SET", "cluster-allow-replica-migration", "no"]);
+    // Bitnami's job waits this long for a new server.
+    std::thread::sleep(secs(6).saturating_sub(started.elapsed()));
+
     for (weights, slots, to) in [
         (format!("{new_id}=0.5"), 0..=4_095, new),
         (
-            format!("{new_id}=0.5 {}=1.3", cluster.id(0)),
+            format!("{new_id}=0.5 {}=1.3", cluster.id(primaries[0])),
             5_461..=6_800,
-            0,
+            primaries[0],
         ),
-        (format!("{new_id}=0"), 0..=4_095, 1),
+        (format!("{new_id}=0"), 0..=4_095, primaries[1]),
     ] {
         // Valkey 9 can move slots atomically, but its `rebalance` does not.
         if !cluster.move_atomically(slots, to) {
@@ -83,9 +95,14 @@ async fn holders_keep_their_locks_while_a_shard_is_added_rebalanced_and_removed(
                 "rebalance {first} --cluster-use-empty-masters --cluster-weight {weights}"
             ));
         }
+        if to == primaries[1] {
+            for server in [replica, new] {
+                cluster.manage(&format!("del-node {first} {}", cluster.id(server)));
+            }
+        }
         // A new connection chooses its marker anew.
         cluster
-            .server(0)
+            .server(primaries[0])
             .command(&["CLIENT", "KILL", "TYPE", "normal"]);
         await_end_of_pause(&operator);
         fleet.restart_one(&[cluster.url()]);
@@ -94,9 +111,6 @@ async fn holders_keep_their_locks_while_a_shard_is_added_rebalanced_and_removed(
         assert_all_valid(&fenced);
         assert!(waiters.try_join_next().is_none(), "a wait has ended");
         assert!(!operator.path("ran").exists(), "two holders");
-    }
-    for server in [replica, new] {
-        cluster.manage(&format!("del-node {first} {}", cluster.id(server)));
     }
 
     fleet.finish();
@@ -122,8 +136,7 @@ async fn holders_keep_their_locks_while_a_shard_is_added_rebalanced_and_removed(
 }
 
 async fn connect(cluster: &Cluster) -> Redsync {
-    let builder = Redsync::builder().lock_options(LockOptions::new().timeout_factor(0.25));
-    builder.urls(cluster.url()).connect().await.unwrap()
+    Redsync::connect(cluster.url()).await.unwrap()
 }
 
 #[track_caller]

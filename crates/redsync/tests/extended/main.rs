@@ -15,6 +15,7 @@ mod connection {
 
 mod failover {
     mod clusters;
+    mod first_replica;
     mod missing_server_features;
     mod planned;
     mod resharding;

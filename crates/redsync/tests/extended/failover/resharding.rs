@@ -3,13 +3,13 @@
 //! Each guard is valid for 7 s, and a primary that is cut off may grant for 8 s. So no lease
 //! outlasts a marker that is written after its last extension.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use redsync::{Guard, LockOptions, Redsync};
 use redsync_testkit::{Cluster, RedisServer, secs, wait_until};
 
 use super::clusters::settle;
-use crate::support::{DEADLINE, Held, assert_contains, assert_free, soon};
+use crate::support::{DEADLINE, Held, assert_contains, assert_free, client_for, soon};
 
 /// Server 0 keeps its slot.
 const NAME: &str = "b";
@@ -28,6 +28,94 @@ async fn a_holder_follows_its_slot_to_a_new_shard_on_which_new_locks_pause() {
     let mutex = locks.mutex(NAME);
     mutex.adopt(&guard.into_lease()).await.unwrap_err();
     locks.mutex("{b}:other").try_lock().await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_follows_its_slot_to_a_young_server_that_ran_at_its_last_extension() {
+    let mut cluster = settled_for(secs(600)).await;
+    let new = cluster.add_primary();
+    await_uptime(cluster.server(new), 2);
+    let (_, guard) = holder(&cluster).await;
+
+    cluster.move_slot(cluster.slot_of(NAME), new);
+
+    guard.extend().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_follows_its_slot_to_a_former_replica_only_if_that_has_an_old_marker() {
+    for is_old in [true, false] {
+        let cluster = settled_for(secs(600)).await;
+        cluster.server(4).command(&["CLUSTER", "FAILOVER"]);
+        let target = cluster.await_failover(1);
+        // A name in one of the target's slots makes the client write its marker.
+        connect(&cluster).await.inspect("c").await.unwrap();
+        if is_old {
+            cluster.server(target).age_markers();
+        }
+        let (locks, guard) = holder_for(&cluster, secs(300)).await;
+
+        // The target then keeps its marker in this slot.
+        let marker = marker_on(cluster.server(2));
+        for key in [&marker, NAME] {
+            cluster.move_slot(cluster.slot_of(key), target);
+        }
+
+        // The client reads the new slot map, and then hears from the former owner.
+        locks.check_nodes().await.unwrap();
+        let mut extensions = Vec::new();
+        for _ in 0..10 {
+            extensions.push(guard.extend().await);
+        }
+
+        assert_eq!(extensions.iter().any(Result::is_ok), is_old);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_follows_its_slot_although_the_former_owner_is_removed_at_once() {
+    let mut cluster = settled_for(secs(600)).await;
+    let (former, new) = (cluster.add_primary(), cluster.add_primary());
+    await_uptime(cluster.server(new), 2);
+    let (_, guard) = holder_for(&cluster, secs(300)).await;
+    cluster.move_slot(cluster.slot_of(NAME), former);
+    guard.extend().await.unwrap();
+
+    cluster.move_slot(cluster.slot_of(NAME), new);
+    let (first, id) = (cluster.server(0).address(), cluster.id(former));
+    cluster.manage(&format!("del-node {first} {id}"));
+
+    // The first extension goes to the removed member.
+    soon(async { while guard.extend().await.is_err() {} }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_minimum_hold_begins_on_a_new_shard() {
+    let mut cluster = settled_for(secs(600)).await;
+    let new = cluster.add_primary();
+    await_uptime(cluster.server(new), 2);
+    let mutex = connect(&cluster).await.mutex(NAME).hold_at_least(secs(300));
+    let guard = mutex.held().await;
+    cluster.move_slot(cluster.slot_of(NAME), new);
+
+    guard.unlock().await.unwrap();
+
+    assert!(cluster.server(new).pttl(NAME) > 200_000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_on_an_importer_counts_only_if_that_one_s_replica_has_it() {
+    let cluster = settled().await;
+    let locks = client_for([format!("{}?replicas=1", cluster.url())]);
+    let moving = cluster.begin_move(cluster.slot_of(NAME), 1);
+    let _confirmed = soon(locks.mutex("{b}:first").lock()).await.unwrap();
+
+    cluster.server(4).pause();
+
+    let error = locks.mutex(NAME).try_lock().await.unwrap_err();
+    assert_contains(&error, &["only 0 of 1 replicas"]);
+    cluster.server(4).resume();
+    moving.finish();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,26 +267,47 @@ async fn renewals_in_a_half_moved_slot_open_few_connections_to_an_empty_shard() 
 }
 
 async fn settled() -> Cluster {
-    let cluster = Cluster::with_node_timeout(secs(7));
+    settled_for(secs(7)).await
+}
+
+/// With a long `node_timeout`, a server or marker stays young however slow the machine is.
+async fn settled_for(node_timeout: Duration) -> Cluster {
+    let cluster = Cluster::with_node_timeout(node_timeout);
     assert_eq!(cluster.owner(cluster.slot_of(NAME)), 0);
     settle(&cluster).await;
     cluster
 }
 
 async fn holder(cluster: &Cluster) -> (Redsync, Guard) {
-    let options = LockOptions::new().expiry(secs(7)).timeout_factor(0.25);
-    let builder = Redsync::builder().lock_options(options.renew(false));
+    holder_for(cluster, secs(7)).await
+}
+
+async fn connect(cluster: &Cluster) -> Redsync {
+    let options = LockOptions::new().timeout_factor(0.25).renew(false);
+    let builder = Redsync::builder().lock_options(options);
+    builder.urls(cluster.url()).connect().await.unwrap()
+}
+
+async fn holder_for(cluster: &Cluster, expiry: Duration) -> (Redsync, Guard) {
+    let options = LockOptions::new().expiry(expiry).timeout_factor(0.25);
+    let builder = Redsync::builder()
+        .max_expiry(expiry.max(secs(10)))
+        .lock_options(options.renew(false));
     let locks = builder.urls(cluster.url()).connect().await.unwrap();
     let guard = locks.mutex(NAME).held().await;
     (locks, guard)
 }
 
 fn await_old_process(server: &RedisServer) {
-    wait_until("it has run for 9 s", 2 * DEADLINE, || {
+    await_uptime(server, 9);
+}
+
+fn await_uptime(server: &RedisServer, least: u32) {
+    wait_until("it has run for long enough", 2 * DEADLINE, || {
         let info = server.info("server");
         let mut lines = info.lines();
         let seconds = lines.find_map(|line| line.strip_prefix("uptime_in_seconds:"));
-        seconds.unwrap().parse::<u32>().unwrap() >= 9
+        seconds.unwrap().parse::<u32>().unwrap() >= least
     });
 }
 

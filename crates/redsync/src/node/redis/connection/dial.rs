@@ -350,6 +350,7 @@ impl Dialler {
                 let endpoint = endpoint.clone();
                 let predecessors = Arc::clone(&self.predecessors);
                 let source = EpochSource {
+                    first_info: server_info.clone(),
                     endpoint,
                     predecessors,
                     sentinels,

@@ -37,6 +37,23 @@ pub(crate) async fn query_all(
         .await
 }
 
+/// Sends `commands` to one server, on a new connection. So all replies come from one process.
+pub(crate) async fn query_one<const N: usize>(
+    endpoint: &Endpoint,
+    (login, account): (&Login, &Account),
+    commands: &[Command; N],
+) -> Option<[Value; N]> {
+    let handshake = Handshake {
+        endpoint,
+        login,
+        account,
+        commands,
+        fallback: None,
+        on_connected: &|| (),
+    };
+    handshake.perform().await.ok()?.answers.try_into().ok()
+}
+
 /// The unanswered requests of one command to several servers, each with its server's index.
 /// Dropping them closes their connections.
 pub(crate) struct Query<'a>(Vec<(usize, Cold<'a, Result<Value, NodeFault>>)>);

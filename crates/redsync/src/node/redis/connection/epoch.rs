@@ -30,7 +30,7 @@ use crate::node::redis::dialect::faults::{
     disconnect_before_use, is_denial, is_denied, is_denied_command, is_denied_without_reason,
     refused, unless_transient,
 };
-use crate::node::redis::dialect::info::earliest;
+use crate::node::redis::dialect::info::{ServerInfo, earliest};
 use crate::node::redis::dialect::keys::{MARKER, marker_in_slot};
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::dialect::shards::{self, Shards};
@@ -54,6 +54,8 @@ pub(crate) struct PrimaryEpoch {
     /// How long a former primary that is cut off may go on granting.
     pub(crate) cut_off: Duration,
     pub(crate) endpoint: Endpoint,
+    /// The server's INFO from the handshake.
+    pub(super) first_info: Option<ServerInfo>,
     /// True if the server has redirected the first request for the marker.
     pub(super) began_without_marker: bool,
     predecessors: Arc<Predecessors>,
@@ -118,6 +120,7 @@ pub(crate) struct EpochSource {
     pub(crate) endpoint: Endpoint,
     pub(crate) predecessors: Arc<Predecessors>,
     pub(crate) sentinels: Option<Sentinels>,
+    pub(crate) first_info: Option<ServerInfo>,
     pub(crate) is_cluster: bool,
     /// False if it may be a proxy. Envoy says that it is a cluster.
     pub(crate) is_genuine: bool,
@@ -185,6 +188,7 @@ impl PrimaryEpoch {
             endpoint,
             predecessors,
             sentinels,
+            first_info,
             mut is_cluster,
             cut_off,
             ..
@@ -192,6 +196,7 @@ impl PrimaryEpoch {
         let sentinels = sentinels.map(Arc::new);
         let mut epoch = Self {
             sentinels,
+            first_info,
             ..Self::new(MARKER.to_owned(), Duration::ZERO, endpoint, predecessors)
         };
 
@@ -276,6 +281,7 @@ impl PrimaryEpoch {
             has_counters: true,
             began_without_marker: false,
             sentinels: None,
+            first_info: None,
             cut_off,
             endpoint,
             predecessors,
@@ -326,11 +332,6 @@ impl PrimaryEpoch {
 
     pub(crate) fn key(&self) -> &str {
         &self.key
-    }
-
-    /// Returns another key in the marker's slot.
-    pub(crate) fn beside(&self, word: &str) -> String {
-        self.key.replace("marker", word)
     }
 
     /// Returns the fault for a user who may not use the marker.
@@ -494,13 +495,8 @@ impl PrimaryEpoch {
         if let Some(epoch_start) = known.as_ref()
             && epoch_start.epoch(self.cut_off).contested().is_none()
         {
-            self.predecessors.record_sight(
-                &self.key,
-                &epoch_start.text,
-                &self.endpoint,
-                self.cut_off,
-                seen,
-            );
+            self.predecessors
+                .record_sight(self, &epoch_start.text, seen);
         }
     }
 

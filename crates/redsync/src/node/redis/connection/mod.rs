@@ -2,10 +2,10 @@
 //!
 //! `dial` opens a connection by way of `stream` and `handshake`, after `sentinel` and `discovery`
 //! have found the primary. `open` holds it with its `capabilities`, and `reconnecting` replaces it
-//! when it breaks, or when `silence` says so. `requests` sends each request with its checks: `epoch` and `predecessor` for
-//! failovers, `replicas` for replication, and `lax_servers` for servers that accept writes which
-//! they should refuse. `exchange` is the future of one request. `uptime` shares readings of the
-//! uptime.
+//! when it breaks, or when `silence` says so. `requests` sends each request with its checks: `epoch`,
+//! `predecessor` and `promotion` for failovers, `replicas` for replication, and `lax_servers` for
+//! servers that accept writes which they should refuse. `exchange` is the future of one request.
+//! `uptime` shares readings of the uptime.
 
 pub(crate) mod capabilities;
 pub(crate) mod dial;
@@ -16,6 +16,7 @@ pub(crate) mod handshake;
 pub(crate) mod lax_servers;
 pub(crate) mod open;
 pub(crate) mod predecessor;
+pub(crate) mod promotion;
 pub(crate) mod reconnecting;
 pub(crate) mod replicas;
 pub(crate) mod requests;

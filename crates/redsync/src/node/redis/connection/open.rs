@@ -10,6 +10,7 @@ use tokio::task::AbortHandle;
 
 use super::capabilities::Capabilities;
 use super::epoch::PrimaryEpoch;
+use super::promotion::OldestMarker;
 use super::replicas::Rounds;
 use super::silence::Silence;
 use crate::clock;
@@ -31,6 +32,7 @@ pub(crate) struct Connection {
     preloaded: [AtomicBool; 6],
     /// Present if the server may fail over.
     pub(crate) epoch: Option<PrimaryEpoch>,
+    pub(super) oldest_marker: OldestMarker,
     /// Used only on a connection for `WAIT`.
     pub(super) rounds: Rounds,
     pub(crate) since: Instant,
@@ -65,6 +67,7 @@ impl Connection {
             channels,
             preloaded: Default::default(),
             epoch,
+            oldest_marker: OldestMarker::new(),
             rounds: Rounds::default(),
             since: Instant::now(),
             runtime: Handle::current(),

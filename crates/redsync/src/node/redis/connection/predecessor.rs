@@ -9,8 +9,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::epoch::PrimaryEpoch;
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::config::endpoint::Endpoint;
+use crate::node::redis::dialect::info::ServerInfo;
 use crate::protocol::Instant;
 use crate::protocol::failover::{FormerPrimary, Incarnation};
 use crate::protocol::resharding::Primary;
@@ -21,29 +23,23 @@ use crate::sync::Mutex;
 pub(crate) struct Predecessors(Mutex<HashMap<String, Arc<Predecessor>>>);
 
 impl Predecessors {
-    /// Records that the server at `endpoint` was still the primary at the instant `seen`. `key` is
-    /// the key of its marker, and `text` is the marker's value, which identifies the primary.
-    pub(crate) fn record_sight(
-        &self,
-        key: &str,
-        text: &[u8],
-        endpoint: &Endpoint,
-        cut_off: Duration,
-        seen: Instant,
-    ) {
+    /// Records that the server of `epoch` was still the primary at the instant `seen`. `text` is the
+    /// value of its marker, which identifies the primary.
+    pub(crate) fn record_sight(&self, epoch: &PrimaryEpoch, text: &[u8], seen: Instant) {
         let mut known = self.0.lock();
-        match known.get(key) {
+        match known.get(epoch.key()) {
             Some(same) if same.marker == text => same.observe_at(seen, FormerPrimary::record_sight),
             _ => {
                 let observed = Mutex::new((FormerPrimary::seen(Duration::ZERO), seen));
                 let primary = Predecessor {
                     marker: text.to_vec(),
-                    endpoint: endpoint.clone(),
-                    cut_off,
+                    endpoint: epoch.endpoint.clone(),
+                    cut_off: epoch.cut_off,
+                    first_info: epoch.first_info.clone(),
                     silence: OnceLock::new(),
                     observed,
                 };
-                known.insert(key.to_owned(), Arc::new(primary));
+                known.insert(epoch.key().to_owned(), Arc::new(primary));
             }
         }
     }
@@ -87,6 +83,8 @@ pub(crate) struct Predecessor {
     pub(crate) endpoint: Endpoint,
     /// How long this primary may keep granting leases after a network partition cuts it off.
     pub(crate) cut_off: Duration,
+    /// Its INFO from before the first sighting.
+    pub(crate) first_info: Option<ServerInfo>,
     /// How long this primary may be unresponsive before the sentinels replace it. It is unset until
     /// the sentinels have reported that value.
     pub(crate) silence: OnceLock<Duration>,

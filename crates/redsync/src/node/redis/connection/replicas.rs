@@ -13,6 +13,7 @@ use tokio::sync::Mutex;
 use super::reconnecting::ReconnectingConnection;
 use crate::node::NodeFault;
 use crate::node::redis::dialect::client::{Command, Reply};
+use crate::node::redis::dialect::keys::marker_in_slot;
 use crate::node::redis::dialect::replies::unexpected;
 
 /// Confirms leases on a server's replicas.
@@ -27,7 +28,8 @@ impl Replicas {
         Self { needed, server }
     }
 
-    /// Waits until enough replicas have the lease that the server has just granted.
+    /// Waits until enough replicas have the lease that the server has just granted. `importing` is the
+    /// lease's slot, if the server does not own that yet.
     ///
     /// SAFETY RULE (protocol §10): the required number of replicas comes from the configuration,
     /// never from how many are connected.
@@ -35,12 +37,19 @@ impl Replicas {
     /// # Errors
     ///
     /// If too few replicas have it in time. The lease remains on the server nevertheless.
-    pub(crate) async fn confirm(&self, primary: &ReconnectingConnection) -> Result<(), NodeFault> {
-        // A key in the marker's slot stays on this server while the lock's slot moves.
+    pub(crate) async fn confirm(
+        &self,
+        primary: &ReconnectingConnection,
+        importing: Option<u16>,
+    ) -> Result<(), NodeFault> {
+        // A key in the marker's slot stays on this server while the lock's slot moves. But an importer
+        // may have no slot of its own.
         let connection = primary.current();
-        let key = connection
-            .as_ref()
-            .and_then(|connection| Some(connection.epoch.as_ref()?.beside("replicated")));
+        let epoch = connection.as_ref().and_then(|it| it.epoch.as_ref());
+        let marker = importing
+            .map(marker_in_slot)
+            .or_else(|| Some(epoch?.key().to_owned()));
+        let key = marker.map(|marker| marker.replace("marker", "replicated"));
         let (Some(connection), Some(key)) = (connection, key) else {
             return Err(NodeFault::disconnected("the connection broke"));
         };
@@ -53,7 +62,7 @@ impl Replicas {
             // While this caller waited for its turn, another one may have given the connection up.
             match primary.current() {
                 Some(present) if Arc::ptr_eq(&present, &connection) => {
-                    self.count(&key, run_id).await
+                    self.count(&key, importing.is_some(), run_id).await
                 }
                 _ => Err(NodeFault::disconnected("the connection broke")),
             }
@@ -86,7 +95,7 @@ impl Replicas {
         Err(NodeFault::refused("NOREPLICAS", message).perhaps_applied())
     }
 
-    async fn count(&self, key: &str, run_id: &str) -> Result<u32, NodeFault> {
+    async fn count(&self, key: &str, is_importing: bool, run_id: &str) -> Result<u32, NodeFault> {
         let write = Command::new("SET")
             .arg(key)
             .arg("")
@@ -97,8 +106,16 @@ impl Replicas {
             .number(WAIT_TIMEOUT.as_millis() as u64);
 
         // The server executes them in this order.
-        let (written, replicas) =
-            tokio::join!(biased; self.server.execute(write), self.server.execute(wait));
+        let write = async {
+            match is_importing {
+                true => self
+                    .server
+                    .shared
+                    .read(self.server.exchange_with_asking(write).await?.0),
+                false => self.server.execute(write).await,
+            }
+        };
+        let (written, replicas) = tokio::join!(biased; write, self.server.execute(wait));
         written?;
 
         // The address may lead to another server by now.

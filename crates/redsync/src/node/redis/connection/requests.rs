@@ -304,12 +304,12 @@ impl ReconnectingConnection {
     }
 
     /// Waits until enough replicas have the lease that the server has just granted, if the URL sets
-    /// `replicas=N`.
-    pub(crate) async fn confirm_replicas(&self) -> Result<(), NodeFault> {
+    /// `replicas=N`. `importing` is the lease's slot, if the server does not own that yet.
+    pub(crate) async fn confirm_replicas(&self, importing: Option<u16>) -> Result<(), NodeFault> {
         let Some(replicas) = &self.replicas else {
             return Ok(());
         };
-        replicas.confirm(self).await
+        replicas.confirm(self, importing).await
     }
 }
 

@@ -163,6 +163,19 @@ impl ServerInfo {
         }
     }
 
+    /// Returns true if a `later` reply to `INFO all` comes from this process, and shows that nobody has
+    /// told it to change its role since.
+    pub(crate) fn has_kept_role_in(&self, later: &str) -> bool {
+        let counts = CommandCounts::parse(later).zip(self.command_counts.as_ref());
+        field(later, "run_id") == Some(&self.run_id)
+            && counts.is_some_and(|(later, earlier)| later.shows_no_role_change_since(earlier))
+    }
+
+    /// Returns the run id if the node has reached no other process between an `earlier` INFO and this.
+    pub(crate) fn run_id_since(&self, earlier: &Self) -> Option<&str> {
+        (self.generation_number == earlier.generation_number).then_some(&self.run_id)
+    }
+
     /// Returns for how long the server has certainly remembered every lease that this node has
     /// granted.
     pub(crate) fn uptime(&self, now: Instant) -> Uptime {

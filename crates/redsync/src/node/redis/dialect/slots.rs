@@ -160,6 +160,12 @@ pub(crate) const fn marker_rank(slot: u16) -> u16 {
     slot.wrapping_mul(SCRAMBLE.0).wrapping_add(SCRAMBLE.1) % SLOTS
 }
 
+/// Returns the slots that come first in that order. Any 53 adjacent slots contain one of them, so they
+/// keep the markers of all but the smallest shards.
+pub(crate) fn usual_home_slots() -> impl Iterator<Item = u16> {
+    (0..SLOTS).filter(|slot| marker_rank(*slot) <= SLOTS / 53)
+}
+
 /// The factor and the offset of that order. With any odd factor, it is a permutation of the slots.
 const SCRAMBLE: (u16, u16) = (11_747, 8_653);
 
@@ -252,6 +258,13 @@ mod tests {
             (12_182, 12_182, slot_of(b"a{}b"))
         );
         assert_ne!(slot_of(b"a{}b"), slot_of(b""));
+    }
+
+    #[test]
+    fn any_53_adjacent_slots_contain_a_usual_home_slot() {
+        let slots: Vec<u16> = usual_home_slots().collect();
+        assert!(slots[0] < 53 && slots[slots.len() - 1] >= SLOTS - 53);
+        assert!(slots.windows(2).all(|pair| pair[1] - pair[0] <= 53));
     }
 
     #[test]

@@ -28,7 +28,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::node::redis::connection::epoch::PrimaryEpoch;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::route::Route;
-use crate::node::{Claim, Extended, IfFree, NodeFault, Released, Succession};
+use crate::node::{Claim, Extended, IfFree, NodeFault, Purpose, Released, Succession};
 use crate::protocol::failover::Progress;
 use crate::protocol::{Instant, LockName, Token};
 use crate::sync::Mutex;
@@ -123,7 +123,13 @@ impl FailoverGuard<'_> {
         let Some(epoch) = epoch.filter(|epoch| epoch.contested().is_some()) else {
             return Ok(());
         };
-        Err(Box::pin(self.contested_fault(&connection, claim, extended, sent, epoch)).await)
+        let fault = Box::pin(self.contested_fault(&connection, claim, extended, sent, epoch)).await;
+        // No guard trusts the lease of a minimum hold, so it is enough that there is no rival.
+        let is_hold = claim.purpose != Purpose::Work;
+        match is_hold && fault.rivals_for() == Some(Duration::ZERO) {
+            true => Ok(()),
+            false => Err(fault),
+        }
     }
 
     async fn send_once(

@@ -36,6 +36,7 @@ use crate::node::redis::dialect::slots::{
 use crate::node::redis::wire::Value;
 use crate::node::{Answer, Applied, NodeFault, identities};
 use crate::protocol::LockName;
+use crate::protocol::young_marker::Departure;
 use crate::runtime::cold::{self, Cold};
 use crate::sync::Mutex;
 
@@ -90,8 +91,8 @@ impl Topology {
         if let Some(server) = former.as_ref().and_then(|former| self.servers.get(former)) {
             server.shared.dialler.awaited_slots.lock().remove(&slot);
         }
-        if let Some(history) = self.records.history(slot) {
-            history.record_change(former, present.as_ref());
+        if let Some(sighting) = self.records.sighting(slot) {
+            sighting.slot.record_change(former, present.as_ref());
         }
         true
     }
@@ -144,7 +145,7 @@ impl Cluster {
 
         while moves < MAX_MOVES {
             let (address, server) = self.server(slot).await?;
-            let sent = SystemClock.now();
+            let (sent, known_info) = (SystemClock.now(), server.known_info());
             let value = match self
                 .unless_replaced(slot, &address, server.exchange(command.clone()))
                 .await
@@ -165,7 +166,10 @@ impl Cluster {
 
             let value = match parse_redirect(&value, &address) {
                 Some(("MOVED", slot, owner)) => {
-                    self.follow_move(slot, &address, owner).await?;
+                    let info = server.known_info().zip(known_info);
+                    let run =
+                        info.and_then(|(info, earlier)| Some(info.run_id_since(&earlier)?.into()));
+                    self.follow_move(slot, &address, run, owner).await?;
                     if command.effect() == Effect::Queues {
                         // The waiter's subscription is on the former server, so the caller must
                         // subscribe and enter again.
@@ -237,6 +241,10 @@ impl Cluster {
             if !has_moved(&value) {
                 if let Some(epoch) = epoch {
                     self.topology.lock().records.record_importer(slot, epoch);
+                }
+                if command.effect() != Effect::None && !matches!(value, Value::Error(_)) {
+                    // SAFETY RULE (protocol §10): the owner's replicas know nothing of this lease.
+                    Box::pin(server.confirm_replicas(Some(slot))).await?;
                 }
                 return Ok(Some(value));
             }
@@ -402,11 +410,12 @@ impl Cluster {
         Ok(format!("redis cluster {}", self.topology.lock().identity))
     }
 
-    /// Updates the slot map after the member `from` has replied `MOVED`.
+    /// Updates the slot map after the member `from` has replied `MOVED`. `run` is its run id.
     async fn follow_move(
         &self,
         slot: u16,
         from: &HostAndPort,
+        run: Option<Arc<str>>,
         to: Redirected,
     ) -> Result<(), NodeFault> {
         match to {
@@ -419,8 +428,8 @@ impl Cluster {
             // The redirection names no host, but the slot map does.
             Redirected::Unnamed(_) => self.apply_slots(self.fetch_slots(from).await?),
         }
-        if let Some(history) = self.topology.lock().records.history(slot) {
-            history.record_departure(from);
+        if let Some(sighting) = self.topology.lock().records.sighting(slot) {
+            sighting.record_answer(from, run.as_ref(), Departure::NamesOwner);
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use super::{FAILOVER, FailoverGuard};
 use crate::node::redis::connection::reconnecting::ReconnectingConnection;
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::scripts;
-use crate::node::redis::wire::Value;
+use crate::node::redis::wire::{Command, Value};
 use crate::node::{Claim, Extended, Holder, IfFree, NodeFault};
 use crate::protocol::Instant;
 use crate::protocol::failover::{FormerPrimary, ProbedLease, Progress};
@@ -33,7 +33,7 @@ impl FailoverGuard<'_> {
         if candidates.is_empty() {
             return None;
         }
-        let info = read_info(&connection).await?;
+        let info = read_info(&connection, &Command::new("INFO")).await?;
         let predecessor = candidates.into_iter().find(|it| is_successor(&info, it))?;
         let status = self.query_predecessor(predecessor, claim).await;
 

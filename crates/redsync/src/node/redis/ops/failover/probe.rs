@@ -45,8 +45,8 @@ impl LeaseProbe {
     }
 }
 
-pub(super) async fn read_info(connection: &Connection) -> Option<String> {
-    into_string(connection.wire.send(&Command::new("INFO")).await.ok()?)
+pub(super) async fn read_info(connection: &Connection, info: &Command) -> Option<String> {
+    into_string(connection.wire.send(info).await.ok()?)
 }
 
 /// Returns true if `info` is that of another primary, which followed `predecessor` until it was

@@ -2,7 +2,8 @@
 //!
 //! By a young marker alone, that is for as long as a primary that is cut off goes on granting. Two
 //! findings shorten the time. The *predecessor*, the primary that was replaced, extends the lease
-//! too or has stopped granting. Or no primary was replaced, and a cluster has only moved slots.
+//! too or has stopped granting. Or no primary was replaced: a cluster has only moved slots, or a
+//! server has only changed its replication id.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +15,15 @@ use super::{FAILOVER, FailoverGuard, with_least_expiry};
 use crate::node::redis::connection::epoch::PrimaryEpoch;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::predecessor::Predecessor;
+use crate::node::redis::connection::promotion::parse_owner;
 use crate::node::redis::connection::sentinel::LEFT_WITHIN;
+use crate::node::redis::wire::Command;
 use crate::node::{Claim, Extended, NodeFault};
 use crate::protocol::Instant;
-use crate::protocol::failover::{Epoch, FormerPrimary, ProbedLease, Progress};
+use crate::protocol::failover::{Epoch, FormerPrimary, Incarnation, ProbedLease, Progress};
+use crate::protocol::resharding::Primary;
 use crate::protocol::words::{PERHAPS_NEW, in_words};
+use crate::protocol::young_marker::{Role, Sighting};
 
 impl FailoverGuard<'_> {
     /// Returns the fault of an extension on a primary whose `epoch` is young. It says for how long
@@ -46,8 +51,13 @@ impl FailoverGuard<'_> {
                     .record(&status.predecessor, claim, sent, Progress::Arrived);
                 (epoch.rivals_for(status.rivals_for), status.is_silent)
             }
-            Some(Cause::Resharding) => {
-                let message = "its slots have just changed, so only present holders can extend";
+            Some(Cause::Maintenance) => {
+                let message = match self.route.has_shards() {
+                    true => "its slots have just changed, so only present holders can extend",
+                    false => {
+                        "its replication id has just changed, so only present holders can extend"
+                    }
+                };
                 return NodeFault::refused(FAILOVER, message)
                     .perhaps_applied()
                     .with_rivals_for(Duration::ZERO);
@@ -83,18 +93,22 @@ impl FailoverGuard<'_> {
         extended: &Extended,
         sent: Instant,
     ) -> Option<Cause> {
-        // SAFETY RULE (protocol §10): a resharding loses no lease, so the token must have been there.
+        // SAFETY RULE (protocol §10): maintenance loses no lease, so the token must have been there.
         let has_found_token = matches!(extended, Extended::Extended(_));
         let cluster = self.route.cluster().filter(|_| has_found_token);
         if cluster.is_some_and(|cluster| cluster.has_same_primary(&claim.name, connection)) {
-            return Some(Cause::Resharding);
+            return Some(Cause::Maintenance);
+        }
+        if has_found_token && cluster.is_none() && has_kept_its_role(connection).await == Some(true)
+        {
+            return Some(Cause::Maintenance);
         }
 
         let candidates = self.possible_predecessors(connection, claim);
         if candidates.is_empty() && cluster.is_none() {
             return None;
         }
-        let info = read_info(connection).await?;
+        let info = read_info(connection, &Command::new("INFO")).await?;
         if let Some(predecessor) = candidates.into_iter().find(|it| is_successor(&info, it)) {
             return Some(Cause::Takeover(
                 self.query_predecessor(predecessor, claim).await,
@@ -104,7 +118,7 @@ impl FailoverGuard<'_> {
         cluster?
             .rule_out_rivals(&claim.name, connection, &info, sent, patience(claim))
             .await?;
-        Some(Cause::Resharding)
+        Some(Cause::Maintenance)
     }
 
     /// Returns the primaries that would be the only rival if the one behind `connection` had
@@ -191,6 +205,30 @@ impl FailoverGuard<'_> {
     }
 }
 
+/// Returns true if the one primary behind `connection` is the process that the client has sighted, and
+/// has kept its role since. For any other process, this sends no request.
+async fn has_kept_its_role(connection: &Connection) -> Option<bool> {
+    let epoch = connection.epoch.as_ref()?;
+    let sighted = epoch.predecessor()?;
+    let Incarnation { run, history, .. } = sighted.incarnation();
+    epoch.primary().filter(|(named, _)| &*named.run == run)?;
+
+    let info = read_info(connection, &Command::new("INFO").arg("all")).await?;
+    let role = Role::Single {
+        is_unchanged: sighted.first_info.as_ref()?.has_kept_role_in(&info),
+        is_named: epoch
+            .sentinels
+            .as_ref()
+            .is_none_or(|it| it.recent_sight().is_some()),
+    };
+    let primary = Primary {
+        run: run.into(),
+        history: history.into(),
+    };
+    let sighting = Sighting::<(), _>::new(primary, sighted.observed().unseen);
+    Some(sighting.rules_out_rivals(&parse_owner(&info)?, role, epoch.cut_off))
+}
+
 /// How long an extension waits for another server than the primary. That server may hang, and the
 /// extension may count without it. So it gets only half of the default request timeout.
 fn patience(claim: &Claim) -> Duration {
@@ -200,7 +238,7 @@ fn patience(claim: &Claim) -> Duration {
 /// Why a primary's marker is young.
 enum Cause {
     Takeover(PredecessorStatus),
-    Resharding,
+    Maintenance,
 }
 
 /// What a former primary means for one extension.

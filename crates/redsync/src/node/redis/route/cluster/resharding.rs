@@ -1,23 +1,28 @@
 //! Tells a resharding from a takeover, for a holder whose primary has a young marker.
 //!
-//! The client notes who serves each of its slots. If a marker is young, it compares that history
-//! with the primary's `INFO`, and asks the slot's former owners whether they know of the move. The
-//! protocol's [`SlotHistory`](crate::protocol::resharding::SlotHistory) decides.
+//! The client notes who serves each of its slots. If a marker is young, it compares that sighting
+//! with what the primary shows, and asks the slot's former owners whether they know of the move. The
+//! protocol's [`Sighting`](crate::protocol::young_marker::Sighting) decides.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::slot_records::History;
+use super::slot_records::SlotSighting;
 use super::{Cluster, slots_command};
 use crate::node::Uptime;
-use crate::node::redis::connection::epoch::{PrimaryEpoch, parse_setting};
+use crate::node::redis::connection::discovery::query_one;
+use crate::node::redis::connection::epoch::PrimaryEpoch;
 use crate::node::redis::connection::open::Connection;
-use crate::node::redis::dialect::info::{field, parse_uptime};
-use crate::node::redis::dialect::slots::{HostAndPort, SlotMap, slot_of};
-use crate::node::redis::wire::Command;
-use crate::protocol::resharding::{Owner, Primary};
+use crate::node::redis::connection::promotion::{
+    add_hidden_promotions, oldest_marker_age, parse_owner,
+};
+use crate::node::redis::dialect::info::field;
+use crate::node::redis::dialect::slots::{HostAndPort, SlotMap, slot_of, usual_home_slots};
+use crate::node::redis::wire::{Command, Value};
+use crate::protocol::resharding::Primary;
+use crate::protocol::young_marker::{Departure, Role};
 use crate::protocol::{Instant, LockName};
 
 impl Cluster {
@@ -25,10 +30,10 @@ impl Cluster {
     /// `name` all along. Sends no request.
     pub(crate) fn has_same_primary(&self, name: &LockName, connection: &Connection) -> bool {
         let named = connection.epoch.as_ref().and_then(PrimaryEpoch::primary);
-        let history = self.history(slot_of(name.as_str().as_bytes()));
+        let sighting = self.sighting(slot_of(name.as_str().as_bytes()));
         named
-            .zip(history)
-            .is_some_and(|((primary, _), history)| history.is_kept_by(&primary))
+            .zip(sighting)
+            .is_some_and(|((primary, _), sighting)| sighting.slot.is_kept_by(&primary))
     }
 
     /// Succeeds if only the primary behind `connection` may grant the lock `name`. It has extended
@@ -47,33 +52,44 @@ impl Cluster {
         let (address, cut_off) = (epoch.endpoint.host_and_port()?, epoch.cut_off);
         let mut owner = parse_owner(info)?;
 
-        // After a takeover, no further request can help, and a former owner may hang.
-        let mut history = self.history(slot)?;
-        let former_owners = std::mem::take(&mut history.former_owners);
-        if !history.rules_out_rivals(&owner, cut_off) {
+        // Each step is taken only if its best outcome would be enough. A former owner may hang.
+        let mut at_best = self.sighting(slot)?;
+        let former_owners = std::mem::take(&mut at_best.slot.former_owners);
+        at_best.has_left |= !former_owners.is_empty();
+        let may_count = |owner: &_, marker_age| {
+            at_best.rules_out_rivals(owner, Role::Member { marker_age }, cut_off)
+        };
+        // If it has replaced the sighted primary, the rules for a takeover decide.
+        let is_successor = field(info, "master_replid2") == Some(&at_best.slot.trusted.history);
+        if is_successor || !may_count(&owner, Duration::MAX) {
             return None;
         }
-        if owner.primary != history.trusted {
-            owner.backlog_ttl = backlog_ttl(connection, info).await?;
+
+        if owner.primary != at_best.slot.trusted && !owner.shows_promotion {
+            add_hidden_promotions(connection, info, &mut owner).await?;
+        }
+        let mut marker_age = Duration::ZERO;
+        if !may_count(&owner, marker_age) {
+            let slots = || self.former_marker_slots(&address);
+            marker_age = oldest_marker_age(connection, &owner.primary, slots).await?;
+        }
+        if !may_count(&owner, marker_age) {
+            return None;
         }
         for (former, _) in former_owners {
-            let map = timeout(patience, self.slots_by(&former)).await.ok()??;
-            if map.owner(slot) == Some(&address) {
-                self.topology
-                    .lock()
-                    .records
-                    .history(slot)?
-                    .record_departure(&former);
-            }
+            timeout(patience, self.ask_former_owner(slot, &former, &address))
+                .await
+                .ok()??;
         }
 
         // The slot may have moved again meanwhile.
         let mut topology = self.topology.lock();
         let is_alone = topology.owner(slot) == Some(&address)
-            && topology
-                .records
-                .history(slot)?
-                .rules_out_rivals(&owner, cut_off);
+            && topology.records.sighting(slot)?.rules_out_rivals(
+                &owner,
+                Role::Member { marker_age },
+                cut_off,
+            );
         is_alone.then(|| {
             topology
                 .records
@@ -83,7 +99,11 @@ impl Cluster {
 
     /// Returns the last primary that served the slot of the lock `name` without a rival.
     pub(crate) fn trusted_primary(&self, name: &LockName) -> Option<Primary<Arc<str>>> {
-        Some(self.history(slot_of(name.as_str().as_bytes()))?.trusted)
+        Some(
+            self.sighting(slot_of(name.as_str().as_bytes()))?
+                .slot
+                .trusted,
+        )
     }
 
     /// Returns the uptime that counts for the lock `name`, from that of its slot's `owner`.
@@ -111,8 +131,8 @@ impl Cluster {
         let is_alone = epoch.contested().is_none()
             || topology
                 .records
-                .history(slot)
-                .is_some_and(|it| it.is_kept_by(&primary));
+                .sighting(slot)
+                .is_some_and(|it| it.slot.is_kept_by(&primary));
         if is_alone && topology.owner(slot) == Some(address) {
             topology
                 .records
@@ -120,80 +140,55 @@ impl Cluster {
         }
     }
 
-    fn history(&self, slot: u16) -> Option<History> {
-        self.topology.lock().records.history(slot).cloned()
+    fn sighting(&self, slot: u16) -> Option<SlotSighting> {
+        self.topology.lock().records.sighting(slot).cloned()
     }
 
-    /// Returns the slot map of a member. Many holders may ask at once, so it uses an open
-    /// connection if there is one.
-    async fn slots_by(&self, member: &HostAndPort) -> Option<SlotMap> {
-        let server = self.topology.lock().servers.get(member).cloned();
-        match server.and_then(|server| server.current()) {
+    /// Returns the slots in which the primary at `address` may have kept its marker before it got
+    /// further ones.
+    fn former_marker_slots(&self, address: &HostAndPort) -> Vec<u16> {
+        let topology = self.topology.lock();
+        let is_owned = |slot: &u16| topology.owner(*slot) == Some(address);
+        usual_home_slots().filter(is_owned).collect()
+    }
+
+    /// Records whether `former` has given `slot` up for `owner`. Returns `None` if it has not. Many
+    /// holders may ask at once, so this uses an open connection if there is one.
+    async fn ask_former_owner(
+        &self,
+        slot: u16,
+        former: &HostAndPort,
+        owner: &HostAndPort,
+    ) -> Option<()> {
+        let commands = [Command::new("INFO").arg("server"), slots_command()];
+        let server = self.topology.lock().servers.get(former).cloned();
+        let [info, map] = match server.and_then(|server| server.current()) {
             Some(connection) => {
-                let reply = connection.wire.send(&slots_command()).await.ok()?;
-                SlotMap::read(&reply, &member.0)
+                let [info, map] = connection.wire.send_all(commands.each_ref());
+                [info.await.ok()?, map.await.ok()?]
             }
-            None => self.fetch_slots(member).await.ok(),
-        }
-    }
-}
+            None => {
+                let login = (&self.members.login, &self.members.account);
+                query_one(&self.endpoint(former)?, login, &commands).await?
+            }
+        };
 
-/// Reads a primary's `INFO`. What it hides counts against it.
-fn parse_owner(info: &str) -> Option<Owner<Arc<str>>> {
-    field(info, "role").filter(|role| *role == "master")?;
-    Some(Owner {
-        primary: Primary {
-            run: field(info, "run_id")?.into(),
-            history: field(info, "master_replid")?.into(),
-        },
-        shows_promotion: field(info, "master_replid2") != Some(&"0".repeat(40)),
-        // The server rounds its uptime.
-        uptime: parse_uptime(info)
-            .unwrap_or_default()
-            .saturating_sub(SECOND),
-        backlog_ttl: Duration::MAX,
-    })
-}
-
-/// Returns the server's `repl-backlog-ttl`.
-async fn backlog_ttl(connection: &Connection, info: &str) -> Option<Duration> {
-    let command = Command::new("CONFIG").arg("GET").arg("repl-backlog-ttl");
-    let reply = connection.wire.send(&command).await.ok()?;
-    Some(match parse_setting(&reply) {
-        Some(0) => Duration::MAX,
-        Some(seconds) => SECOND * seconds,
-        None if may_have_forgotten_promotion(info) => Duration::ZERO,
-        None => Duration::MAX,
-    })
-}
-
-/// For a server that hides its settings. Returns false if its process has never been a replica,
-/// has never had a backlog, or still has its first.
-fn may_have_forgotten_promotion(info: &str) -> bool {
-    field(info, "total_net_repl_input_bytes") != Some("0")
-        && field(info, "master_repl_offset") != Some("0")
-        && field(info, "repl_backlog_first_byte_offset") != Some("1")
-}
-
-const SECOND: Duration = Duration::from_secs(1);
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn only_a_former_replica_without_its_first_backlog_may_have_forgotten_a_promotion() {
-        let shown = [
-            (90, 90, 0),
-            (90, 90, 91),
-            (0, 90, 91),
-            (90, 0, 0),
-            (90, 90, 1),
-        ];
-        let may_have = shown.map(|(received, offset, first)| {
-            super::may_have_forgotten_promotion(&format!(
-                "total_net_repl_input_bytes:{received}\r\nmaster_repl_offset:{offset}\r\n\
-                 repl_backlog_first_byte_offset:{first}\r\n"
-            ))
-        });
-        assert_eq!(may_have, [true, true, false, false, false]);
+        let answer = match &map {
+            Value::Array(ranges) if ranges.is_empty() => Departure::KnowsNoSlots,
+            _ if SlotMap::read(&map, &former.0)?.owner(slot) == Some(owner) => {
+                Departure::NamesOwner
+            }
+            _ => return None,
+        };
+        let run = match &info {
+            Value::Text(info) => field(&String::from_utf8_lossy(info), "run_id").map(Arc::from),
+            _ => None,
+        };
+        let mut topology = self.topology.lock();
+        topology
+            .records
+            .sighting(slot)?
+            .record_answer(former, run.as_ref(), answer);
+        Some(())
     }
 }

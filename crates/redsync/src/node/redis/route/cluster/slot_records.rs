@@ -1,7 +1,7 @@
 //! Remembers who has served each slot that the client uses, and who has imported it.
 //!
-//! The protocol's module `resharding` defines the rules. This file keeps the ages of its
-//! observations in step with the clock. It has at most two records for each slot.
+//! The protocol's modules `young_marker` and `resharding` define the rules. This file keeps the ages of
+//! their observations in step with the clock. It has at most two records for each slot.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,30 +12,39 @@ use crate::node::Uptime;
 use crate::node::redis::dialect::slots::HostAndPort;
 use crate::protocol::Instant;
 use crate::protocol::failover::Epoch;
-use crate::protocol::resharding::{Primary, SlotHistory, uptime_during_move};
+use crate::protocol::resharding::{Primary, uptime_during_move};
+use crate::protocol::young_marker::Sighting;
 
-pub(super) type History = SlotHistory<HostAndPort, Arc<str>>;
+pub(super) type SlotSighting = Sighting<HostAndPort, Arc<str>>;
 
 #[derive(Default)]
 pub(super) struct SlotRecords {
-    /// Each history, and the instant from which its ages count.
-    histories: HashMap<u16, (History, Instant)>,
-    /// The youngest epoch of any importer, and when it was read. Like all epochs, it does not age
-    /// while the machine sleeps.
-    importers: HashMap<u16, (Epoch, std::time::Instant)>,
+    /// Each sighting, and the instant from which its ages count.
+    sightings: HashMap<u16, (SlotSighting, Instant)>,
+    imports: HashMap<u16, Import>,
+}
+
+/// What the client knows of the servers that have served a slot after `ASK`.
+struct Import {
+    /// The youngest epoch of any of them, and when it was read. Like all epochs, it does not age while
+    /// the machine sleeps.
+    youngest: (Epoch, std::time::Instant),
+    last_reply: Instant,
 }
 
 impl SlotRecords {
-    /// Returns the history of `slot`, with its present ages.
-    pub(super) fn history(&mut self, slot: u16) -> Option<&mut History> {
-        let (history, updated) = self.histories.get_mut(&slot)?;
+    /// Returns the last sighting of `slot`, with its present ages.
+    pub(super) fn sighting(&mut self, slot: u16) -> Option<&mut SlotSighting> {
+        let (sighting, updated) = self.sightings.get_mut(&slot)?;
         let now = SystemClock.now();
-        history.grow_older(now.saturating_since(*updated));
+        sighting.slot.grow_older(now.saturating_since(*updated));
         *updated = now;
-        Some(history)
+        Some(sighting)
     }
 
     /// Records that `primary` had no rival when it served a request for `slot`, sent at `sent`.
+    ///
+    /// SAFETY RULE (protocol §10): that is no sighting if an importer may have served the request.
     pub(super) fn record_sight(
         &mut self,
         slot: u16,
@@ -43,14 +52,22 @@ impl SlotRecords {
         sent: Instant,
         cut_off: Duration,
     ) {
+        if self
+            .imports
+            .get(&slot)
+            .is_some_and(|import| import.last_reply >= sent)
+        {
+            return;
+        }
+
         let now = SystemClock.now();
         let ago = now.saturating_since(sent);
-        match self.history(slot) {
-            Some(history) => history.record_sight(primary, ago, cut_off),
+        match self.sighting(slot) {
+            Some(sighting) => sighting.record(primary, ago, cut_off),
             None => {
                 _ = self
-                    .histories
-                    .insert(slot, (History::new(primary, ago), now));
+                    .sightings
+                    .insert(slot, (Sighting::new(primary, ago), now))
             }
         }
     }
@@ -58,13 +75,15 @@ impl SlotRecords {
     /// Records the epoch of a server that has served `slot` after an `ASK`. Replies may be handled
     /// in any order, so the younger epoch stays.
     pub(super) fn record_importer(&mut self, slot: u16, epoch: Epoch) {
-        if self
-            .importer(slot)
-            .is_none_or(|known| epoch.age < known.age)
-        {
-            self.importers
-                .insert(slot, (epoch, std::time::Instant::now()));
-        }
+        let youngest = match self.importer(slot) {
+            Some(known) if known.age <= epoch.age => known,
+            _ => epoch,
+        };
+        let import = Import {
+            youngest: (youngest, std::time::Instant::now()),
+            last_reply: SystemClock.now(),
+        };
+        self.imports.insert(slot, import);
     }
 
     /// Limits the uptime of the `owner` of `slot` to that of its importers.
@@ -74,7 +93,7 @@ impl SlotRecords {
     }
 
     fn importer(&self, slot: u16) -> Option<Epoch> {
-        let (epoch, read_at) = self.importers.get(&slot)?;
+        let (epoch, read_at) = &self.imports.get(&slot)?.youngest;
         Some(Epoch {
             age: epoch.age + read_at.elapsed(),
             ..*epoch
@@ -85,6 +104,32 @@ impl SlotRecords {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reply_after_ask_is_no_sighting() {
+        let (mut records, cut_off) = (SlotRecords::default(), Duration::from_secs(16));
+        let primary = || Primary {
+            run: "a".into(),
+            history: "b".into(),
+        };
+        let sent = SystemClock.now();
+
+        records.record_importer(
+            7,
+            Epoch {
+                age: cut_off,
+                cut_off,
+            },
+        );
+        for slot in [7, 8] {
+            records.record_sight(slot, primary(), sent, cut_off);
+        }
+
+        assert_eq!(
+            [7, 8].map(|slot| records.sighting(slot).is_some()),
+            [false, true]
+        );
+    }
 
     #[test]
     fn a_late_reply_does_not_hide_the_restart_of_an_importer() {

@@ -1,0 +1,185 @@
+//! Reads what a primary with a young marker shows of past promotions (protocol §10). The protocol's
+//! `Sighting` decides what that proves. Whatever a server hides counts against it.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::OnceCell;
+
+use super::epoch::parse_setting;
+use super::open::Connection;
+use super::predecessor::parse_incarnation;
+use crate::node::redis::dialect::info::{ServerInfo, field, parse_uptime};
+use crate::node::redis::dialect::keys::marker_in_slot;
+use crate::node::redis::wire::{Command, Value};
+use crate::protocol::resharding::{Owner, Primary};
+
+/// Reads a primary's `INFO`. For a member of a cluster, [`add_hidden_promotions`] completes it.
+pub(crate) fn parse_owner(info: &str) -> Option<Owner<Arc<str>>> {
+    field(info, "role").filter(|role| *role == "master")?;
+    // The server subtracts whole seconds, so it has started before the end of its first one.
+    let fraction = field(info, "server_time_usec").and_then(|micros| micros.parse::<u64>().ok());
+    let fraction = Duration::from_micros(fraction.unwrap_or(0) % 1_000_000);
+    Some(Owner {
+        primary: Primary {
+            run: field(info, "run_id")?.into(),
+            history: field(info, "master_replid")?.into(),
+        },
+        shows_promotion: field(info, "master_replid2") != Some(&"0".repeat(40)),
+        uptime: (parse_uptime(info).unwrap_or_default() + fraction).saturating_sub(SECOND),
+        backlog_ttl: Duration::MAX,
+    })
+}
+
+/// Adds to `owner` whether a promotion may have left no trace in its `info`.
+///
+/// SAFETY RULE (protocol §10): a server clears `master_replid2` when it frees its backlog, and when it
+/// creates one. A replica has none if it is promoted before it has synchronised, which takes a command.
+pub(crate) async fn add_hidden_promotions(
+    connection: &Connection,
+    info: &str,
+    owner: &mut Owner<Arc<str>>,
+) -> Option<()> {
+    let setting = Command::new("CONFIG").arg("GET").arg("repl-backlog-ttl");
+    let [setting, stats] = connection
+        .wire
+        .send_all([&setting, &ServerInfo::command_stats()]);
+
+    owner.backlog_ttl = match parse_setting(&setting.await.ok()?) {
+        Some(0) => Duration::MAX,
+        Some(seconds) => SECOND * seconds,
+        None if may_have_forgotten_promotion(info) => Duration::ZERO,
+        None => Duration::MAX,
+    };
+    if let Value::Text(stats) = stats.await.ok()? {
+        owner.shows_promotion |= has_accepted_failover(&String::from_utf8_lossy(&stats));
+    }
+    Some(())
+}
+
+/// The age of the oldest marker that names a primary, and when it was read.
+pub(super) type OldestMarker = OnceCell<(Primary<Arc<str>>, Duration, Instant)>;
+
+/// Returns the age of the oldest marker in these `slots` that names `primary`. A connection reads them
+/// once, because any later marker is younger.
+pub(crate) async fn oldest_marker_age(
+    connection: &Connection,
+    primary: &Primary<Arc<str>>,
+    slots: impl FnOnce() -> Vec<u16>,
+) -> Option<Duration> {
+    let read = || async {
+        let age = read_markers(connection, primary, &slots())
+            .await
+            .ok_or(())?;
+        Ok::<_, ()>((primary.clone(), age, Instant::now()))
+    };
+    let (named, age, read_at) = connection.oldest_marker.get_or_try_init(read).await.ok()?;
+    (named == primary).then(|| *age + read_at.elapsed())
+}
+
+async fn read_markers(
+    connection: &Connection,
+    primary: &Primary<Arc<str>>,
+    slots: &[u16],
+) -> Option<Duration> {
+    let time = connection.wire.send(&Command::new("TIME"));
+    let read = |slot: &u16| {
+        connection
+            .wire
+            .send(&Command::new("GET").arg(marker_in_slot(*slot)))
+    };
+    let markers: Vec<_> = slots.iter().map(read).collect();
+
+    let Value::Array(time) = time.await.ok()? else {
+        return None;
+    };
+    let [Value::Text(seconds), _] = time.as_slice() else {
+        return None;
+    };
+    let now = Duration::from_secs(parse_number(seconds)?);
+
+    let mut oldest = Duration::ZERO;
+    for marker in markers {
+        let Value::Text(text) = marker.await.ok()? else {
+            continue;
+        };
+        let named = parse_incarnation(&text);
+        let stamp = text
+            .rsplit(|byte| *byte == b' ')
+            .next()
+            .and_then(parse_number);
+        if let Some(stamp) = stamp
+            && (named.run, named.history) == (&*primary.run, &*primary.history)
+        {
+            oldest = oldest.max(now.saturating_sub(Duration::from_micros(stamp)));
+        }
+    }
+    Some(oldest)
+}
+
+/// For a server that hides its settings. Returns false if its process has never been a replica,
+/// has never had a backlog, or still has its first.
+fn may_have_forgotten_promotion(info: &str) -> bool {
+    field(info, "total_net_repl_input_bytes") != Some("0")
+        && field(info, "master_repl_offset") != Some("0")
+        && field(info, "repl_backlog_first_byte_offset") != Some("1")
+}
+
+/// Returns true if the command statistics show a `CLUSTER FAILOVER` that has not failed.
+fn has_accepted_failover(stats: &str) -> bool {
+    let line = field(stats, "cmdstat_cluster|failover").unwrap_or_default();
+    let count = |name| line.split(',').find_map(|part| part.strip_prefix(name));
+    count("calls=").is_some_and(|calls| calls != count("failed_calls=").unwrap_or("0"))
+}
+
+fn parse_number(text: &[u8]) -> Option<u64> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_former_replica_without_its_first_backlog_may_have_forgotten_a_promotion() {
+        let shown = [
+            (90, 90, 0),
+            (90, 90, 91),
+            (0, 90, 91),
+            (90, 0, 0),
+            (90, 90, 1),
+        ];
+        let may_have = shown.map(|(received, offset, first)| {
+            may_have_forgotten_promotion(&format!(
+                "total_net_repl_input_bytes:{received}\r\nmaster_repl_offset:{offset}\r\n\
+                 repl_backlog_first_byte_offset:{first}\r\n"
+            ))
+        });
+        assert_eq!(may_have, [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn a_refused_failover_is_no_promotion() {
+        let is_promoted = [(1, 0), (2, 1), (1, 1)].map(|(calls, failed)| {
+            has_accepted_failover(&format!(
+                "cmdstat_cluster|failover:calls={calls},usec=9,rejected_calls=0,failed_calls={failed}\r\n"
+            ))
+        });
+        assert_eq!(is_promoted, [true, true, false]);
+        assert!(!has_accepted_failover("cmdstat_get:calls=1\r\n"));
+    }
+
+    #[test]
+    fn a_process_may_have_started_at_the_end_of_its_first_second() {
+        let uptimes = [(0, 900_000), (4, 0), (4, 900_000)].map(|(seconds, micros)| {
+            let info = format!(
+                "role:master\nrun_id:a\nmaster_replid:b\nuptime_in_seconds:{seconds}\n\
+                 server_time_usec:1800000000{micros:06}\n"
+            );
+            parse_owner(&info).unwrap().uptime.as_millis()
+        });
+        assert_eq!(uptimes, [0, 3_000, 3_900]);
+    }
+}
