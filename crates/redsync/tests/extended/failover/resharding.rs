@@ -76,6 +76,10 @@ async fn a_holder_follows_its_slot_to_a_former_replica_only_if_that_has_an_old_m
 async fn a_holder_follows_its_slot_although_the_former_owner_is_removed_at_once() {
     let mut cluster = settled_for(secs(600)).await;
     let (former, new) = (cluster.add_primary(), cluster.add_primary());
+    // Otherwise it becomes a replica with its last slot, and refuses the end of the move.
+    cluster
+        .server(former)
+        .command(&["CONFIG", "SET", "cluster-allow-replica-migration", "no"]);
     await_uptime(cluster.server(new), 2);
     let (_, guard) = holder_for(&cluster, secs(300)).await;
     cluster.move_slot(cluster.slot_of(NAME), former);
