@@ -122,7 +122,7 @@ impl Resharding {
             Some(Rule::OldMarkersNameThePrimary) if server.marker.is_some() => marker_age = long,
             Some(Rule::OldMarkersOutlastRivals) => marker_age = marker_age.saturating_mul(long),
             Some(Rule::ZerosProveNothingAlone | Rule::RolesAreUnchanged) => {
-                counts = Counts::Unchanged
+                counts = Counts::Unchanged;
             }
             Some(Rule::CountsWereNotReset) if counts == Counts::Reset => counts = Counts::Unchanged,
             Some(Rule::SinglePrimariesAreNamed) => is_named = true,
@@ -182,11 +182,11 @@ impl Holder {
         match cluster.owner_by(from) {
             _ if from == self.server && cluster[from].role == Role::Reset => {}
             _ if cluster[from].role == Role::Reset => {
-                self.hear(cluster, from, Departure::KnowsNoSlots)
+                self.hear(cluster, from, Departure::KnowsNoSlots);
             }
             owner if owner != self.server => self.follow(owner),
             _ if self.knows_owner(from) && from != self.server => {
-                self.hear(cluster, from, Departure::NamesOwner)
+                self.hear(cluster, from, Departure::NamesOwner);
             }
             _ => {}
         }

@@ -65,9 +65,8 @@ impl SlotRecords {
         match self.sighting(slot) {
             Some(sighting) => sighting.record(primary, ago, cut_off),
             None => {
-                _ = self
-                    .sightings
-                    .insert(slot, (Sighting::new(primary, ago), now))
+                let sighting = Sighting::new(primary, ago);
+                self.sightings.insert(slot, (sighting, now));
             }
         }
     }
