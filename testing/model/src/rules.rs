@@ -178,6 +178,8 @@ rules! {
         "it is as old as the cut-off time", "a younger one is enough";
     YoungOwnersNeedTheSightedProcess, "any-process-leaves", in "reshard-impostor",
         "a young owner counts once the sighted process has left", "any process at that address is believed";
+    YoungOwnersAreConfirmed, "unconfirmed-young-owner", in "reshard-cut-off",
+        "most other primaries name a young owner", "the sighted process is enough";
     EmptyMapsComeFromTheSightedProcess, "any-empty-map", in "reshard-reset",
         "an empty slot map counts only from the sighted process", "any process at that address is believed";
     AsksAreNoSightings, "sighted-after-ask", in "reshard-importer",

@@ -382,9 +382,10 @@ impl SlotMove<'_> {
         }
         // The new owner comes first, because otherwise the slot would have no owner in between.
         let new_owner = id(self.target);
-        for server in [self.target, self.source] {
-            succeed(server, &["CLUSTER", "SETSLOT", &slot, "NODE", &new_owner]);
-        }
+        let assign = ["CLUSTER", "SETSLOT", &slot, "NODE", &new_owner];
+        succeed(self.target, &assign);
+        // A source that has heard of the loss of its last slot is a replica already, and refuses.
+        _ = self.source.accepts(&assign);
         wait_until(
             "all servers know the new owner of the slot",
             DEADLINE,

@@ -33,7 +33,8 @@ impl<Member: PartialEq, Id: PartialEq> SlotHistory<Member, Id> {
     }
 
     /// Returns true if this history and the `owner` alone show that no other server may grant the
-    /// slot's locks. A primary that is cut off goes on granting for `cut_off`.
+    /// slot's locks. A primary that is cut off goes on granting for `cut_off`. redsync's own clients
+    /// know more, and use the wider rule of `young_marker`.
     pub fn rules_out_rivals(&self, owner: &Owner<Id>, cut_off: Duration) -> bool {
         let is_long_unpromoted =
             !owner.shows_promotion && owner.uptime.min(owner.backlog_ttl) >= cut_off;

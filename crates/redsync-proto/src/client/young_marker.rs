@@ -8,6 +8,7 @@
 //!
 //! That helps only a valid guard whose extension has found its token. No grant counts earlier.
 
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::resharding::{Owner, Primary, SlotHistory};
@@ -20,14 +21,17 @@ pub struct Sighting<Member, Id> {
     pub slot: SlotHistory<Member, Id>,
     /// True once the very process that was sighted has given the slot up.
     pub has_left: bool,
+    /// The former owners that were sighted, each with the run id that it had then.
+    sighted_owners: Vec<(Member, Id)>,
 }
 
-impl<Member: PartialEq, Id: PartialEq> Sighting<Member, Id> {
+impl<Member: Clone + PartialEq, Id: Clone + PartialEq> Sighting<Member, Id> {
     /// Begins with a reply that `primary` gave without a rival, some time `ago`.
     pub const fn new(primary: Primary<Id>, ago: Duration) -> Self {
         Self {
             slot: SlotHistory::new(primary, ago),
             has_left: false,
+            sighted_owners: Vec::new(),
         }
     }
 
@@ -47,12 +51,17 @@ impl<Member: PartialEq, Id: PartialEq> Sighting<Member, Id> {
                 is_named,
             } => is_same_process && !owner.shows_promotion && is_unchanged && is_named,
             Role::Member { .. } if owner.primary == self.slot.trusted => true,
-            Role::Member { marker_age } => {
+            Role::Member {
+                marker_age,
+                is_confirmed,
+            } => {
                 // SAFETY RULE: a server forgets a promotion when it frees its backlog, and when it
                 // restarts. A young process may so have replaced the sighted one, unless that has left.
+                // And a restart lets it serve beside a sighted primary that was cut off and replaced.
+                let is_vouched_for = is_same_process || (self.has_left && is_confirmed);
                 let hides_no_promotion = !owner.shows_promotion
                     && owner.backlog_ttl >= cut_off
-                    && (owner.uptime >= cut_off || self.has_left || is_same_process);
+                    && (owner.uptime >= cut_off || is_vouched_for);
                 self.slot.has_received_slot(owner) && (hides_no_promotion || marker_age >= cut_off)
             }
         }
@@ -64,17 +73,36 @@ impl<Member: PartialEq, Id: PartialEq> Sighting<Member, Id> {
     pub fn record(&mut self, primary: Primary<Id>, ago: Duration, cut_off: Duration) {
         self.slot.record_sight(primary, ago, cut_off);
         self.has_left = false;
+        self.forget_departed();
+    }
+
+    /// Records that the client's slot map has changed. `None` means that the slot has no owner.
+    pub fn record_change(&mut self, from: Option<Member>, to: Option<&Member>) {
+        if let Some(sighted) = from.as_ref().filter(|_| !self.slot.has_changed_owner) {
+            self.sighted_owners
+                .push((sighted.clone(), self.slot.trusted.run.clone()));
+        }
+        self.slot.record_change(from, to);
+        self.forget_departed();
     }
 
     /// Records an `answer` from the address `member`. `run` is the run id of the process that gave it.
     ///
     /// SAFETY RULE: an address may lead to another process while the former one still serves.
     pub fn record_answer(&mut self, member: &Member, run: Option<&Id>, answer: Departure) {
-        let is_sighted = run == Some(&self.slot.trusted.run);
-        if is_sighted || answer == Departure::NamesOwner {
+        let mut sighted = self.sighted_owners.iter();
+        let has_served = sighted.any(|(owner, its_run)| owner == member && Some(its_run) == run);
+        if has_served || answer == Departure::NamesOwner {
             self.slot.record_departure(member);
+            self.forget_departed();
         }
-        self.has_left |= is_sighted;
+        self.has_left |= run == Some(&self.slot.trusted.run);
+    }
+
+    fn forget_departed(&mut self) {
+        let former_owners = &self.slot.former_owners;
+        self.sighted_owners
+            .retain(|(member, _)| former_owners.iter().any(|(former, _)| former == member));
     }
 }
 
@@ -85,6 +113,8 @@ pub enum Role {
     Member {
         /// The age of the oldest marker in its slots that names its run id and replication id.
         marker_age: Duration,
+        /// True if most of the other primaries name it as the slot's owner.
+        is_confirmed: bool,
     },
     /// It is the one primary behind an address, or of some sentinels.
     Single {
@@ -147,9 +177,33 @@ mod tests {
         assert_eq!(counts, [false, true]);
     }
 
+    #[test]
+    fn a_young_process_does_not_count_unless_the_other_primaries_confirm_it() {
+        let mut sighting = moved();
+        sighting.record_answer(&'a', Some(&0), Departure::NamesOwner);
+        let unconfirmed = Role::Member {
+            marker_age: Duration::ZERO,
+            is_confirmed: false,
+        };
+
+        assert!(!sighting.rules_out_rivals(&owner(1, 4), unconfirmed, CUT_OFF));
+    }
+
+    #[test]
+    fn an_empty_slot_map_still_counts_after_the_next_owner_was_sighted() {
+        let counts = [1, 0].map(|run| {
+            let (mut sighting, next) = (moved(), owner(1, 3_600));
+            sighting.record(next.primary, Duration::ZERO, CUT_OFF);
+            sighting.record_answer(&'a', Some(&run), Departure::KnowsNoSlots);
+            sighting.rules_out_rivals(&next, member(0), CUT_OFF)
+        });
+
+        assert_eq!(counts, [false, true]);
+    }
+
     fn moved() -> Sighting<char, u8> {
         let mut sighting = Sighting::new(Primary { run: 0, history: 0 }, Duration::from_secs(2));
-        sighting.slot.record_change(Some('a'), Some(&'b'));
+        sighting.record_change(Some('a'), Some(&'b'));
         sighting
     }
 
@@ -165,6 +219,7 @@ mod tests {
     const fn member(marker_age: u64) -> Role {
         Role::Member {
             marker_age: Duration::from_secs(marker_age),
+            is_confirmed: true,
         }
     }
 }

@@ -31,15 +31,28 @@ async fn a_holder_follows_its_slot_to_a_new_shard_on_which_new_locks_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_holder_follows_its_slot_to_a_young_server_that_ran_at_its_last_extension() {
+async fn a_holder_follows_its_slot_to_a_young_server_that_the_other_primaries_confirm() {
     let mut cluster = settled_for(secs(600)).await;
     let new = cluster.add_primary();
     await_uptime(cluster.server(new), 2);
-    let (_, guard) = holder(&cluster).await;
-
+    let (locks, guard) = holder_for(&cluster, secs(30)).await;
     cluster.move_slot(cluster.slot_of(NAME), new);
+    locks.check_nodes().await.unwrap();
 
-    guard.extend().await.unwrap();
+    // Without the other primaries, the two servers might be cut off together.
+    let others = [1, 2].map(|index| cluster.server(index));
+    for other in others {
+        other.pause();
+    }
+    assert_contains(&guard.extend().await.unwrap_err(), &["took over"]);
+
+    for other in others {
+        other.resume();
+    }
+    // They have little time to answer. The guard's end limits this loop.
+    while let Err(error) = guard.extend().await {
+        assert!(guard.is_valid(), "{error}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,10 +89,6 @@ async fn a_holder_follows_its_slot_to_a_former_replica_only_if_that_has_an_old_m
 async fn a_holder_follows_its_slot_although_the_former_owner_is_removed_at_once() {
     let mut cluster = settled_for(secs(600)).await;
     let (former, new) = (cluster.add_primary(), cluster.add_primary());
-    // Otherwise it becomes a replica with its last slot, and refuses the end of the move.
-    cluster
-        .server(former)
-        .command(&["CONFIG", "SET", "cluster-allow-replica-migration", "no"]);
     await_uptime(cluster.server(new), 2);
     let (_, guard) = holder_for(&cluster, secs(300)).await;
     cluster.move_slot(cluster.slot_of(NAME), former);

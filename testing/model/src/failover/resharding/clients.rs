@@ -53,7 +53,8 @@ impl Resharding {
         // A stated hole: the marker of a revived primary promises too much.
         let trusts_marker = !server.is_revived && is_named;
         let is_uncontested = trusts_marker && epoch.contested().is_none();
-        let has_no_rival = is_uncontested || self.rules_out_rivals(holder, server, is_named);
+        let has_no_rival =
+            is_uncontested || self.rules_out_rivals(holder, cluster, server, is_named);
         let is_sighting = match self.setup {
             Setup::Cluster => has_no_rival || !self.keeps(Rule::ContestedPrimariesAreNotTrusted),
             Setup::StableAddress | Setup::Sentinels => is_uncontested,
@@ -92,7 +93,13 @@ impl Resharding {
         }
     }
 
-    fn rules_out_rivals(&self, holder: &Holder, server: Server, mut is_named: bool) -> bool {
+    fn rules_out_rivals(
+        &self,
+        holder: &Holder,
+        cluster: &Cluster,
+        server: Server,
+        mut is_named: bool,
+    ) -> bool {
         let mut sighting = holder.sighting.clone();
         let history = &mut sighting.slot;
         let long = self.times.long();
@@ -135,6 +142,8 @@ impl Resharding {
                 counts == Counts::Changed && self.twist == Some(Twist::Unsynchronised);
             young_marker::Role::Member {
                 marker_age: ticks(marker_age),
+                is_confirmed: holder.server == cluster.owner
+                    || !self.keeps(Rule::YoungOwnersAreConfirmed),
             }
         } else {
             young_marker::Role::Single {
@@ -222,10 +231,9 @@ impl Holder {
     }
 
     fn follow(&mut self, owner: u8) {
-        let history = &mut self.sighting.slot;
-        history.record_change(Some(self.server), Some(&owner));
+        self.sighting.record_change(Some(self.server), Some(&owner));
         // Their order does not matter, and would only add states.
-        history.former_owners.sort_unstable();
+        self.sighting.slot.former_owners.sort_unstable();
         self.server = owner;
     }
 }

@@ -110,6 +110,21 @@ impl Cluster {
                 Role::Loading => events.push(Event::FinishLoading(server)),
                 Role::Primary | Role::Replica | Role::Reset => {}
             }
+            if world.twist == Some(Twist::CutOffTarget)
+                && self.is_rival(0)
+                && server == 2
+                && self[0].importer.is_none()
+            {
+                match role {
+                    Role::Primary if self.faults_left > 0 && self.moves_left > 0 => {
+                        events.push(Event::RestartCutOff(server));
+                    }
+                    Role::CutOff { .. } if self[partner(server)].role == Role::Replica => {
+                        events.push(Event::MoveWhileCutOff { to: server });
+                    }
+                    _ => {}
+                }
+            }
             let is_drained = role == Role::Primary && server != self.owner && self.moves_left == 0;
             if is_drained && importer.is_none() && world.twist == Some(Twist::Reset) {
                 events.push(Event::Reset(server));
@@ -205,6 +220,19 @@ impl Cluster {
                 self.begin_epoch(replica, true);
                 let it = &mut self[replica];
                 (it.lease, it.shows_promotion, it.counts) = (own_lease, false, Counts::Changed);
+            }
+            Event::RestartCutOff(server) => {
+                self.apply(Event::Restart {
+                    server,
+                    keeps_lease: false,
+                });
+                self.moves_left -= 1;
+                self[server].role = self.times.cut_off_role();
+                self[server].stale_owner = Some(0);
+            }
+            Event::MoveWhileCutOff { to } => {
+                (self[to].lease, self[0].lease) = (self[0].lease, 0);
+                (self[to].stale_owner, self[0].stale_owner) = (Some(to), Some(to));
             }
             Event::ResetStats(server) => self[server].counts = Counts::Reset,
             Event::Reset(server) => {
@@ -333,6 +361,12 @@ pub(crate) enum Event {
     TellImporter(u8),
     /// The operator then gives the slot to that importer's successor.
     FinishOnSuccessor(u8),
+    /// A primary that is cut off with the slot's first owner restarts, and serves anew.
+    RestartCutOff(u8),
+    /// The first owner moves the slot to it, unnoticed by all others.
+    MoveWhileCutOff {
+        to: u8,
+    },
     Flush(u8),
     Restart {
         server: u8,

@@ -49,12 +49,14 @@ enum Twist {
     Impostor,
     /// Members are reset. A former owner's address may also lead to an empty server.
     Reset,
+    /// A replaced primary moves the slot to a member that is cut off with it, and has restarted.
+    CutOffTarget,
     /// A provider promotes servers by commands that are not counted.
     UncountedPromotions,
 }
 
 impl Resharding {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::NEW_SHARD,
         Self {
             name: "reshard-old",
@@ -102,6 +104,12 @@ impl Resharding {
             faults: 1,
             twist: Some(Twist::Reset),
             ..Self::NEW_SHARD
+        },
+        Self {
+            name: "reshard-cut-off",
+            words: "a replaced primary moves a slot to a member that is cut off too, and has restarted",
+            twist: Some(Twist::CutOffTarget),
+            ..Self::SHORT_LEASES
         },
         Self::BACKLOG,
         Self {

@@ -92,7 +92,7 @@ impl Topology {
             server.shared.dialler.awaited_slots.lock().remove(&slot);
         }
         if let Some(sighting) = self.records.sighting(slot) {
-            sighting.slot.record_change(former, present.as_ref());
+            sighting.record_change(former, present.as_ref());
         }
         true
     }

@@ -4,6 +4,7 @@
 //! with what the primary shows, and asks the slot's former owners whether they know of the move. The
 //! protocol's [`Sighting`](crate::protocol::young_marker::Sighting) decides.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,12 +57,14 @@ impl Cluster {
         let mut at_best = self.sighting(slot)?;
         let former_owners = std::mem::take(&mut at_best.slot.former_owners);
         at_best.has_left |= !former_owners.is_empty();
-        let may_count = |owner: &_, marker_age| {
-            at_best.rules_out_rivals(owner, Role::Member { marker_age }, cut_off)
+        let role = |marker_age, is_confirmed| Role::Member {
+            marker_age,
+            is_confirmed,
         };
+        let may_count = |owner: &_, role| at_best.rules_out_rivals(owner, role, cut_off);
         // If it has replaced the sighted primary, the rules for a takeover decide.
         let is_successor = field(info, "master_replid2") == Some(&at_best.slot.trusted.history);
-        if is_successor || !may_count(&owner, Duration::MAX) {
+        if is_successor || !may_count(&owner, role(Duration::MAX, true)) {
             return None;
         }
 
@@ -69,11 +72,11 @@ impl Cluster {
             add_hidden_promotions(connection, info, &mut owner).await?;
         }
         let mut marker_age = Duration::ZERO;
-        if !may_count(&owner, marker_age) {
+        if !may_count(&owner, role(marker_age, true)) {
             let slots = || self.former_marker_slots(&address);
             marker_age = oldest_marker_age(connection, &owner.primary, slots).await?;
         }
-        if !may_count(&owner, marker_age) {
+        if !may_count(&owner, role(marker_age, true)) {
             return None;
         }
         for (former, _) in former_owners {
@@ -81,13 +84,15 @@ impl Cluster {
                 .await
                 .ok()??;
         }
+        let is_confirmed = !may_count(&owner, role(marker_age, false))
+            && self.is_confirmed_by_others(slot, &address, patience).await;
 
         // The slot may have moved again meanwhile.
         let mut topology = self.topology.lock();
         let is_alone = topology.owner(slot) == Some(&address)
             && topology.records.sighting(slot)?.rules_out_rivals(
                 &owner,
-                Role::Member { marker_age },
+                role(marker_age, is_confirmed),
                 cut_off,
             );
         is_alone.then(|| {
@@ -152,27 +157,41 @@ impl Cluster {
         usual_home_slots().filter(is_owned).collect()
     }
 
-    /// Records whether `former` has given `slot` up for `owner`. Returns `None` if it has not. Many
-    /// holders may ask at once, so this uses an open connection if there is one.
+    /// Returns true if more than half of the other primaries name `owner` for `slot`. Each has
+    /// `patience` to answer.
+    async fn is_confirmed_by_others(
+        &self,
+        slot: u16,
+        owner: &HostAndPort,
+        patience: Duration,
+    ) -> bool {
+        let others: Vec<HostAndPort> = {
+            let topology = self.topology.lock();
+            let primaries: BTreeSet<_> = topology.owners.iter().flatten().collect();
+            let others = primaries.into_iter().filter(|primary| *primary != owner);
+            others.cloned().collect()
+        };
+
+        let mut missing = others.len().min(others.len() / 2 + 1);
+        for other in &others {
+            if missing > 0
+                && let Ok(Some([_, map])) = timeout(patience, self.query_member(other)).await
+                && SlotMap::read(&map, &other.0).is_some_and(|map| map.owner(slot) == Some(owner))
+            {
+                missing -= 1;
+            }
+        }
+        missing == 0
+    }
+
+    /// Records whether `former` has given `slot` up for `owner`. Returns `None` if it has not.
     async fn ask_former_owner(
         &self,
         slot: u16,
         former: &HostAndPort,
         owner: &HostAndPort,
     ) -> Option<()> {
-        let commands = [Command::new("INFO").arg("server"), slots_command()];
-        let server = self.topology.lock().servers.get(former).cloned();
-        let [info, map] = match server.and_then(|server| server.current()) {
-            Some(connection) => {
-                let [info, map] = connection.wire.send_all(commands.each_ref());
-                [info.await.ok()?, map.await.ok()?]
-            }
-            None => {
-                let login = (&self.members.login, &self.members.account);
-                query_one(&self.endpoint(former)?, login, &commands).await?
-            }
-        };
-
+        let [info, map] = self.query_member(former).await?;
         let answer = match &map {
             Value::Array(ranges) if ranges.is_empty() => Departure::KnowsNoSlots,
             _ if SlotMap::read(&map, &former.0)?.owner(slot) == Some(owner) => {
@@ -190,5 +209,18 @@ impl Cluster {
             .sighting(slot)?
             .record_answer(former, run.as_ref(), answer);
         Some(())
+    }
+
+    /// Returns the `INFO server` and the slot map of `member`. Many holders may ask at once, so this
+    /// uses an open connection if there is one.
+    async fn query_member(&self, member: &HostAndPort) -> Option<[Value; 2]> {
+        let commands = [Command::new("INFO").arg("server"), slots_command()];
+        let server = self.topology.lock().servers.get(member).cloned();
+        let Some(connection) = server.and_then(|server| server.current()) else {
+            let login = (&self.members.login, &self.members.account);
+            return query_one(&self.endpoint(member)?, login, &commands).await;
+        };
+        let [info, map] = connection.wire.send_all(commands.each_ref());
+        Some([info.await.ok()?, map.await.ok()?])
     }
 }
