@@ -193,12 +193,7 @@ fn explain_refusal(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure 
     let is_withheld = error.kind() == ErrorKind::NoQuorum && error.nodes().iter().any(will_vote);
 
     let fence_advice = fence::advice(&error, &wait.client.prefix);
-    let remark = if is_withheld {
-        wait.first_use_remark()
-    } else {
-        ""
-    };
-    let failure = Failure::from(error).with(remark);
+    let failure = Failure::from(error);
     if let Some(advice) = fence_advice {
         return failure.with_next_step(advice);
     }
@@ -369,15 +364,6 @@ impl<'a> Waiting<'a> {
         let guard = in_words(guard);
         let reason = format!("; because of {option}, a restarted node does not vote for {guard}");
         Some((reason, fix))
-    }
-
-    /// Returns a remark for a message about restarted nodes, if they may only be new to redsync.
-    fn first_use_remark(&self) -> &'static str {
-        if self.client.may_fail_over() {
-            " (a server that redsync has not used before counts as restarted)"
-        } else {
-            ""
-        }
     }
 
     /// Returns how long the nodes keep a lease.

@@ -36,6 +36,16 @@ fn the_cron_guide_works_as_shown() {
     let mut shell = Shell::start();
     shell.run("export REDSYNC_NODES_FILE=$PWD/config/nodes");
     follow(&page, &mut shell);
+    for (setting, verdict) in [
+        ("", "the node can keep locks"),
+        ("REDSYNC_NODES_FILE=none", "for this machine only"),
+    ] {
+        let checked = shell.run(&format!("{setting} redsync doctor"));
+        assert!(
+            page.contains(verdict) && checked.trim_end().ends_with(verdict),
+            "{checked}"
+        );
+    }
 
     let job = cron_command(&page, "30 2 * * * ");
     let alert = cron_command(&page, "0 * * * * ");

@@ -17,19 +17,20 @@ use crate::protocol::{InvalidOption, LockName, Quorum};
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), redsync::Error> {
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
 /// # use std::time::Duration;
-/// # async fn charge() {}
+/// # async fn charge() -> std::io::Result<()> { Ok(()) }
 /// use redsync::ErrorKind;
 ///
 /// let order = redsync.mutex("lock:orders:42").wait(Duration::from_secs(5));
-/// if let Err(error) = order.run(charge()).await {
-///     match error.kind() {
+/// match order.run(charge()).await {
+///     Ok(charged) => charged?, // the work's own result
+///     Err(error) => match error.kind() {
 ///         ErrorKind::Taken => println!("the order is busy; try again later"),
 ///         ErrorKind::Lost => println!("the charge may have happened; check before you retry"),
-///         _ => return Err(error),
-///     }
+///         _ => return Err(error.into()),
+///     },
 /// }
 /// # Ok(())
 /// # }
@@ -216,6 +217,9 @@ pub enum NodeError {
         node: String,
         /// How long until its vote counts. `None` if the node does not report its uptime.
         wait: Option<Duration>,
+        /// The option that makes the wait longer than usual.
+        #[doc(hidden)]
+        prolonged_by: Option<&'static str>,
     },
     /// The node did not answer in time.
     #[non_exhaustive]
@@ -432,7 +436,11 @@ impl NodeError {
     }
 
     pub(crate) const fn withheld(node: String, wait: Option<Duration>) -> Self {
-        Self::Withheld { node, wait }
+        Self::Withheld {
+            node,
+            wait,
+            prolonged_by: None,
+        }
     }
 
     pub(crate) const fn timeout(node: String, after: Duration) -> Self {

@@ -175,6 +175,16 @@ pub(crate) fn lost(lock: &LockName, reason: LossReason, error: Option<&Error>, h
     metric::loss();
 }
 
+/// A candidate has become the leader.
+pub(crate) fn elected(lock: &LockName, term: Fence) {
+    tracing::info!(lock = %EscapedName(lock), term = term.as_u64(), "elected as leader");
+}
+
+/// A leader has led for this long, and no longer does.
+pub(crate) fn term_ended(lock: &LockName, term: Fence, reason: &str, held: Duration) {
+    tracing::info!(lock = %EscapedName(lock), term = term.as_u64(), reason, held_ms = millis(held), "term ended");
+}
+
 /// A guard ended after this time: released, converted to a lease, or lost.
 pub(crate) fn held(held: impl FnOnce() -> Duration) {
     metric::held(held);
@@ -312,14 +322,10 @@ pub(crate) fn last_runtime_ended(guards: usize) {
 
 /// A node was connected after `failures` failed attempts.
 #[cfg(feature = "redis")]
-pub(crate) fn connected(node: &str, failures: u32, health_warnings: &[String]) {
+pub(crate) fn connected(node: &str, failures: u32) {
     match failures {
         0 => tracing::debug!(node, "node connected"),
         _ => tracing::info!(node, failures, "node is back"),
-    }
-
-    for warning in health_warnings {
-        unfit(node, warning);
     }
 }
 

@@ -33,11 +33,12 @@ use crate::tokens::this_process;
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), redsync::Error> {
-/// # async fn charge() {}
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn charge() -> std::io::Result<()> { Ok(()) }
 /// // In production, name your servers, such as "redis://localhost:6379".
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-/// redsync.mutex("lock:orders:42").run(charge()).await?;
+/// // The first `?` is for the lock, the second for the work.
+/// redsync.mutex("lock:orders:42").run(charge()).await??;
 /// # Ok(())
 /// # }
 /// ```
@@ -569,7 +570,7 @@ impl Builder {
     }
 
     /// The default of [`max_expiry`](Self::max_expiry) if a node can fail over to another server.
-    pub const DEFAULT_MAX_EXPIRY: Duration = Duration::from_secs(10);
+    pub const DEFAULT_MAX_EXPIRY: Duration = crate::engine::settings::USUAL_MAX_EXPIRY;
 
     /// Sets whether restarted nodes must wait before they vote, for locks that do not set this
     /// option themselves; see [`Mutex::restart_guard`](crate::Mutex::restart_guard). Default: on

@@ -715,6 +715,115 @@ fn a_server_that_evicts_keys_causes_a_warning() {
 }
 
 #[test]
+fn an_unfit_server_is_reported_again_only_for_another_reason_or_process() {
+    let server = RedisServer::builder()
+        .config("maxmemory", "64mb")
+        .config("maxmemory-policy", "allkeys-lru")
+        .start();
+    let redsync = client_for([server.url()]);
+    let reconnect = async || {
+        server.command(&["CLIENT", "KILL", "TYPE", "normal"]);
+        support::soon(async {
+            while redsync
+                .inspect("orders")
+                .await
+                .ok()
+                .is_none_or(|it| it.nodes()[0].answer.is_err())
+            {}
+        })
+        .await;
+    };
+
+    let log = log_of(|| async {
+        for _ in 0..3 {
+            reconnect().await;
+        }
+        server.command(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+        reconnect().await;
+        server.restart();
+        reconnect().await;
+    });
+
+    let warnings = log.named("node is unfit to hold locks");
+    let is_first = warnings
+        .iter()
+        .map(|it| it.fields["warning"].contains("allkeys-lru"));
+    assert_eq!(Vec::from_iter(is_first), [true, false, true]);
+}
+
+#[test]
+fn a_term_is_logged_at_its_start_and_with_the_reason_for_its_end() {
+    let clock = redsync::clock::DrivenClock::new();
+    let redsync = client_on(&clock, redsync::node::MemoryNode::with_clock(clock.clone()));
+    let election = |name| redsync.election(name);
+
+    let log = log_of(|| async {
+        election("a")
+            .lead(|_| async { Err::<(), _>("failed") })
+            .await
+            .unwrap()
+            .unwrap_err();
+        let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+        let mut stop = Some(stop);
+        let work = |leadership: Arc<redsync::Leadership>| {
+            stop.take();
+            async move { leadership.stop_requested().await }
+        };
+        election("b").lead_until(stopped, work).await.unwrap();
+        election("c")
+            .campaign()
+            .await
+            .unwrap()
+            .resign()
+            .await
+            .unwrap();
+        drop(election("d").campaign().await.unwrap());
+        let _lost = election("e").campaign().await.unwrap();
+        clock.advance(secs(9));
+    });
+
+    let [began, ended] = ["elected as leader", "term ended"].map(|name| log.named(name));
+    let terms = |events: &[Recorded]| {
+        Vec::from_iter(
+            events
+                .iter()
+                .map(|it| (it.level, it.millis_in_some("term"))),
+        )
+    };
+    assert_eq!(terms(&began), terms(&ended));
+    assert_eq!(began[0].level, Level::INFO);
+    assert_eq!(
+        Vec::from_iter(ended.iter().map(|it| &it.fields["reason"])),
+        [
+            "the work returned",
+            "the work returned after a stop",
+            "the leader resigned",
+            "the leadership was dropped",
+            "the lock was lost"
+        ]
+    );
+}
+
+#[test]
+fn a_wait_for_restarted_nodes_names_the_option_that_makes_it_long() {
+    let server = RedisServer::start();
+    let redsync = client_for([server.url()]);
+    let mutex = || {
+        redsync
+            .mutex("orders")
+            .restart_guard(true)
+            .timeout_factor(0.5)
+    };
+    let refusal = |mutex: redsync::Mutex| current_thread().block_on(mutex.lock_now()).unwrap_err();
+
+    assert_contains(
+        &refusal(mutex().hold_at_least(secs(300))),
+        &["because of hold_at_least"],
+    );
+    assert_contains(&refusal(mutex().expiry(secs(300))), &["because of expiry"]);
+}
+
+#[test]
 fn retaking_a_lease_is_logged() {
     let servers = servers(3);
     let redsync = client_for(servers.iter().map(RedisServer::url));

@@ -106,15 +106,21 @@ async fn answer(
     }
 }
 
-async fn lead(locks: Redsync, stopped: watch::Receiver<()>) -> Result<(), redsync::Error> {
+async fn lead(
+    locks: Redsync,
+    stopped: watch::Receiver<()>,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
     // No fence protects this work, and a restarted server may have forgotten the leader.
     let election = locks.election("lock:orders:leader").restart_guard(true);
     let work = election.lead_until(changed(stopped.clone()), |leadership| async move {
         println!("leads in term {}", leadership.term());
         // Stands for what only one instance may do, such as sending the charges to the bank.
         leadership.stop_requested().await;
+        Ok::<_, std::io::Error>(())
     });
-    work.await.map(drop)
+    // The first `?` is for the lock, the second for the work.
+    work.await?.transpose()?;
+    Ok(())
 }
 
 async fn changed(mut stopped: watch::Receiver<()>) {

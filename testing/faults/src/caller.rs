@@ -14,6 +14,7 @@ use redsync_simulation::{Millis, Random};
 use tokio::time::timeout;
 
 use crate::history::{Call, Extension, NEVER, Outcome, WaitMode};
+use crate::log::CALL;
 use crate::scenario::{Kind, NAME, NAMES, millis};
 use crate::world::World;
 
@@ -65,7 +66,7 @@ impl Caller {
             }
 
             let call = self.begin_call();
-            let acquiring = self.acquire(call);
+            let acquiring = Box::pin(CALL.scope(call, self.acquire(call)));
             let result = self.poll_call(call, acquiring).await;
             let outcome = match &result {
                 None => Outcome::Dropped,

@@ -6,6 +6,7 @@ use redsync::{ErrorKind, Fence, LockName, Token};
 use redsync_simulation::Millis;
 use redsync_simulation::rules::Ending;
 
+use crate::log::Log;
 use crate::scenario::Scenario;
 
 /// Later than anything in a simulation.
@@ -28,6 +29,7 @@ pub(crate) struct History {
     pub(crate) counter_lead: Millis,
     /// The furthest that the proposed fence of a grant was behind the time in its token.
     pub(crate) proposal_lag: Millis,
+    pub(crate) log: Log,
     /// What the clients have left behind.
     pub(crate) leftovers: Vec<String>,
     /// A line for each event, if it was asked for.
@@ -116,7 +118,7 @@ pub(crate) struct Sample {
 }
 
 impl History {
-    pub(crate) const fn new(scenario: Scenario, trace: Option<String>) -> Self {
+    pub(crate) fn new(scenario: Scenario, trace: Option<String>) -> Self {
         Self {
             scenario,
             calls: Vec::new(),
@@ -126,6 +128,7 @@ impl History {
             reordered_tokens: Vec::new(),
             counter_lead: 0,
             proposal_lag: 0,
+            log: Log::default(),
             leftovers: Vec::new(),
             trace,
         }

@@ -12,9 +12,10 @@ use redsync_simulation::{Millis, ensure};
 use crate::exceptions as except;
 use crate::history::{Call, History, Hold, NEVER, Outcome, WaitMode};
 use crate::holding::{holders_regain_their_reserve, slow_nodes_serve_callers, work_keeps_its_lock};
+use crate::log::{the_log_explains_waits_for_restarts, the_log_shows_the_losses_of_callers};
 use crate::scenario::{Effect, Fault, Kind};
 
-pub(crate) const PROMISES: [(&str, Check); 17] = [
+pub(crate) const PROMISES: [(&str, Check); 19] = [
     ("holders exclude each other", holders_exclude_each_other),
     ("a majority backs each guard", a_majority_backs_each_guard),
     ("promised time stays", promised_time_stays),
@@ -32,6 +33,14 @@ pub(crate) const PROMISES: [(&str, Check); 17] = [
     ("waiters start promptly", waiters_start_promptly),
     ("waiters keep their order", waiters_keep_their_order),
     ("nothing is left", nothing_is_left),
+    (
+        "the log shows the losses of callers",
+        the_log_shows_the_losses_of_callers,
+    ),
+    (
+        "the log explains waits for restarts",
+        the_log_explains_waits_for_restarts,
+    ),
 ];
 
 /// Checks one promise. The error describes the first violation.

@@ -5,6 +5,7 @@ use std::fmt;
 use redsync_simulation::simulate_with_seed;
 
 use crate::history::History;
+use crate::log::Log;
 use crate::nested;
 use crate::promises::PROMISES;
 use crate::scenario::Scenario;
@@ -67,7 +68,10 @@ impl fmt::Display for Report {
 
 pub(crate) fn simulate(seed: u64, trace: Option<String>) -> History {
     let history = History::new(Scenario::new(seed), trace);
-    simulate_with_seed(seed, async |clock| {
-        World::new(history, clock).simulate().await
+    Log::record(|| {
+        simulate_with_seed(seed, async |clock| {
+            Log::begin(clock);
+            World::new(history, clock).simulate().await
+        })
     })
 }

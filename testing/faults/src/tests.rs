@@ -15,10 +15,12 @@ fn a_sample_of_seeds_keeps_the_promises() {
 
 /// These seeds find faults that few others find: in the retry of a minimum hold, in a counter that a
 /// waiter creates, in a holder's queue entry, in a stopped waiter,
-/// in a renewal beside `extend_by`, and in a job's slow query.
+/// in a renewal beside `extend_by`, in a job's slow query, and in a late reply after cancelled work.
 #[test]
 fn rare_seeds_keep_the_promises() {
-    assert_pass([32, 146, 165, 354, 368, 4_700, 11_467, 773_244, 2_600_947]);
+    assert_pass([
+        32, 146, 165, 354, 368, 4_700, 11_467, 773_244, 2_600_947, 3_000_349,
+    ]);
 }
 
 #[test]
@@ -41,7 +43,7 @@ fn a_seed_replays_exactly() {
 #[test]
 fn each_promise_notices_when_it_is_broken() {
     type Forgery = fn(&mut History);
-    let forgeries: [Forgery; 17] = [
+    let forgeries: [Forgery; 19] = [
         |history| history.holds[1].time.start = history.holds[0].time.start,
         |history| history.holds[0].samples[0].lease_ends.fill(0),
         |history| {
@@ -68,6 +70,11 @@ fn each_promise_notices_when_it_is_broken() {
         |history| history.calls[0].time.end = history.scenario.duration() * 10,
         |history| history.calls[0].time.end = history.scenario.duration(),
         |history| history.leftovers.push("a task".to_owned()),
+        |history| {
+            history.log.losses.push(("door".to_owned(), 0..1));
+            history.log.counted_losses = 1;
+        },
+        |history| history.log.restart_waits = vec![(Some(0), 0), (Some(0), 1)],
     ];
     let is_plain = |scenario: &Scenario| {
         let terms = scenario.terms;

@@ -72,10 +72,7 @@ impl Waiting<'_> {
                         .explain_long_guard()
                         .map(|(reason, fix)| format!("{reason}; {fix}"))
                         .unwrap_or_default();
-                    let message = format!(
-                        "waiting for lock {name:?}: {withheld}{}{advice}",
-                        self.first_use_remark()
-                    );
+                    let message = format!("waiting for lock {name:?}: {withheld}{advice}");
                     report.note("withheld", &message);
                 } else if is_due {
                     self.log_obstacle(name, inspection, waited, report);

@@ -653,6 +653,21 @@ impl RunArgs {
         match (self.shell.take(), self.command.first()) {
             (None, Some(_)) => {}
             (Some(text), None) => self.command = vec!["sh".into(), "-c".into(), text],
+            // As in `flock -n 9`. A lock called 9 would be shared by all such scripts.
+            (None, None) if subcommand == "run" && self.name.parse::<u8>().is_ok() => {
+                let option = if self.acquire.gives_up_at_once() {
+                    "-n "
+                } else {
+                    ""
+                };
+                return Err(Message::new(format!(
+                    "there is no command to run, and redsync cannot lock file descriptor {shown}"
+                ))
+                .with_fix(format!(
+                    "begin the script with `[ \"$REDSYNC_NAME\" = job ] || exec redsync run \
+                     {option}job -- \"$0\" \"$@\"`, with a name of its own in place of job"
+                )));
+            }
             (None, None) => {
                 return Err(Message::new(format!(
                     "there is no command to run under lock {shown:?}"

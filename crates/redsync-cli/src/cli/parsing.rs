@@ -102,6 +102,13 @@ fn suggest_run(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
     let RunCommand::Run(run) = OnlyRun::try_parse_from(line).ok()?.command;
 
     let cli = Cli::command();
+    if let Some((word, usage)) = FOREIGN_SUBCOMMANDS
+        .iter()
+        .find(|(word, _)| run.name == *word)
+    {
+        let message = Message::new(format!("{word:?} is not a subcommand")).with_fix(usage);
+        return Some(usage_error(cli, ErrorKind::InvalidSubcommand, &message));
+    }
     if run.name == "help" || cli.find_subcommand(&run.name).is_some() || !run.has_command() {
         return None;
     }
@@ -164,6 +171,19 @@ fn subcommand(words: &[OsString]) -> String {
     let found = words.iter().find_map(|word| cli.find_subcommand(word));
     found.map_or("run", |it| it.get_name()).to_owned()
 }
+
+/// Subcommands of other lock tools, and what to do.
+const FOREIGN_SUBCOMMANDS: &[(&str, &str)] = &[
+    (
+        "acquire",
+        "write `redsync run NAME COMMAND`, or `redsync lock NAME`",
+    ),
+    (
+        "release",
+        "write `redsync unlock LEASE`, or `redsync unlock --force NAME` for a stuck lock",
+    ),
+    ("renew", "write `redsync extend LEASE`"),
+];
 
 /// Options of flock(1) and other lock tools, why redsync lacks them, and what to do.
 const FOREIGN_OPTIONS: &[(&[&str], &str, &str)] = &[

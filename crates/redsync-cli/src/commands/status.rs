@@ -67,6 +67,12 @@ pub(crate) async fn status(
         object
     })?;
 
+    if state == State::Free && !report.json && !args.exit_code && args.name.contains(['*', '?']) {
+        let pattern = names::for_shell(&args.name);
+        let message = format!("`status` takes one name; for a pattern, run `redsync ls {pattern}`");
+        report.note("pattern_as_name", &message);
+    }
+
     Ok(match state {
         State::Unknown => Exit::from_remedy(inspection.remedy()),
         _ if !args.exit_code => Exit::Success,

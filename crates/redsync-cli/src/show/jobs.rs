@@ -70,7 +70,7 @@ pub(crate) fn status_lines(job: &Job) -> String {
 
     if let Some(failure) = &job.last_failure {
         text.push_str(&format!(
-            "\n  it last failed {}",
+            "\n  it last failed in a run that started {}",
             attempt_to_text(failure, now)
         ));
     }

@@ -8,7 +8,7 @@ use std::path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use redsync::node::{Node, NodeFault, Proposal, SqliteNode, redacted};
+use redsync::node::{NodeFault, Proposal, SqliteNode, redacted};
 use redsync::redis::RedisNode;
 use redsync::{Builder, Error, Lease, LockOptions, Mutex, NodeError, Redsync};
 use redsync_proto::Quorum;
@@ -153,6 +153,7 @@ pub(crate) async fn open(
         }
         Nodes::Machine => LocalStore::for_this_machine(),
         Nodes::User => {
+            warn_of_misspelt_variable(report);
             let store = LocalStore::for_this_user(report)?;
             let node = SqliteNode::new(&store.path);
             (store, node)
@@ -166,6 +167,15 @@ pub(crate) async fn open(
         prefix,
         ..open_store(store, node, builder)?
     })
+}
+
+/// Warns if the user has probably tried to name a node, although none is named.
+pub(crate) fn warn_of_misspelt_variable(report: &Report) {
+    let mut misspelt = ["REDSYNC_NODE", "REDSYNC_URL", "REDSYNC_URLS"].into_iter();
+    if let Some(name) = misspelt.find(|name| variables::read(name).is_some()) {
+        let message = format!("redsync ignores {name}, and uses a local file; set {NODES} instead");
+        report.note("misspelt_variable", &message);
+    }
 }
 
 /// Prints which processes the store's locks exclude, at the first use or always with `--verbose`,
@@ -438,11 +448,6 @@ impl Client {
     pub(crate) fn is_replica(&self, node: &str) -> bool {
         let mut servers = self.servers.iter();
         servers.any(|server| server.is_replica() && server.to_string() == node)
-    }
-
-    /// Returns true if a node can fail over to another server.
-    pub(crate) fn may_fail_over(&self) -> bool {
-        self.servers.iter().any(|server| server.may_fail_over())
     }
 
     /// Waits for the nodes outside the quorum to apply a change to the lock `name`. `stale_for` is

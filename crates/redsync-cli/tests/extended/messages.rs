@@ -44,7 +44,47 @@ fn a_refusal_says_that_a_server_may_only_be_new_to_redsync() {
     let machine = Machine::with_urls(&format!("{}?failover=1s", server.url())).with_restart_guard();
     let outcome = machine.run_sh("--try job", "true");
     outcome.exits(69);
-    outcome.stderr_has("has not used before");
+    assert_eq!(outcome.stderr.matches("redsync)").count(), 1, "{outcome}");
+    outcome.stderr_has("(it may just be new, or new to redsync)\n");
+}
+
+#[test]
+fn a_habit_from_another_tool_gets_the_right_advice() {
+    let machine = Machine::new();
+    for (line, code, advice) in [
+        ("release job", 64, "`redsync unlock LEASE`"),
+        ("run -n 9", 64, r#"exec redsync run -n job -- "$0" "$@""#),
+        ("status d*", 0, "`redsync ls 'd*'`"),
+    ] {
+        let outcome = machine.redsync(line.split(' '));
+        outcome.exits(code);
+        outcome.stderr_has(advice);
+    }
+    machine.redsync(["status", "-q", "d*"]).stderr_is("");
+}
+
+#[test]
+fn a_misspelt_variable_is_reported_unless_quiet() {
+    let machine = Machine::new();
+    let status = |arguments: &[&str]| {
+        let mut command = machine.command(arguments);
+        finish(
+            command
+                .env_remove("REDSYNC_NODES")
+                .env("REDSYNC_NODE", "redis://127.0.0.1:1"),
+        )
+    };
+
+    status(&["status", "job"]).stderr_has("set REDSYNC_NODES instead");
+    status(&["doctor"]).stderr_has("set REDSYNC_NODES instead");
+    status(&["status", "-q", "job"]).stderr_is("");
+}
+
+#[test]
+fn doctor_names_the_option_of_the_restart_guard() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]).with_restart_guard();
+    machine.redsync(["doctor"]).stderr_has("--restart-guard on");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::lock::lost::LostSignal;
 use crate::options::{LockOptions, option_methods};
 use crate::primitives::election::{
     Election as AsyncElection, LeaderState, Leadership as AsyncLeadership,
-    Observer as AsyncObserver,
+    Observer as AsyncObserver, TermLog,
 };
 use crate::primitives::stop::Stop;
 use crate::protocol::Fence;
@@ -24,13 +24,15 @@ use crate::protocol::Fence;
 /// use redsync::blocking::Redsync;
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # fn plan(_: redsync::Fence) -> std::io::Result<()> { Ok(()) }
 /// let redsync = Redsync::connect(["memory:"])?;
 /// redsync.election("lock:scheduler").owner("10.0.0.7:8080").lead(|leadership, lost| {
 ///     while lost.is_valid() {
-///         println!("one short step of the work, in term {}", leadership.term());
+///         plan(leadership.term())?; // one short step of the work
 /// #       break;
 ///     }
-/// })?;
+///     Ok::<_, std::io::Error>(())
+/// })??; // the lock's error, then the work's
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
@@ -141,6 +143,7 @@ impl fmt::Debug for Election {
 #[must_use = "a leadership that is dropped ends; bind it with `let _leadership =`, \
               because `let _ =` drops it at once"]
 pub struct Leadership {
+    log: TermLog,
     guard: Guard<Fence>,
     stop: Stop,
 }
@@ -148,6 +151,7 @@ pub struct Leadership {
 impl Leadership {
     fn new(won: AsyncLeadership, thread: &Arc<RuntimeThread>) -> Self {
         Self {
+            log: won.log,
             guard: Guard::new(won.guard, thread),
             stop: won.stop,
         }
@@ -174,10 +178,11 @@ impl Leadership {
     /// Does `work` for this term, and then resigns.
     fn serve<T>(self, work: impl FnOnce(&Self, &LostSignal) -> T) -> Result<T, Lost> {
         let output = self.run(|lost| work(&self, lost))?;
+        self.log.end_with_work(&self.stop);
 
         // The work is done. If the nodes do not answer now, the next candidate leads after the
         // expiry.
-        let _ = self.resign();
+        let _ = self.guard.unlock();
         Ok(output)
     }
 
@@ -196,6 +201,7 @@ impl Leadership {
 
     /// Ends the leadership; see [`redsync::Leadership::resign`](crate::Leadership::resign).
     pub fn resign(self) -> Result<(), Error> {
+        self.log.resign();
         self.guard.unlock()
     }
 }

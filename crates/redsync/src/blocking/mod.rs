@@ -10,9 +10,10 @@
 //! ```
 //! use redsync::blocking::Redsync;
 //!
-//! # fn main() -> Result<(), redsync::Error> {
+//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # fn charge() -> std::io::Result<()> { Ok(()) }
 //! let redsync = Redsync::connect(["memory:"])?;
-//! redsync.mutex("lock:orders:42").run(|_lost| { /* … the critical section … */ })?;
+//! redsync.mutex("lock:orders:42").run(|_lost| charge())??; // the lock's error, then the work's
 //! # Ok(()) }
 //! ```
 
@@ -474,7 +475,8 @@ impl<F> Guard<F> {
         self.guard.name()
     }
 
-    /// Returns the token of this acquisition.
+    /// Returns the token of this acquisition. It is random, and **no fencing token**. For that, see
+    /// [`fence`](Guard::fence).
     pub fn token(&self) -> &Token {
         self.guard.token()
     }

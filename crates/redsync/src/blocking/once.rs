@@ -23,9 +23,10 @@ use crate::primitives::once::{
 /// use redsync::blocking::Redsync;
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # fn send_report() -> std::io::Result<()> { Ok(()) }
 /// let redsync = Redsync::connect(["memory:"])?;
 /// if let Some(turn) = redsync.once("lock:report", Duration::from_secs(15 * 60)).begin()? {
-///     turn.run(|_lost| { /* … make the report … */ })?;
+///     turn.run(|_lost| send_report())??; // after a failure, the job stays due
 ///     turn.finish()?;
 /// }
 /// # Ok(()) }

@@ -21,8 +21,9 @@ use crate::protocol::Fence;
 /// use redsync::blocking::Redsync;
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # fn render() -> std::io::Result<()> { Ok(()) }
 /// let redsync = Redsync::connect(["memory:"])?;
-/// redsync.semaphore("lock:render", 3).run(|_lost| { /* … */ })?; // waits while three others work
+/// redsync.semaphore("lock:render", 3).run(|_lost| render())??; // waits while three others work
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]

@@ -178,9 +178,11 @@ impl TokenState {
     fn release_in_background(self: &Arc<Self>, work: WorkState, on_outcome: OnOutcome) {
         let now = self.engine.clock.now();
         let is_open = {
-            let leases = &mut self.lock().leases;
-            leases.give_back(now);
-            leases.is_open()
+            let inner = &mut *self.lock();
+            inner.leases.give_back(now);
+            let is_open = inner.leases.is_open();
+            inner.awaits_release |= is_open && work != WorkState::NotBegun;
+            is_open
         };
         self.stop_renewing();
 

@@ -3,10 +3,14 @@
 //! Tasks that wait for the loss register their wakers here, and check the guard again whenever they
 //! are woken. A [`PendingLoss`] records the event and calls the program's `on_lost`. The error of
 //! the last extension is kept as the cause.
+//!
+//! The event is only for a guard that a caller has received. A call may lose other locks on its way,
+//! such as a semaphore's door, and that affects no work.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use crate::engine::state::TokenState;
@@ -29,10 +33,11 @@ impl TokenState {
     /// subscriber.
     pub(super) fn report_end(&self) {
         let reported = catch_unwind(AssertUnwindSafe(|| match self.standing() {
-            Standing::Lost if self.config.settings.role.is_obsolete() => {}
             Standing::Lost => {
                 let lost = self.lost();
-                events::lost(lost.name(), lost.reason, lost.cause(), self.held_for());
+                if self.is_received_or_lost.swap(true, Ordering::AcqRel) {
+                    self.log_loss(&lost);
+                }
                 events::held(|| self.held_for());
                 if let Some(hook) = &self.config.options().on_lost {
                     hook.call(&lost);
@@ -43,6 +48,19 @@ impl TokenState {
         }));
         // If a subscriber of the program panics, there is nothing left to report.
         drop(reported);
+    }
+
+    /// Records that the guard goes to the caller. Call this at most once.
+    #[inline]
+    pub(crate) fn record_receipt(&self) {
+        if self.is_received_or_lost.swap(true, Ordering::AcqRel) {
+            self.log_loss(&self.lost());
+        }
+    }
+
+    #[cold]
+    fn log_loss(&self, lost: &Lost) {
+        events::lost(lost.name(), lost.reason, lost.cause(), self.held_for());
     }
 
     /// Returns why the guard was lost.

@@ -233,6 +233,12 @@ impl Waiter {
         entry.map_or(self.entry.ticket, |(_, ticket)| ticket)
     }
 
+    /// Returns true if each node has replied or failed, and the grant of one does not count yet.
+    pub(crate) fn has_withheld_grant(&self) -> bool {
+        let views = self.queue.views.lock();
+        views.iter().any(|view| view.withheld.is_some()) && views.iter().all(NodeView::is_known)
+    }
+
     /// Builds the error for a wait that has failed, from each node's last known state.
     pub(crate) fn error(&self, began: Instant, now: Instant) -> Error {
         let state = &self.entry.waiter.state;
@@ -560,11 +566,9 @@ impl Queue {
         }
 
         for (entry, withheld) in withheld_votes {
-            if withheld.remedy().is_some() {
-                // This fault is permanent, so the caller must check that a quorum is still
-                // possible.
-                entry.waiter.changed.notify_one();
-            }
+            // The caller logs why it waits. If the fault is permanent, it must also check that a
+            // quorum is still possible.
+            entry.waiter.changed.notify_one();
             view.record_failure(withheld, entry.sent);
         }
     }
@@ -714,6 +718,10 @@ struct NodeView {
 }
 
 impl NodeView {
+    const fn is_known(&self) -> bool {
+        self.holder.is_some() || self.failing.is_some() || self.withheld.is_some()
+    }
+
     /// Records why the node did not vote. A node whose uptime is never known counts as failing.
     fn record_failure(&mut self, error: NodeError, sent: Instant) {
         match error {

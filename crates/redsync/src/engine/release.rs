@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -88,7 +89,9 @@ impl TokenState {
     pub(crate) fn report_release(&self, released: &Result<(), Error>) {
         if let Err(error @ (Error::Taken { .. } | Error::AlreadyExpired { .. })) = released {
             let expected_until = self.lock().expected_until;
-            if expected_until.is_some_and(|end| self.engine.clock.now() < end) {
+            if expected_until.is_some_and(|end| self.engine.clock.now() < end)
+                && self.is_received_or_lost.load(Ordering::Acquire)
+            {
                 events::lost(
                     &self.config.claim.name,
                     LossReason::GoneAtRelease,
@@ -107,7 +110,11 @@ impl TokenState {
         targets: Targets,
         now: Instant,
     ) -> QuorumCall<Released, impl OnReply<Released> + use<>> {
-        let pending = self.lock().leases.release(targets == Targets::Known, now);
+        let pending = {
+            let inner = &mut *self.lock();
+            inner.awaits_release = false;
+            inner.leases.release(targets == Targets::Known, now)
+        };
         self.stop_renewing();
 
         let is_retry = targets == Targets::Remaining;
@@ -152,9 +159,16 @@ impl TokenState {
 
     /// Sends the release again while some node may have the token: the node may have been out of
     /// reach, or an older request may arrive late. Stops when the last lease has expired.
+    ///
+    /// SAFETY RULE (protocol §8): a late reply must not release a dropped guard's lock, which may
+    /// still protect cancelled work. The guard's own release follows up.
     pub(crate) async fn retry_release(self: &Arc<Self>) {
-        // False if no node may have the token, or if other tasks are already releasing it.
-        if self.lock().leases.is_to_be_released() {
+        let is_due = {
+            let inner = self.lock();
+            // False if no node may have the token, or if other tasks are already releasing it.
+            inner.leases.is_to_be_released() && !inner.awaits_release
+        };
+        if is_due {
             self.release_with_backoff().await;
         }
     }

@@ -462,7 +462,7 @@ impl TokenState {
         self.lock().renewal.expiry
     }
 
-    pub(super) fn held_for(&self) -> Duration {
+    pub(crate) fn held_for(&self) -> Duration {
         self.engine.clock.now().saturating_since(self.held_since())
     }
 

@@ -181,6 +181,19 @@ impl Settings {
     pub(crate) const fn timeout(&self) -> Duration {
         self.timing.timeout
     }
+
+    /// Returns the option that sets how long a restarted node does not vote, if that is unusually long.
+    pub(crate) fn long_quarantine_option(&self) -> Option<&'static str> {
+        let lease = self.max_expiry.unwrap_or(self.timing.lease).as_duration();
+        let hold = self.options.hold_at_least.unwrap_or_default();
+        let option = match self.max_expiry {
+            _ if hold > lease => "hold_at_least",
+            Some(_) => "max_expiry",
+            None if self.options.expiry < lease / 2 => "lock_delay",
+            None => "expiry",
+        };
+        (hold.max(lease) > USUAL_MAX_EXPIRY).then_some(option)
+    }
 }
 
 /// The settings, token and timing of one attempt.
@@ -257,7 +270,7 @@ impl Timing {
         })?;
 
         if let Some(most) = max_expiry.filter(|most| lease > *most) {
-            let reason = |delay_option: &str, limit_option: &str| {
+            let reason = |[delay_option, limit_option, hold_option]: [&str; 3]| {
                 let with_delay = match lock_delay {
                     Duration::ZERO => String::new(),
                     _ => format!(" with {delay_option}"),
@@ -266,14 +279,23 @@ impl Timing {
                 Message::new(format!(
                     "{lease}{with_delay} is longer than max_expiry ({most})"
                 ))
-                .with_fix(format!(
-                    "shorten it, or raise {limit_option} on every client"
-                ))
+                .with_fix(match options.renew && lock_delay.is_zero() {
+                    true => format!(
+                        "a lock is renewed, so leave the expiry out and limit the work with \
+                         {hold_option}; or shorten it, or raise {limit_option} on every client"
+                    ),
+                    false => format!("shorten it, or raise {limit_option} on every client"),
+                })
             };
-            return Err(
-                InvalidOption::from_message("expiry", reason("lock_delay", "max_expiry"))
-                    .with_reason_for_command(reason("--lock-delay", "--max-expiry")),
-            );
+            return Err(InvalidOption::from_message(
+                "expiry",
+                reason(["lock_delay", "max_expiry", "max_hold"]),
+            )
+            .with_reason_for_command(reason([
+                "--lock-delay",
+                "--max-expiry",
+                "--max-hold",
+            ])));
         }
 
         let factor = options
@@ -391,3 +413,6 @@ impl Defaults {
             .map_or(Ok(()), |prefix| prefix.key(name).map(drop))
     }
 }
+
+/// The default of `max_expiry`.
+pub(crate) const USUAL_MAX_EXPIRY: Duration = Duration::from_secs(10);

@@ -35,6 +35,9 @@ pub(crate) struct TokenState {
     pub(crate) drawn: Instant,
     /// Outside of the mutex, because `run` writes it at each poll.
     pub(super) is_run_suspended: AtomicBool,
+    /// True once a caller has received the guard, or the guard is lost. If both happen, the later
+    /// one logs the loss.
+    pub(super) is_received_or_lost: AtomicBool,
     inner: Ordered<Inner>,
 }
 
@@ -58,6 +61,8 @@ pub(super) struct Inner {
     /// Set when the guard ends: the time until which a release should still find the leases. `None`
     /// if the guard was lost, or if an earlier release may have removed them.
     pub(super) expected_until: Option<Instant>,
+    /// True from the drop of a guard until its release is sent.
+    pub(super) awaits_release: bool,
     /// The guard's key in the renewer's map, while it is scheduled there.
     pub(super) deadline: Option<Deadline>,
     /// The tasks that wait for the loss of the lock.
@@ -88,6 +93,7 @@ impl TokenState {
             cancelled_at: None,
             interrupted_at: None,
             expected_until: None,
+            awaits_release: false,
             deadline: None,
             loss_wakers: LossWakers::default(),
             waiters: None,
@@ -100,6 +106,7 @@ impl TokenState {
         Arc::new(Self {
             drawn: engine.clock.now(),
             is_run_suspended: AtomicBool::new(false),
+            is_received_or_lost: AtomicBool::new(false),
             engine,
             config,
             inner,
@@ -238,7 +245,11 @@ impl TokenState {
         granted.map_err(|Withheld { wait }| {
             let node = &self.engine.nodes[index];
             events::withheld(&self.config.claim.name, node, wait);
-            NodeError::withheld(node.to_string(), wait)
+            NodeError::Withheld {
+                node: node.to_string(),
+                wait,
+                prolonged_by: self.config.settings.long_quarantine_option(),
+            }
         })
     }
 

@@ -93,7 +93,7 @@ impl Debug for NodeError {
                 show("Taken", fields![node, holder, time_left])
             }
             Self::NotHeld { node, .. } => show("NotHeld", fields![node]),
-            Self::Withheld { node, wait } => show("Withheld", fields![node, wait]),
+            Self::Withheld { node, wait, .. } => show("Withheld", fields![node, wait]),
             Self::Timeout { node, after } => show("Timeout", fields![node, after]),
             Self::Failed { node, source } => show("Failed", fields![node, source]),
         }

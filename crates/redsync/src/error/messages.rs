@@ -10,12 +10,23 @@ use crate::protocol::{LockName, Quorum, Token};
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.message().fmt(f)
+        self.message().fmt(f)?;
+        let option = self.nodes().iter().find_map(|node| match node {
+            NodeError::Withheld {
+                wait, prolonged_by, ..
+            } => wait.and(*prolonged_by),
+            _ => None,
+        });
+        match option.filter(|_| matches!(self, Self::NoQuorum { .. })) {
+            Some(option) => write!(f, "; the wait is this long because of {option}"),
+            None => Ok(()),
+        }
     }
 }
 
 impl Error {
-    /// Returns what [`Display`](fmt::Display) prints, with the cause and the fix apart.
+    /// Returns what [`Display`](fmt::Display) prints, with the cause and the fix apart. It does not say
+    /// which option prolongs a restart guard, because the command has other names for those.
     #[doc(hidden)]
     pub fn message(&self) -> Message {
         let mut message = Message::default();
@@ -480,6 +491,7 @@ mod tests {
         let restarted = |node: &str, seconds| NodeError::Withheld {
             node: node.into(),
             wait: Some(Duration::from_secs(seconds)),
+            prolonged_by: None,
         };
         let late = |node: &str| NodeError::Timeout {
             node: node.into(),
@@ -509,6 +521,7 @@ mod tests {
             let message = NodeError::Withheld {
                 node: "redis://a".into(),
                 wait,
+                prolonged_by: None,
             }
             .to_string();
             assert!(

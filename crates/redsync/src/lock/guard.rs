@@ -33,12 +33,12 @@ use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), redsync::Error> {
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn charge() -> std::io::Result<()> { Ok(()) }
 /// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
-/// # async fn charge() {}
 /// let guard = redsync.mutex("lock:orders:42").lock().await?;
-/// // This stops the work if the lock is lost.
-/// guard.run(charge()).await?;
+/// // This stops the work if the lock is lost. The second `?` is for the work's own error.
+/// guard.run(charge()).await??;
 /// guard.unlock().await?;
 /// # Ok(())
 /// # }
@@ -97,7 +97,8 @@ pub struct Guard<F = ()> {
     /// When the caller's `lock` call began. This can be earlier than the token, because a waiter
     /// draws a new one for each attempt.
     pub(crate) requested_at: Instant,
-    fence: F,
+    /// Not called `fence`, so that the compiler reports a missing method for `fence()` without `fenced`.
+    agreed_fence: F,
 }
 
 /// What a guard does when it is dropped.
@@ -130,7 +131,7 @@ impl Guard {
             state,
             on_drop: OnDrop::Undo,
             requested_at,
-            fence: (),
+            agreed_fence: (),
         }
     }
 
@@ -165,7 +166,7 @@ impl<F> Guard<F> {
             state: Arc::clone(&self.state),
             on_drop,
             requested_at: self.requested_at,
-            fence,
+            agreed_fence: fence,
         }
     }
 
@@ -334,7 +335,7 @@ impl Guard<Fence> {
     /// Send it to the resource with each request. The resource rejects a fence that is smaller than
     /// one it has seen. Extending and renewing keep the fence.
     pub const fn fence(&self) -> Fence {
-        self.fence
+        self.agreed_fence
     }
 }
 
@@ -430,6 +431,8 @@ impl<F> Guard<F> {
 
     /// Returns this acquisition's token, which is the value of the key on each node. Go's redsync:
     /// `Mutex.Value`.
+    ///
+    /// It is random, and **no fencing token**. For that, see [`fence`](Guard::fence).
     pub fn token(&self) -> &Token {
         &self.state.config.claim.token
     }

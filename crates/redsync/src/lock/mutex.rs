@@ -29,12 +29,12 @@ use crate::wait::{TryLimit, Wait};
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), redsync::Error> {
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn charge() -> std::io::Result<u32> { Ok(42) }
 /// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
 /// # use std::time::Duration;
-/// # async fn charge() -> u32 { 42 }
 /// let order = redsync.mutex("lock:orders:42").wait(Duration::from_secs(5));
-/// let receipt = order.run(charge()).await?;
+/// let receipt = order.run(charge()).await??; // the lock's error, then the work's
 /// # assert_eq!(receipt, 42);
 /// # Ok(())
 /// # }
@@ -278,15 +278,15 @@ impl<F: MaybeFence> Mutex<F> {
         Self::lock_with(Arc::clone(&self.redsync.waiters), self.settings(), None)
     }
 
-    /// Acquires a lock like [`lock`](Self::lock), with these `settings`. The wait's limit counts from
-    /// `began`, if that is given.
+    /// Acquires a lock like [`lock`](Self::lock), with these `settings`. A job passes when it was
+    /// called, and the wait's limit counts from then. Its caller receives the lock only with the turn.
     pub(crate) async fn lock_with(
         waiters: Arc<Waiters>,
         settings: Result<Arc<Settings>, Error>,
-        began: Option<Instant>,
+        job_called: Option<Instant>,
     ) -> Result<Guard<F>, Error> {
         let (engine, settings) = (&waiters.engine, settings?);
-        let began = began.unwrap_or(engine.enter_runtime()?);
+        let began = job_called.unwrap_or(engine.enter_runtime()?);
         let mut acquiring = Acquiring::begin(engine, &settings.name, began);
 
         let span = tracing::debug_span!("lock", lock = %events::EscapedName(&settings.name));
@@ -298,7 +298,11 @@ impl<F: MaybeFence> Mutex<F> {
                     .renewer
                     .mark_if_held_by_caller(error.for_reader(settings.is_shared))
             });
-        acquiring.end(locked)?.fenced()
+        let guard = acquiring.end(locked)?;
+        if job_called.is_none() {
+            guard.state.record_receipt();
+        }
+        guard.fenced()
     }
 
     /// Acquires the lock if it is free, without waiting. A taken lock is an error, so the code
@@ -375,7 +379,10 @@ impl<F: MaybeFence> Mutex<F> {
                 .instrument(span)
                 .await;
             match acquiring.end(tried) {
-                Ok(guard) => guard.fenced().map(Some),
+                Ok(guard) => {
+                    guard.state.record_receipt();
+                    guard.fenced().map(Some)
+                }
                 Err(Error::Taken { .. }) => Ok(None),
                 Err(error) => Err(error),
             }
@@ -613,6 +620,7 @@ impl<F: MaybeFence> Mutex<F> {
         adopted?;
 
         let guard = Guard::new(Arc::clone(&state)).announced();
+        state.record_receipt();
         state.start_renewing_with(std::time::Duration::ZERO);
         if self.redsync.engine.is_shut_down() {
             // The lock stays with its former holder.

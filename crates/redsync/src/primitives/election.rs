@@ -5,12 +5,14 @@
 //! leads.
 
 mod observer;
+mod term_log;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::observer::{Leader, LeaderState, Observer};
+pub(crate) use self::term_log::TermLog;
 use crate::error::{Error, Lost};
 use crate::lock::guard::Guard;
 use crate::lock::mutex::Mutex;
@@ -29,13 +31,13 @@ use crate::redsync::Redsync;
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn plan(_: redsync::Fence) -> std::io::Result<()> { Ok(()) }
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
 /// let election = redsync.election("lock:scheduler").owner("10.0.0.7:8080");
 /// let planned = election.lead(|leadership| async move {
-///     println!("leads in term {}", leadership.term());
-///     "planned" // … work, usually for ever …
+///     plan(leadership.term()).await // usually for ever
 /// });
-/// assert_eq!(planned.await?, "planned");
+/// planned.await??; // the lock's error, then the work's
 /// # Ok(())
 /// # }
 /// ```
@@ -139,25 +141,26 @@ impl Election {
     /// finish.
     ///
     /// Returns `None` if this candidate did not lead at the stop, or lost the leadership before its
-    /// work was done.
+    /// work was done. **If the work fails, its error is inside the `Some`,** and the compiler does not
+    /// warn if you ignore it. This candidate then no longer campaigns.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # use std::time::Duration;
     /// # let sigterm = tokio::time::sleep(Duration::from_millis(20));
-    /// # let plan = || async {};
+    /// # let plan = || async { Ok::<_, std::io::Error>(()) };
     /// let redsync = redsync::Redsync::connect("memory:").await?;
     /// let election = redsync.election("lock:scheduler");
     /// election.lead_until(sigterm, |leadership| async move {
     ///     loop {
-    ///         plan().await; // a stop does not interrupt this step
+    ///         plan().await?; // a stop does not interrupt this step
     ///         tokio::select! {
-    ///             () = leadership.stop_requested() => break,
+    ///             () = leadership.stop_requested() => break Ok::<_, std::io::Error>(()),
     ///             () = tokio::time::sleep(Duration::from_secs(60)) => {}
     ///         }
     ///     }
-    /// }).await?;
+    /// }).await?.transpose()?; // the lock's error, then the work's
     /// # Ok(())
     /// # }
     /// ```
@@ -211,12 +214,7 @@ impl Election {
                         .pause_until(engine.clock.now() + Self::RETRY_DELAY)
                         .await?;
                 }
-                ended => {
-                    return ended.map(|guard| Leadership {
-                        guard,
-                        stop: Stop::default(),
-                    });
-                }
+                ended => return ended.map(Leadership::new),
             }
         }
     }
@@ -252,12 +250,7 @@ impl Election {
     /// May be dropped at any point. The candidate then leaves the queue.
     pub fn campaign(&self) -> impl Future<Output = Result<Leadership, Error>> + use<> {
         let locking = self.mutex.lock();
-        async move {
-            Ok(Leadership {
-                guard: locking.await?,
-                stop: Stop::default(),
-            })
-        }
+        async move { locking.await.map(Leadership::new) }
     }
 }
 
@@ -290,8 +283,19 @@ impl Election {
 #[must_use = "a leadership that is dropped ends; bind it with `let _leadership =`, \
               because `let _ =` drops it at once"]
 pub struct Leadership {
+    pub(crate) log: TermLog,
     pub(crate) guard: Guard<Fence>,
     pub(crate) stop: Stop,
+}
+
+impl Leadership {
+    fn new(guard: Guard<Fence>) -> Self {
+        Self {
+            log: TermLog::begin(&guard),
+            guard,
+            stop: Stop::default(),
+        }
+    }
 }
 
 /// # While leading
@@ -327,9 +331,10 @@ impl Leadership {
             .await?;
 
         if let Some(leadership) = Arc::into_inner(leadership) {
+            leadership.log.end_with_work(&leadership.stop);
             // The work is done. If the nodes do not answer now, the next candidate leads after the
             // expiry.
-            let _ = leadership.resign().await;
+            let _ = leadership.guard.unlock().await;
         }
 
         Ok(output)
@@ -368,6 +373,7 @@ impl Leadership {
     ///
     /// May be dropped at any point. The hand-over goes on in the background.
     pub async fn resign(self) -> Result<(), Error> {
+        self.log.resign();
         self.guard.unlock().await
     }
 }

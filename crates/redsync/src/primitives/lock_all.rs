@@ -58,8 +58,9 @@ impl Redsync {
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn transfer() -> std::io::Result<()> { Ok(()) }
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// redsync.lock_all(["lock:account:7", "lock:account:3"]).run(async { /* … the transfer … */ }).await?;
+    /// redsync.lock_all(["lock:account:7", "lock:account:3"]).run(transfer()).await??;
     /// # Ok(())
     /// # }
     /// ```

@@ -157,6 +157,9 @@ impl MultiLockCall {
     pub(crate) fn complete(&self, held: Guards) -> Vec<Guard> {
         // Set first, so that `on_lost` is enabled before the renewer can notice a loss.
         self.unfinished.complete();
+        for guard in &held {
+            guard.state.record_receipt();
+        }
         held.renew_together(self.caller);
         held.into_vec()
     }

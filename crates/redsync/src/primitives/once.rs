@@ -216,10 +216,11 @@ impl Once {
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn send_report() -> std::io::Result<()> { Ok(()) }
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let report = redsync.once("lock:report", std::time::Duration::from_secs(15 * 60));
     /// if let Some(turn) = report.begin().await? {
-    ///     turn.run(async { /* … make the report … */ }).await?;
+    ///     turn.run(send_report()).await??; // after a failure, the job stays due
     ///     turn.finish().await?; // from here on, the job is done in this period
     /// }
     /// assert!(report.is_done().await?);
@@ -242,7 +243,7 @@ impl Once {
         let job = self.clone();
         async move {
             match job.call_and_lock().await? {
-                Some((call, guard, limit)) => call.turn(guard, limit).await,
+                Some((call, guard, limit)) => call.turn_under_own_lock(guard, limit).await,
                 None => Ok(None),
             }
         }
@@ -270,7 +271,11 @@ impl Once {
             Some(guard) => guard?,
             None if call.is_done().await.unwrap_or(false) => return Ok(None),
             // Try once more, so that the error names the holder.
-            None => self.lock().wait(Wait::tries(1)).lock().await?,
+            None => {
+                let settings = self.lock().wait(Wait::tries(1)).settings();
+                let waiters = Arc::clone(&self.mutex.redsync.waiters);
+                Mutex::lock_with(waiters, settings, Some(engine.clock.now())).await?
+            }
         };
 
         // A caller that waits until the nodes can decide may end a second after its limit.
@@ -669,6 +674,17 @@ impl JobCall {
     /// As [`Once::begin`].
     pub async fn begin_under(self, guard: Guard) -> Result<Option<Turn>, Error> {
         self.turn(guard, TryLimit::NoDeadline).await
+    }
+
+    /// As [`turn`](Self::turn), under a lock that the job has taken itself.
+    async fn turn_under_own_lock(
+        self,
+        guard: Guard,
+        limit: TryLimit,
+    ) -> Result<Option<Turn>, Error> {
+        let lock = guard.state();
+        let turn = self.turn(guard, limit).await?;
+        Ok(turn.inspect(|_| lock.record_receipt()))
     }
 
     /// Checks under `guard` that the job is still due, and starts the caller's turn if so.

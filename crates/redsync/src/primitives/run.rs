@@ -21,9 +21,10 @@ impl LockAll {
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), redsync::Error> {
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn transfer() -> std::io::Result<()> { Ok(()) }
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// redsync.lock_all(["lock:account:7", "lock:account:3"]).run(async { /* … the transfer … */ }).await?;
+    /// redsync.lock_all(["lock:account:7", "lock:account:3"]).run(transfer()).await??;
     /// # Ok(())
     /// # }
     /// ```
@@ -99,14 +100,14 @@ impl LockAll<Fence> {
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), redsync::Error> {
-    /// # let update = |_account: u32, _fence: redsync::Fence| ();
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let update = |_account: u32, _fence: redsync::Fence| Ok::<_, std::io::Error>(());
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let accounts = redsync.lock_all(["lock:account:7", "lock:account:3"]).fenced();
     /// accounts.run(|fences| async move {
-    ///     update(7, fences["lock:account:7"]);
-    ///     update(3, fences["lock:account:3"]);
-    /// }).await?;
+    ///     update(7, fences["lock:account:7"])?;
+    ///     update(3, fences["lock:account:3"])
+    /// }).await??;
     /// # Ok(())
     /// # }
     /// ```
@@ -194,9 +195,10 @@ impl Semaphore {
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), redsync::Error> {
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn render() -> std::io::Result<()> { Ok(()) }
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// redsync.semaphore("lock:render", 3).run(async { /* … beside two others at most … */ }).await?;
+    /// redsync.semaphore("lock:render", 3).run(render()).await??; // beside two others at most
     /// # Ok(())
     /// # }
     /// ```

@@ -27,8 +27,9 @@ use crate::redsync::Redsync;
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn render() -> std::io::Result<()> { Ok(()) }
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-/// redsync.semaphore("lock:render", 3).run(async { /* … */ }).await?; // waits while three others work
+/// redsync.semaphore("lock:render", 3).run(render()).await??; // waits while three others work
 /// # Ok(())
 /// # }
 /// ```

@@ -26,6 +26,10 @@ impl Stop {
         (Self(Some(flag)), relay)
     }
 
+    pub(crate) fn is_requested(&self) -> bool {
+        self.0.as_ref().is_some_and(|flag| *flag.borrow())
+    }
+
     /// Completes once the flag is set.
     pub(crate) async fn requested(&self) {
         let Some(mut flag) = self.0.clone() else {

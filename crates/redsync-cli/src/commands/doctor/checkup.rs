@@ -49,6 +49,7 @@ impl Target {
             }
             Nodes::Machine => LocalStore::for_this_machine(),
             Nodes::User => {
+                nodes::warn_of_misspelt_variable(report);
                 let store = LocalStore::for_this_user(report)?;
                 let node = SqliteNode::new(&store.path);
                 (store, node)
@@ -297,6 +298,11 @@ impl Checkup {
     /// Returns true if the node grants locks that count, now or once `withheld_for` is over.
     pub(crate) fn keeps_locks(&self) -> bool {
         self.severity() < Some(Severity::Error)
+    }
+
+    /// Returns true if the restart guard would mend one of its findings.
+    pub(crate) fn forgets_locks(&self) -> bool {
+        self.findings.iter().any(|it| it.kind == "forgets_locks")
     }
 
     pub(crate) fn to_json(&self) -> Value {

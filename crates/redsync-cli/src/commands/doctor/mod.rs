@@ -93,6 +93,8 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
     let has_warnings = exit != Exit::Success || !suspect_lines.is_empty();
     this_machine.extend(suspect_lines);
 
+    let advises_guard = nodes.iter().any(Checkup::forgets_locks);
+
     nodes.sort_by_key(|node| Reverse(node.severity()));
     if report.json || !report.quiet || has_warnings {
         let heading = source
@@ -116,6 +118,12 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
                 "findings": this_machine.iter().map(finding_to_json).collect::<Value>(),
             })
         })?;
+    }
+
+    if advises_guard && settings.restart_guard.is_none() && !report.json {
+        let message = "to turn the restart guard on, pass --restart-guard on to each call, or add \
+                       REDSYNC_RESTART_GUARD=on to the nodes file";
+        report.note("restart_guard", message);
     }
     Ok(exit)
 }

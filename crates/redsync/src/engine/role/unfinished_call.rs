@@ -18,6 +18,7 @@ use crate::protocol::Instant;
 pub(crate) struct UnfinishedCall {
     state: Ordered<State>,
     is_complete: AtomicBool,
+    has_warned_of_restart: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -51,6 +52,11 @@ impl UnfinishedCall {
 
     pub(crate) fn is_complete(&self) -> bool {
         self.is_complete.load(Ordering::Relaxed)
+    }
+
+    /// Returns true only when it is first called.
+    pub(crate) fn is_first_restart_warning(&self) -> bool {
+        !self.has_warned_of_restart.swap(true, Ordering::Relaxed)
     }
 
     /// Wakes the call. Returns false if it has ignored an earlier wakeup for longer than `timeout`.

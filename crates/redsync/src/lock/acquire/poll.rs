@@ -64,7 +64,7 @@ pub(super) async fn poll(
         if settings.limit != WaitLimit::Tries(1) {
             warnings.warn_of_data(&settings.name, &error);
         }
-        warnings.warn_of_restart(&settings.name, &error);
+        warnings.warn_of_restart(settings, &error);
 
         let wait = error.wait_for_restarted();
         if wait.is_some() {

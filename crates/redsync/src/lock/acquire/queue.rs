@@ -278,7 +278,7 @@ impl QueueWait<'_> {
         if let Some(refusal) = refusal {
             waiter.record_refusal(&refusal, self.began);
             self.warnings.warn_of_data(&self.settings.name, &refusal);
-            self.warnings.warn_of_restart(&self.settings.name, &refusal);
+            self.warnings.warn_of_restart(self.settings, &refusal);
         }
 
         self.is_waiting = true;
@@ -323,6 +323,11 @@ impl QueueWait<'_> {
             if !self.warnings.has_warned_of_data && now.saturating_since(joined) >= WARNING_DELAY {
                 self.warnings
                     .warn_of_data(&self.settings.name, &waiter.error(self.asking_since, now));
+            }
+
+            if !self.warnings.has_warned_of_restart && waiter.has_withheld_grant() {
+                self.warnings
+                    .warn_of_restart(self.settings, &waiter.error(self.asking_since, now));
             }
 
             let mut check_at = waiter.next_check(self.asking_since, now)?;

@@ -15,7 +15,7 @@ use crate::wait::WaitLimit;
 #[derive(Default)]
 pub(super) struct WaitWarnings {
     pub(super) has_warned_of_data: bool,
-    has_warned_of_restart: bool,
+    pub(super) has_warned_of_restart: bool,
 }
 
 impl WaitWarnings {
@@ -26,13 +26,20 @@ impl WaitWarnings {
         }
     }
 
-    /// Warns if `refusal` comes from nodes that have just restarted.
-    pub(super) fn warn_of_restart(&mut self, name: &LockName, refusal: &Error) {
+    /// Warns if `refusal` comes from nodes that have just restarted. A call for several locks warns
+    /// only once for all of them.
+    pub(super) fn warn_of_restart(&mut self, settings: &Settings, refusal: &Error) {
         if let Some(wait) = refusal.wait_for_restarted()
             && !self.has_warned_of_restart
         {
             self.has_warned_of_restart = true;
-            events::waits_for_restarted(name, wait, refusal);
+            if settings
+                .role
+                .call()
+                .is_none_or(|call| call.is_first_restart_warning())
+            {
+                events::waits_for_restarted(&settings.name, wait, refusal);
+            }
         }
     }
 }

@@ -411,7 +411,7 @@ impl RepeatLoop {
 
         // The stop does not cut this short: the run may be recorded before it starts.
         let turn = match locked {
-            Some((call, guard, limit)) => call.turn(guard, limit).await?,
+            Some((call, guard, limit)) => call.turn_under_own_lock(guard, limit).await?,
             None => None,
         };
         if turn.is_none() {

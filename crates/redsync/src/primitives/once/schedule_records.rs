@@ -81,7 +81,7 @@ impl RunRecords {
             if let JobVote::Unknown { .. } = vote {
                 is_uptime_hidden |= uptime == Uptime::Unknown;
                 let wait = (uptime != Uptime::Unknown).then(|| self.time_until(time.until));
-                errors.push(NodeError::Withheld { node, wait });
+                errors.push(NodeError::withheld(node, wait));
             }
 
             if let Some((_, last)) = ScheduledTime::latest(stored.runs)

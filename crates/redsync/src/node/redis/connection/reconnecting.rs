@@ -116,6 +116,8 @@ pub(crate) struct Shared {
     /// release or a waiter opens outside of its scope.
     latency: Mutex<Option<Arc<LatencyEstimate>>>,
     is_reported: bool,
+    /// What the server said when its health was last reported.
+    last_reported: Mutex<Option<ServerInfo>>,
 }
 
 enum State {
@@ -194,6 +196,7 @@ impl ReconnectingConnection {
             last_connect_duration: Mutex::default(),
             latency: Mutex::default(),
             is_reported,
+            last_reported: Mutex::default(),
         };
         Self {
             shared: Arc::new(shared),
@@ -525,15 +528,18 @@ impl Shared {
     }
 
     /// Reports that a server is lost, and that it is back. Further failures in between are not
-    /// reported.
+    /// reported, nor is a health warning that the same server had before.
     fn report(&self, connected: &Result<Dialled, NodeFault>, failures: u32) {
         let node = &self.dialler.address.label;
         match connected {
             Ok(Dialled { server_info, .. }) => {
-                let warnings = server_info
-                    .as_ref()
-                    .map_or(&[][..], |server_info| &server_info.health_warnings);
-                events::connected(node, failures, warnings);
+                events::connected(node, failures);
+                if let Some(present) = server_info {
+                    let last = self.last_reported.lock().replace(present.clone());
+                    for warning in present.new_health_warnings(last.as_ref()) {
+                        events::unfit(node, warning);
+                    }
+                }
             }
             Err(fault) if failures == 0 => events::unreachable(node, fault),
             Err(_) => {}
@@ -655,7 +661,7 @@ impl Shared {
             && failures > 0
             && self.is_reported
         {
-            events::connected(&self.dialler.address.label, failures, &[]);
+            events::connected(&self.dialler.address.label, failures);
         }
         // Waiters that could not reach the server may retry now.
         self.dialler.interrupt_waiters();

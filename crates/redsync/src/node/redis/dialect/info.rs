@@ -44,6 +44,16 @@ pub(crate) struct ServerInfo {
 }
 
 impl ServerInfo {
+    /// Returns the health warnings that are new since `last`: all of them if that was another process.
+    pub(crate) fn new_health_warnings<'a>(
+        &'a self,
+        last: Option<&'a Self>,
+    ) -> impl Iterator<Item = &'a String> {
+        let last = last.filter(|last| last.run_id == self.run_id);
+        let is_new = move |it: &&String| last.is_none_or(|last| !last.health_warnings.contains(it));
+        self.health_warnings.iter().filter(is_new)
+    }
+
     /// Returns the INFO commands for [`read`](Self::read), in its order.
     pub(crate) fn commands() -> [Command; 3] {
         ["server", "replication", "memory"].map(|section| Command::new("INFO").arg(section))
