@@ -73,7 +73,11 @@ pub(crate) fn the_log_shows_the_losses_of_callers(history: &History) -> Result<(
         };
         // Of several readers, the first is the one that has held it for so long.
         let meant = (0..unlogged.len()).filter(|index| is_meant(unlogged[*index]));
-        let rank = |index: &usize| (unlogged[*index].time.start, !unlogged[*index].is_lost());
+        let rank = |index: &usize| {
+            let hold = unlogged[*index];
+            // The event's time is rounded.
+            (hold.time.start.max(held.start + 1), !hold.is_lost())
+        };
         let Some(index) = meant.min_by_key(rank) else {
             return Err(format!(
                 "the log says that {lock} was lost after {held:?}, but no caller lost it"
