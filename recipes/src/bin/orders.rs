@@ -73,7 +73,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // done.
     stop.send_replace(());
     stop.closed().await;
-    Ok(reason?)
+    reason?;
+    Ok(leader.await?.map_err(|error| error.to_string())?)
 }
 
 async fn answer(

@@ -665,7 +665,7 @@ impl RunArgs {
                 ))
                 .with_fix(format!(
                     "begin the script with `[ \"$REDSYNC_NAME\" = job ] || exec redsync run \
-                     {option}job -- \"$0\" \"$@\"`, with a name of its own in place of job"
+                     {option}job -- \"$0\" \"$@\"`, with its other options, and its own name for job"
                 )));
             }
             (None, None) => {

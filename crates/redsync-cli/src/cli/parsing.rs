@@ -102,11 +102,12 @@ fn suggest_run(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
     let RunCommand::Run(run) = OnlyRun::try_parse_from(line).ok()?.command;
 
     let cli = Cli::command();
-    if let Some((word, usage)) = FOREIGN_SUBCOMMANDS
+    let foreign = FOREIGN_SUBCOMMANDS
         .iter()
-        .find(|(word, _)| run.name == *word)
-    {
-        let message = Message::new(format!("{word:?} is not a subcommand")).with_fix(usage);
+        .find(|(word, _)| run.name == *word);
+    if let Some((word, usage)) = foreign {
+        let fix = format!("{usage}; for a lock called {word}, write `redsync run {word} COMMAND`");
+        let message = Message::new(format!("{word:?} is not a subcommand")).with_fix(fix);
         return Some(usage_error(cli, ErrorKind::InvalidSubcommand, &message));
     }
     if run.name == "help" || cli.find_subcommand(&run.name).is_some() || !run.has_command() {

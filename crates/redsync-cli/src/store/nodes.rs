@@ -173,7 +173,7 @@ pub(crate) async fn open(
 pub(crate) fn warn_of_misspelt_variable(report: &Report) {
     let mut misspelt = ["REDSYNC_NODE", "REDSYNC_URL", "REDSYNC_URLS"].into_iter();
     if let Some(name) = misspelt.find(|name| variables::read(name).is_some()) {
-        let message = format!("redsync ignores {name}, and uses a local file; set {NODES} instead");
+        let message = format!("{name} has no effect, so a local file is used; set {NODES} instead");
         report.note("misspelt_variable", &message);
     }
 }

@@ -13,7 +13,7 @@ fn a_long_expiry_is_refused_with_the_documented_phrase_and_the_commands_option()
     );
 
     outcome.exits(64);
-    for phrase in ["longer than max_expiry", "raise --max-expiry"] {
+    for phrase in ["longer than max_expiry", "raise --max-expiry", "--max-hold"] {
         outcome.stderr_has(phrase);
     }
 }

@@ -33,6 +33,7 @@ impl TokenState {
     /// subscriber.
     pub(super) fn report_end(&self) {
         let reported = catch_unwind(AssertUnwindSafe(|| match self.standing() {
+            Standing::Lost if self.config.settings.role.is_obsolete() => {}
             Standing::Lost => {
                 let lost = self.lost();
                 if self.is_received_or_lost.swap(true, Ordering::AcqRel) {

@@ -279,13 +279,10 @@ impl Timing {
                 Message::new(format!(
                     "{lease}{with_delay} is longer than max_expiry ({most})"
                 ))
-                .with_fix(match options.renew && lock_delay.is_zero() {
-                    true => format!(
-                        "a lock is renewed, so leave the expiry out and limit the work with \
-                         {hold_option}; or shorten it, or raise {limit_option} on every client"
-                    ),
-                    false => format!("shorten it, or raise {limit_option} on every client"),
-                })
+                .with_fix(format!(
+                    "shorten it, or raise {limit_option} on every client; `run` renews its lock, so \
+                     it needs no long expiry, and {hold_option} limits its work"
+                ))
             };
             return Err(InvalidOption::from_message(
                 "expiry",
