@@ -61,35 +61,38 @@ pub(crate) fn the_log_shows_the_losses_of_callers(history: &History) -> Result<(
         log.losses.len()
     );
 
-    let mut unlogged: Vec<&Hold> = history.holds.iter().collect();
-    for (lock, held) in &log.losses {
-        // After a fault, a guard may also be lost while it is being released.
-        let mut faults = history.scenario.faults.iter();
-        let is_after_fault = faults.any(|fault| fault.during.start <= held.end);
-        let is_meant = |hold: &Hold| {
+    // An event does not name its caller. So each hold takes the first event that fits it.
+    let take_event = |events: &mut Vec<(String, Range<Millis>)>, hold: &Hold| {
+        let index = events.iter().position(|(lock, held)| {
+            // After a fault, a guard may also be lost while it is being released.
+            let mut faults = history.scenario.faults.iter();
             hold.name.as_str() == lock
-                && (hold.is_lost() || is_after_fault)
                 && (held.start..=held.end).contains(&hold.time.start)
-        };
-        // Of several readers, the first is the one that has held it for so long.
-        let meant = (0..unlogged.len()).filter(|index| is_meant(unlogged[*index]));
-        let rank = |index: &usize| {
-            let hold = unlogged[*index];
-            // The event's time is rounded.
-            (hold.time.start.max(held.start + 1), !hold.is_lost())
-        };
-        let Some(index) = meant.min_by_key(rank) else {
-            return Err(format!(
-                "the log says that {lock} was lost after {held:?}, but no caller lost it"
-            ));
-        };
-        unlogged.remove(index);
+                && (hold.is_lost() || faults.any(|fault| fault.during.start <= held.end))
+        });
+        index.map(|index| events.remove(index))
+    };
+
+    let mut events = log.losses.clone();
+    for hold in history.holds.iter().filter(|hold| hold.is_lost()) {
+        let event = take_event(&mut events, hold);
+        ensure!(
+            event.is_some(),
+            "call {} lost {} in silence",
+            hold.call,
+            hold.name
+        );
     }
 
-    match unlogged.iter().find(|hold| hold.is_lost()) {
-        Some(hold) => Err(format!("call {} lost {} in silence", hold.call, hold.name)),
-        None => Ok(()),
+    let mut events = log.losses.clone();
+    for hold in &history.holds {
+        take_event(&mut events, hold);
     }
+    ensure!(
+        events.is_empty(),
+        "no caller had these lost locks: {events:?}"
+    );
+    Ok(())
 }
 
 /// No call says twice that it waits for restarted nodes. If a restart keeps a free lock from its
