@@ -171,9 +171,9 @@ pub(crate) async fn open(
 
 /// Warns if the user has probably tried to name a node, although none is named.
 pub(crate) fn warn_of_misspelt_variable(report: &Report) {
-    let mut misspelt = ["REDSYNC_NODE", "REDSYNC_URL", "REDSYNC_URLS"].into_iter();
-    if let Some(name) = misspelt.find(|name| variables::read(name).is_some()) {
-        let message = format!("{name} has no effect, so a local file is used; set {NODES} instead");
+    if variables::read("REDSYNC_NODE").is_some() {
+        let message =
+            format!("REDSYNC_NODE has no effect, so a local file is used; set {NODES} instead");
         report.note("misspelt_variable", &message);
     }
 }
