@@ -510,6 +510,7 @@ impl Inner {
 }
 
 /// An extension that counts as unanswered. Send it at once.
+#[derive(Clone)]
 pub(super) struct RegisteredExtension {
     pub(super) config: AttemptConfig,
     pub(super) number: RequestNumber,

@@ -3,8 +3,10 @@
 //! After each extension, the holder *retakes* the lease wherever the name is free. But a waiter
 //! usually gets there first, and each of its yields returns the lease to it. So the holder enters that
 //! node's queue ahead of all waiters. The next yield hands it the lease, and the next retake finds that.
+//! One follows soon, because the lease is no reserve until the holder knows of it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::engine::extend::RegisteredExtension;
 use crate::engine::patience::Patience;
@@ -78,15 +80,16 @@ impl TokenState {
                 if extension.if_free == IfFree::Retake
                     && other.time_left() != TimeLeft::Forever =>
             {
-                self.enter_as_holder(index);
+                self.enter_as_holder(index, extension);
             }
             Extended::HeldByAnother(_) | Extended::NotHeld => {}
         }
     }
 
-    /// Enters the queue of node `index`, if the guard has a renewal to come that can use the lease.
+    /// Enters the queue of node `index`, which has denied `retake`, if the guard has a renewal to come
+    /// that can use the lease.
     #[cold]
-    fn enter_as_holder(self: &Arc<Self>, index: usize) -> Option<()> {
+    fn enter_as_holder(self: &Arc<Self>, index: usize, retake: &RegisteredExtension) -> Option<()> {
         let (engine, expiry) = (&self.engine, self.expiry());
         let config = self.config.with_expiry(expiry).ok()?;
         // The caller may extend the lock in a loop, or hold it only for a moment.
@@ -125,7 +128,7 @@ impl TokenState {
             .may_be_denied()
             .with_patience(Some(Patience::of(expiry.as_duration())));
 
-        let state = Arc::clone(self);
+        let (state, retake) = (Arc::clone(self), Arc::new(retake.clone()));
         engine.tasks.run_uncounted(async move {
             if !state.is_valid() {
                 return state.lock().leases.not_applied(index, number);
@@ -135,6 +138,8 @@ impl TokenState {
             } else {
                 let now = state.engine.clock.now();
                 state.lock().leases.entered_as_holder(index, number, now);
+                // Sooner than the next entry is allowed, so this does not repeat itself.
+                state.repair_after((least_gap / 2).min(LONGEST_REPAIR_DELAY), retake);
             }
             if state.is_released() {
                 state.retry_release().await;
@@ -142,4 +147,17 @@ impl TokenState {
         });
         Some(())
     }
+
+    fn repair_after(self: &Arc<Self>, delay: Duration, retake: Arc<RegisteredExtension>) {
+        let state = Arc::clone(self);
+        self.engine.tasks.run_uncounted(async move {
+            state.engine.clock.sleep(delay).await;
+            if state.needs_repair() && !state.engine.is_shut_down() {
+                state.repair(retake).await;
+            }
+        });
+    }
 }
+
+/// A try or a waiter has given a lease back by then.
+const LONGEST_REPAIR_DELAY: Duration = Duration::from_millis(500);
