@@ -40,6 +40,7 @@ impl Token {
     }
 
     /// Returns true if the token belongs to a reader, which shares the lock with other readers.
+    #[inline]
     pub fn is_shared(&self) -> bool {
         is_shared(&self.0)
     }
@@ -162,13 +163,12 @@ impl Token {
 }
 
 /// Returns true if `token`, which may be any text, belongs to a reader.
+#[inline]
 pub fn is_shared(token: &str) -> bool {
     // This runs for each request, so it looks for the letter before it parses the whole token.
     const FLAGS_OFFSET: usize = 2 * Token::RANDOM_BYTES + 1 + Facts::TIME_DIGITS;
-    let mut letters = token
-        .bytes()
-        .skip(FLAGS_OFFSET)
-        .take_while(u8::is_ascii_alphabetic);
+    let flags = token.as_bytes().get(FLAGS_OFFSET..).unwrap_or_default();
+    let mut letters = flags.iter().copied().take_while(u8::is_ascii_alphabetic);
     letters.any(|letter| letter == b's') && facts_in(token).is_some_and(|facts| facts.shares)
 }
 

@@ -130,13 +130,12 @@ impl Sleepers {
         deadline: Instant,
         waker: &Waker,
     ) -> Option<Waker> {
-        let sleeper = *sleeper.get_or_insert_with(|| {
+        let Some(sleeper) = *sleeper else {
             self.next += 1;
-            Sleeper {
-                deadline,
-                number: self.next,
-            }
-        });
+            let number = self.next;
+            let new = sleeper.insert(Sleeper { deadline, number });
+            return self.wakers.insert(*new, waker.clone());
+        };
 
         match self.wakers.get_mut(&sleeper) {
             Some(stored) if stored.will_wake(waker) => None,

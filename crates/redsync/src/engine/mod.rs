@@ -195,7 +195,7 @@ impl Engine {
 
     /// Draws the ticket of a caller that arrives `now`.
     pub(crate) fn draw_ticket(&self, now: Instant) -> Ticket {
-        self.node_clocks.draw(&self.clock, now)
+        self.node_clocks.draw(self.clock.wall_micros(), now)
     }
 
     pub(crate) fn time_until(&self, end: Option<Instant>) -> Duration {

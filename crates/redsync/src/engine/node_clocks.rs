@@ -45,8 +45,8 @@ impl NodeClocks {
 
     /// Draws the ticket for a caller that arrives `now`. It is the corrected wall clock, but always
     /// later than the previous ticket.
-    pub(crate) fn draw(&self, clock: &Arc<dyn Clock>, now: Instant) -> Ticket {
-        let micros = self.corrected(clock.wall_micros(), now, Duration::ZERO);
+    pub(crate) fn draw(&self, wall_micros: u64, now: Instant) -> Ticket {
+        let micros = self.corrected(wall_micros, now, Duration::ZERO);
         let drawn = |last: u64| micros.max(last.saturating_add(1));
         let last = self
             .last
@@ -201,7 +201,7 @@ mod tests {
         let node_clocks = NodeClocks::new(1);
         let clock: Arc<dyn Clock> = Arc::new(DrivenClock::new());
         let tickets: Vec<Ticket> = (0..100)
-            .map(|_| node_clocks.draw(&clock, clock.now()))
+            .map(|_| node_clocks.draw(clock.wall_micros(), clock.now()))
             .collect();
         assert!(tickets.is_sorted_by(|a, b| a < b));
     }

@@ -43,8 +43,10 @@ pub(crate) async fn try_then_queue(
         Box::pin(wait_for_releases(engine, settings, first_try.end())).await;
     }
 
+    // One reading serves the ticket and the first token.
+    let wall_micros = engine.clock.wall_micros();
     let so_far = so_far.unwrap_or_else(|| CallSoFar {
-        ticket: engine.draw_ticket(began),
+        ticket: engine.node_clocks.draw(wall_micros, began),
         asking_since: began,
         refusal: None,
     });
@@ -67,7 +69,7 @@ pub(crate) async fn try_then_queue(
         attempt = wait.begin_again(TryLimit::later(deadline), tries)?;
         attempt.result = so_far.refusal.map(Err);
     } else {
-        attempt = wait.begin(wait.ticket, first_try, tries)?;
+        attempt = wait.begin(wall_micros, wait.ticket, first_try, tries)?;
         if wait.is_worth_a_first_try() {
             attempt.request_leases().await;
         }
@@ -126,12 +128,19 @@ struct QueueWait<'a> {
 }
 
 impl QueueWait<'_> {
-    /// Begins an attempt with a new token, which proposes `fence`. Counts it in `tries`.
+    /// Begins an attempt with a new token, which shows this time and proposes `fence`. Counts it in
+    /// `tries`.
     #[inline]
-    fn begin(&self, fence: Ticket, limit: TryLimit, tries: &mut u32) -> Result<Attempt, Error> {
+    fn begin(
+        &self,
+        wall_micros: u64,
+        fence: Ticket,
+        limit: TryLimit,
+        tries: &mut u32,
+    ) -> Result<Attempt, Error> {
         *tries = tries.saturating_add(1);
         let engine = &self.waiters.engine;
-        let mut config = self.settings.config(engine.clock.wall_micros(), || fence)?;
+        let mut config = self.settings.config(wall_micros, || fence)?;
         if self.is_too_short(&config) {
             config = config.with_expiry(Expiry::new(self.settings.outage)?)?;
         }
@@ -154,7 +163,7 @@ impl QueueWait<'_> {
         let now = engine.enter_runtime()?;
         let fence = engine.draw_ticket(now).max(self.ticket);
 
-        let attempt = self.begin(fence, limit, tries)?;
+        let attempt = self.begin(engine.clock.wall_micros(), fence, limit, tries)?;
         if fence != self.ticket {
             attempt.state().propose(fence);
         }
