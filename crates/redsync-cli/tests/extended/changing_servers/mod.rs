@@ -6,6 +6,7 @@ mod fleet;
 use std::time::UNIX_EPOCH;
 
 use redsync_testkit::{Cluster, RedisServer, secs, servers, wait_until};
+use rustix::process::Signal;
 use serde_json::Value;
 
 use self::fleet::{Fleet, JOB, PATIENCE};
@@ -194,7 +195,7 @@ fn a_cluster_gets_a_new_shard() {
     assert_eq!(try_lock(&operator, "{held}:other"), Some(0));
     fleet.roll_out(&nodes);
     fleet.finish();
-    holder.signal(rustix::process::Signal::TERM);
+    holder.signal(Signal::TERM);
     let ended = holder.outcome();
     ended.stderr_lacks("lost");
     ended.exits(143);
@@ -205,12 +206,14 @@ fn control_a_holder_whose_slot_moves_to_a_server_that_has_just_started_loses_its
     let (mut cluster, operator) = cluster_in_use();
     let holder = operator.start_sh("held", "echo > held; exec sleep 60");
     operator.wait_for_file("held");
+
+    // A renewal between the server's start and the move would save the lock.
+    holder.signal(Signal::STOP);
     let new = cluster.add_primary();
-
     cluster.move_slot(cluster.slot_of("held"), new);
+    holder.signal(Signal::CONT);
 
-    let ended = holder.outcome();
-    ended.exits(74);
+    holder.outcome().exits(74);
 }
 
 #[test]
