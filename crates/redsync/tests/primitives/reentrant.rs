@@ -557,3 +557,17 @@ async fn a_loop_of_refused_calls_lets_the_call_with_the_turn_finish() {
 
     assert_matches!(both, Ok((Ok(()), true)));
 }
+
+#[tokio::test]
+async fn joined_calls_whose_work_never_waits_are_not_refused_when_the_tasks_budget_is_used_up() {
+    let (_site, lock) = Site::new();
+    let hasty = lock.clone().wait(Wait::tries(1));
+    let work = async {
+        for _ in 0..1_000 {
+            let (one, other) = join(hasty.run(ready(())), hasty.run(ready(()))).await;
+            one.and(other).unwrap();
+        }
+    };
+
+    lock.run(work).await.unwrap();
+}

@@ -54,7 +54,9 @@ impl Access {
             // If tokio's budget delayed the first poll, a later caller could overtake this one.
             let waiting = pin!(wait_for_turn(&scope, &mutex.options.wait));
             let turn = unconstrained(unless_lost(scope.lost(), LostSignal::check, waiting)).await;
-            yield_if_busy().await;
+            if !matches!(turn, Ok(Ok(_))) {
+                yield_if_busy().await;
+            }
             Ok(Self::Nested(turn??))
         })
     }
@@ -181,6 +183,8 @@ async fn wait_for_turn(scope: &Arc<Scope>, wait: &Wait) -> Result<Turn, Error> {
 
 /// Yields if the task has used up tokio's budget, so that a loop of nested calls lets the runtime
 /// renew the lock. It yields only once, or many joined calls would take quadratic time.
+///
+/// A call must not yield while it has the turn: a joined call that does not wait would be refused.
 async fn yield_if_busy() {
     let mut has_yielded = false;
     poll_fn(|context| {
@@ -195,7 +199,8 @@ async fn yield_if_busy() {
 
 /// Closes `scope`, and releases the lock if this was the outermost call.
 async fn release(scope: OpenScope) {
-    if let Some(guard) = scope.finish() {
-        events::released_after_work(Box::pin(guard.unlock()).await);
+    match scope.finish() {
+        Some(guard) => events::released_after_work(Box::pin(guard.unlock()).await),
+        None => yield_if_busy().await,
     }
 }
