@@ -352,6 +352,8 @@ async fn finish(
             }
             _ => client.drain_limit(),
         };
+        // Lets the releases be sent first. On a busy machine, the time may be up before they run.
+        tokio::task::yield_now().await;
         client.redsync.drain(within).await;
     }
 

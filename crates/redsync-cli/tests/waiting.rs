@@ -141,37 +141,55 @@ fn a_signal_releases_a_grant_that_the_waiter_has_not_heard_of() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn a_signal_ends_the_wait_for_a_hung_server_and_no_lock_is_taken_later() {
+    assert_attempt_is_undone("backup", 1);
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
+fn no_lock_is_taken_later_if_the_waiter_has_given_up_its_connection_to_the_hung_server() {
+    assert_attempt_is_undone("backup", 2);
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
+fn no_read_lock_is_taken_later_either() {
+    assert_attempt_is_undone("--shared backup", 2);
+}
+
+/// Ends a waiter once so many of its `connections` hold requests for a paused server.
+fn assert_attempt_is_undone(lock: &str, connections: usize) {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let (other_lease, began) = (secs(3), Instant::now());
-    server.set("backup", "another client's token", Some(3000));
-    let sets = server.command_count("set");
-    let waiter = machine.start_sh("--expiry 1h backup", "true");
-    wait_until("the waiter has tried", SOON, || {
-        server.command_count("set") > sets
+    server.set("backup", "another client's token", Some(3_600_000));
+    let waiter = machine.start_sh(&format!("--expiry 1h {lock}"), "true");
+    wait_until("the waiter has a queue entry", SOON, || {
+        server.command_count("zadd") > 0
     });
+    let other_lease = secs(3);
+    server.command(&["PEXPIRE", "backup", &other_lease.as_millis().to_string()]);
+    let began = Instant::now();
     server.pause();
-    wait_until(
-        "the next attempt is in the paused server's queue",
-        SOON,
-        || queued_at(server.port()) > 0,
-    );
+    wait_until("requests are in the paused server's queue", SOON, || {
+        queues_at(server.port()).len() >= connections
+    });
+
     waiter.signal(Signal::TERM);
     waiter.outcome().exits(143);
+
     // From then on, the server would grant the attempt for an hour. It is paused, so no event shows
     // the expiry of the other lease.
     thread::sleep((other_lease + ms(100)).saturating_sub(began.elapsed()));
     server.resume();
     wait_until("the server has read what was sent", SOON, || {
-        queued_at(server.port()) == 0
+        queues_at(server.port()).is_empty()
     });
     wait_until("the attempt is undone", SOON, || {
         locks_on(&server).is_empty()
     });
 }
 
-/// The number of bytes that the server at this port has not read yet, from the kernel's tables.
-fn queued_at(port: u16) -> u64 {
+/// The bytes that the server at this port has not read yet, for each connection that has some.
+fn queues_at(port: u16) -> Vec<u64> {
     const LISTENING: &str = "0A";
     let table = fs::read_to_string("/proc/net/tcp").unwrap();
     let local = format!(":{port:04X}");
@@ -182,7 +200,7 @@ fn queued_at(port: u16) -> u64 {
         let (_, received) = columns.get(4)?.split_once(':')?;
         is_connection.then(|| u64::from_str_radix(received, 16).unwrap())
     });
-    queues.sum()
+    queues.filter(|bytes| *bytes > 0).collect()
 }
 
 #[test]
@@ -204,9 +222,10 @@ fn a_signal_ends_redsync_at_once_while_an_attempt_hangs() {
 /// Fails unless SIGTERM ends redsync before its request to the hung server at `port` times out.
 fn assert_ends_at_term(machine: &Machine, port: u16) {
     let limit = machine.less_than_a_time_out();
-    let queued = queued_at(port);
+    let queued = || queues_at(port).iter().sum::<u64>();
+    let before = queued();
     let waiter = machine.start_sh("--expiry 1h backup", "true");
-    wait_until("the waiter has asked", SOON, || queued_at(port) > queued);
+    wait_until("the waiter has asked", SOON, || queued() > before);
     let signalled = Stopwatch::start();
     waiter.signal(Signal::TERM);
     let outcome = waiter.outcome();

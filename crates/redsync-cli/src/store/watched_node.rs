@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use redsync::inspect::{Holder, Search};
 use redsync::node::{
@@ -101,6 +102,10 @@ impl Node for WatchedNode {
         succession: Succession,
     ) -> Answer<'a, Released> {
         self.node.release(name, token, succession)
+    }
+
+    fn recall(&self, name: &LockName, token: &Token, succession: Succession, age: Duration) {
+        self.node.recall(name, token, succession, age);
     }
 
     fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {

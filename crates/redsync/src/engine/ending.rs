@@ -334,8 +334,11 @@ impl ReleaseTask {
     }
 
     async fn send(mut self) {
-        self.work = WorkState::Ended;
+        let work = std::mem::replace(&mut self.work, WorkState::Ended);
         if let Some(release) = &mut self.release {
+            if work == WorkState::NotBegun {
+                release.state.recall();
+            }
             release.send(None).await;
             // The follow-up may be orphaned too: an ending runtime may close the connection on one
             // worker while another still runs this task.

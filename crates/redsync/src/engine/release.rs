@@ -84,6 +84,16 @@ impl TokenState {
         self.abandon();
     }
 
+    /// Recalls an attempt from hung nodes, which would grant it when they resume. A guard is never
+    /// recalled, because its release would then find no lease, and report a loss.
+    pub(super) fn recall(&self) {
+        let Claim { name, token, .. } = &self.config.claim;
+        let age = self.engine.clock.now().saturating_since(self.drawn);
+        for node in &*self.engine.nodes {
+            node.recall(name, token, self.config.options().succession, age);
+        }
+    }
+
     /// Records the outcome of a guard's release as an event. If the guard was still valid but the
     /// nodes no longer had its leases, this is the only place where the loss is reported.
     pub(crate) fn report_release(&self, released: &Result<(), Error>) {

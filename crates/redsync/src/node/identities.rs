@@ -8,7 +8,7 @@ use std::fmt;
 use std::future::ready;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::events;
 use crate::node::{
@@ -241,6 +241,10 @@ impl Node for Voter {
         succession: Succession,
     ) -> Answer<'a, Released> {
         self.node.release(name, token, succession)
+    }
+
+    fn recall(&self, name: &LockName, token: &Token, succession: Succession, age: Duration) {
+        self.node.recall(name, token, succession, age);
     }
 
     fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {

@@ -53,6 +53,7 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Weak;
+use std::time::Duration;
 
 pub use self::fault::{Applied, FaultKind, NodeFault};
 pub use self::into::{IntoNodes, IntoUrls};
@@ -285,6 +286,14 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// If the node notices that a listener is gone, its waiters count as dead. A server notices
     /// this when the connection closes.
     fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>);
+
+    /// Sends a release behind the requests of `token` that a hung server has not executed yet, and
+    /// waits for no reply. The token is `age` old. [`release`](Self::release) still follows, but it may
+    /// wait for a new connection, and the process may exit before that opens.
+    #[doc(hidden)]
+    fn recall(&self, name: &LockName, token: &Token, succession: Succession, age: Duration) {
+        let _ = (name, token, succession, age);
+    }
 
     /// Returns the run of the server that the node last connected to, without a request. `None` if
     /// the node cannot tell. Only a `RedisNode` with a connection of its own can.

@@ -6,6 +6,7 @@
 
 use std::fmt;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, Grant, Holder, IfFree, Listed, Listener,
@@ -218,6 +219,12 @@ impl Node for Prefixed {
         succession: Succession,
     ) -> Answer<'a, Released> {
         Box::pin(async move { self.node.release(&self.key(name)?, token, succession).await })
+    }
+
+    fn recall(&self, name: &LockName, token: &Token, succession: Succession, age: Duration) {
+        if let Ok(key) = self.key(name) {
+            self.node.recall(&key, token, succession, age);
+        }
     }
 
     fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {

@@ -23,7 +23,7 @@ mod wire;
 use std::fmt;
 use std::future::ready;
 use std::sync::Weak;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use self::config::address;
 use self::config::credentials::CredentialsFn;
@@ -41,7 +41,7 @@ use self::ops::list::list_page;
 use self::ops::offer::begin_offer;
 use self::ops::permissions::connect;
 use self::ops::queue::enter_queue;
-use self::ops::release::release_lease;
+use self::ops::release::{recall, release_lease};
 use self::ops::takeovers::Takeovers;
 use self::route::Route;
 use super::{
@@ -281,6 +281,10 @@ impl Node for RedisNode {
             token,
             succession,
         ))
+    }
+
+    fn recall(&self, name: &LockName, token: &Token, succession: Succession, age: Duration) {
+        recall(&self.route, name, token, succession, age);
     }
 
     fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {

@@ -23,7 +23,7 @@ use super::open::Connection;
 use super::predecessor::Predecessors;
 use super::replicas::Replicas;
 use super::sentinel::{self};
-use super::silence::{Timeout, Watchers};
+use super::silence::{LastSilent, Timeout, Watchers};
 use super::uptime::UptimeReadings;
 use crate::node::latency::LatencyEstimate;
 use crate::node::overdue::Overdue;
@@ -101,6 +101,8 @@ pub(crate) struct Shared {
     latest: Mutex<Weak<Connection>>,
     pub(super) slowness: Slowness,
     watchers: Watchers,
+    /// Lock order: after `state`.
+    last_silent: LastSilent,
     /// The INFO of the current and the previous server. Updated before a connection is used.
     history: ServerHistory,
     readings: UptimeReadings,
@@ -188,6 +190,7 @@ impl ReconnectingConnection {
             latest: Mutex::default(),
             slowness: Slowness::default(),
             watchers: Watchers::default(),
+            last_silent: LastSilent::default(),
             history: ServerHistory::default(),
             burst_restored_at: Mutex::default(),
             demotions: AtomicU32::new(0),
@@ -377,6 +380,11 @@ impl ReconnectingConnection {
         }
     }
 
+    /// Returns the connection on which a hung server may still hold a request of the last `time`.
+    pub(crate) fn silent_connection(&self, time: Duration) -> Option<Arc<Connection>> {
+        self.shared.last_silent.used_within(time)
+    }
+
     /// True if requests time out although the server answers them.
     pub(crate) fn is_slow(&self) -> bool {
         self.shared.slowness.is_marked(clock::coarse_now())
@@ -515,6 +523,8 @@ impl Shared {
             ..
         }) = connected
         {
+            self.last_silent
+                .forget_if(|silent| !Arc::ptr_eq(silent, &connection));
             // Waiters that could not reach the server may retry now.
             self.dialler.interrupt_waiters();
             // The connection's driver runs in this runtime. If the runtime ends, this task ends
@@ -618,7 +628,10 @@ impl Shared {
         }
 
         let next_reply = connection.wire.follow(replies);
-        self.give_up(connection, || self.state_after_replacement(None));
+        self.give_up(connection, || {
+            self.last_silent.keep(connection);
+            self.state_after_replacement(None)
+        });
 
         let (shared, silent) = (Arc::downgrade(self), Arc::clone(connection));
         let watcher = cold::spawn_in(&connection.runtime, async move {
@@ -650,6 +663,7 @@ impl Shared {
             {
                 return;
             }
+            self.last_silent.forget_if(|_| true);
             std::mem::replace(&mut *state, State::Up(Arc::clone(connection)))
         };
 
@@ -721,6 +735,8 @@ impl Shared {
     fn give_up_for_good(&self, gone: &Arc<Connection>, next: impl FnOnce() -> State) {
         gone.is_unusable.store(true, Ordering::Relaxed);
         self.give_up(gone, next);
+        self.last_silent
+            .forget_if(|silent| Arc::ptr_eq(silent, gone));
     }
 
     /// Changes the state, unless this connection has already been replaced.

@@ -3,6 +3,8 @@
 //! Two fast paths serve a lock without waiters: the server's own compare-and-delete command, and a
 //! batch. The release script handles every other case.
 
+use std::time::Duration;
+
 use super::batch::add_to_batch;
 use super::compare_delete::{Remaining, compare_delete};
 use super::eval::{run_on_primary, run_script};
@@ -11,7 +13,7 @@ use super::queue::RepeatedCalls;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::replies::{holder_with_time, unexpected};
-use crate::node::redis::dialect::scripts;
+use crate::node::redis::dialect::scripts::{self, Script};
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Effect};
 use crate::node::{NodeFault, Released, Succession};
@@ -68,18 +70,8 @@ pub(crate) async fn release_by_script(
     succession: Succession,
 ) -> Result<Released, NodeFault> {
     let keys = &Keys::new(name).all();
-    let script = if token.is_shared() {
-        &scripts::RELEASE_SHARED
-    } else {
-        &scripts::RELEASE
-    };
-    let arguments = |command: Command| {
-        let command = command.arg(token.as_str());
-        match succession {
-            Succession::HandOver => command,
-            Succession::Barging => command.arg("barging"),
-        }
-    };
+    let script = script_for(token);
+    let arguments = |command| with_arguments(command, token, succession);
 
     let mut reply = run_on_primary(route, name, script, keys, arguments).await?;
     // One call removes a limited number of dead waiters. If more are left, the script adds
@@ -104,6 +96,47 @@ pub(crate) async fn release_by_script(
         Reply::Int(0) => Ok(Released::NotHeld),
         Reply::Array(holder) => Ok(Released::HeldByAnother(holder_with_time(&holder)?)),
         reply => Err(unexpected("the release script", &reply)),
+    }
+}
+
+/// See [`Node::recall`](crate::node::Node::recall).
+pub(crate) fn recall(
+    route: &Route,
+    name: &LockName,
+    token: &Token,
+    succession: Succession,
+    age: Duration,
+) {
+    if let Some(connection) = route.silent_connection(name, age) {
+        let (script, keys) = (script_for(token), Keys::new(name).all());
+        // Nobody would follow NOSCRIPT up, and a connection loads only the exclusive release.
+        let call = match connection.capabilities.needs_sources || token.is_shared() {
+            true => script.by_source(&keys),
+            false => script.by_hash(&keys),
+        };
+        drop(
+            connection
+                .wire
+                .send(&with_arguments(call, token, succession)),
+        );
+    }
+}
+
+#[inline]
+fn script_for(token: &Token) -> &'static Script {
+    if token.is_shared() {
+        &scripts::RELEASE_SHARED
+    } else {
+        &scripts::RELEASE
+    }
+}
+
+#[inline]
+fn with_arguments(call: Command, token: &Token, succession: Succession) -> Command {
+    let call = call.arg(token.as_str());
+    match succession {
+        Succession::HandOver => call,
+        Succession::Barging => call.arg("barging"),
     }
 }
 

@@ -16,6 +16,7 @@ mod subscriptions;
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use self::checked_prefixes::CheckedPrefixes;
 use self::cluster::Cluster;
@@ -240,6 +241,16 @@ impl Route {
     /// Returns the connection for the lock `name`, if it is open.
     pub(crate) fn open_connection(&self, name: &LockName) -> Option<Arc<Connection>> {
         self.with_known_server(name, ReconnectingConnection::current)
+    }
+
+    /// Returns the connection on which the hung server of the lock `name` may still hold a request of
+    /// the last `time`.
+    pub(crate) fn silent_connection(
+        &self,
+        name: &LockName,
+        time: Duration,
+    ) -> Option<Arc<Connection>> {
+        self.with_known_server(name, |server| server.silent_connection(time))
     }
 
     /// Returns the open connection, if a request with `effect` may be written to it directly.
