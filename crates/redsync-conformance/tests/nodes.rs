@@ -8,7 +8,7 @@ use std::sync::Arc;
 use redsync::node::{MemoryNode, Node, SqliteNode};
 use redsync::redis::RedisNode;
 use redsync_conformance::check;
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, temporary_directory};
 
 use self::socket_client::{SocketClient, Version};
 
@@ -24,7 +24,7 @@ async fn the_memory_node_keeps_the_contract_on_a_single_thread() {
 
 #[tokio::test]
 async fn the_sqlite_node_keeps_the_contract_on_a_single_thread() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = temporary_directory();
     check(Arc::new(SqliteNode::new(directory.path().join("leases"))))
         .await
         .assert_ok();
@@ -75,7 +75,7 @@ async fn the_redis_node_keeps_the_contract_and_the_suite_leaves_only_short_lived
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_sqlite_node_keeps_the_contract_under_two_suites_at_the_same_time() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = temporary_directory();
     let path = directory.path().join("leases");
     let (first, second) = (SqliteNode::new(&path), SqliteNode::new(&path));
     let (first, second) = tokio::join!(check(Arc::new(first)), check(Arc::new(second)));
@@ -86,7 +86,7 @@ async fn the_sqlite_node_keeps_the_contract_under_two_suites_at_the_same_time() 
 #[tokio::test]
 async fn two_nodes_have_the_same_identity_exactly_if_they_share_a_store() {
     let (server, other_server) = (RedisServer::start(), RedisServer::start());
-    let directory = tempfile::tempdir().unwrap();
+    let directory = temporary_directory();
     let (file, other_file) = (
         directory.path().join("leases"),
         directory.path().join("others"),

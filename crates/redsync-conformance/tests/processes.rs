@@ -10,7 +10,7 @@ use redsync::node::{
 };
 use redsync::redis::RedisNode;
 use redsync::{LockName, Token};
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, temporary_directory};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -102,7 +102,7 @@ async fn two_processes_share_the_queue_on_a_redis_server() {
 
 #[tokio::test]
 async fn two_processes_share_the_queue_in_an_sqlite_file() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = temporary_directory();
     two_processes_share_the_queue(
         [(); 2].map(|()| Process::with(SqliteNode::new(directory.path().join("leases")))),
     )

@@ -106,6 +106,7 @@ impl Redsync {
             restart_guard: None,
             max_expiry: None,
             confirm_grants: false,
+            query_timeout: Self::QUERY_TIMEOUT,
             #[cfg(feature = "redis")]
             credentials: None,
         }
@@ -169,7 +170,8 @@ impl Redsync {
         engine.connect(None).await;
 
         let identify = |node| node::identities::identity(node, since);
-        let mut replies = engine.ask_all(RequestKind::Look, Self::QUERY_TIMEOUT, identify);
+        let mut replies =
+            engine.ask_all(RequestKind::Look, engine.defaults.query_timeout, identify);
         if since.is_some() {
             replies = replies.may_reuse_handshake();
         }
@@ -232,9 +234,11 @@ impl Redsync {
         &self,
         request: impl Fn(Arc<dyn Node>) -> F,
     ) -> Vec<NodeResult<T>> {
-        let mut pending = self
-            .engine
-            .ask_all(RequestKind::Look, Self::QUERY_TIMEOUT, request);
+        let mut pending = self.engine.ask_all(
+            RequestKind::Look,
+            self.engine.defaults.query_timeout,
+            request,
+        );
 
         let mut replies: Vec<(usize, NodeResult<T>)> =
             Vec::with_capacity(self.engine.quorum.nodes());
@@ -279,6 +283,7 @@ pub struct Builder {
     restart_guard: Option<bool>,
     max_expiry: Option<Duration>,
     confirm_grants: bool,
+    query_timeout: Duration,
     #[cfg(feature = "redis")]
     credentials: Option<CredentialsFn>,
 }
@@ -415,6 +420,7 @@ impl Builder {
             restart_guard: restart_guard.or((quorum.nodes() > 1 || may_fail_over).then_some(true)),
             max_expiry: max_expiry.map(Expiry::new).transpose()?,
             confirm_grants: self.confirm_grants,
+            query_timeout: self.query_timeout,
             owner,
             prefix,
             timing: options.checked_timing()?,
@@ -595,6 +601,14 @@ impl Builder {
     /// documentation for details.
     pub fn clock(mut self, clock: impl Clock) -> Self {
         self.clock = Some(Arc::new(clock));
+        self
+    }
+
+    /// Replaces the second that a read-only request may take. Only redsync's own tests use this,
+    /// because they must pass on a busy machine.
+    #[doc(hidden)]
+    pub fn query_timeout(mut self, timeout: Duration) -> Self {
+        self.query_timeout = timeout;
         self
     }
 }

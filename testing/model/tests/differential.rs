@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use redsync::clock::DrivenClock;
 use redsync::node::{MemoryNode, SqliteNode};
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, temporary_directory};
 
 use self::hunt::hunt;
 use self::library::Library;
@@ -49,7 +49,7 @@ const SIGHTS: [&str; 13] = [
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: libfaketime")]
 fn all_kinds_of_nodes_answer_alike() {
-    let (clock, directory) = (clock(), tempfile::tempdir().unwrap());
+    let (clock, directory) = (clock(), temporary_directory());
     let beginning = u64::try_from(BEGINNING.as_micros()).unwrap();
     let server = Arc::new(RedisServer::builder().driven_clock(beginning).start());
     let kinds = vec![
@@ -66,7 +66,7 @@ fn all_kinds_of_nodes_answer_alike() {
 
 #[test]
 fn kinds_that_count_microseconds_agree_on_every_end() {
-    let (clock, directory) = (clock(), tempfile::tempdir().unwrap());
+    let (clock, directory) = (clock(), temporary_directory());
     let kinds = vec![model(), memory(&clock), file(&clock, directory.path())];
     go_on(
         "model, memory and sqlite",

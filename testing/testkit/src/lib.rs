@@ -39,7 +39,7 @@
 //! | `control` | sends commands to a server |
 //! | `resp` | the wire format and [`Reply`] |
 //! | `process`, `directory`, `port` | the resources of a server, released on drop |
-//! | `place` | where server directories are created, and their common prefix |
+//! | `place` | where directories are created: [`temporary_directory`] |
 //! | `watchdog` | cleans up after a killed test process |
 //! | `proxy` | a bad network before a server: [`Proxy`] |
 //! | `front` | a server that is not a whole Redis: [`Front`] and its [`Quirk`]s |
@@ -108,6 +108,7 @@ pub use failover::Pair;
 pub use front::{Front, Quirk};
 pub use fuzz::{INPUTS_VARIABLE, SEED_VARIABLE, fuzz};
 pub use liar::{Liar, Lie, Stage};
+pub use place::temporary_directory;
 pub use postgres::{PostgresServer, PsqlSession};
 pub use programs::{Kvrocks, Twemproxy, valkey};
 pub use provider::{Imitation, Provider};

@@ -1,8 +1,25 @@
-//! The place of server directories, and their common prefix.
+//! The place of temporary directories, and the common prefix of those of servers.
 
 use std::path::PathBuf;
 
-use rustix::fs::{Access, access, statvfs};
+use rustix::fs::{Access, StatVfsMountFlags, access, statvfs};
+use tempfile::TempDir;
+
+/// Creates a directory for a test whose subject is not the disk. It is in memory if there is room
+/// and programs may run there, because a local store answers nobody while it waits for a busy disk.
+///
+/// # Panics
+///
+/// If the directory cannot be created.
+#[track_caller]
+pub fn temporary_directory() -> TempDir {
+    let (parent, no_programs) = (parent(), StatVfsMountFlags::NOEXEC);
+    let created = match statvfs(&parent) {
+        Ok(system) if !system.f_flag.contains(no_programs) => TempDir::new_in(parent),
+        _ => TempDir::new(),
+    };
+    created.unwrap_or_else(|error| panic!("cannot make a temporary directory: {error}"))
+}
 
 /// The common prefix of all server directories.
 pub(crate) fn prefix() -> PathBuf {

@@ -20,7 +20,7 @@ impl Shared {
             geteuid().is_root(),
             "these tests make a setuid program: run them as root, as CI does"
         );
-        let machine = Machine::with_nodes([server]);
+        let machine = Machine::with_nodes([server]).on_disk();
         fs::set_permissions(machine.path("."), Permissions::from_mode(0o777)).unwrap();
         machine.install(env!("CARGO_BIN_EXE_redsync"), "redsync", "755");
         machine.install("/usr/bin/setpriv", "setpriv", "4755");

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use redsync_testkit::{RedisServer, Stopwatch, process_state, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, process_state, temporary_directory, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -35,9 +35,17 @@ impl Machine {
     /// Uses the local store.
     pub(crate) fn new() -> Self {
         Self {
-            directory: TempDir::new().unwrap(),
+            directory: temporary_directory(),
             nodes: String::new(),
             restart_guard: "off",
+        }
+    }
+
+    /// Moves the directory to the disk, because a file system in memory often ignores setuid.
+    pub(crate) fn on_disk(self) -> Self {
+        Self {
+            directory: TempDir::new().unwrap(),
+            ..self
         }
     }
 

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, HashSet};
 use tokio::task::JoinSet;
 
 use crate::admin::inspect::{LockState, agreed_fence};
-use crate::clock::{Clock, timeout_at};
+use crate::clock::timeout_at;
+use crate::engine::Engine;
 use crate::error::{Error, NodeError};
 use crate::node::{Holder, Listed, Node, NodeFault, Remedy, Search};
 use crate::protocol::{Fence, LockName, Quorum};
@@ -109,9 +110,9 @@ impl Redsync {
         self.engine.connect(None).await;
         for (index, node) in self.engine.nodes.iter().enumerate() {
             let node = node.clone();
-            let clock = self.engine.clock.clone();
+            let engine = self.engine.clone();
             let search = search.clone();
-            scans.spawn(async move { (index, scan(&*node, &*clock, &search).await) });
+            scans.spawn(async move { (index, scan(&*node, &engine, &search).await) });
         }
 
         let mut votes = Votes {
@@ -171,9 +172,11 @@ impl Redsync {
         }
 
         for name in votes.unclear(MAX_RECHECKS) {
-            let mut answers =
-                self.engine
-                    .inspect(&name, votes.answered.iter().copied(), Self::QUERY_TIMEOUT);
+            let mut answers = self.engine.inspect(
+                &name,
+                votes.answered.iter().copied(),
+                self.engine.defaults.query_timeout,
+            );
             while let Some((index, answer)) = answers.next().await {
                 // If the node fails now, its earlier answer counts.
                 let Ok(snapshot) = answer else { continue };
@@ -193,17 +196,18 @@ impl Redsync {
 /// Reads the locks of one node, page by page. The flag is false if the scan stopped early.
 async fn scan(
     node: &dyn Node,
-    clock: &dyn Clock,
+    engine: &Engine,
     search: &Search,
 ) -> Result<(Vec<Listed>, bool), NodeError> {
+    let (clock, timeout) = (&*engine.clock, engine.defaults.query_timeout);
     let mut locks = Vec::new();
     let mut cursor = String::new();
 
     for _ in 0..MAX_PAGES {
-        let deadline = clock.now() + Redsync::QUERY_TIMEOUT;
+        let deadline = clock.now() + timeout;
         let page = timeout_at(clock, Some(deadline), node.list(search, &cursor))
             .await
-            .ok_or_else(|| NodeError::timeout(node.to_string(), Redsync::QUERY_TIMEOUT))?
+            .ok_or_else(|| NodeError::timeout(node.to_string(), timeout))?
             .map_err(|source| NodeError::failed(node.to_string(), source))?;
 
         locks.extend(page.locks);

@@ -53,7 +53,9 @@ impl Redsync {
         engine.connect(Some(&capacity)).await;
 
         let read = async |names| {
-            let Reading { states, errors } = engine.read_states(names, Self::QUERY_TIMEOUT).await;
+            let Reading { states, errors } = engine
+                .read_states(names, engine.defaults.query_timeout)
+                .await;
             if states.contains(&LockState::Unknown) {
                 return Err(engine.no_quorum(Some(name.clone()), Operation::Inspect, errors));
             }

@@ -397,6 +397,8 @@ pub(crate) struct Defaults {
     /// The longest expiry of any client, if there is such a limit.
     pub(crate) max_expiry: Option<Expiry>,
     pub(crate) confirm_grants: bool,
+    /// How long a node may take to answer a read-only request.
+    pub(crate) query_timeout: Duration,
     pub(crate) prefix: Option<Prefix>,
 }
 

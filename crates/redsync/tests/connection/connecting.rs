@@ -6,15 +6,15 @@ use std::fmt::Debug;
 use std::fs;
 
 use crate::support::{
-    Held, assert_contains, assert_matches, assert_taken, connect_to, default_client, timed,
-    with_causes,
+    Held, assert_contains, assert_matches, assert_taken, connect_to, connect_urls, default_client,
+    timed, with_causes,
 };
 use redsync::{Error, NodeError, Redsync, Wait};
 use redsync_testkit::{Proxy, RedisServer, ms, secs};
 
 /// Takes, extends and releases a lock through `url`. Returns its token.
 async fn lock_through(url: &str) -> Result<String, Error> {
-    let redsync = Redsync::connect([url]).await?;
+    let redsync = connect_urls([url]).await?;
     let guard = redsync.mutex("name").lock().await?;
     let token = guard.token().to_string();
     guard.extend().await?;
@@ -71,7 +71,7 @@ async fn a_server_that_requires_a_certificate_refuses_a_client_without_one() {
     let url = server.tls_url();
     let (without, _) = url.split_once("&cert=").unwrap();
 
-    let (took, connected) = timed(Redsync::connect([without])).await;
+    let (took, connected) = timed(connect_urls([without])).await;
 
     assert_contains(
         &with_causes(&connected.unwrap_err()),
@@ -92,7 +92,7 @@ async fn a_certificate_of_an_unknown_authority_is_refused_with_the_cause() {
         other.dir().display()
     );
 
-    let (took, connected) = timed(Redsync::connect([&url])).await;
+    let (took, connected) = timed(connect_urls([&url])).await;
 
     let message = connected.unwrap_err().to_string();
     assert_contains(&message, &["cannot connect", "certificate", "localhost"]);
@@ -111,7 +111,7 @@ async fn insecure_tls_accepts_any_certificate_and_warns_each_time() {
         .start();
     let url = format!("rediss://127.0.0.2:{}?tls=insecure", server.tls_port());
     for _ in 0..2 {
-        let redsync = Redsync::connect([&url]).await.unwrap();
+        let redsync = connect_urls([&url]).await.unwrap();
         let warnings = redsync.health_warnings().await.unwrap();
         assert_contains(
             &format!("{warnings:?}"),
@@ -124,12 +124,12 @@ async fn insecure_tls_accepts_any_certificate_and_warns_each_time() {
 
     let both = format!("{url}&ca={}/ca.pem", server.dir().display());
     assert_contains(
-        &Redsync::connect([both]).await.unwrap_err().to_string(),
+        &connect_urls([both]).await.unwrap_err().to_string(),
         &["ca=FILE has no effect; remove one of them"],
     );
     let other = url.replace("insecure", "lax");
     assert_contains(
-        &Redsync::connect([other]).await.unwrap_err().to_string(),
+        &connect_urls([other]).await.unwrap_err().to_string(),
         &["tls must be true, false or insecure"],
     );
 }
@@ -147,7 +147,7 @@ async fn a_certificate_of_another_host_is_refused_with_the_cause() {
         .start();
     let url = server.tls_url().replace("localhost", "127.0.0.2");
 
-    let error = Redsync::connect([url]).await.unwrap_err();
+    let error = connect_urls([url]).await.unwrap_err();
 
     assert_contains(&error, &["cannot connect", "certificate", "127.0.0.2"]);
 }
@@ -185,9 +185,7 @@ async fn a_plain_client_fails_on_a_tls_port_and_does_not_hang() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_number_is_used() {
     let server = RedisServer::start();
-    let redsync = Redsync::connect([format!("{}/3", server.url())])
-        .await
-        .unwrap();
+    let redsync = connect_urls([format!("{}/3", server.url())]).await.unwrap();
 
     let _guard = redsync.mutex("name").held().await;
 
@@ -198,7 +196,7 @@ async fn a_database_number_is_used() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_number_of_a_unix_socket_is_used() {
     let server = RedisServer::builder().unix_socket_only().start();
-    let redsync = Redsync::connect([format!("{}?db=3", server.unix_url())])
+    let redsync = connect_urls([format!("{}?db=3", server.unix_url())])
         .await
         .unwrap();
 
@@ -323,7 +321,7 @@ async fn a_url_listed_twice_is_refused_and_named() {
 async fn a_server_listed_by_port_and_by_socket_is_refused_and_both_are_named() {
     let server = RedisServer::start();
 
-    let error = Redsync::connect([server.url(), server.unix_url()])
+    let error = connect_urls([server.url(), server.unix_url()])
         .await
         .unwrap_err();
 
@@ -355,7 +353,7 @@ async fn two_databases_of_one_server_are_refused() {
     let server = RedisServer::start();
     let third = format!("{}/3", server.url());
 
-    let error = Redsync::connect([server.url(), third.clone()])
+    let error = connect_urls([server.url(), third.clone()])
         .await
         .unwrap_err();
 

@@ -7,7 +7,7 @@ use redsync::redis::Credentials;
 use redsync::{Guard, Redsync, Remedy};
 use redsync_testkit::{Front, Liar, Lie, RedisServer, Stage, ms, wait_until};
 
-use crate::support::{DEADLINE, Held, assert_contains, client_for, with_causes};
+use crate::support::{DEADLINE, Held, assert_contains, client_for, patient_builder, with_causes};
 
 fn server() -> RedisServer {
     RedisServer::builder()
@@ -28,7 +28,7 @@ async fn survives_a_new_connection(server: &RedisServer, guard: &Guard) {
 fn by_function(address: &str) -> (Redsync, Arc<Mutex<Option<&'static str>>>) {
     let cell = Arc::new(Mutex::new(Some("token-one")));
     let (shared, name) = (Arc::clone(&cell), format!("redis://{address}"));
-    let builder = Redsync::builder().urls([&name]).credentials(move |node| {
+    let builder = patient_builder().urls([&name]).credentials(move |node| {
         assert_eq!(node, name);
         let password = *shared.lock().unwrap();
         async move {
@@ -192,7 +192,7 @@ async fn a_wrong_or_missing_password_file_fails_at_once_and_shows_no_secret() {
 async fn a_holder_keeps_its_lock_while_the_function_panics() {
     let (server, is_broken) = (server(), Arc::new(Mutex::new(false)));
     let shared = Arc::clone(&is_broken);
-    let builder = Redsync::builder().urls(server.url()).credentials(move |_| {
+    let builder = patient_builder().urls(server.url()).credentials(move |_| {
         assert!(
             !*shared
                 .lock()

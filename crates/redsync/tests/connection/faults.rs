@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use crate::support::{
-    DEADLINE, Held, assert_contains, assert_matches, connect, default_client, timed, with_causes,
+    DEADLINE, Held, assert_contains, assert_matches, connect, connect_urls, default_client, timed,
+    with_causes,
 };
 use redsync::{Error, ErrorKind, Redsync};
 use redsync_testkit::{Proxy, RedisServer, ms, secs, servers};
@@ -45,7 +46,7 @@ async fn errors_omit_a_password_that_the_server_quotes() {
     proxy.hide_commands(&["HELLO", "AUTH"]);
     let url = proxy.url().replace("redis://", "redis://:hunter2@");
 
-    let error = Redsync::connect([url]).await.unwrap_err();
+    let error = connect_urls([url]).await.unwrap_err();
 
     let shown = format!("{}\n{error:?}\n{error:#?}", with_causes(&error));
     assert!(!shown.contains("hunter2"), "{shown}");
@@ -57,7 +58,7 @@ async fn errors_omit_a_token_that_the_server_quotes() {
     let server = RedisServer::builder()
         .config("rename-command", "SET \"\"")
         .start();
-    let redsync = Redsync::connect([server.url()]).await.unwrap();
+    let redsync = connect_urls([server.url()]).await.unwrap();
     let mutex = redsync.mutex("name").token_fn(|| "hunter2".into());
 
     let error = mutex.try_lock().await.unwrap_err();

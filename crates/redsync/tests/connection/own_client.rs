@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::support::in_flight::counting_node;
 use crate::support::own_client::PlainClient;
-use crate::support::{Held, assert_contains, assert_taken};
+use crate::support::{Held, assert_contains, assert_taken, connect_urls, patient_builder};
 use redsync::node::Node;
 use redsync::redis::RedisNode;
 use redsync::{ErrorKind, LockName, Redsync};
@@ -18,14 +18,17 @@ async fn redsync_with_plain_client(server: &RedisServer) -> Redsync {
     let client = PlainClient::connect(&server.address())
         .await
         .expect("a server that just started");
-    Redsync::new(RedisNode::with_client(client)).expect("one node")
+    patient_builder()
+        .nodes(RedisNode::with_client(client))
+        .build()
+        .expect("one node")
 }
 
 #[tokio::test]
 async fn a_custom_client_and_the_built_in_client_exclude_each_other() {
     let server = RedisServer::start();
     let ours = redsync_with_plain_client(&server).await;
-    let theirs = Redsync::connect([server.url()]).await.unwrap();
+    let theirs = connect_urls([server.url()]).await.unwrap();
 
     let guard = ours.mutex("shared").held().await;
     assert_taken(&theirs.mutex("shared")).await;

@@ -7,7 +7,9 @@ use redsync::Redsync;
 use redsync::redis::{RedisNode, RedisRs, RedisRsPushes};
 use redsync_testkit::{Front, Quirk, RedisServer, Stopwatch, ms, secs, servers, wait_until};
 
-use crate::support::{DEADLINE, Held, assert_contains, assert_taken, before_expiry, connect, soon};
+use crate::support::{
+    DEADLINE, Held, assert_contains, assert_taken, before_expiry, connect, patient_builder, soon,
+};
 
 /// An expiry with which no lease ends, and no waiter sends a heartbeat, before a test's deadline.
 const LONG: Duration = secs(120);
@@ -15,7 +17,10 @@ const LONG: Duration = secs(120);
 async fn client_for<C: ConnectionLike + Clone + Send + Sync + 'static>(
     client: RedisRs<C>,
 ) -> Redsync {
-    let redsync = Redsync::new([RedisNode::with_client(client)]).unwrap();
+    let redsync = patient_builder()
+        .nodes([RedisNode::with_client(client)])
+        .build()
+        .unwrap();
     redsync.check_nodes().await.unwrap();
     redsync
 }
@@ -119,7 +124,7 @@ async fn a_connection_manager_is_notified_also_after_its_connection_broke() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_grant_counts_for_its_own_node_if_connections_share_their_pushes() {
     let (servers, pushes) = (servers(3), RedisRsPushes::default());
-    let mut builder = Redsync::builder().restart_guard(false);
+    let mut builder = patient_builder().restart_guard(false);
     for server in &servers {
         let client =
             RedisRs::new(server.url(), manager(server, &pushes).await).with_pushes(&pushes);

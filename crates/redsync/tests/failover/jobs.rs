@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::support::{DEADLINE, assert_matches};
+use crate::support::{DEADLINE, assert_matches, patient_builder};
 use redsync::{Error, Guess, LockOptions, NodeError, Once, Redsync};
 use redsync_testkit::{Cluster, RedisServer, Sentinels, secs, wait_until};
 
@@ -11,7 +11,7 @@ const PERIOD: Duration = secs(1_000 * 24 * 3_600);
 const EXPIRY: Duration = secs(3);
 
 async fn connect(url: &str) -> Redsync {
-    Redsync::builder()
+    patient_builder()
         .urls([url])
         .max_expiry(EXPIRY)
         .connect()

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::{DEADLINE, Held, assert_contains, client_for, soon, wait_for_release};
+use crate::support::{
+    DEADLINE, Held, assert_contains, client_for, patient_builder, soon, wait_for_release,
+};
 use redsync::{ErrorKind, Mutex, Redsync};
 use redsync_testkit::{Client, Proxy, RedisServer, Stopwatch, secs, wait_until};
 
@@ -93,7 +95,7 @@ async fn both_connections_follow_an_address_to_the_new_primary() {
     let (former, next) = (Pair::start().await, Pair::start().await);
     let proxy = Proxy::before(&former.primary);
     let url = format!("{}?replicas=1&failover=0s", proxy.url());
-    let redsync = Redsync::builder()
+    let redsync = patient_builder()
         .urls([url])
         .max_expiry(EXPIRY)
         .connect()

@@ -6,11 +6,12 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use crate::support::own_client::PlainClient;
+use crate::support::scripted::Scripted;
 use crate::support::{
-    DEADLINE, Held, assert_contains, assert_matches, both_ways, client_for, keys_on, soon, timed,
-    timed_both_ways, wait_until_empty,
+    DEADLINE, Held, assert_contains, assert_matches, both_ways, client_for, client_on,
+    connect_urls, keys_on, patient_builder, soon, timed, timed_both_ways, wait_until_empty,
 };
-use redsync::clock::{Clock, Instant, SystemClock};
+use redsync::clock::{Clock, Instant, SystemClock, TokioClock};
 use redsync::node::Uptime;
 use redsync::redis::RedisNode;
 use redsync::{Error, ErrorKind, Guard, NodeError, Redsync, Wait};
@@ -19,7 +20,7 @@ use tokio::time::timeout;
 
 /// Connects to `servers` with the restart guard on.
 async fn guarded(servers: &[RedisServer]) -> Redsync {
-    let builder = Redsync::builder().restart_guard(true);
+    let builder = patient_builder().restart_guard(true);
     let builder = builder.urls(servers.iter().map(RedisServer::url));
     let redsync = builder.build().unwrap();
     redsync
@@ -137,7 +138,7 @@ async fn without_the_restart_guard_a_rival_gets_a_held_lock() {
 #[tokio::test(flavor = "multi_thread")]
 async fn try_lock_on_newly_started_servers_fails_and_names_them_and_the_wait() {
     let servers = servers(3);
-    let redsync = Redsync::connect(servers.iter().map(RedisServer::url))
+    let redsync = connect_urls(servers.iter().map(RedisServer::url))
         .await
         .unwrap();
 
@@ -191,7 +192,7 @@ async fn a_polling_caller_outlasts_the_quarantine_of_newly_started_servers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_outlasts_the_quarantine_of_newly_started_servers() {
     let servers = servers(3);
-    let redsync = Redsync::connect(servers.iter().map(RedisServer::url))
+    let redsync = connect_urls(servers.iter().map(RedisServer::url))
         .await
         .unwrap();
 
@@ -212,7 +213,7 @@ async fn a_waiter_outlasts_the_quarantine_of_newly_started_servers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_try_ends_at_once_when_votes_are_withheld() {
     let servers = servers(3);
-    let redsync = Redsync::connect(servers.iter().map(RedisServer::url))
+    let redsync = connect_urls(servers.iter().map(RedisServer::url))
         .await
         .unwrap();
 
@@ -225,7 +226,7 @@ async fn a_single_try_ends_at_once_when_votes_are_withheld() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wait_for_restarted_nodes_ends_at_its_limit() {
     let servers = servers(3);
-    let redsync = Redsync::connect(servers.iter().map(RedisServer::url))
+    let redsync = connect_urls(servers.iter().map(RedisServer::url))
         .await
         .unwrap();
 
@@ -241,7 +242,7 @@ async fn a_wait_for_restarted_nodes_ends_at_its_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newly_started_single_node_votes_by_default() {
     let server = RedisServer::start();
-    let redsync = Redsync::connect([server.url()]).await.unwrap();
+    let redsync = connect_urls([server.url()]).await.unwrap();
 
     let tried = redsync.mutex("name").try_lock().await;
 
@@ -251,7 +252,7 @@ async fn a_newly_started_single_node_votes_by_default() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restart_guard_withholds_the_vote_of_a_newly_started_single_node() {
     let server = RedisServer::start();
-    let redsync = Redsync::connect([server.url()]).await.unwrap();
+    let redsync = connect_urls([server.url()]).await.unwrap();
 
     let error = redsync
         .mutex("name")
@@ -504,7 +505,7 @@ async fn a_promoted_replica_behind_a_custom_client_does_not_vote() {
     let replica = replica_past_quarantine(&primary);
     let client = PlainClient::connect(&replica.address()).await.unwrap();
     let node = RedisNode::with_client(client);
-    let redsync = Redsync::builder()
+    let redsync = patient_builder()
         .nodes(node)
         .restart_guard(true)
         .build()
@@ -551,7 +552,7 @@ async fn a_promoted_replica_behind_a_custom_client_does_not_vote_in_repeated_tri
     let replica = replica_past_quarantine(&primary);
     let client = PlainClient::connect(&replica.address()).await.unwrap();
     let node = RedisNode::with_client(client);
-    let redsync = Redsync::builder()
+    let redsync = patient_builder()
         .nodes(node)
         .restart_guard(true)
         .build()
@@ -624,7 +625,7 @@ async fn a_newly_started_server_behind_a_custom_client_does_not_vote() {
     let server = RedisServer::start();
     let client = PlainClient::connect(&server.address()).await.unwrap();
     let node = RedisNode::with_client(client);
-    let redsync = Redsync::builder()
+    let redsync = patient_builder()
         .nodes(node)
         .restart_guard(true)
         .build()
@@ -640,7 +641,7 @@ async fn a_server_behind_a_custom_client_votes_after_the_quarantine() {
     let server = RedisServer::start();
     let client = PlainClient::connect(&server.address()).await.unwrap();
     let node = RedisNode::with_client(client);
-    let redsync = Redsync::builder()
+    let redsync = patient_builder()
         .nodes(node)
         .restart_guard(true)
         .build()
@@ -779,4 +780,22 @@ async fn a_backup_counts_as_a_failover_if_the_server_hides_its_counts() {
     let front = Front::before(&server, &[Quirk::InfoWithoutSection("Commandstats")]);
 
     assert!(counts_as_failover(&server, front.url(), back_up).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_is_adopted_if_a_majority_remains_without_a_node_that_has_just_failed_over() {
+    for (failed_over, is_adopted) in [(1, true), (2, false)] {
+        let clock = TokioClock::new();
+        let nodes = [(); 3].map(|()| Scripted::with_clock(clock.clone()));
+        let redsync = client_on(&clock, nodes.to_vec());
+        let lease = redsync.mutex("name").held().await.into_lease();
+        for node in &nodes[..failed_over] {
+            node.hangs_in_a_failover();
+            node.restart();
+        }
+
+        let adopted = redsync.adopt(&lease).await;
+
+        assert_eq!(adopted.is_ok(), is_adopted, "{adopted:?}");
+    }
 }

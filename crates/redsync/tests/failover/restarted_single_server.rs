@@ -9,13 +9,13 @@ use redsync_testkit::{Proxy, RedisServer, ms, secs, wait_until};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{DEADLINE, Held, assert_taken, soon};
+use crate::support::{DEADLINE, Held, assert_taken, connect_urls, patient_builder, soon};
 
 /// The doubt lasts longer than any test.
 const LONG: Duration = secs(300);
 
 async fn mutex(server: &RedisServer, expiry: Duration) -> Mutex {
-    let redsync = Redsync::builder()
+    let redsync = patient_builder()
         .urls(server.url())
         .prefix("app:")
         .connect()
@@ -171,7 +171,7 @@ async fn a_candidate_remembers_the_leader_when_its_wait_ends_during_the_restart(
     let server = RedisServer::start();
     let proxy = Proxy::before(&server);
     let election = async |url| {
-        Redsync::connect(url)
+        connect_urls(url)
             .await
             .unwrap()
             .election("name")
@@ -199,7 +199,7 @@ async fn a_candidate_remembers_the_leader_when_its_wait_ends_during_the_restart(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_that_has_seen_only_the_door_of_a_semaphore_does_not_start_beside_the_holder() {
     let server = RedisServer::start();
-    let pool = Redsync::connect(server.url())
+    let pool = connect_urls(server.url())
         .await
         .unwrap()
         .semaphore("pool", 1)
@@ -245,7 +245,7 @@ async fn a_caller_that_has_seen_only_the_door_of_a_semaphore_does_not_start_besi
 #[tokio::test]
 async fn a_refusal_that_is_read_after_the_restart_counts_for_the_run_before() {
     let server = RedisServer::start();
-    let redsync = Redsync::connect(server.url()).await.unwrap();
+    let redsync = connect_urls(server.url()).await.unwrap();
     let mutex = redsync.mutex("name").expiry(LONG).timeout_factor(0.4);
     let _holder = mutex.held().await;
     let mut call = Box::pin(async move { mutex.lock().await });
@@ -294,7 +294,7 @@ async fn the_same_holder_ends_the_doubt_of_a_waiter_that_reconnects_slowly() {
 async fn lock_all_distrusts_a_restart_for_a_name_whose_holder_it_has_not_seen() {
     let server = RedisServer::start();
     let options = LockOptions::new().expiry(LONG).timeout_factor(0.4);
-    let builder = Redsync::builder().urls(server.url()).lock_options(options);
+    let builder = patient_builder().urls(server.url()).lock_options(options);
     let redsync = builder.connect().await.unwrap();
     let first = redsync.mutex("a").held().await;
     let mut call = Box::pin(redsync.lock_all(["a", "b"]).wait(LONG).lock());

@@ -32,7 +32,9 @@ fn program() -> PathBuf {
 
 /// The output of the example, without and with fences.
 static OUTPUT: LazyLock<[String; 2]> = LazyLock::new(|| {
-    let ran = Command::new(program()).output().unwrap();
+    let files = redsync_testkit::temporary_directory();
+    let mut example = Command::new(program());
+    let ran = example.env("TMPDIR", files.path()).output().unwrap();
     let output = String::from_utf8(ran.stdout).unwrap();
     assert!(
         ran.status.success(),

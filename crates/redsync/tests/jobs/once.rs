@@ -6,7 +6,7 @@ use std::time::{Duration, Instant as StdInstant};
 
 use crate::support::calendar::Calendar;
 use crate::support::stores::Stores;
-use crate::support::{DEADLINE, Held, assert_contains, connect, guarded_client};
+use crate::support::{DEADLINE, Held, assert_contains, connect, guarded_client, patient_builder};
 use redsync::clock::{Clock, Instant, Sleep, SystemClock};
 use redsync::{Error, ErrorKind, Guess, LockOptions, NodeError, Redsync};
 use redsync_testkit::{Front, Quirk, RedisServer, ms, secs, servers, wait_until};
@@ -420,7 +420,7 @@ async fn the_run_record_of_an_earlier_run_shows_that_servers_have_kept_their_dat
         .map(|_| RedisServer::builder().config("appendonly", "yes").start())
         .collect();
     let urls = || servers.iter().map(RedisServer::url);
-    let before = Redsync::builder()
+    let before = patient_builder()
         .restart_guard(false)
         .urls(urls())
         .connect()
@@ -522,7 +522,7 @@ async fn a_wrong_clock_does_not_repeat_a_job() {
     let servers = servers(3);
     for (name, ahead_micros) in [("behind", -DAY), ("ahead", DAY)] {
         let urls = servers.iter().map(RedisServer::url);
-        let builder = Redsync::builder()
+        let builder = patient_builder()
             .restart_guard(false)
             .clock(WrongClock { ahead_micros })
             .urls(urls);
@@ -759,7 +759,7 @@ async fn a_run_record_of_any_age_shows_that_servers_have_kept_their_data() {
 async fn a_server_that_hides_its_uptime_is_not_said_to_have_restarted() {
     let server = RedisServer::start();
     let front = Front::before(&server, &[Quirk::InfoWithout("uptime_in_seconds")]);
-    let redsync = Redsync::builder()
+    let redsync = patient_builder()
         .restart_guard(true)
         .urls([front.url()])
         .build()

@@ -5,12 +5,13 @@ use std::future::{pending, ready};
 use std::time::Duration;
 
 use redsync::clock::Clock;
+use redsync::inspect::JobState;
 use redsync::node::{SqliteNode, Uptime};
 use redsync::{ErrorKind, Guess, Once, Redsync};
-use redsync_testkit::{ms, secs};
+use redsync_testkit::{ms, secs, temporary_directory};
 use tokio::time::sleep;
 
-use crate::support::calendar::{Calendar, START, wipe};
+use crate::support::calendar::{Calendar, START, remove, wipe};
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::stores::Stores;
 use crate::support::{assert_contains, client_on};
@@ -183,7 +184,7 @@ async fn a_clock_that_is_far_ahead_runs_nothing_and_blocks_no_later_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_from_a_day_when_all_clocks_were_ahead_is_an_error_and_not_a_skip() {
-    let (calendar, directory) = (Calendar::new(), tempfile::tempdir().unwrap());
+    let (calendar, directory) = (Calendar::new(), temporary_directory());
     let job = |calendar: Calendar| {
         let node = SqliteNode::with_clock(directory.path().join("locks"), calendar.clone());
         let client = client_on(&calendar, [node]);
@@ -383,4 +384,26 @@ fn the_blocking_loop_runs_on_the_callers_thread_until_the_stop() {
         times.len() >= 2 && times.is_sorted_by(|one, next| one < next),
         "{times:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_record_and_a_start_the_later_of_two_outcomes_for_one_time_decides() {
+    for (outcomes, state) in [
+        ([Err(()), Ok(())], JobState::Ok),
+        ([Ok(()), Err(())], JobState::Failed),
+    ] {
+        let calendar = Calendar::new();
+        let nodes = calendar.nodes(1);
+        for outcome in outcomes {
+            let ran = hourly(&calendar, &nodes).run(ready(outcome)).await;
+            assert_eq!(ran.unwrap(), Some(outcome));
+            sleep(secs(60)).await;
+            let start = "job:redsync-started:done:at:0";
+            remove(&nodes[0], &["job:done:at:0", "job:done:at:1", start]).await;
+        }
+
+        let job = calendar.client(&nodes).job("job").await.unwrap().unwrap();
+
+        assert_eq!(job.state(secs(300)), state);
+    }
 }

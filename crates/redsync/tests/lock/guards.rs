@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use crate::support::{
     DEADLINE, Held, assert_contains, assert_matches, assert_taken, client_for, connect, connect_to,
-    driven, keys_on, wait_until_empty,
+    connect_urls, driven, keys_on, patient_builder, wait_until_empty,
 };
-use redsync::{Error, ErrorKind, Guard, Mutex, NodeError, Redsync, Wait};
+use redsync::{Error, ErrorKind, Guard, Mutex, NodeError, Wait};
 use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 use tokio::time::timeout;
 
@@ -73,7 +73,7 @@ async fn an_unlocked_lock_is_free_at_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_owners_label_is_part_of_the_key() {
     let server = RedisServer::start();
-    let redsync = Redsync::builder()
+    let redsync = patient_builder()
         .urls([server.url()])
         .owner("batch")
         .build()
@@ -550,7 +550,7 @@ async fn threads_with_separate_runtimes_exclude_one_another() {
                     let runtime = { runtime }.enable_all().build().unwrap();
                     start.wait();
                     runtime.block_on(async {
-                        let redsync = Redsync::connect([&url]).await.unwrap();
+                        let redsync = connect_urls([&url]).await.unwrap();
                         let tried = redsync
                             .mutex("name")
                             .expiry(MINUTE)

@@ -1,6 +1,6 @@
 //! `inspect` reports a lock as free, held, contended or unknown, and does not change it.
 
-use crate::support::{Held, assert_matches, connect, connect_to};
+use crate::support::{Held, assert_matches, connect, connect_to, connect_with_query_timeouts};
 use redsync::NodeError;
 use redsync::inspect::{LockState, TimeLeft};
 use redsync_testkit::{RedisServer, ms, secs, servers};
@@ -118,7 +118,7 @@ async fn a_lock_is_unknown_with_a_majority_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn inspect_waits_for_a_hung_node_for_2500_ms_at_most() {
     let servers = servers(3);
-    let redsync = connect(&servers).await;
+    let redsync = connect_with_query_timeouts(&servers).await;
     servers[0].pause();
 
     let (took, inspected) = crate::support::timed(redsync.inspect("name")).await;

@@ -14,7 +14,7 @@ use crate::support::{
 use redsync::node::{ClientId, MemoryNode, Node, SqliteNode, Succession};
 use redsync::redis::RedisNode;
 use redsync::{Error, Guard, Mutex, Redsync};
-use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers, wait_until};
+use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers, temporary_directory, wait_until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
@@ -547,7 +547,7 @@ async fn a_cluster_refuses_names_that_allow_no_hash_tag() {
 #[tokio::test(flavor = "multi_thread")]
 async fn entering_without_queue_entries_is_an_error() {
     let server = RedisServer::start();
-    let directory = tempfile::tempdir().unwrap();
+    let directory = temporary_directory();
     let nodes: [Arc<dyn Node>; 3] = [
         Arc::new(MemoryNode::new()),
         Arc::new(RedisNode::open(&server.url()).unwrap()),

@@ -8,7 +8,7 @@ use redsync::{ErrorKind, Fence, LockName, NodeError, Redsync, Token};
 use redsync_testkit::{RedisServer, secs, servers};
 use tokio::time::timeout;
 
-use crate::support::{Held, client_for, connect, soon};
+use crate::support::{Held, client_for, connect, connect_with_query_timeouts, soon};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn list_returns_held_locks_ordered_by_name() {
@@ -47,7 +47,7 @@ async fn list_returns_held_locks_ordered_by_name() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hung_minority_hides_no_lock_from_the_list() {
     let servers = servers(3);
-    let redsync = connect(&servers).await;
+    let redsync = connect_with_query_timeouts(&servers).await;
     // Waits for all nodes, because both others must have the key.
     let guard = redsync.mutex("name").fail_fast(false).held().await;
     servers[0].pause();

@@ -2,14 +2,15 @@
 
 use redsync::inspect::Search;
 use redsync::{ErrorKind, Redsync};
-use redsync_testkit::{RedisServer, secs};
+use redsync_testkit::{RedisServer, secs, temporary_directory};
 
 use crate::support::{
-    DEADLINE, Held, assert_contains, assert_free, assert_taken, before_expiry, soon,
+    DEADLINE, Held, assert_contains, assert_free, assert_taken, before_expiry, patient_builder,
+    soon,
 };
 
 fn client(url: &str, prefix: &str) -> Redsync {
-    Redsync::builder()
+    patient_builder()
         .urls([url])
         .prefix(prefix)
         .build()
@@ -61,7 +62,7 @@ async fn a_lease_is_adopted_under_its_own_prefix_only() {
 
 #[tokio::test]
 async fn a_waiter_with_a_prefix_hears_of_the_hand_over() {
-    let (server, directory) = (RedisServer::start(), tempfile::tempdir().unwrap());
+    let (server, directory) = (RedisServer::start(), temporary_directory());
     for url in [
         server.url(),
         format!("sqlite://{}", directory.path().join("locks.db").display()),

@@ -11,7 +11,10 @@ use std::time::{Duration, Instant};
 use crate::support::calendar::Calendar;
 use crate::support::scripted::Kind;
 use crate::support::stores::Stores;
-use crate::support::{DEADLINE, Held, assert_matches, before_expiry, connect, connect_to, soon};
+use crate::support::{
+    DEADLINE, Held, assert_matches, before_expiry, connect, connect_to,
+    connect_with_query_timeouts, soon,
+};
 use redsync::inspect::{LeaderState, Observer};
 use redsync::{Election, ErrorKind, Fence, Leadership, Wait};
 use redsync_testkit::{RedisServer, ms, secs, servers};
@@ -327,7 +330,7 @@ async fn an_observer_sees_terms_only_grow() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_is_unknown_while_no_majority_answers() {
     let servers = servers(3);
-    let redsync = connect(&servers).await;
+    let redsync = connect_with_query_timeouts(&servers).await;
     let leadership = redsync.election("scheduler").campaign().await.unwrap();
     let mut observer = observe(&redsync.election("scheduler"));
     assert_matches!(next_known(&mut observer).await, LeaderState::Led(_));

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use crate::support::seed::seed;
 use crate::support::{
     DEADLINE, Held as _, assert_contains, assert_free, assert_matches, assert_taken, before_expiry,
-    cluster, connect, connect_to, soon, wait_for_release, wait_until_empty,
+    cluster, connect, connect_to, patient_builder, soon, wait_for_release, wait_until_empty,
 };
 use rand::RngExt;
 use redsync::node::{MemoryNode, SqliteNode};
 use redsync::{Error, Fence, Guard, Redsync};
-use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
+use redsync_testkit::{RedisServer, ms, secs, servers, temporary_directory, wait_until};
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -331,8 +331,13 @@ async fn a_lease_and_its_mutex_must_both_share_or_neither() {
 
 #[tokio::test]
 async fn processes_of_one_machine_read_together_and_write_alone() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = || Redsync::new(SqliteNode::new(directory.path().join("locks.db"))).unwrap();
+    let directory = temporary_directory();
+    let store = || {
+        patient_builder()
+            .nodes(SqliteNode::new(directory.path().join("locks.db")))
+            .build()
+            .unwrap()
+    };
     let (ours, theirs) = (store(), store());
     let writer = ours.rw_mutex("name").write().held().await;
     let mut readers = JoinSet::new();
@@ -483,7 +488,7 @@ fn random(seed: u64) -> impl rand::Rng {
 
 /// Connects with the restart guard, which protects from a node that lost its data.
 fn guarded(servers: &[RedisServer]) -> Redsync {
-    let builder = Redsync::builder().restart_guard(true);
+    let builder = patient_builder().restart_guard(true);
     builder
         .urls(servers.iter().map(RedisServer::url))
         .build()

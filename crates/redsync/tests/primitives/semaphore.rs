@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{
     DEADLINE, Held, assert_contains, before_expiry, client_for, client_on, cluster, connect,
-    connect_to, default_client, keys_on, soon, timed, wait_for_release,
+    connect_to, default_client, keys_on, patient_builder, soon, timed, wait_for_release,
 };
 use rand::RngExt;
 use redsync::clock::TokioClock;
@@ -823,7 +823,7 @@ async fn counting_taken_permits_needs_a_majority() {
 #[tokio::test(flavor = "multi_thread")]
 async fn inspecting_a_semaphore_shows_the_holder_of_each_slot() {
     let server = RedisServer::start();
-    let redsync = Redsync::builder()
+    let redsync = patient_builder()
         .urls(server.url())
         .prefix("app:")
         .connect()

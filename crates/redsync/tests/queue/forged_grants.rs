@@ -1,6 +1,6 @@
 //! Forged grants. Another user of the server may read the queue and publish, but may not write.
 
-use crate::support::{DEADLINE, Held, assert_taken, before_expiry, client_for};
+use crate::support::{DEADLINE, Held, assert_taken, before_expiry, client_for, patient_builder};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Fence, Guard, Redsync};
 use redsync_testkit::{RedisServer, Stopwatch, ms, secs, wait_until};
@@ -159,7 +159,7 @@ async fn a_confirmed_hand_over_needs_no_second_look() {
     for nodes in [1, 3] {
         let servers: Vec<RedisServer> = (0..nodes).map(|_| server()).collect();
         let urls = || servers.iter().map(RedisServer::url);
-        let builder = Redsync::builder().restart_guard(false).urls(urls());
+        let builder = patient_builder().restart_guard(false).urls(urls());
         let (first, second) = (
             client_for(urls()),
             builder.confirm_grants(true).build().unwrap(),

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::node::SqliteNode;
-use redsync_testkit::{ChildTest, child_test, ms};
+use redsync_testkit::{ChildTest, child_test, ms, temporary_directory};
 
 use crate::support::{Held, assert_taken, default_client};
 
@@ -29,7 +29,7 @@ async fn another_process_does_not_get_a_held_sqlite_lock() {
     if let Some(url) = told() {
         return assert_taken(&client(&url).mutex("report")).await;
     }
-    let directory = tempfile::tempdir().unwrap();
+    let directory = temporary_directory();
     let url = SqliteNode::new(directory.path().join("locks.db")).to_string();
     let holder = client(&url);
     // On a clock that starts at its first reading, the other process would take this lease for one

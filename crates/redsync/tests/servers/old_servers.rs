@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
-use crate::support::{DEADLINE, Held, assert_contains, before_expiry, client_for};
-use redsync::{Error, Redsync, Remedy};
+use crate::support::{
+    DEADLINE, Held, assert_contains, before_expiry, client_for, connect_urls, patient_builder,
+};
+use redsync::{Error, Remedy};
 use redsync_testkit::{Front, Proxy, Quirk, RedisServer, secs, wait_until};
 
 /// A proxy that answers these commands as unknown.
@@ -60,7 +62,7 @@ async fn a_server_without_scripts_grants_nothing_because_it_could_not_release() 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_server_s_own_words_are_passed_on_if_it_refuses_the_login() {
     let server = RedisServer::builder().config("databases", "1").start();
-    let error: Error = Redsync::connect([format!("{}/5", server.url())])
+    let error: Error = connect_urls([format!("{}/5", server.url())])
         .await
         .unwrap_err();
     assert_contains(&error, &["DB index is out of range"]);
@@ -69,7 +71,7 @@ async fn the_server_s_own_words_are_passed_on_if_it_refuses_the_login() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_script_grants_or_extends_a_lease_while_replicas_are_missing() {
     let server = RedisServer::start();
-    let redsync = Redsync::builder()
+    let redsync = patient_builder()
         .urls([server.url()])
         .expiry(LONG)
         .build()

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use crate::documentation::files;
 use crate::support::{
     DEADLINE, Held, assert_contains, assert_free, assert_taken, before_expiry, client_for, cluster,
+    patient_builder,
 };
 
 const SERVERS: &str = include_str!("../../../../docs/servers.md");
@@ -346,7 +347,7 @@ async fn a_server_that_another_may_replace_needs_the_documented_key_too() {
     assert_contains(SERVERS, &[&format!("`{RULES}`")]);
     let connect = |server: &RedisServer| {
         let url = format!("redis://redsync:secret@{}?failover=0s", server.address());
-        Redsync::builder().urls([url]).max_expiry(secs(1)).connect()
+        patient_builder().urls([url]).max_expiry(secs(1)).connect()
     };
     let server = server_with(&documented_rules());
     let error = connect(&server).await.unwrap_err().to_string();

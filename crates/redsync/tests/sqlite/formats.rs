@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 /// A file that this version has made, with a lease on `held`.
 async fn file() -> (TempDir, PathBuf, Connection) {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = redsync_testkit::temporary_directory();
     let path = directory.path().join("locks.db");
     assert!(takes(&path, "held").await.unwrap());
     let file = Connection::open(&path).unwrap();

@@ -7,22 +7,27 @@ use std::time::Duration;
 use crate::support::runtimes::current_thread;
 use crate::support::{
     DEADLINE, Held, assert_contains, assert_matches, assert_near_floor, assert_taken, client_on,
-    soon, timed,
+    connect_urls, patient_builder, soon, timed,
 };
 use redsync::clock::{Clock, SystemClock};
 use redsync::node::SqliteNode;
 use redsync::{Error, ErrorKind, Guard, Redsync};
-use redsync_testkit::{ChildTest, child_test, child_test_under, ms, secs, wait_until};
+use redsync_testkit::{
+    ChildTest, child_test, child_test_under, ms, secs, temporary_directory, wait_until,
+};
 use rusqlite::Connection;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 fn directory() -> TempDir {
-    tempfile::tempdir().expect("a temporary directory")
+    temporary_directory()
 }
 
 fn client_for(path: impl AsRef<Path>) -> Redsync {
-    Redsync::new(SqliteNode::new(path)).expect("one node")
+    patient_builder()
+        .nodes(SqliteNode::new(path))
+        .build()
+        .expect("one node")
 }
 
 /// Opens its own connection to the file, like another process.
@@ -103,7 +108,7 @@ async fn a_file_listed_under_two_names_is_refused() {
     std::os::unix::fs::symlink(directory.path(), &link).unwrap();
     let url = |path: &Path| format!("sqlite://{}", path.display());
 
-    let error = Redsync::connect([url(&path), url(&link.join("locks.db"))])
+    let error = connect_urls([url(&path), url(&link.join("locks.db"))])
         .await
         .unwrap_err();
 
@@ -573,10 +578,7 @@ fn the_error_names_a_full_disk_and_the_store_grants_nothing() {
 
 #[tokio::test]
 async fn a_process_that_keeps_the_file_open_removes_expired_rows() {
-    let (directory, clock) = (
-        tempfile::tempdir().unwrap(),
-        redsync::clock::DrivenClock::new(),
-    );
+    let (directory, clock) = (temporary_directory(), redsync::clock::DrivenClock::new());
     let path = directory.path().join("locks.db");
     let node = redsync::node::SqliteNode::with_clock(&path, clock.clone());
     let redsync = client_on(&clock, node);

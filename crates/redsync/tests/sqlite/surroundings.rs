@@ -5,15 +5,16 @@ use std::{env, fs};
 
 use redsync::node::SqliteNode;
 use redsync::{LockOptions, Redsync};
-use redsync_testkit::{ChildTest, child_test, repetitions, secs};
+use redsync_testkit::{ChildTest, child_test, repetitions, secs, temporary_directory};
 use rusqlite::Connection;
-use tempfile::tempdir;
 
-use crate::support::{Held, assert_contains, assert_free, assert_matches, assert_taken};
+use crate::support::{
+    Held, assert_contains, assert_free, assert_matches, assert_taken, patient_builder,
+};
 
 fn client(path: impl AsRef<Path>) -> Redsync {
     let options = LockOptions::new().expiry(secs(600)).renew(false);
-    Redsync::builder()
+    patient_builder()
         .nodes(SqliteNode::new(path))
         .lock_options(options)
         .build()
@@ -52,7 +53,7 @@ async fn standing(locks: &Redsync, guard: Option<redsync::Guard>) -> &'static st
 #[tokio::test]
 async fn no_removal_of_files_lets_two_holders_go_on() {
     for (subset, is_in_process) in (1..8).flat_map(|subset| [(subset, true), (subset, false)]) {
-        let directory = tempdir().unwrap();
+        let directory = temporary_directory();
         let path = directory.path().join("locks.db");
         let (ours, theirs) = (client(&path), client(&path));
         let job = ours.once("job", secs(1_000 * 86_400));
@@ -100,7 +101,7 @@ async fn no_removal_of_files_lets_two_holders_go_on() {
 
 #[tokio::test]
 async fn the_log_stays_within_its_reserved_space() {
-    let directory = tempdir().unwrap();
+    let directory = temporary_directory();
     let (path, log) = (
         directory.path().join("locks.db"),
         directory.path().join("locks.db-wal"),
@@ -122,7 +123,7 @@ async fn the_log_stays_within_its_reserved_space() {
 #[tokio::test]
 async fn another_program_s_database_is_changed_only_with_a_warning() {
     for version in [0, 1, 4, 7] {
-        let directory = tempdir().unwrap();
+        let directory = temporary_directory();
         let path = directory.path().join("app.db");
         let setup = format!("CREATE TABLE orders (id); PRAGMA user_version = {version}");
         Connection::open(&path)

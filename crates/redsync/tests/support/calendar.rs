@@ -76,7 +76,13 @@ impl Clock for Calendar {
 
 /// Restarts `node` without the records of the job "job".
 pub(crate) async fn wipe(node: &Scripted) {
-    for name in ["job:done:at:0", "job:done:at:1"].map(|name| LockName::new(name).unwrap()) {
+    remove(node, &["job:done:at:0", "job:done:at:1"]).await;
+    node.restart();
+}
+
+/// Removes the leases with these `names`, whoever holds them.
+pub(crate) async fn remove(node: &Scripted, names: &[&str]) {
+    for name in names.iter().map(|name| LockName::new(name).unwrap()) {
         if let Some(holder) = node.inspect(&name).await.unwrap().holder {
             node.release(
                 &name,
@@ -87,5 +93,4 @@ pub(crate) async fn wipe(node: &Scripted) {
             .unwrap();
         }
     }
-    node.restart();
 }

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use redsync::clock::{Clock, DrivenClock};
 use redsync::node::{IntoNodes, IntoUrls, MemoryNode};
-use redsync::{LockOptions, Mutex, Redsync, Wait};
+use redsync::{Builder, LockOptions, Mutex, Redsync, Wait};
 use redsync_testkit::{RedisServer, Stopwatch, secs, wait_until};
 
 #[allow(unused_imports, reason = "each test program uses a part of them")]
@@ -51,12 +51,36 @@ pub(crate) async fn connect(servers: &[RedisServer]) -> Redsync {
     redsync
 }
 
+/// As [`connect`], for a test in which queries must time out: after the library's own second.
+pub(crate) async fn connect_with_query_timeouts(servers: &[RedisServer]) -> Redsync {
+    let options = LockOptions::new().timeout_factor(PATIENT_FACTOR);
+    let builder = Redsync::builder().restart_guard(false);
+    let builder = builder.urls(servers.iter().map(RedisServer::url));
+    let redsync = builder.lock_options(options).build().unwrap();
+    // This opens the connections. Its own query may time out.
+    _ = redsync.check_nodes().await;
+    redsync
+}
+
 /// Returns a [`Redsync`] for `urls` with the restart guard off. It has not connected yet.
 pub(crate) fn client_for(urls: impl IntoIterator<Item = String>) -> Redsync {
-    let builder = Redsync::builder()
-        .restart_guard(false)
-        .lock_options(patient());
+    let builder = patient_builder().restart_guard(false);
     builder.urls(urls).build().expect("the URLs are valid")
+}
+
+/// Returns a builder for a test that is not about timeouts, so that a busy machine does not fail it.
+/// A request may take a quarter of the expiry, which is 2 s by default. A query, such as that of
+/// `connect`, may take as long as a test waits for an event.
+pub(crate) fn patient_builder() -> Builder {
+    let options = LockOptions::new().timeout_factor(PATIENT_FACTOR);
+    Redsync::builder()
+        .lock_options(options)
+        .query_timeout(DEADLINE)
+}
+
+/// Does what [`Redsync::connect`] does, with a [`patient_builder`].
+pub(crate) async fn connect_urls<U>(urls: impl IntoUrls<U>) -> Result<Redsync, redsync::Error> {
+    patient_builder().urls(urls).connect().await
 }
 
 /// Returns a [`Redsync`] for `urls` with the library's defaults. It has not connected yet.
@@ -68,7 +92,8 @@ pub(crate) fn default_client<U>(urls: impl IntoUrls<U>) -> Redsync {
 /// Connects a [`Redsync`] with the restart guard on.
 #[track_caller]
 pub(crate) fn guarded_client<U>(urls: impl IntoUrls<U>) -> impl Future<Output = Redsync> {
-    checks::succeeds(Redsync::builder().restart_guard(true).urls(urls).connect())
+    let builder = Redsync::builder().query_timeout(DEADLINE);
+    checks::succeeds(builder.restart_guard(true).urls(urls).connect())
 }
 
 /// Returns a [`Redsync`] for `nodes` that reads its time from `clock`.
@@ -85,11 +110,7 @@ pub(crate) fn driven() -> (DrivenClock, Redsync) {
     (clock, redsync)
 }
 
-/// Options for a test that is not about time-outs. A request may take a quarter of the expiry,
-/// which is 2 s by default, so that a busy machine does not fail it.
-fn patient() -> LockOptions {
-    LockOptions::new().timeout_factor(0.25)
-}
+const PATIENT_FACTOR: f64 = 0.25;
 
 /// The library's own time-out factor, for a test in which requests must time out: after 400 ms by
 /// default.

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use redsync::Redsync;
-use redsync_testkit::{RedisServer, servers};
+use redsync_testkit::{RedisServer, servers, temporary_directory};
 use tempfile::TempDir;
 
 use crate::support::client_for;
@@ -21,10 +21,7 @@ impl Stores {
     /// Three servers, a file, and three stores in memory.
     pub(crate) fn of_each_kind() -> [Self; 3] {
         static MADE: AtomicU32 = AtomicU32::new(0);
-        let (servers, directory) = (
-            servers(3),
-            TempDir::new().expect("there is room for a directory"),
-        );
+        let (servers, directory) = (servers(3), temporary_directory());
         let made = MADE.fetch_add(1, Ordering::Relaxed);
         let file = vec![format!("sqlite://{}/locks.db", directory.path().display())];
         let memory = (0..3).map(|node| format!("memory:{made}-{node}")).collect();

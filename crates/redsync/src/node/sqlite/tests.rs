@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use proptest::prelude::*;
-use redsync_testkit::wait_until;
+use redsync_testkit::{temporary_directory, wait_until};
 use tempfile::TempDir;
 
 use super::SqliteNode;
@@ -84,7 +84,7 @@ impl Peer {
 }
 
 fn directory() -> TempDir {
-    tempfile::tempdir().unwrap()
+    temporary_directory()
 }
 
 fn name() -> LockName {

@@ -11,7 +11,6 @@ use super::job_state::{Job, JobNotes};
 use super::repeat::{MAX_SLEEP, MIN_BACKOFF};
 use crate::events::{self, JobLabels};
 use crate::protocol::ScheduledTime;
-use crate::redsync::Redsync;
 
 pub(super) struct DueGauge {
     job: Once,
@@ -104,7 +103,11 @@ impl Once {
 
     async fn read_notes(&self) -> Option<JobNotes> {
         let records = self.records().ok()?;
-        let reading = JobNotes::read(&records.engine, &records.job, Redsync::QUERY_TIMEOUT);
+        let reading = JobNotes::read(
+            &records.engine,
+            &records.job,
+            records.engine.defaults.query_timeout,
+        );
         Box::pin(reading).await.ok()
     }
 }

@@ -144,12 +144,17 @@ impl Redsync {
         let name = LockName::new(name)?;
         self.engine.defaults.check_name(&name)?;
 
-        let notes = JobNotes::read(&self.engine, &name, Self::QUERY_TIMEOUT).await?;
+        let notes = JobNotes::read(&self.engine, &name, self.engine.defaults.query_timeout).await?;
         let Some((time, words)) = notes.to_job().and(notes.tombstone()) else {
             return Ok(false);
         };
 
-        let writer = NoteWriter::new(&self.engine, &name, time, Self::QUERY_TIMEOUT);
+        let writer = NoteWriter::new(
+            &self.engine,
+            &name,
+            time,
+            self.engine.defaults.query_timeout,
+        );
         writer.write(NoteKind::Planned, &words).await?;
         Ok(true)
     }
@@ -203,12 +208,11 @@ impl Redsync {
     ) -> Result<Vec<Result<JobNotes, Error>>, Error> {
         let mut all = Vec::with_capacity(names.len());
         for batch in names.chunks(BATCH_SIZE) {
-            for notes in join_all(
-                batch
-                    .iter()
-                    .map(|name| JobNotes::read(&self.engine, name, Self::QUERY_TIMEOUT)),
-            )
-            .await
+            for notes in
+                join_all(batch.iter().map(|name| {
+                    JobNotes::read(&self.engine, name, self.engine.defaults.query_timeout)
+                }))
+                .await
             {
                 match notes {
                     Err(error) if !is_about_other_data(&error) => return Err(error),

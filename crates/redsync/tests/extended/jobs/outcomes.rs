@@ -14,7 +14,7 @@ use redsync::{ErrorKind, LockName, LockOptions, Once, Redsync, Token};
 use redsync_testkit::{Cluster, Sentinels, ms, secs, servers};
 use tokio::time::sleep;
 
-use crate::support::calendar::{Calendar, START};
+use crate::support::calendar::{Calendar, START, remove};
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::stores::Stores;
 use crate::support::{assert_contains, client_for, client_on, connect};
@@ -69,15 +69,7 @@ impl Site {
 
     async fn remove(&self, names: &[&str]) {
         for node in &self.nodes {
-            for name in names.iter().map(|name| LockName::new(name).unwrap()) {
-                let Some(holder) = node.inspect(&name).await.unwrap().holder else {
-                    continue;
-                };
-                let token = Token::from_text(holder.token()).unwrap();
-                node.release(&name, &token, Succession::HandOver)
-                    .await
-                    .unwrap();
-            }
+            remove(node, names).await;
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::support::{
 };
 use redsync::node::FaultKind;
 use redsync::{Error, LockOptions, Mutex, NodeError, Operation, Redsync, Wait};
-use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers};
+use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers, temporary_directory};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -440,7 +440,7 @@ struct MutingProxy {
 
 impl MutingProxy {
     fn to(server: &RedisServer) -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = temporary_directory();
         let entrance = directory.path().join("proxy.sock");
         let exit = server.dir().join("redis.sock");
         let listener = UnixListener::bind(&entrance).unwrap();

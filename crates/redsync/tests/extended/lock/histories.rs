@@ -21,7 +21,9 @@ use crate::support::runtimes::current_thread;
 use crate::support::{DEADLINE, client_for};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Fence, LockOptions, Redsync};
-use redsync_testkit::{ChildTest, RedisServer, child_test, ms, secs, wait_until};
+use redsync_testkit::{
+    ChildTest, RedisServer, child_test, ms, secs, temporary_directory, wait_until,
+};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -151,7 +153,7 @@ fn history(kind: &str, nodes: usize, time: Duration) -> Vec<HoldInterval> {
         .map(RedisServer::url)
         .collect::<Vec<_>>()
         .join(" ");
-    let directory = TempDir::new().unwrap();
+    let directory = temporary_directory();
     let mut worker = child_test(module_path!(), "worker");
     worker.envs([("KIND", kind), ("URLS", &urls)]);
     let mut workers: Vec<_> = (0..redsync_testkit::repetitions(8, PROCESSES))

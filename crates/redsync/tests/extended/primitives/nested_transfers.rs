@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use redsync::{Error, ErrorKind, Redsync};
-use redsync_testkit::{ChildTest, child_test, secs, servers, wait_until};
+use redsync_testkit::{ChildTest, child_test, secs, servers, temporary_directory, wait_until};
 
 use crate::support::{assert_matches, client_for};
 
@@ -15,7 +15,7 @@ const PATIENCE: Duration = secs(120);
 #[test]
 fn nested_transfers_of_four_processes_lose_no_update() {
     let seconds = env::var("REDSYNC_HISTORY_SECONDS").map_or(2, |text| text.parse().unwrap());
-    let (servers, folder) = (servers(3), tempfile::tempdir().unwrap());
+    let (servers, folder) = (servers(3), temporary_directory());
     let urls: Vec<_> = servers.iter().map(|server| server.url()).collect();
     let mut worker = child_test(module_path!(), "worker");
     worker.env("NODES", urls.join(" ")).current_dir(&folder);

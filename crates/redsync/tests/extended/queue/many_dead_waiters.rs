@@ -12,7 +12,7 @@ use redsync::node::{
 };
 use redsync::redis::RedisNode;
 use redsync::{LockName, Redsync, Token};
-use redsync_testkit::{RedisServer, ms, secs, wait_until};
+use redsync_testkit::{RedisServer, ms, secs, temporary_directory, wait_until};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -273,7 +273,7 @@ impl Listener for IgnoreGrants {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_sqlite_store_skips_more_dead_waiters_than_it_drops_in_one_step() {
     const DEAD: u64 = 1_000;
-    let directory = tempfile::TempDir::new().unwrap();
+    let directory = temporary_directory();
     let node = SqliteNode::new(directory.path().join("locks.db"));
     let (name, token) = (LockName::new("name").unwrap(), |text: &str| {
         Token::from_text(text).unwrap()

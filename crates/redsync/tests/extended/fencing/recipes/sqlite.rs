@@ -13,7 +13,7 @@ pub(crate) struct File {
 impl File {
     pub(crate) fn new() -> Self {
         Self {
-            directory: tempfile::tempdir().unwrap(),
+            directory: redsync_testkit::temporary_directory(),
         }
     }
 }
