@@ -32,6 +32,7 @@ mod fencing {
 }
 
 mod jobs {
+    mod full_server;
     mod once;
     mod schedules;
 }

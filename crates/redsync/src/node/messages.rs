@@ -33,7 +33,7 @@ pub struct Claim {
     pub(crate) purpose: Purpose,
 }
 
-/// Why a client extends a lease. A node of another crate treats all of these alike.
+/// Why a client acquires or extends a lease. A node of another crate treats all of these alike.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Work,
@@ -41,6 +41,8 @@ pub(crate) enum Purpose {
     Hold,
     /// A retry of that, which must not shorten the lease.
     HoldRetry,
+    /// The lease is a job's run record or note, which even a full server must store.
+    Record,
 }
 
 // Only the public fields count, so that a claim equals the one that a program builds from them.
@@ -68,6 +70,12 @@ impl Claim {
     #[must_use]
     pub const fn fenced(mut self, proposal: Proposal) -> Self {
         self.fence = Some(proposal);
+        self
+    }
+
+    /// Returns the claim as one for a job's run record or note.
+    pub(crate) const fn for_record(mut self) -> Self {
+        self.purpose = Purpose::Record;
         self
     }
 

@@ -263,7 +263,7 @@ impl NoteWriter {
             self.time
                 .record_expiry(Duration::from_millis(self.since_millis)),
         )?;
-        Ok(Claim::new(name, token, expiry))
+        Ok(Claim::new(name, token, expiry).for_record())
     }
 }
 

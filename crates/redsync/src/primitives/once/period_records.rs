@@ -143,7 +143,7 @@ impl RunRecords {
         // All callers renew the same lease, so they share one token.
         let name = period.call_of(&self.job)?;
         let token = Token::from_text("@callers")?;
-        let claim = Claim::new(name, token, Expiry::new(period.silence())?);
+        let claim = Claim::new(name, token, Expiry::new(period.silence())?).for_record();
 
         let answers = self.engine.send_record(&claim, self.timeout());
         let vote = |_, result: NodeResult<_>| result.map(drop);

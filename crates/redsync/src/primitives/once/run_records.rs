@@ -258,7 +258,7 @@ impl RunRecords {
     async fn write_with_retries(&self, began: Instant) -> Result<(), Error> {
         let (engine, rule, at_most_once) = (&self.engine, self.rule, self.at_most_once);
         let end = engine.enter_runtime()? + self.expiry();
-        let mut claim = self.config.claim.clone();
+        let mut claim = self.config.claim.clone().for_record();
 
         if let Rule::Time(time) = rule {
             let now = engine.clock.wall_micros();

@@ -113,6 +113,10 @@ pub(crate) fn acquire_lease<'a>(
             Ok(SetOutcome::Value(_) | SetOutcome::Unclear) => {
                 Box::pin(acquire_by_script(route, claim)).await
             }
+            // Only a script gets a record onto a full server.
+            Err(fault) if claim.purpose == Purpose::Record && fault.code() == Some("OOM") => {
+                Box::pin(acquire_by_script(route, claim)).await
+            }
             Err(fault) if fault.remedy().is_some() => {
                 Err(with_missing_permissions(route, &claim.name, fault).await)
             }
@@ -202,15 +206,25 @@ async fn set_and_read(
 async fn acquire_by_script(route: &Route, claim: &Claim) -> Result<Acquired, NodeFault> {
     let keys = [Keys::new(&claim.name).lease()];
     let reply = run_on_primary(route, &claim.name, &scripts::ACQUIRE, &keys, |command| {
-        command
+        let command = command
             .arg(claim.token.as_str())
-            .number(claim.expiry.as_millis())
+            .number(claim.expiry.as_millis());
+        with_record_flag(command, claim)
     });
 
     match reply.await? {
         Reply::Nil => Ok(Acquired::Granted(None)),
         Reply::Array(holder) => Ok(Acquired::Taken(holder_with_time(&holder)?)),
         reply => Err(unexpected("the acquire script", &reply)),
+    }
+}
+
+/// Adds the last argument of `acquire.lua`.
+fn with_record_flag(command: Command, claim: &Claim) -> Command {
+    if claim.purpose == Purpose::Record {
+        command.arg("record")
+    } else {
+        command
     }
 }
 
@@ -319,7 +333,7 @@ async fn acquire_with_all_keys(
         if claim.token.is_shared() {
             command
         } else {
-            command.arg("exclusive")
+            with_record_flag(command.arg("exclusive"), claim)
         }
     };
 
@@ -367,7 +381,7 @@ async fn extend_alone(
             .number(retention);
         match claim.purpose {
             Purpose::HoldRetry => command.arg("at least"),
-            Purpose::Work | Purpose::Hold => command,
+            Purpose::Work | Purpose::Hold | Purpose::Record => command,
         }
     };
 

@@ -4,6 +4,7 @@
 -- KEYS       as in lib/queue.lua
 -- ARGV[1…4]  as in acquire_shared.lua
 -- ARGV[5]    present if the lease is exclusive
+-- ARGV[6]    as ARGV[3] of acquire.lua
 -- Reply      as in acquire_shared.lua, or the error NOPERM
 -- Called by acquire::acquire_checked.
 
