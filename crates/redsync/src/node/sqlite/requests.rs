@@ -32,19 +32,21 @@ impl Store {
             return Ok(Acquired::Taken(holder));
         }
 
-        self.reserve_space()?;
         let step = |store: &mut Self| {
             acquired(store.step(name, Some(token), |step| step.acquire(&claim))?)
         };
         if !is_record(name) {
-            return step(self);
+            return self.grant(step);
         }
 
         // A record must survive a power failure too.
-        self.read(|connection| connection.pragma_update(None, "synchronous", "FULL"))?;
-        let acquired = step(self);
-        let _ = self.read(|connection| connection.pragma_update(None, "synchronous", "NORMAL"));
-        acquired
+        self.grant(|store| {
+            store.read(|connection| connection.pragma_update(None, "synchronous", "FULL"))?;
+            let acquired = step(store);
+            let _ =
+                store.read(|connection| connection.pragma_update(None, "synchronous", "NORMAL"));
+            acquired
+        })
     }
 
     pub(super) fn extend(&mut self, claim: &Claim, if_free: IfFree) -> Result<Extended, NodeFault> {
@@ -66,10 +68,11 @@ impl Store {
         };
         let places: Vec<_> = places.iter().map(Place::unnamed).collect();
 
-        self.reserve_space()?;
-        self.step(name, about, |step| {
-            let placed = step.enter(&client.to_string(), &places)?;
-            Ok(Entered::from_step(placed, step))
+        self.grant(|store| {
+            store.step(name, about, |step| {
+                let placed = step.enter(&client.to_string(), &places)?;
+                Ok(Entered::from_step(placed, step))
+            })
         })
     }
 
@@ -82,10 +85,11 @@ impl Store {
         let about = Some(&place.claim.token);
         let place = place.unnamed();
 
-        self.reserve_space()?;
-        self.step(name, about, |step| {
-            let placed = step.yield_lease(&client.to_string(), &place)?;
-            Ok(Entered::from_step(placed, step))
+        self.grant(|store| {
+            store.step(name, about, |step| {
+                let placed = step.yield_lease(&client.to_string(), &place)?;
+                Ok(Entered::from_step(placed, step))
+            })
         })
     }
 

@@ -18,15 +18,29 @@ const MIN_FREE_PAGES: i64 = 16;
 const FILLER_BYTES: usize = 64 * 4_096;
 
 impl Store {
-    /// Ensures that leases can be renewed on a full disk, and that the log has room for them. Usually
-    /// very cheap.
+    /// Runs a `request` that may grant a lease, and makes room for the lease's renewals.
+    pub(super) fn grant<T>(
+        &mut self,
+        request: impl FnOnce(&mut Self) -> Result<T, NodeFault>,
+    ) -> Result<T, NodeFault> {
+        self.reserve_space()?;
+        let is_copy_due = self.is_log_long(super::wal::CHECKPOINT_PAGES);
+        let reply = request(self)?;
+
+        // After an earlier copy, the request's own write would have had to restart the log.
+        if is_copy_due {
+            self.copy_log();
+        }
+        Ok(reply)
+    }
+
+    /// Ensures that leases can be renewed on a full disk. Usually very cheap.
     pub(super) fn reserve_space(&mut self) -> Result<(), NodeFault> {
         let free: i64 = self.read(|connection| {
             connection
                 .prepare_cached("PRAGMA freelist_count")?
                 .query_row([], |row| row.get(0))
         })?;
-        self.shorten_log(super::wal::CHECKPOINT_PAGES);
         if free >= MIN_FREE_PAGES && self.has_reserved_space() {
             return Ok(());
         }

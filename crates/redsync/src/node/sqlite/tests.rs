@@ -8,6 +8,7 @@ use redsync_testkit::{temporary_directory, wait_until};
 use tempfile::TempDir;
 
 use super::SqliteNode;
+use super::worker::Worker;
 use crate::clock::DrivenClock;
 use crate::node::{
     Acquired, Claim, ClientId, Entered, Grant, IfFree, Listener, Look, Node, Place, Placed,
@@ -177,6 +178,45 @@ fn an_old_sqlite_waits_for_another_copy_of_the_log() {
     });
     super::wal::copy_without_writers(&ours, &path, DEADLINE).unwrap();
     assert!(size() > before);
+}
+
+/// A copy takes two fsyncs, and a restart takes one. A caller that sends one request after the other
+/// waits for all that the node does between two replies.
+#[test]
+fn no_request_of_a_busy_caller_waits_for_both_a_copy_and_a_restart_of_the_log() {
+    for extensions in 0..3 {
+        let directory = directory();
+        let path = directory.path().join("locks.db");
+        let node = SqliteNode::with_clock(&path, DrivenClock::new());
+        let mut states = Vec::new();
+        // Reads the files on the node's thread, at the moment of the reply.
+        let mut request = |step: fn(&mut Worker, &Claim)| {
+            let path = path.clone();
+            let state = node.request(move |worker| {
+                step(worker, &place(1, 1, 1).claim);
+                let log = std::fs::read(path.with_extension("db-wal")).unwrap();
+                // A restart changes the log's header.
+                Ok((std::fs::read(path).unwrap(), log[..32].to_vec()))
+            });
+            states.push(block_on(state).unwrap());
+        };
+
+        for _ in 0..200 {
+            request(|worker, claim| drop(worker.acquire(claim).unwrap()));
+            for _ in 0..extensions {
+                request(|worker, claim| drop(worker.extend(claim, IfFree::Leave).unwrap()));
+            }
+            request(|worker, _| drop(worker.release(name(), token(1), Succession::HandOver)));
+        }
+
+        let changes: Vec<_> = states
+            .windows(2)
+            .map(|pair| (pair[0].0 != pair[1].0, pair[0].1 != pair[1].1))
+            .collect();
+        assert!(changes.contains(&(true, false)) && changes.contains(&(false, true)));
+        // An old SQLite copies at random, also after an extension.
+        assert!(!changes.contains(&(true, true)) || extensions > 0 && super::wal::has_reset_bug());
+    }
 }
 
 #[tokio::test]

@@ -1,7 +1,10 @@
 //! Manages SQLite's write-ahead log: the file `-wal`.
 //!
 //! SQLite would copy a long log to the database within a commit. On a busy disk, its fsyncs would
-//! make a renewal fail. So the store does that itself: before a grant, and after a renewal's reply.
+//! make a renewal fail. So the store does that itself: with a grant, and after a renewal's reply.
+//!
+//! A copy takes two fsyncs, and the restart of the log that follows it takes one. A grant's reply is
+//! sent between the two, so that neither it nor the caller's next request waits for all three.
 //!
 //! Before 3.51.3, SQLite can lose a committed change if one connection copies the log while another
 //! one writes: the "WAL-reset bug". A lost lease means two holders. A program's other dependencies
@@ -43,30 +46,43 @@ pub(super) struct Copier {
     /// A connection's first copy has one more fsync, for the directory. Other processes' renewals
     /// cannot wait that long.
     has_copied: bool,
+    /// Present between a complete copy and the restart.
+    copied: Option<Copied>,
+}
+
+/// The locks of a copy, which are kept until the log is restarted.
+struct Copied {
+    writer: Option<Connection>,
+    _only_copy: Option<File>,
+}
+
+/// Returns true if the log has at least `pages` pages.
+pub(super) fn is_long(connection: &Connection, pages: u32) -> rusqlite::Result<bool> {
+    if has_reset_bug() {
+        // Such a version may not tell the length without a copy. It copies at random, because a
+        // short-lived process would never reach a fixed count.
+        return Ok(rand::random_ratio(1, GRANTS_PER_CHECKPOINT));
+    }
+    Ok(checkpoint(connection, "NOOP")?.pages >= pages.into())
 }
 
 impl Copier {
-    /// Copies the log if it has at least `pages` pages, and starts it anew if nobody wrote meanwhile.
-    pub(super) fn copy_if_long(
+    /// Copies a log that [`is_long`]. Call [`restart`](Self::restart) before the next write.
+    pub(super) fn copy(
         &mut self,
         connection: &Connection,
         files: &OpenFiles,
-        pages: u32,
     ) -> rusqlite::Result<()> {
-        let (is_due, must_exclude_writers) = if has_reset_bug() {
-            // Such a version may not tell the length without a copy. It copies at random, because a
-            // short-lived process would never reach a fixed count.
-            (rand::random_ratio(1, GRANTS_PER_CHECKPOINT), true)
+        let must_exclude_writers = if has_reset_bug() {
+            true
         } else {
             let length = checkpoint(connection, "NOOP")?.pages;
-            (
-                length >= pages.into(),
-                self.has_copied && length >= OVERDUE_PAGES.into(),
-            )
+            // A write has restarted the log meanwhile.
+            if length < CHECKPOINT_PAGES.into() {
+                return Ok(());
+            }
+            self.has_copied && length >= OVERDUE_PAGES.into()
         };
-        if !is_due {
-            return Ok(());
-        }
 
         let only_copy = lock_for_copy(&files.path);
         if matches!(only_copy, Err(TryLockError::WouldBlock)) || files.is_stale() {
@@ -78,19 +94,32 @@ impl Copier {
             .transpose()?;
         let log = checkpoint(connection, "PASSIVE")?;
         self.has_copied |= log.copied > 0;
-        if log.pages <= 0 || log.copied < log.pages || files.is_stale() {
-            return Ok(());
+        if log.pages > 0 && log.copied >= log.pages {
+            self.copied = Some(Copied {
+                writer,
+                _only_copy: only_copy.ok(),
+            });
         }
+        Ok(())
+    }
+
+    /// Starts the log anew if it has just been copied, and nobody wrote meanwhile.
+    pub(super) fn restart(&mut self, files: &OpenFiles) -> rusqlite::Result<()> {
+        let Some(copied) = self.copied.take().filter(|_| !files.is_stale()) else {
+            return Ok(());
+        };
 
         // The next write restarts the log, with fsyncs. It should not be a renewal that has waited
         // already, so this one follows the write lock as closely as it can.
-        let mut restart = connection.prepare(
-            "REPLACE INTO redsync_meta SELECT * FROM redsync_meta WHERE key = 'identity'",
-        )?;
-        if let Some(writer) = &writer {
-            writer.execute_batch("ROLLBACK")?;
-        }
-        restart.execute([]).map(drop)
+        files.with(|connection| {
+            let mut restart = connection.prepare(
+                "REPLACE INTO redsync_meta SELECT * FROM redsync_meta WHERE key = 'identity'",
+            )?;
+            if let Some(writer) = &copied.writer {
+                writer.execute_batch("ROLLBACK")?;
+            }
+            restart.execute([]).map(drop)
+        })
     }
 }
 
@@ -150,7 +179,7 @@ fn take_write_lock(file: &Path, wait: Duration) -> rusqlite::Result<Connection> 
     Ok(writer)
 }
 
-fn has_reset_bug() -> bool {
+pub(super) fn has_reset_bug() -> bool {
     rusqlite::version_number() < 3_051_003
 }
 

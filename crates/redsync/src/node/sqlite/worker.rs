@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::Duration;
 
 use super::listeners::Listeners;
 use super::location::Location;
@@ -11,9 +12,9 @@ use super::store::Store;
 use super::wal;
 use crate::clock::Clock;
 use crate::node::{
-    Claim, ClientId, Entered, Extended, IfFree, NodeFault, Place, Released, Succession,
+    Acquired, Claim, ClientId, Entered, Extended, IfFree, NodeFault, Place, Released, Succession,
 };
-use crate::protocol::{LockName, Token};
+use crate::protocol::{Instant, LockName, Token};
 
 pub(super) struct Worker {
     pub(super) store: Store,
@@ -21,6 +22,7 @@ pub(super) struct Worker {
     has_extended: bool,
     /// True if an extension has added to the log since the last look at its length.
     has_log_grown: bool,
+    last_grant: Option<Instant>,
     clock: Arc<dyn Clock>,
 }
 
@@ -38,6 +40,7 @@ impl Worker {
             store,
             has_extended: false,
             has_log_grown: false,
+            last_grant: None,
             poller: Poller::new(listeners, Arc::clone(&clock)),
             clock,
         }
@@ -52,7 +55,7 @@ impl Worker {
             };
 
             match job {
-                Ok(job) => job(&mut self),
+                Ok(job) => self.run(job),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
@@ -66,15 +69,37 @@ impl Worker {
         self.poller.end(&mut self.store);
     }
 
+    fn run(&mut self, job: Job) {
+        job(self);
+        self.store.restart_log();
+    }
+
     /// Shortens the log while leases are fresh. Jobs that are waiting go first, because guards are
     /// often renewed together.
     fn shorten_log_after_renewals(&mut self, jobs: &Receiver<Job>) {
         for job in jobs.try_iter().take(MAX_JOBS_BEFORE_COPY) {
-            job(self);
+            self.run(job);
             self.poller.poll(&mut self.store);
         }
         self.has_log_grown = false;
-        self.store.shorten_log(wal::CHECKPOINT_PAGES);
+
+        // The next request would wait for both the copy and the restart. If that is likely, leave the
+        // copy to the next grant.
+        let now = self.clock.now();
+        let is_granting = self.last_grant.is_some_and(|at| now < at + RECENT_GRANT);
+        self.store.shorten_log(if is_granting {
+            wal::OVERDUE_PAGES
+        } else {
+            wal::CHECKPOINT_PAGES
+        });
+    }
+
+    pub(super) fn acquire(&mut self, claim: &Claim) -> Result<Acquired, NodeFault> {
+        let acquired = self.store.acquire(claim)?;
+        if matches!(acquired, Acquired::Granted(_)) {
+            self.last_grant = Some(self.clock.now());
+        }
+        Ok(acquired)
     }
 
     pub(super) fn extend(&mut self, claim: &Claim, if_free: IfFree) -> Result<Extended, NodeFault> {
@@ -123,3 +148,6 @@ impl Worker {
 }
 
 const MAX_JOBS_BEFORE_COPY: usize = 32;
+
+/// For this long after a grant, the node expects another one.
+const RECENT_GRANT: Duration = Duration::from_secs(1);
