@@ -81,6 +81,11 @@ pub(crate) use crate::protocol::{Holder, TimeLeft, show_owner};
 
 use crate::protocol::{LockName, ServerRun, Token};
 
+/// The timeout for connecting to a server, or opening a store. Lookups of addresses and passwords do
+/// not count against it.
+#[cfg(any(feature = "redis", feature = "sqlite"))]
+pub(crate) const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+
 /// True if `url` names a Redis or Valkey server.
 #[cfg(feature = "redis")]
 pub(crate) fn names_a_server(url: &str) -> bool {

@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -216,6 +217,51 @@ fn no_request_of_a_busy_caller_waits_for_both_a_copy_and_a_restart_of_the_log() 
         assert!(changes.contains(&(true, false)) && changes.contains(&(false, true)));
         // An old SQLite copies at random, also after an extension.
         assert!(!changes.contains(&(true, true)) || extensions > 0 && super::wal::has_reset_bug());
+    }
+}
+
+#[tokio::test]
+async fn the_timeout_of_a_query_begins_when_a_new_store_is_open() {
+    for is_by_name in [false, true] {
+        let (directory, clock) = (directory(), DrivenClock::new());
+        let node = SqliteNode::new(directory.path().join("locks.db"));
+        // Stands for the disk: the node's thread waits until the test lets it go on.
+        let (go_on, disk) = std::sync::mpsc::channel::<()>();
+        node.submit(Box::new(move |_| _ = disk.recv())).unwrap();
+        let client = crate::Redsync::builder().nodes(node).clock(clock.clone());
+        let client = client.build().unwrap();
+        let mut query = std::pin::pin!(async {
+            if is_by_name {
+                client.inspect("name").await.unwrap().nodes()[0]
+                    .answer
+                    .is_ok()
+            } else {
+                client.check_nodes().await.is_ok()
+            }
+        });
+
+        for _ in 0..3 {
+            let polled = std::future::poll_fn(|context| Poll::Ready(query.as_mut().poll(context)));
+            assert!(polled.await.is_pending());
+            clock.advance(crate::Redsync::QUERY_TIMEOUT);
+        }
+        drop(go_on);
+
+        assert!(query.await);
+    }
+}
+
+#[tokio::test]
+async fn a_call_for_a_lock_gets_extra_time_only_to_create_a_store() {
+    let directory = directory();
+    for is_new in [true, false] {
+        let node = SqliteNode::new(directory.path().join("locks.db"));
+
+        node.connecting(Some(&name())).unwrap().await.ok();
+
+        let openings = node.request(|worker| Ok(worker.store.openings)).await;
+        assert_eq!(openings.unwrap(), u64::from(is_new));
+        assert!(node.connecting(None).is_none());
     }
 }
 

@@ -19,7 +19,6 @@ use super::handshake::{Established, Handshake, HandshakeMode, RawConnection};
 use super::open::{Connection, ConnectionDriver};
 use super::predecessor::Predecessors;
 use crate::events;
-use crate::node::NodeFault;
 use crate::node::fault::is_transient;
 use crate::node::latency::LatencyEstimate;
 use crate::node::redis::config::account::Account;
@@ -37,11 +36,9 @@ use crate::node::redis::dialect::pushes::{Channels, Pushes};
 use crate::node::redis::dialect::slots::{HostAndPort, slot_of};
 use crate::node::redis::dialect::{replies, scripts};
 use crate::node::redis::wire::{Multiplexer, OnPush, Value};
+use crate::node::{CONNECT_TIMEOUT, NodeFault};
 use crate::runtime::cold::{self, Cold};
 use crate::sync::Mutex;
-
-/// The timeout for connecting. Lookups of addresses and passwords do not count against it.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// While an attempt gets no reply, another starts in parallel at this interval. After packet loss,
 /// the first attempt may never complete although the server is back.

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use super::capabilities::Capabilities;
-use super::dial::{CONNECT_TIMEOUT, DIAL_AGAIN, Dialled, Dialler, MAX_FAILED_SUBSCRIPTIONS};
+use super::dial::{DIAL_AGAIN, Dialled, Dialler, MAX_FAILED_SUBSCRIPTIONS};
 use super::epoch::PrimaryEpoch;
 use super::open::Connection;
 use super::predecessor::Predecessors;
@@ -38,7 +38,7 @@ use crate::node::redis::dialect::pushes::Pushes;
 use crate::node::redis::dialect::replies;
 use crate::node::redis::wire::{ErrorReply, RequestError, Value};
 use crate::node::slowness::Slowness;
-use crate::node::{NodeFault, Uptime};
+use crate::node::{CONNECT_TIMEOUT, NodeFault, Uptime};
 use crate::runtime::cold::{self, Cold};
 use crate::runtime::connection_owners::{self, ConnectionOwner};
 use crate::sync::Mutex;

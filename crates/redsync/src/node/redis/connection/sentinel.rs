@@ -15,13 +15,12 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::dial::CONNECT_TIMEOUT;
 use super::discovery::{IdleConnections, Query, Replies, most_useful_fault};
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::config::address::SentinelPrimary;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::wire::{Command, Value};
-use crate::node::{NodeFault, Remedy};
+use crate::node::{CONNECT_TIMEOUT, NodeFault, Remedy};
 use crate::protocol::words::Message;
 use crate::protocol::{Instant, Quorum};
 use crate::runtime::cold::{self, Cold};

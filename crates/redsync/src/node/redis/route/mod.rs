@@ -26,7 +26,6 @@ use crate::node::redis::config::address;
 use crate::node::redis::config::credentials::CredentialsFn;
 use crate::node::redis::config::lookups::Lookups;
 use crate::node::redis::connection::capabilities::ProbedCapability;
-use crate::node::redis::connection::dial::CONNECT_TIMEOUT;
 use crate::node::redis::connection::exchange::Executing;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::reconnecting::{
@@ -38,7 +37,7 @@ use crate::node::redis::dialect::info::ServerHistory;
 use crate::node::redis::dialect::pushes::{Channels, Pushes};
 use crate::node::redis::dialect::slots::slot_of;
 use crate::node::redis::wire::{Command, Effect};
-use crate::node::{InvalidUrl, NodeFault, Remedy};
+use crate::node::{CONNECT_TIMEOUT, InvalidUrl, NodeFault, Remedy};
 use crate::protocol::LockName;
 use crate::sync::Mutex;
 
