@@ -363,6 +363,37 @@ fn the_store_of_the_machine_and_servers_are_inherited_and_give_way_to_a_variable
     );
 }
 
+/// Begins a script in which root has created the files of a shared store, but has not yet set the mode
+/// of `-shm`. `call` uses the store as another user.
+fn with_unfinished_index(umask: &str) -> String {
+    format!(
+        "mkdir -m 777 /run/lock/shared; store=/run/lock/shared/locks.db; \
+         (umask 0; touch $store); (umask {umask}; touch $store-shm); \
+         call() {{ nobody ./redsync run -q --try --expiry 1m --node sqlite://$store?mode=0666 job true; }}; "
+    )
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
+fn a_user_waits_for_another_to_set_the_mode_of_a_new_store() {
+    for umask in ["022", "077"] {
+        // The call creates `-wal` right before it opens `-shm`. The sleep lets it get there.
+        let script = "call & until [ -e $store-wal ]; do touch $store-shm; done; \
+                      sleep 0.05; chmod 666 $store-shm; wait $!";
+
+        privately(&Machine::new(), &(with_unfinished_index(umask) + script)).exits(0);
+    }
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
+fn a_user_is_refused_if_the_mode_of_a_new_store_is_never_set() {
+    let outcome = privately(&Machine::new(), &(with_unfinished_index("022") + "call"));
+
+    outcome.exits(73);
+    outcome.stderr_has("is read-only");
+}
+
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
 fn users_of_one_machine_exclude_each_other_in_any_order() {

@@ -49,6 +49,7 @@
 //! * `reserve` allocates a file's first bytes on disk, if the system can.
 //! * `is_too_full_to_map` is true if writing to a mapped file in a directory could kill the
 //!   process.
+//! * `is_own` is true if this user owns a file, and `is_write_denied` if it may not write to one.
 //! * `why_unopenable` guesses from owners and modes why SQLite cannot open its files.
 //! * `ensure_machine_store` creates or checks `MACHINE_DIRECTORY`, the directory of the store of
 //!   all users.
@@ -84,8 +85,8 @@ mod system;
 #[cfg(feature = "sqlite")]
 pub(crate) use self::system::{
     EXAMPLE_PATH, MACHINE_DIRECTORY, boot, correct_mode, create_file, ensure_machine_store,
-    file_id, has_ended, is_mount_point, is_too_full_to_map, lock_advisory, other_names,
-    pid_namespace, real_path, reserve, start_of_this_process, why_unopenable,
+    file_id, has_ended, is_mount_point, is_own, is_too_full_to_map, is_write_denied, lock_advisory,
+    other_names, pid_namespace, real_path, reserve, start_of_this_process, why_unopenable,
 };
 pub(crate) use self::system::{Timer, host_name, now, path_in_url};
 #[cfg(feature = "redis")]

@@ -221,6 +221,15 @@ pub(crate) fn is_too_full_to_map(_: &Path) -> bool {
     false
 }
 
+/// A new file inherits its permissions at once, so its owner does not matter.
+pub(crate) fn is_own(_: &Metadata) -> bool {
+    true
+}
+
+pub(crate) fn is_write_denied(_: &Path) -> bool {
+    false
+}
+
 pub(crate) fn why_unopenable(_: &Path, _: &[PathBuf]) -> Option<crate::protocol::words::Message> {
     None
 }

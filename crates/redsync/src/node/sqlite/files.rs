@@ -12,11 +12,13 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use percent_encoding::percent_decode;
 
 use super::faults::{fault, no_directory, unusable};
 use super::location::Access;
+use crate::clock::{Clock, SystemClock};
 use crate::node::NodeFault;
 use crate::protocol::words::Message;
 use crate::sync::{Mutex, MutexGuard};
@@ -89,6 +91,40 @@ fn regular_files(path: &Path) -> Result<Vec<(PathBuf, Metadata)>, NodeFault> {
         }
     }
     Ok(files)
+}
+
+/// Those of `-wal` and `-shm` that another user may be creating.
+///
+/// SQLite creates them under the umask, and sets their mode afterwards. In between, another user
+/// cannot open them, or gets a connection that can never write.
+pub(super) struct Unfinished(Vec<PathBuf>);
+
+impl Unfinished {
+    /// Call this before opening the database at `path`.
+    pub(super) fn find(path: &Path) -> Self {
+        let [_, log, index] = store_files(path);
+        let is_unfinished = |file: &PathBuf| match fs::symlink_metadata(file) {
+            Ok(found) => found.len() == 0 && is_recent(&found) && sys::is_write_denied(file),
+            Err(_) => true,
+        };
+        Self([log, index].into_iter().filter(is_unfinished).collect())
+    }
+
+    /// Returns the files that exist by now.
+    pub(super) fn created(&self) -> impl Iterator<Item = Metadata> {
+        self.0.iter().flat_map(fs::symlink_metadata)
+    }
+}
+
+/// Returns true if the file's creator may still be about to set its mode.
+fn is_recent(found: &Metadata) -> bool {
+    const TIME_TO_SET_MODE: Duration = Duration::from_secs(1);
+
+    let now = Duration::from_micros(SystemClock.wall_micros());
+    let changed = found.modified().ok();
+    changed
+        .and_then(|changed| changed.duration_since(UNIX_EPOCH).ok())
+        .is_some_and(|changed| changed.abs_diff(now) < TIME_TO_SET_MODE)
 }
 
 /// Returns a likely reason why SQLite cannot open the files.

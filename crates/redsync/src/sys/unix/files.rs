@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::node::sqlite::Access;
@@ -136,6 +136,16 @@ pub(crate) fn is_too_full_to_map(directory: &Path) -> bool {
         disk.f_bavail
     };
     (1..PAGE).contains(&disk.f_frsize) && disk.f_blocks > 0 && free * disk.f_frsize < SHARED_MEMORY
+}
+
+pub(crate) fn is_own(found: &Metadata) -> bool {
+    found.uid() == rustix::process::geteuid().as_raw()
+}
+
+/// Does not open the file, because closing it would drop SQLite's locks.
+pub(crate) fn is_write_denied(file: &Path) -> bool {
+    let write = rustix::fs::Access::WRITE_OK;
+    rustix::fs::accessat(CWD, file, write, AtFlags::EACCESS) == Err(Errno::ACCESS)
 }
 
 pub(crate) fn why_unopenable(directory: &Path, files: &[PathBuf]) -> Option<Message> {

@@ -80,11 +80,26 @@ impl Store {
         // Other processes block the file for real time, even if a test drives the leases' clock.
         let end = SystemClock.now() + OPEN_TIMEOUT;
         let (opened, version) = loop {
-            match open() {
+            let unfinished = files::Unfinished::find(&self.location.path);
+            let opened = open();
+            let may_lack_access = match &opened {
+                Ok(_) => unfinished.created().any(|file| !sys::is_own(&file)),
+                // Root also gives its new files to the database's owner.
+                Err(OpenError::Error(_, error)) => {
+                    is_denied(error) && unfinished.created().next().is_some()
+                }
+                Err(OpenError::Fault(_)) => false,
+            };
+
+            match opened {
+                _ if may_lack_access && SystemClock.now() < end => {
+                    drop(opened);
+                    std::thread::sleep(OPEN_PAUSE);
+                }
                 // Two processes are creating the file. The change to WAL does not wait for the
                 // other one.
                 Err(OpenError::Error(_, error)) if is_busy(&error) && SystemClock.now() < end => {
-                    std::thread::sleep(Duration::from_millis(2));
+                    std::thread::sleep(OPEN_PAUSE);
                 }
                 // Another process removed the file after this one created it.
                 Err(OpenError::Error(path, _))
@@ -249,6 +264,8 @@ const BUSY_TRIES: i32 = 1_000;
 
 /// How long to retry opening while other processes use the file.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+
+const OPEN_PAUSE: Duration = Duration::from_millis(2);
 
 /// The size of the statement cache: more than the number of different statements.
 const STATEMENT_CACHE_SIZE: usize = 32;
