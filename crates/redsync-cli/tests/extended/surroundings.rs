@@ -118,6 +118,26 @@ fn doctor_leaves_another_program_s_database_alone_and_other_calls_warn() {
     ran.stderr_has("user_version");
 }
 
+#[test]
+fn doctor_accepts_another_program_s_database_after_its_remedy() {
+    let machine = Machine::new();
+    let path = machine.path("app.db");
+    rusqlite::Connection::open(&path)
+        .unwrap()
+        .execute_batch("CREATE TABLE orders (id)")
+        .unwrap();
+    let url = format!("sqlite://{}", path.display());
+    let refused = machine.redsync(["doctor", "--node", &url]);
+    refused.exits(1);
+    refused.stdout_has("`redsync run setup true`");
+
+    machine
+        .redsync(["run", "--node", &url, "setup", "true"])
+        .exits(0);
+
+    machine.redsync(["doctor", "--node", &url]).exits(0);
+}
+
 /// The process that is left behind ends at once if redsync sends it SIGTERM.
 #[test]
 fn a_leader_s_remaining_processes_have_200_ms() {

@@ -151,13 +151,14 @@ async fn check_store(name: String, path: &Path, redsync: &Redsync) -> Checkup {
     }
 
     let mut checkup = Checkup::from_store(name, path);
-    for (kind, risk) in [
-        ("foreign_file", foreign),
-        ("mounted_file", node.mount_warning()),
+    for (kind, risk, alternative) in [
+        ("foreign_file", foreign, KEEP_FOREIGN_FILE),
+        ("mounted_file", node.mount_warning(), ""),
     ] {
         if let Some(risk) = risk {
             let finding = Finding::new(Severity::Warning, kind, risk.cause());
-            checkup.add(finding.with_fix(risk.fix().unwrap_or_default()));
+            let fix = risk.fix().unwrap_or_default();
+            checkup.add(finding.with_fix(format!("{fix}{alternative}")));
         }
     }
     checkup
@@ -176,6 +177,10 @@ async fn take_test_lock(redsync: &Redsync) -> Result<(), Error> {
         None => Ok(()),
     }
 }
+
+/// The first lock makes another program's database a store, which then passes the check.
+const KEEP_FOREIGN_FILE: &str =
+    ", or accept these changes: run `redsync run setup true` on this node once";
 
 /// An examination takes some 15 round trips, and a request may take 400 ms by default.
 const EXAMINE_TIMEOUT: Duration = Duration::from_secs(6);
