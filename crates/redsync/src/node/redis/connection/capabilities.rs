@@ -22,7 +22,7 @@ use crate::sync::Mutex;
 pub(crate) struct Capabilities {
     /// True if the server has proved to be a genuine Redis or Valkey: it speaks RESP3, names itself
     /// in HELLO, and shows its run id, uptime and replication id in INFO. Proxies and compatible
-    /// servers lack at least one of these.
+    /// servers lack at least one of these, or name their own product in INFO.
     pub(crate) is_genuine: bool,
     pub(crate) is_cluster: bool,
     /// False if the server cannot notify the client.
@@ -78,7 +78,9 @@ impl Capabilities {
         let says_cluster = field("mode") == Some(b"cluster");
         let is_genuine = matches!(field("server"), Some(b"redis" | b"valkey"))
             && server_info.is_some_and(|server_info| {
-                server_info.is_complete() && server_info.is_cluster == says_cluster
+                server_info.product.has_code_of_redis()
+                    && server_info.is_complete()
+                    && server_info.is_cluster == says_cluster
             });
 
         let counts_receivers = Arc::new(ProbedCapability::untested_if(is_genuine));

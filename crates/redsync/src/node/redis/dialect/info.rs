@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::client::Command;
+use super::product::Product;
 use super::risky_settings;
 use crate::node::{NodeFault, Remedy, Uptime};
 use crate::protocol::ServerRun;
@@ -15,6 +16,7 @@ use crate::sync::Mutex;
 /// A server's INFO at one moment. Providers and compatible servers leave out any of it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServerInfo {
+    pub(crate) product: Product,
     /// Changes each time the server starts. Empty if it is unknown.
     run_id: String,
     /// How many restarts and promotions of the node's server the client has seen.
@@ -70,7 +72,9 @@ impl ServerInfo {
         let replication_id = field(replication, "master_replid").unwrap_or_default();
         // Zeros mean that there was none.
         let former = field(replication, "master_replid2").unwrap_or_default();
+        let product = Product::from_info(server);
         Some(Self {
+            product,
             run_id: field(server, "run_id").unwrap_or_default().to_owned(),
             generation_number: 0,
             replication_id: replication_id.to_owned(),
@@ -80,10 +84,8 @@ impl ServerInfo {
             is_cluster: ["redis_mode", "server_mode"]
                 .iter()
                 .any(|mode| field(server, mode) == Some("cluster")),
-            delete_if: DeleteIf::from_info(server),
-            has_lax_scripts: is_keydb(server)
-                || version(server, "redis_version")
-                    .is_some_and(|it| it < [6, 0, 17] || ([6, 1, 0]..[6, 2, 7]).contains(&it)),
+            delete_if: DeleteIf::of(product, server),
+            has_lax_scripts: product.has_lax_scripts(server),
             has_former_history: former.bytes().any(|digit| digit != b'0'),
             // SAFETY RULE (protocol §10): the uptime is rounded down. The server counts both its
             // start and the time in whole seconds, so its uptime may be up to one second too long.
@@ -289,10 +291,12 @@ pub(crate) enum DeleteIf {
 }
 
 impl DeleteIf {
-    fn from_info(server: &str) -> Option<Self> {
-        match version(server, "valkey_version") {
-            Some(valkey) => (valkey >= [9, 0, 0]).then_some(Self::Delifeq),
-            None => (version(server, "redis_version")? >= [8, 4, 0]).then_some(Self::Delex),
+    fn of(product: Product, server: &str) -> Option<Self> {
+        let version = product.version(server)?;
+        match product {
+            Product::Valkey if version >= [9, 0, 0] => Some(Self::Delifeq),
+            Product::Redis if version >= [8, 4, 0] => Some(Self::Delex),
+            _ => None,
         }
     }
 }
@@ -415,13 +419,6 @@ pub(crate) fn version(info: &str, name: &str) -> Option<[u32; 3]> {
         numbers.next()??,
         numbers.next().flatten().unwrap_or(0),
     ])
-}
-
-/// Returns true for KeyDB, which shows its own version as that of Redis. Redis has no version 6.3.
-pub(crate) fn is_keydb(info: &str) -> bool {
-    let program = field(info, "executable").and_then(|path| path.rsplit('/').next());
-    program.is_some_and(|program| program.starts_with("keydb"))
-        || matches!(version(info, "redis_version"), Some([6, 3, _]))
 }
 
 /// Returns true if a replica refuses writes, according to its INFO.

@@ -2,13 +2,14 @@
 //! I/O.
 //!
 //! `keys`, `slots` and `scripts` build the requests. `replies`, `pushes` and `faults` parse what
-//! comes back. `info`, `risky_settings` and `shards` interpret what a server says about itself.
-//! `client` has the public types through which a program's own Redis client takes part.
+//! comes back. `info`, `product`, `risky_settings` and `shards` interpret what a server says about
+//! itself. `client` has the public types through which a program's own Redis client takes part.
 
 pub(crate) mod client;
 pub(crate) mod faults;
 pub(crate) mod info;
 pub(crate) mod keys;
+pub(crate) mod product;
 pub(crate) mod pushes;
 pub(crate) mod replies;
 pub(crate) mod risky_settings;

@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use super::info::{SHOWN, field, is_read_only};
+use super::product::Product;
 use crate::protocol::words::clean;
 
 /// One reason why a server is unfit to hold locks.
@@ -51,7 +52,7 @@ pub(crate) fn replica(info: &str) -> Option<RiskySetting> {
 /// Finds what may let a server that grants locks lose one, or grant one twice.
 pub(crate) fn risks(info: &str) -> impl Iterator<Item = RiskySetting> {
     let active_replica = (field(info, "role") == Some("active-replica")).then_some(ACTIVE_REPLICA);
-    let garnet = field(info, "garnet_version").map(|_| GARNET);
+    let garnet = (Product::from_info(info) == Product::Garnet).then_some(GARNET);
     [eviction(info), active_replica, garnet]
         .into_iter()
         .flatten()

@@ -17,6 +17,7 @@ use crate::node::redis::connection::reconnecting::SUBSCRIBED;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::is_denied;
 use crate::node::redis::dialect::keys::Keys;
+use crate::node::redis::dialect::product::Product;
 use crate::node::redis::dialect::replies::last_text;
 use crate::node::redis::dialect::risky_settings::RiskySetting;
 use crate::node::redis::dialect::{faults, info, keys, risky_settings};
@@ -153,23 +154,6 @@ pub(crate) async fn examine(
     }
     findings.sort_by_key(|finding| Reverse(finding.severity));
 
-    let shown = |name: &str| info::field(&info, name).map(|value| clean(value, info::SHOWN));
-    // Compatible servers also show the version of Redis that they imitate.
-    let server = [
-        "Valkey",
-        "Kvrocks",
-        "Dragonfly",
-        "Garnet",
-        "Upstash",
-        "Redis",
-    ]
-    .into_iter()
-    .find_map(|name| {
-        let version = shown(&format!("{}_version", name.to_lowercase()));
-        let name = if info::is_keydb(&info) { "KeyDB" } else { name };
-        Some(format!("{name} {}", version?))
-    });
-
     let details = if route.may_fail_over() && restart_guard {
         marker_notes(route, max_expiry.unwrap_or(expiry))
     } else {
@@ -177,8 +161,8 @@ pub(crate) async fn examine(
     };
     Ok(Examination {
         details,
-        server,
-        run_id: shown("run_id"),
+        server: Product::from_info(&info).with_version(&info),
+        run_id: info::field(&info, "run_id").map(|id| clean(id, info::SHOWN)),
         uptime: info::parse_uptime(&info),
         withheld_for,
         round_trip,
@@ -616,9 +600,8 @@ fn unguarded_failover(info: &str) -> Option<Finding> {
 
 /// Finds what a restart makes the server forget. `fsync` is empty if it is unknown.
 fn persistence_risk(info: &str, fsync: &str) -> Option<Finding> {
-    let is_dragonfly = info::field(info, "dragonfly_version").is_some();
     let (severity, message, fix) = match (info::field(info, "aof_enabled"), fsync) {
-        _ if is_dragonfly => (
+        _ if Product::from_info(info) == Product::Dragonfly => (
             Severity::Warning,
             "a restart makes it forget who holds its locks (Dragonfly has no append-only file)"
                 .to_owned(),
