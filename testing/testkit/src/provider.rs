@@ -53,7 +53,7 @@ pub enum Provider {
     /// Two shards behind a proxy that closes the connection at each command that it lacks.
     Twemproxy,
     /// No run id, and no append-only file. Scripts run in Lua 5.4, declare all keys, and get scores
-    /// as numbers.
+    /// as numbers. It caps an expiry at 8.5 years, and counts a replica's lag in writes.
     Dragonfly,
     /// miniredis 2.30: a wrong `SET NX GET`, no INFO, and no commands after SUBSCRIBE.
     Miniredis,
@@ -61,6 +61,9 @@ pub enum Provider {
     Fakeredis,
     /// Garnet with its default settings, which turn Lua off. It cannot keep locks.
     Garnet,
+    /// Garnet 2.1.4 with Lua. It looks like a whole Redis, but its scripts ignore `SELECT`, its `PX`
+    /// has 32 bits, and its `SCAN` may ignore `COUNT`.
+    GarnetWithLua,
 }
 
 impl Provider {
@@ -85,6 +88,7 @@ impl Provider {
         Self::Miniredis,
         Self::Fakeredis,
         Self::Garnet,
+        Self::GarnetWithLua,
     ];
 
     /// Starts the servers and their fronts. Returns when they serve.
@@ -224,10 +228,13 @@ impl Provider {
             Self::Dragonfly => vec![
                 InfoWithout("run_id"),
                 InfoWithout("aof_enabled"),
-                InfoAdds("dragonfly_version:df-v1.30.0"),
+                InfoAdds("dragonfly_version:df-v1.40.0"),
                 DeclaredKeysOnly,
                 ScoresAsNumbers,
                 NoGlobalUnpack,
+                CapsExpiryAt(268_435_455_000),
+                TimeAsIntegers,
+                LagInWrites,
             ],
             Self::Miniredis => vec![
                 Refuses("INFO", "ERR section (server) is not supported"),
@@ -239,6 +246,12 @@ impl Provider {
                 OnlyListensAfterSubscribe,
             ],
             Self::Garnet => vec![LuaOff, InfoAdds("garnet_version:1.0.80")],
+            Self::GarnetWithLua => vec![
+                InfoAdds("garnet_version:2.1.4"),
+                ScriptsInDatabaseZero,
+                PxOf32Bits,
+                ScanWithTypeIgnoresCount,
+            ],
         }
     }
 }

@@ -15,6 +15,11 @@ pub(super) fn prelude(quirks: &[Quirk]) -> Option<String> {
             Quirk::DeclaredKeysOnly => "quirks.declared_keys_only = true\n".to_owned(),
             Quirk::ScoresAsNumbers => "quirks.scores_as_numbers = true\n".to_owned(),
             Quirk::PublishCountsZero => "quirks.publish_counts_zero = true\n".to_owned(),
+            Quirk::PxOf32Bits => "quirks.px_of_32_bits = true\n".to_owned(),
+            Quirk::CapsExpiryAt(millis) => format!("quirks.longest_expiry = {millis}\n"),
+            Quirk::ScriptsInDatabaseZero => "redis.call('SELECT', 0)\n".to_owned(),
+            Quirk::ExpiresBeforePexpire(key) => format!("quirks.expiring = '{key}'\n"),
+            Quirk::FailsToSet(key) => format!("quirks.unwritable = '{key}'\n"),
             Quirk::NoGlobalUnpack => {
                 "local table, unpack = setmetatable({unpack = unpack}, {__index = table}), nil\n"
                     .to_owned()

@@ -7,12 +7,20 @@ local quirks = {fields = {}, hidden_sections = {}, barred = {}}
 local redis = redis
 do
   local real = redis
-  local keyless = {TIME = true, INFO = true, PUBLISH = true, SPUBLISH = true, PING = true, ROLE = true}
+  local keyless = {TIME = true, INFO = true, PUBLISH = true, SPUBLISH = true, PING = true, ROLE = true, SELECT = true}
   local only_keys = {DEL = true, EXISTS = true, UNLINK = true, MGET = true}
 
   local function refusal(verb, words)
     if quirks.barred[verb] then
       return 'ERR This Redis command is not allowed from script'
+    end
+    if verb == 'SET' and words[1] == quirks.unwritable then
+      return 'ERR this key cannot be written'
+    end
+    for at = 3, verb == 'SET' and quirks.px_of_32_bits and #words or 0 do
+      if words[at] == 'PX' and tonumber(words[at + 1]) > 2147483647 then
+        return 'ERR value is not an integer or out of range.'
+      end
     end
     if quirks.declared_keys_only and not keyless[verb] then
       local declared = {}
@@ -67,6 +75,20 @@ do
       local refused = refusal(verb, {...})
       if refused then
         return refuse({err = refused})
+      end
+
+      local key, value, option, at = ...
+      if verb == 'PEXPIRE' and key == quirks.expiring then
+        quirks.expiring = nil
+        real.call('DEL', key)
+      end
+      if verb == 'SET' and option == 'PXAT' and quirks.longest_expiry then
+        -- The user may lack TIME, so the true expiry is read back.
+        local reply = run(verb, key, value, option, at)
+        if real.call('PTTL', key) > quirks.longest_expiry then
+          real.call('PEXPIRE', key, string.format('%.0f', quirks.longest_expiry))
+        end
+        return reply
       end
       return changed(verb, {...}, run(verb, ...))
     end

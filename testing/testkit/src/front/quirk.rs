@@ -29,8 +29,24 @@ pub enum Quirk {
     InfoOfServerOnly,
     /// The second field of `TIME` is the whole time in microseconds. Scripts see the true fields.
     WholeTimeInMicros,
+    /// `TIME` answers with two integers instead of two texts. Scripts get texts.
+    TimeAsIntegers,
     /// INFO shows the seconds since 1970 as `uptime_in_seconds`. Scripts see the true uptime.
     TimeOfDayAsUptime,
+    /// INFO shows each replica without an offset, and 240 writes behind. Scripts see the true lag.
+    LagInWrites,
+    /// `SCAN` ignores `COUNT` if it has a `TYPE`, and returns all keys at once.
+    ScanWithTypeIgnoresCount,
+    /// `SET` refuses a `PX` above 2³¹ − 1, in scripts too. `PEXPIRE` has no such limit.
+    PxOf32Bits,
+    /// In scripts, `SET` silently shortens a `PXAT` to this many milliseconds from now.
+    CapsExpiryAt(u64),
+    /// Scripts run in database 0, whatever the connection has selected.
+    ScriptsInDatabaseZero,
+    /// In scripts, this key expires just before a `PEXPIRE` reaches it, once in each script.
+    ExpiresBeforePexpire(&'static str),
+    /// In scripts, each `SET` of this key fails.
+    FailsToSet(&'static str),
     /// Scripts may not call this command.
     BarsInScripts(&'static str),
     /// Scripts may use only the keys that they declare.
@@ -74,6 +90,16 @@ impl Quirk {
             {
                 "ERR Lua scripts without any input keys are not supported."
             }
+            Self::PxOf32Bits
+                if is(command, "SET")
+                    && option(command, "PX").is_some_and(|at| {
+                        String::from_utf8_lossy(&command[at])
+                            .parse::<i32>()
+                            .is_err()
+                    }) =>
+            {
+                "ERR value is not an integer or out of range."
+            }
             Self::LuaOff if is_any(&SCRIPTS) || is(command, "SCRIPT") => {
                 "ERR This instance has Lua scripting support disabled"
             }
@@ -108,6 +134,12 @@ impl Quirk {
                 let fields = [seconds.to_string(), format!("{seconds}{micros:0>6}")];
                 Frame::array(fields.map(|field| Frame::bulk(field.as_bytes())).into())
             }
+            Self::TimeAsIntegers if is(command, "TIME") => {
+                let integer = |field: &Frame| {
+                    Frame::line(&format!(":{}", String::from_utf8_lossy(&field.text)))
+                };
+                Frame::array(reply.elements.iter().map(integer).collect())
+            }
             _ if !is(command, "INFO") => reply,
             Self::InfoOfServerOnly => {
                 let info = String::from_utf8_lossy(&reply.text);
@@ -117,6 +149,19 @@ impl Quirk {
                 Frame::bulk(server.unwrap_or_default().as_bytes())
             }
             Self::InfoAdds(line) => Frame::bulk(&[&reply.text, line.as_bytes(), b"\r\n"].concat()),
+            Self::LagInWrites => {
+                let changed = |line: &str| match line.split_once(",offset=") {
+                    Some((replica, _)) => format!("{replica},lag=240\r\n"),
+                    None => line.to_owned(),
+                };
+                let info = String::from_utf8_lossy(&reply.text);
+                Frame::bulk(
+                    info.split_inclusive('\n')
+                        .map(changed)
+                        .collect::<String>()
+                        .as_bytes(),
+                )
+            }
             Self::InfoWithout(field) => with_field(&reply, field, None),
             Self::InfoShows(field, value) => with_field(&reply, field, Some(value)),
             Self::TimeOfDayAsUptime => {
@@ -149,6 +194,11 @@ pub(super) fn is(command: &[Vec<u8>], name: &str) -> bool {
             .get(at)
             .is_some_and(|sent| sent.eq_ignore_ascii_case(word.as_bytes()))
     })
+}
+
+/// Returns the position of the word that follows the option `name`.
+pub(super) fn option(command: &[Vec<u8>], name: &str) -> Option<usize> {
+    (3..command.len()).find(|at| command[at - 1].eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// Replaces the value of a field of INFO, or removes the field.

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use super::lua;
-use super::quirk::{Interception, Quirk, SCRIPTS, is};
+use super::quirk::{Interception, Quirk, SCRIPTS, is, option};
 use crate::resp::{self, Frame};
 
 /// What all connections of a front share.
@@ -163,6 +163,14 @@ impl Session<'_> {
             (number(&command[1])?, self.shards.len(), command.to_vec());
         let shard = cursor % count;
         command[1] = (cursor / count).to_string().into_bytes();
+        if self
+            .shared
+            .quirks
+            .contains(&Quirk::ScanWithTypeIgnoresCount)
+            && let (Some(count), Some(_)) = (option(&command, "COUNT"), option(&command, "TYPE"))
+        {
+            command[count] = b"100000000".to_vec();
+        }
         let mut reply = self.shards[shard].ask(&command)?;
         let Some(cursor) = reply.elements.first_mut() else {
             return Ok(reply);
