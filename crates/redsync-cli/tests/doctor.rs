@@ -421,6 +421,37 @@ fn dragonfly_gets_a_remedy_for_restarts_that_it_has() {
 }
 
 #[test]
+fn a_clock_is_read_from_integers_too() {
+    let server = sound().start();
+    let front = Front::before(&server, &Provider::Dragonfly.quirks());
+    let (report, _) = in_json(&Machine::with_urls(&front.url()));
+    assert!(report["nodes"][0]["clock_ahead_ms"].is_number(), "{report}");
+}
+
+#[test]
+fn a_lag_in_writes_is_no_warning_and_a_guard_that_cannot_work_is_not_advised() {
+    let primary = sound().start();
+    let _replica = sound().replica_of(&primary).start();
+    wait_until("the replica follows", secs(30), || {
+        let replication = primary.command(&["INFO", "replication"]);
+        replication.text().contains("state=online")
+    });
+
+    for quirks in [
+        Provider::Dragonfly.quirks(),
+        vec![Quirk::BarsInScripts("INFO")],
+    ] {
+        let front = Front::before(&primary, &quirks);
+        let (_, text) = doctor(&Machine::with_urls(&front.url()));
+        assert!(text.contains("the failover guard cannot work"), "{text}");
+        assert!(
+            !text.contains("failover=on") && !text.contains("240"),
+            "{text}"
+        );
+    }
+}
+
+#[test]
 fn a_command_calls_a_node_unfit_only_for_what_is_a_warning_here() {
     let sentinels = Sentinels::start();
     let primary = sentinels.server(0);

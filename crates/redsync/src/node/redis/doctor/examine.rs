@@ -20,7 +20,7 @@ use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::product::Product;
 use crate::node::redis::dialect::replies::last_text;
 use crate::node::redis::dialect::risky_settings::RiskySetting;
-use crate::node::redis::dialect::{faults, info, keys, risky_settings};
+use crate::node::redis::dialect::{faults, info, keys, risky_settings, scripts};
 use crate::node::redis::ops::acquire::extend_lease;
 use crate::node::redis::ops::permissions::{Permission, connect, missing_permissions};
 use crate::node::redis::ops::release::release_by_script;
@@ -102,7 +102,7 @@ pub(crate) async fn examine(
         findings.extend(proxy_note);
 
         if !route.may_fail_over() {
-            findings.extend(unguarded_failover(&info));
+            findings.extend(unguarded_failover(route, &name, &info).await);
         }
         match route.shards().await? {
             Some(shards) => findings.extend(examine_primaries(shards).await),
@@ -519,10 +519,15 @@ fn parse_time(reply: &Reply) -> Option<i64> {
     let Reply::Array(parts) = reply else {
         return None;
     };
-    let [Reply::Text(seconds), Reply::Text(micros)] = parts.as_slice() else {
+    let [seconds, micros] = parts.as_slice() else {
         return None;
     };
-    let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<i64>().ok();
+    let number = |part: &Reply| match part {
+        Reply::Text(text) => std::str::from_utf8(text).ok()?.parse::<i64>().ok(),
+        // Dragonfly sends integers.
+        Reply::Int(number) => Some(*number),
+        _ => None,
+    };
     // Envoy's second field is the whole time.
     number(seconds)?
         .checked_mul(1_000_000)?
@@ -587,14 +592,29 @@ fn restart_finding(withheld: Withheld, permit_info: Option<&str>) -> Finding {
 }
 
 /// Finds replicas that may take over an address whose URL does not allow for that.
-fn unguarded_failover(info: &str) -> Option<Finding> {
+async fn unguarded_failover(route: &Route, name: &LockName, info: &str) -> Option<Finding> {
     if info::field(info, "connected_slaves")? == "0" {
         return None;
     }
 
+    // The failover guard reads both ids in a script. A missing permission can be added.
+    let has_ids = ["run_id", "master_replid"]
+        .iter()
+        .all(|id| info::field(info, id).is_some());
+    let read_run_id = scripts::RUN_ID.by_source(&[Keys::new(name).lease()]);
+    let can_be_guarded = has_ids
+        && match route.execute(read_run_id).await {
+            Ok(run_id) => run_id != Reply::Nil,
+            Err(fault) => is_denied(&fault) || !faults::is_command_refusal(&fault),
+        };
+
     let message =
         "it has replicas: if one takes over this address, it may grant a lock that is still held";
-    let fix = "if a provider or a proxy moves this address, add ?failover=on to the URL; under Sentinel, write redis+sentinel://";
+    let fix = if can_be_guarded {
+        "if a provider or a proxy moves this address, add ?failover=on to the URL; under Sentinel, write redis+sentinel://"
+    } else {
+        "use fencing tokens, or independent servers; the failover guard cannot work on this server"
+    };
     Some(Finding::new(Severity::Note, "unguarded_failover", message).with_fix(fix))
 }
 
@@ -633,20 +653,24 @@ fn replicas(info: &str, needed: &str) -> Vec<Finding> {
         .map_while(|n| info::field(info, &format!("slave{n}")))
         .collect();
 
+    // Other products count the lag in writes or bytes, of which a healthy replica may lack many.
+    let has_lag_in_seconds = Product::from_info(info).has_code_of_redis();
+
     let mut findings = Vec::new();
     for replica in &replicas {
         let part = |name: &str| {
             let mut parts = replica.split(',').filter_map(|part| part.split_once('='));
-            parts
-                .find_map(|(part, value)| (part == name).then_some(value))
-                .unwrap_or("?")
+            parts.find_map(|(part, value)| (part == name).then_some(value))
         };
-        let state = part("state");
-        let lag = part("lag");
-        if state != "online" || lag.parse().is_ok_and(|lag: u64| lag > LAG) {
-            let (ip, port) = (part("ip"), part("port"));
+        // Kvrocks shows no state, and `stable_sync` is Dragonfly's.
+        let state = part("state").unwrap_or("online");
+        let lag = part("lag").filter(|_| has_lag_in_seconds);
+        let is_late = lag.is_some_and(|lag| lag.parse().is_ok_and(|lag: u64| lag > LAG));
+        if is_late || !["online", "stable_sync"].contains(&state) {
+            let [ip, port] = ["ip", "port"].map(|name| part(name).unwrap_or("?"));
+            let lag = lag.map(|lag| format!(", {lag} s")).unwrap_or_default();
             let message = format!(
-                "its replica {ip}:{port} is behind ({state}, {lag} s): a failover to it would lose \
+                "its replica {ip}:{port} is behind ({state}{lag}): a failover to it would lose \
                  locks"
             );
             findings.push(Finding::new(Severity::Warning, "replica_behind", message));
