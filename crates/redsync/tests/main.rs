@@ -95,6 +95,7 @@ mod runtime {
 }
 
 mod servers {
+    mod compatible_servers;
     mod old_servers;
     mod permissions;
 }

@@ -12,12 +12,27 @@ local function now_micros(key)
   end
 
   local value, left = redis.call('GET', key), redis.call('PTTL', key)
-  -- The year 2255. An absent counter and the counter 0 mean the same.
-  if redis.pcall('SET', key, value or '0', 'PXAT', '9000000000000').err then
-    -- Redis 6.0 lacks PXAT. Calling TIME again raises the error that explains the failure.
-    redis.call('TIME')
+  local function time_by_expiry(at)
+    -- An absent counter and the counter 0 mean the same.
+    if redis.pcall('SET', key, value or '0', 'PXAT', string.format('%.0f', at)).err then
+      -- Redis 6.0 lacks PXAT. Calling TIME again raises the error that explains the failure.
+      redis.call('TIME')
+    end
+    return at - redis.call('PTTL', key)
   end
-  local now = 9000000000000 - redis.call('PTTL', key)
+
+  -- SAFETY RULE (protocol §5): a server may silently cap an expiry, as Dragonfly does at 8.5 years.
+  -- A reading is then too late. So it starts in the year 2255, and counts only if an expiry a
+  -- minute after the previous reading confirms that.
+  local now, is_confirmed = time_by_expiry(9000000000000), false
+  for _ = 1, 4000 do
+    local previous = now
+    now = time_by_expiry(previous + 60000)
+    is_confirmed = now > previous - 60000
+    if is_confirmed then
+      break
+    end
+  end
 
   -- -2: the key has expired meanwhile.
   if not value or left == -2 then
@@ -26,6 +41,10 @@ local function now_micros(key)
     redis.call('SET', key, value)
   else
     redis.call('SET', key, value, 'PX', string.format('%.0f', math.max(left, 1)))
+  end
+
+  if not is_confirmed then
+    redis.call('TIME')
   end
   return now * 1000
 end

@@ -1,0 +1,58 @@
+//! Dragonfly and Garnet, as the testkit imitates them after their sources.
+
+use redsync::inspect::Search;
+use redsync_testkit::{Front, Provider, Quirk, RedisServer, secs};
+
+use crate::support::{Held, assert_taken, client_for};
+
+/// Reads the server's clock, in microseconds.
+fn time_of(server: &RedisServer) -> u64 {
+    let time = server.command(&["TIME"]);
+    let [seconds, micros] = [0, 1].map(|at| time.array()[at].text().parse::<u64>().unwrap());
+    seconds * 1_000_000 + micros
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn garnet_lists_a_lock_beside_many_other_keys() {
+    let garnet = Provider::GarnetWithLua.start();
+    let server = &garnet.servers()[0];
+    let fill = "for n = 1, 15000 do redis.call('SET', 'page:' .. n, 'x') end";
+    server.command(&["EVAL", fill, "0"]);
+    let redsync = client_for([garnet.url()]);
+    let _guard = redsync.mutex("page:job").expiry(secs(600)).held().await;
+
+    let search = Search::matching("page:j*").unwrap();
+    let listing = redsync.list(&search).await.unwrap();
+
+    assert_eq!(listing.held().count(), 1);
+    assert!(
+        garnet.fronts()[0].command_count("SCAN") > 10,
+        "it scans in steps"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fences_follow_the_clock_without_time_although_expiries_are_capped() {
+    let server = RedisServer::builder()
+        .user("app", "secret", "~* &* +@all -time")
+        .start();
+    let thirty_days = vec![Quirk::CapsExpiryAt(30 * 24 * 3_600_000)];
+    for quirks in [Provider::Dragonfly.quirks(), thirty_days, Vec::new()] {
+        server.command(&["FLUSHALL"]);
+        let front = Front::before(&server, &quirks);
+        let redsync = client_for([format!("redis://app:secret@{}", front.address())]);
+
+        let before = time_of(&server);
+        let guard = redsync.mutex("job").fenced().held().await;
+
+        // A counter is at most a second from the clock, which is read to the millisecond.
+        let near = before - 1_001_000..time_of(&server) + 1_001_000;
+        assert!(
+            near.contains(&guard.fence().as_u64()),
+            "{quirks:?}: {}",
+            guard.fence()
+        );
+        assert_taken(&redsync.mutex("job").fenced()).await;
+        guard.unlock().await.unwrap();
+    }
+}
