@@ -1,9 +1,16 @@
 //! Dragonfly and Garnet, as the testkit imitates them after their sources.
 
-use redsync::inspect::Search;
-use redsync_testkit::{Front, Provider, Quirk, RedisServer, secs};
+use std::time::Duration;
 
-use crate::support::{Held, assert_taken, client_for};
+use redsync::inspect::Search;
+use redsync_testkit::{Front, Provider, Quirk, RedisServer, secs, wait_until};
+
+use crate::support::{DEADLINE, Held, assert_taken, client_for, soon};
+
+/// More milliseconds than 32 bits can count.
+const LONG: Duration = secs(40 * 24 * 3_600);
+
+const COUNTER: &str = "{job}:redsync:fence";
 
 /// Reads the server's clock, in microseconds.
 fn time_of(server: &RedisServer) -> u64 {
@@ -53,6 +60,41 @@ async fn fences_follow_the_clock_without_time_although_expiries_are_capped() {
             guard.fence()
         );
         assert_taken(&redsync.mutex("job").fenced()).await;
+        guard.unlock().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn garnet_keeps_leases_and_counters_for_longer_than_its_set_can() {
+    let garnet = Provider::GarnetWithLua.start();
+    let server = &garnet.servers()[0];
+    let assert_long = |key| {
+        assert!(
+            server.command(&["PTTL", key]).int() > i32::MAX.into(),
+            "{key}"
+        );
+    };
+    let redsync = client_for([garnet.url()]);
+    let mutex = redsync.mutex("job").expiry(LONG);
+
+    let plain = mutex.held().await;
+    assert_long("job");
+    let fenced = mutex.clone().fenced();
+    let waiter = tokio::spawn(async move { fenced.held().await });
+    wait_until("the waiter is in the queue", DEADLINE, || {
+        server.waiting("job") == 1
+    });
+    plain.unlock().await.unwrap();
+
+    let handed = soon(waiter).await.unwrap();
+    ["job", COUNTER].into_iter().for_each(assert_long);
+    handed.unlock().await.unwrap();
+
+    for mutex in [mutex.clone().fenced(), mutex.shared().fenced()] {
+        server.command(&["DEL", COUNTER]);
+        let guard = mutex.held().await;
+        guard.extend().await.unwrap();
+        ["job", COUNTER].into_iter().for_each(assert_long);
         guard.unlock().await.unwrap();
     }
 }

@@ -120,6 +120,13 @@ pub(crate) fn acquire_lease<'a>(
             Err(fault) if fault.remedy().is_some() => {
                 Err(with_missing_permissions(route, &claim.name, fault).await)
             }
+            // Garnet's `PX` has 32 bits. The script can set a longer expiry; see `lib/expiry.lua`.
+            Err(fault)
+                if fault.code() == Some("ERR")
+                    && i32::try_from(claim.expiry.as_millis()).is_err() =>
+            {
+                Box::pin(acquire_by_script(route, claim)).await
+            }
             Err(fault) => {
                 // Another program keeps a large value under this name, and the reply has cost us
                 // the connection. Later attempts use the script, which truncates the value.

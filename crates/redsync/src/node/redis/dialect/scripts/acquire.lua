@@ -1,6 +1,7 @@
 -- Grants the lease if the name is free. If this token already has the lease, restarts its expiry.
 -- Used when a plain SET is not enough: the token already has the lease, the holder could not be
--- read, values may be large, or a full server has refused a job's record.
+-- read, values may be large, the server refuses the expiry in a SET, or it is full and has refused
+-- a job's record.
 --
 -- KEYS[1]  the lease: the lock's name
 -- ARGV[1]  token
@@ -8,6 +9,8 @@
 -- ARGV[3]  or a later one, if it is the last: 'record' for a job's run record or note
 -- Reply    nil: granted; {holder's token, milliseconds left or -1}: taken
 -- Called by acquire::acquire_by_script.
+
+--#include lib/expiry.lua: set_expiring
 
 local holder = redis.call('GET', KEYS[1])
 if not holder or holder == ARGV[1] then
@@ -22,7 +25,7 @@ if not holder or holder == ARGV[1] then
         redis.pcall('DEL', KEYS[1])
       end
     end
-    redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
+    set_expiring(KEYS[1], ARGV[1], ARGV[2])
   end
   -- Granted. The client receives false as nil.
   return false

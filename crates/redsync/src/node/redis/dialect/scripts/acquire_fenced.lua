@@ -10,6 +10,7 @@
 -- Reply    the fence counter: granted; {holder's token, milliseconds left or -1}: taken
 -- Called by acquire::acquire_fenced.
 
+--#include lib/expiry.lua: set_expiring
 --#include lib/clock.lua: now_micros
 --#include lib/fence.lua: is_fence, counter_at, next_fence
 
@@ -19,7 +20,7 @@ local call, lease, key = redis.call, KEYS[1], KEYS[2]
 -- fails is not rolled back.
 local now = now_micros(key)
 
-local is_new, fence, text = call('SET', lease, ARGV[1], 'NX', 'PX', ARGV[2]), 0, nil
+local is_new, fence, text = set_expiring(lease, ARGV[1], ARGV[2], 'NX'), 0, nil
 if not is_new then
   local holder = call('GET', lease)
   if holder ~= ARGV[1] then
@@ -38,7 +39,7 @@ if not is_fence(fence) then
   return redis.error_reply('FENCE the counter in ' .. key .. ' cannot be raised: it is not a number, or has reached its maximum')
 end
 
-call('SET', key, text or string.format('%.0f', fence), 'PX', ARGV[4])
+set_expiring(key, text or string.format('%.0f', fence), ARGV[4])
 
 -- A delayed request must not shorten a lease that was extended since.
 if not is_new and call('PTTL', lease) < tonumber(ARGV[2]) then

@@ -11,6 +11,7 @@
 --          0: more waiters may be dead, and the client calls again
 -- Called by acquire::acquire_lease.
 
+--#include lib/expiry.lua: set_expiring
 --#include lib/clock.lua: now_micros
 --#include lib/fence.lua: is_fence, counter_at, next_fence
 --#include lib/readers.lua: READERS, ENDS, COUNTED, reads_until, grant_to_reader, shared_fence
@@ -43,7 +44,7 @@ if ARGV[3] ~= '0' then
   if not is_fence(fence) then
     return redis.error_reply('FENCE the counter in ' .. FENCE .. ' cannot be raised: it is not a number, or has reached its maximum')
   end
-  redis.call('SET', FENCE, string.format('%.0f', fence), 'PX', ARGV[4])
+  set_expiring(FENCE, string.format('%.0f', fence), ARGV[4])
 end
 
 -- A delayed request must not shorten a lease that was extended since.

@@ -54,6 +54,7 @@ if now and holder and not is_read and #ARGV == 8 and holder ~= ARGV[3] then
   return {string.sub(holder, 1, 512), redis.call('PTTL', LEASE), now, position(ARGV[3])}
 end
 
+--#include lib/expiry.lua
 --#include lib/clock.lua: now_micros
 --#include lib/fence.lua: counter_at
 --#include lib/readers.lua: READERS, is_shared, reads_until, last_end, grant_to_reader, end_reader

@@ -14,6 +14,7 @@
 --          lease
 -- Called by acquire::extend_lease.
 
+--#include lib/expiry.lua: set_expiring
 --#include lib/fence.lua
 --#include lib/raise.lua: raised
 
@@ -33,7 +34,7 @@ if holder then
 end
 
 if ARGV[3] == '1' then
-  redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
+  set_expiring(KEYS[1], ARGV[1], ARGV[2])
   if ARGV[4] ~= '0' then
     raised(KEYS[3] or KEYS[2], ARGV[4], ARGV[5])
   end

@@ -8,6 +8,7 @@
 -- Reply    as in extend.lua
 -- Called by acquire::extend_lease.
 
+--#include lib/expiry.lua
 --#include lib/clock.lua: now_micros
 --#include lib/fence.lua
 --#include lib/raise.lua: raised

@@ -7,6 +7,7 @@
 --          reader, the next to end first}, and a token and a ticket for each waiter}
 -- Called by RedisNode::inspect.
 
+--#include lib/expiry.lua
 --#include lib/clock.lua: now_micros
 --#include lib/fence.lua: counter_at
 --#include lib/readers.lua: READERS, ENDS

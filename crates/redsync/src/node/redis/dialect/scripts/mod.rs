@@ -58,8 +58,9 @@ scripts! {
 }
 
 /// The files that an include line can name, besides whole scripts.
-const LIB: [(&str, &str); 9] = [
+const LIB: [(&str, &str); 10] = [
     ("lib/clock.lua", include_str!("lib/clock.lua")),
+    ("lib/expiry.lua", include_str!("lib/expiry.lua")),
     ("lib/fence.lua", include_str!("lib/fence.lua")),
     ("lib/hand_over.lua", include_str!("lib/hand_over.lua")),
     ("lib/permissions.lua", include_str!("lib/permissions.lua")),

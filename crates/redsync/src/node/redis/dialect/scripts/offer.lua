@@ -26,6 +26,7 @@ if not client then
   return {0, 0}
 end
 
+--#include lib/expiry.lua
 --#include lib/clock.lua: now_micros
 --#include lib/fence.lua
 --#include lib/readers.lua

@@ -23,6 +23,7 @@ if holder == ARGV[1] and call('ZCARD', KEYS[2]) == 0 then
   return 1
 end
 
+--#include lib/expiry.lua
 --#include lib/clock.lua
 --#include lib/fence.lua
 --#include lib/readers.lua

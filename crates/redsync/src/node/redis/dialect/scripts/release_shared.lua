@@ -6,6 +6,7 @@
 
 local holder = redis.call('GET', KEYS[1])
 
+--#include lib/expiry.lua
 --#include lib/fence.lua
 --#include lib/readers.lua: READERS, ENDS, reads_until, end_reader
 

@@ -1,4 +1,6 @@
 -- The server's clock.
+--
+-- Needs from lib/: expiry.lua.
 
 -- Returns this server's clock in microseconds. Lua represents such numbers exactly, but tostring
 -- rounds them.
@@ -40,7 +42,7 @@ local function now_micros(key)
   elseif left < 0 then
     redis.call('SET', key, value)
   else
-    redis.call('SET', key, value, 'PX', string.format('%.0f', math.max(left, 1)))
+    set_expiring(key, value, string.format('%.0f', math.max(left, 1)))
   end
 
   if not is_confirmed then

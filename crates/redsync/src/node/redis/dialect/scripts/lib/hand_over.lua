@@ -1,7 +1,7 @@
 -- The hand-over: finds the first live waiter in the queue, grants it the lease, and pushes the
 -- grant to it.
 --
--- Needs from lib/: fence.lua, readers.lua, queue.lua.
+-- Needs from lib/: expiry.lua, fence.lua, readers.lua, queue.lua.
 
 -- How many more members this call may remove from the queue. It is limited, because a script blocks
 -- the server.
@@ -122,10 +122,10 @@ local function hand_over(callers, now, is_read, has_value)
     local counted = is_fence(fence) and counter or '0'
     if callers[token] or notify(contact, round .. ':' .. counted .. ':' .. #token .. ':' .. token .. LEASE) then
       if counter then
-        redis.call('SET', FENCE, counter, 'PX', retention)
+        set_expiring(FENCE, counter, retention)
       end
       if not shares then
-        redis.call('SET', LEASE, token, 'PX', expiry)
+        set_expiring(LEASE, token, expiry)
         return token
       end
 

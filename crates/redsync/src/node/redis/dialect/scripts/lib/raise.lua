@@ -1,6 +1,6 @@
 -- Raises the fence counter during an extension.
 --
--- Needs from lib/: fence.lua.
+-- Needs from lib/: expiry.lua, fence.lua.
 
 -- Raises a lower counter to this fence. Returns the counter.
 local function raised(key, fence, retention)
@@ -10,6 +10,6 @@ local function raised(key, fence, retention)
     return counter
   end
 
-  redis.call('SET', key, fence, 'PX', retention)
+  set_expiring(key, fence, retention)
   return tonumber(fence)
 end

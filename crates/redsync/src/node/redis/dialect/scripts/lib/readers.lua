@@ -1,6 +1,6 @@
 -- The leases that readers share.
 --
--- Needs from lib/: fence.lua.
+-- Needs from lib/: expiry.lua, fence.lua.
 --
 -- KEYS     as in lib/queue.lua; or with ENDS instead of the queue
 --
@@ -46,7 +46,7 @@ local function expire_with_readers(now)
   local expiry = string.format('%.0f', left)
   -- Not PEXPIRE: with a millisecond left, that can delete the key at once. The script may go on and
   -- grant the next reader a lease, and the name would be free.
-  redis.call('SET', KEYS[1], READERS, 'PX', expiry)
+  set_expiring(KEYS[1], READERS, expiry)
   redis.call('PEXPIRE', ENDS, expiry)
   return true
 end
@@ -54,7 +54,7 @@ end
 -- Grants a reader a lease, or restarts its expiry. `is_first`: there is no other reader.
 local function grant_to_reader(token, expiry, now, is_first)
   if is_first then
-    redis.call('SET', KEYS[1], READERS, 'PX', expiry)
+    set_expiring(KEYS[1], READERS, expiry)
     -- SAFETY RULE (protocol §14): the set never becomes empty on the way. While a cluster moves the
     -- slot, a script can write to a key that exists, but cannot create it again. The reader may
     -- have its push by now.

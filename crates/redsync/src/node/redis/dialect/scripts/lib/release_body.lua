@@ -1,7 +1,7 @@
 -- The general case of release.lua and release_shared.lua. Returns the script's reply.
 --
 -- Needs from the script: `holder`, the value of the lease.
--- Needs from lib/: clock.lua, fence.lua, readers.lua, queue.lua, hand_over.lua.
+-- Needs from lib/: expiry.lua, clock.lua, fence.lua, readers.lua, queue.lua, hand_over.lua.
 
 local token = ARGV[1]
 -- `reply` is 0, 1 or 2, as in release.lua. `other` replaces it if another token has the lease.
