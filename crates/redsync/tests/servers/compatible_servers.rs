@@ -5,7 +5,7 @@ use std::time::Duration;
 use redsync::inspect::Search;
 use redsync_testkit::{Front, Provider, Quirk, RedisServer, secs, wait_until};
 
-use crate::support::{DEADLINE, Held, assert_taken, client_for, soon};
+use crate::support::{DEADLINE, Held, assert_taken, client_for, soon, wait_for_release};
 
 /// More milliseconds than 32 bits can count.
 const LONG: Duration = secs(40 * 24 * 3_600);
@@ -96,5 +96,36 @@ async fn garnet_keeps_leases_and_counters_for_longer_than_its_set_can() {
         guard.extend().await.unwrap();
         ["job", COUNTER].into_iter().for_each(assert_long);
         guard.unlock().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_leaves_the_name_free_if_the_set_of_readers_is_other_data() {
+    let server = RedisServer::start();
+    server.command(&["SET", "{job}:redsync:readers", "data"]);
+    let reader = client_for([server.url()]).mutex("job").shared();
+
+    reader.try_lock().await.unwrap_err();
+
+    assert_eq!(server.command(&["EXISTS", "job"]).int(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_is_released_if_its_script_fails_after_setting_it() {
+    let server = RedisServer::start();
+    for (quirk, is_shared) in [
+        (Quirk::FailsToSet(COUNTER), false),
+        (Quirk::BarsInScripts("ZADD"), true),
+    ] {
+        let front = Front::before(&server, &[quirk]);
+        let redsync = client_for([front.url()]);
+        let mutex = redsync.mutex("job").expiry(secs(600)).fenced();
+        let mutex = if is_shared { mutex.shared() } else { mutex };
+
+        mutex.try_lock().await.unwrap_err();
+
+        wait_for_release("the name is free", || {
+            server.command(&["EXISTS", "job"]).int() == 0
+        });
     }
 }

@@ -44,10 +44,35 @@ pub(crate) async fn run_script(
         (Err(fault), [lease, queue, ..]) if fault.code() == Some("WRONGTYPE") => {
             Err(Box::pin(name_wrong_type(route, fault, *lease, *queue)).await)
         }
-        (Err(fault), _) if fault.remedy().is_some() => {
-            Err(with_missing_permissions(route, name, fault).await)
+        (Err(mut fault), _) => {
+            // SAFETY RULE (protocol §5): a script that fails is not rolled back.
+            if script.may_grant() && may_follow_a_write(route, name, &fault) {
+                fault = fault.perhaps_applied();
+            }
+            if fault.remedy().is_some() {
+                fault = with_missing_permissions(route, name, fault).await;
+            }
+            Err(fault)
         }
         (reply, _) => reply,
+    }
+}
+
+/// Returns true unless a script's error is known to precede its first write.
+#[cold]
+fn may_follow_a_write(route: &Route, name: &LockName, fault: &NodeFault) -> bool {
+    match fault.code() {
+        // The server refuses the call or its first write, or the script has cleaned up.
+        None
+        | Some(
+            "ASK" | "BUSY" | "CLUSTERDOWN" | "CROSSSLOT" | "FENCE" | "LOADING" | "MASTERDOWN"
+            | "MISCONF" | "MOVED" | "NOAUTH" | "NOREPLICAS" | "READONLY" | "TRYAGAIN" | "WRONGTYPE",
+        ) => false,
+        // The denial of a command in a script names the script.
+        Some("NOPERM") => fault.to_string().contains("script"),
+        // Redis lets a script finish once it has written.
+        Some("OOM") => !route.capabilities(name, |capabilities| capabilities.is_genuine),
+        Some(_) => true,
     }
 }
 

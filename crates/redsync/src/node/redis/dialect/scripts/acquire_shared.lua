@@ -49,7 +49,7 @@ end
 
 -- A delayed request must not shorten a lease that was extended since.
 if not ends or ends < now + expiry * 1000 then
-  grant_to_reader(token, expiry, now, not is_read)
+  grant_to_reader(token, expiry, now, not is_read, not holder)
 end
 if is_counted then
   redis.call('ZADD', ENDS, 0, COUNTED)

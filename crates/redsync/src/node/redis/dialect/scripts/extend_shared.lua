@@ -28,7 +28,7 @@ if not has_lease and (holder and not is_read or ARGV[3] ~= '1') then
 end
 
 if not (ARGV[6] and is_read and has_lease and has_lease > now + ARGV[2] * 1000) then
-  grant_to_reader(token, ARGV[2], now, not is_read)
+  grant_to_reader(token, ARGV[2], now, not is_read, not holder)
 end
 if KEYS[4] then
   --#include lib/wake.lua

@@ -82,6 +82,11 @@ impl Script {
         }
     }
 
+    /// True if the script may grant or extend a lease, or queue a waiter.
+    pub(crate) fn may_grant(&self) -> bool {
+        self.effect != Effect::None
+    }
+
     /// Returns the command that loads the script into the server's cache without running it.
     pub(crate) fn load(&self) -> Command {
         Command::new("SCRIPT").arg("LOAD").arg(&self.source)

@@ -51,14 +51,22 @@ local function expire_with_readers(now)
   return true
 end
 
--- Grants a reader a lease, or restarts its expiry. `is_first`: there is no other reader.
-local function grant_to_reader(token, expiry, now, is_first)
+-- Grants a reader a lease, or restarts its expiry. `is_first`: there is no other reader. `was_free`:
+-- the name had no holder at all.
+local function grant_to_reader(token, expiry, now, is_first, was_free)
   if is_first then
     set_expiring(KEYS[1], READERS, expiry)
     -- SAFETY RULE (protocol §14): the set never becomes empty on the way. While a cluster moves the
     -- slot, a script can write to a key that exists, but cannot create it again. The reader may
     -- have its push by now.
-    redis.call('ZADD', ENDS, '+inf', token)
+    if type(redis.pcall('ZADD', ENDS, '+inf', token)) == 'table' then
+      -- If the set's key holds something else, no release could free the name. The second call
+      -- raises the error.
+      if was_free then
+        redis.call('DEL', KEYS[1])
+      end
+      redis.call('ZADD', ENDS, '+inf', token)
+    end
     redis.call('ZREMRANGEBYRANK', ENDS, '0', '-2')
   end
 
