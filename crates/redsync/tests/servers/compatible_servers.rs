@@ -129,3 +129,33 @@ async fn a_lease_is_released_if_its_script_fails_after_setting_it() {
         });
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_that_expires_inside_the_script_is_not_reported_as_extended() {
+    let server = RedisServer::start();
+    let front = Front::before(&server, &[Quirk::ExpiresBeforePexpire("job")]);
+    let redsync = client_for([front.url()]);
+    let guard = redsync.mutex("job").expiry(secs(600)).held().await;
+
+    let extended = guard.extend().await;
+
+    assert_eq!(
+        extended.is_ok(),
+        server.command(&["EXISTS", "job"]).int() == 1
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_extension_restores_the_readers_and_the_counter_if_they_expire_inside_the_script() {
+    for key in ["{job}:redsync:readers", COUNTER] {
+        let server = RedisServer::start();
+        let front = Front::before(&server, &[Quirk::ExpiresBeforePexpire(key)]);
+        let redsync = client_for([front.url()]);
+        let mutex = redsync.mutex("job").expiry(secs(600)).shared().fenced();
+        let guard = mutex.held().await;
+
+        guard.extend().await.unwrap();
+
+        assert!(server.command(&["PTTL", key]).int() > 0, "{key}");
+    }
+}

@@ -23,10 +23,14 @@ local now = now_micros(key)
 local is_new, fence, text = set_expiring(lease, ARGV[1], ARGV[2], 'NX'), 0, nil
 if not is_new then
   local holder = call('GET', lease)
-  if holder ~= ARGV[1] then
+  if holder == ARGV[1] then
+    fence = counter_at(key)
+  elseif holder then
     return {string.sub(holder, 1, 512), call('PTTL', lease)}
+  else
+    -- On Garnet, a key can expire while a script runs.
+    is_new = set_expiring(lease, ARGV[1], ARGV[2])
   end
-  fence = counter_at(key)
 end
 
 if fence == 0 then
@@ -43,6 +47,7 @@ set_expiring(key, text or string.format('%.0f', fence), ARGV[4])
 
 -- A delayed request must not shorten a lease that was extended since.
 if not is_new and call('PTTL', lease) < tonumber(ARGV[2]) then
-  call('PEXPIRE', lease, ARGV[2])
+  -- Not PEXPIRE: the lease may have expired meanwhile.
+  set_expiring(lease, ARGV[1], ARGV[2])
 end
 return fence

@@ -70,18 +70,21 @@ for i = 3, #ARGV, 6 do
   callers[token] = true
   local reads = is_read and is_shared(token) and reads_until(token, now)
 
+  -- SAFETY RULE (protocol §8): a holder's request, which has this round, may arrive after it has
+  -- regained its lease, and must not shorten that.
+  local restarts = ARGV[i + 3] ~= '4294967295'
+  -- SAFETY RULE (protocol §5): on Garnet, a key can expire while a script runs.
+  if token == holder and restarts and not yields and redis.call('PEXPIRE', LEASE, expiry) == 0 then
+    holder, has_value = false, false
+  end
+
   if (token == holder or reads) and not yields then
-    -- SAFETY RULE (protocol §8): a holder's request, which has this round, may arrive after it has
-    -- regained its lease, and must not shorten that.
-    local restarts = ARGV[i + 3] ~= '4294967295'
     if reads then
       if restarts then
         grant_to_reader(token, expiry, now, false)
       end
       -- It may still have a queue entry, which counts only if it has not expired.
       callers[token] = 'holds'
-    elseif restarts then
-      redis.call('PEXPIRE', LEASE, expiry)
     end
 
     if ARGV[i + 4] ~= '0' and counter_at(FENCE) then

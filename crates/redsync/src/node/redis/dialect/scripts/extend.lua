@@ -19,10 +19,12 @@
 --#include lib/raise.lua: raised
 
 local holder = redis.call('GET', KEYS[1])
+if holder == ARGV[1] and (not ARGV[6] or redis.call('PTTL', KEYS[1]) < tonumber(ARGV[2])) then
+  -- SAFETY RULE (protocol §5): on Garnet, a key can expire while a script runs.
+  holder = redis.call('PEXPIRE', KEYS[1], ARGV[2]) == 1 and holder
+end
+
 if holder == ARGV[1] then
-  if not ARGV[6] or redis.call('PTTL', KEYS[1]) < tonumber(ARGV[2]) then
-    redis.call('PEXPIRE', KEYS[1], ARGV[2])
-  end
   if KEYS[4] then
     --#include lib/wake.lua
   end

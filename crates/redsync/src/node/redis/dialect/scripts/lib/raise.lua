@@ -6,7 +6,10 @@
 local function raised(key, fence, retention)
   local counter = counter_at(key)
   if counter and counter >= tonumber(fence) then
-    redis.call('PEXPIRE', key, retention)
+    -- The counter may have expired since it was read.
+    if redis.call('PEXPIRE', key, retention) == 0 then
+      set_expiring(key, string.format('%.0f', counter), retention)
+    end
     return counter
   end
 

@@ -35,8 +35,8 @@ local function last_end()
   return tonumber(redis.call('ZRANGE', ENDS, '-1', '-1', 'WITHSCORES')[2] or 0)
 end
 
--- Lets the lease expire with the last reader's. Returns false if no reader is left; the lease then
--- stays as it is.
+-- Lets the lease expire with the last reader's. Returns false if no reader is left; the name then
+-- stays taken.
 local function expire_with_readers(now)
   local left = math.ceil((last_end() - now) / 1000)
   if left <= 0 then
@@ -47,8 +47,8 @@ local function expire_with_readers(now)
   -- Not PEXPIRE: with a millisecond left, that can delete the key at once. The script may go on and
   -- grant the next reader a lease, and the name would be free.
   set_expiring(KEYS[1], READERS, expiry)
-  redis.call('PEXPIRE', ENDS, expiry)
-  return true
+  -- On Garnet, the set can expire while a script runs.
+  return redis.call('PEXPIRE', ENDS, expiry) == 1
 end
 
 -- Grants a reader a lease, or restarts its expiry. `is_first`: there is no other reader. `was_free`:
@@ -70,17 +70,24 @@ local function grant_to_reader(token, expiry, now, is_first, was_free)
     redis.call('ZREMRANGEBYRANK', ENDS, '0', '-2')
   end
 
-  redis.call('ZADD', ENDS, string.format('%.0f', now + expiry * 1000), token)
+  local ends = string.format('%.0f', now + expiry * 1000)
+  redis.call('ZADD', ENDS, ends, token)
   if is_first then
-    redis.call('PEXPIRE', ENDS, expiry)
-    return
+    if redis.call('PEXPIRE', ENDS, expiry) == 1 then
+      return
+    end
+  else
+    -- Removes expired leases, such as those of crashed readers.
+    for _, dead in ipairs(redis.call('ZRANGEBYSCORE', ENDS, '1', string.format('%.0f', now), 'LIMIT', '0', '16')) do
+      redis.call('ZREM', ENDS, dead)
+    end
+    if expire_with_readers(now) then
+      return
+    end
   end
 
-  -- Removes expired leases, such as those of crashed readers.
-  for _, dead in ipairs(redis.call('ZRANGEBYSCORE', ENDS, '1', string.format('%.0f', now), 'LIMIT', '0', '16')) do
-    redis.call('ZREM', ENDS, dead)
-  end
-
+  -- SAFETY RULE (protocol §5): the set has expired meanwhile, and taken this reader's lease along.
+  redis.call('ZADD', ENDS, ends, token)
   expire_with_readers(now)
 end
 
