@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
+use redsync::Redsync;
 use redsync::inspect::Search;
-use redsync_testkit::{Front, Provider, Quirk, RedisServer, secs, wait_until};
+use redsync::redis::{RedisNode, RedisRs};
+use redsync_testkit::{Client, Front, Provider, Quirk, RedisServer, secs, wait_until};
 
-use crate::support::{DEADLINE, Held, assert_taken, client_for, soon, wait_for_release};
+use crate::support::{
+    DEADLINE, Held, assert_free, assert_taken, client_for, soon, wait_for_release,
+};
 
 /// More milliseconds than 32 bits can count.
 const LONG: Duration = secs(40 * 24 * 3_600);
@@ -158,4 +162,102 @@ async fn an_extension_restores_the_readers_and_the_counter_if_they_expire_inside
 
         assert!(server.command(&["PTTL", key]).int() > 0, "{key}");
     }
+}
+
+/// Connects to database 1 of `server`.
+fn database_1(server: &RedisServer) -> Client {
+    let mut client = Client::connect(server.address()).unwrap();
+    client.ask(&["SELECT", "1"]).unwrap();
+    client
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_take_turns_in_a_database_that_scripts_ignore() {
+    let server = RedisServer::start();
+    let unnamed = vec![
+        Quirk::ScriptsInDatabaseZero,
+        Quirk::Refuses("INFO", "NOPERM no"),
+    ];
+    for quirks in [Provider::GarnetWithLua.quirks(), unnamed] {
+        let front = Front::before(&server, &quirks);
+        let [first, second] = [(); 2].map(|()| client_for([format!("{}/1", front.url())]));
+        let guard = first.mutex("job").expiry(secs(600)).held().await;
+
+        assert_taken(&second.mutex("job").fenced()).await;
+        let listing = second.list(&Search::matching("*").unwrap()).await.unwrap();
+        assert_eq!(listing.held().count(), 1);
+        let mutex = second.mutex("job").expiry(secs(600));
+        let waiter = tokio::spawn(async move { mutex.held().await });
+        wait_until("the waiter is in the queue", DEADLINE, || {
+            server.waiting("job") == 1
+        });
+        guard.extend().await.unwrap();
+        guard.unlock().await.unwrap();
+
+        soon(waiter).await.unwrap().unlock().await.unwrap();
+        let again = first.mutex("job").try_lock().await.unwrap();
+        again.expect("the lock is free").unlock().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_garnet_whose_scripts_respect_the_database_keeps_its_locks_there() {
+    let server = RedisServer::start();
+    let front = Front::before(&server, &[Quirk::InfoAdds("garnet_version:9.0.0")]);
+    let redsync = client_for([format!("{}/1", front.url())]);
+
+    let guard = redsync.mutex("job").expiry(secs(600)).held().await;
+
+    let holder = database_1(&server).ask(&["GET", "job"]).unwrap();
+    assert_eq!(holder.text(), guard.token().as_str());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_client_that_locks_in_the_database_of_the_url_is_excluded_and_respected() {
+    let garnet = Provider::GarnetWithLua.start();
+    let mut older = database_1(&garnet.servers()[0]);
+    let mut takes = |name| {
+        !older
+            .ask(&["SET", name, "older", "NX", "PX", "600000"])
+            .unwrap()
+            .is_nil()
+    };
+    let redsync = client_for([format!("{}/1", garnet.url())]);
+
+    let _ours = redsync.mutex("ours").expiry(secs(600)).held().await;
+    assert!(!takes("ours"));
+
+    assert!(takes("theirs"));
+    let theirs = redsync.mutex("theirs");
+    assert_taken(&theirs).await;
+    assert_taken(&theirs.clone().fenced()).await;
+    assert_taken(&theirs.clone().shared()).await;
+
+    let selects = || garnet.fronts()[0].command_count("SELECT");
+    let before = selects();
+    let waiter = tokio::spawn(async move { theirs.held().await });
+    // Each request of the waiter selects both databases.
+    wait_until("the waiter has asked three times", DEADLINE, || {
+        selects() >= before + 6
+    });
+    assert!(!waiter.is_finished());
+    older.ask(&["DEL", "theirs"]).unwrap();
+    soon(waiter).await.unwrap().unlock().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_s_own_connection_locks_where_scripts_run() {
+    let garnet = Provider::GarnetWithLua.start();
+    let url = format!("{}/1", garnet.url());
+    let client = redis::Client::open(&*url).unwrap();
+    let connection = client.get_multiplexed_async_connection().await.unwrap();
+    let own = Redsync::new([RedisNode::with_client(RedisRs::new("own", connection))]).unwrap();
+    let other = client_for([garnet.url()]);
+
+    for _ in 0..2 {
+        let guard = own.mutex("job").expiry(secs(600)).held().await;
+        assert_taken(&other.mutex("job")).await;
+        guard.unlock().await.unwrap();
+    }
+    assert_free(&other.mutex("job")).await;
 }

@@ -29,6 +29,8 @@ pub(crate) struct Capabilities {
     pub(crate) has_pushes: bool,
     /// True if the server does not know SCRIPT. The client then sends each script's source.
     pub(crate) needs_sources: bool,
+    /// True if the connection has followed the server's scripts to database 0; see `databases`.
+    pub(crate) has_left_database: bool,
     /// True if its scripts ignore `min-replicas-to-write`; see `lax_servers`.
     pub(crate) has_lax_scripts: bool,
     /// True if that option is also set. Batches and pushes then grant nothing, because no check
@@ -97,6 +99,7 @@ impl Capabilities {
             is_cluster: server_info.map_or(says_cluster, |server_info| server_info.is_cluster),
             has_pushes: hello.is_some(),
             needs_sources: false,
+            has_left_database: false,
             has_lax_scripts: lax.is_some(),
             checks_each_grant: lax.is_some_and(|it| it.needs_replicas),
             was_replica: AtomicBool::new(false),

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::capabilities::{Capabilities, Probe};
+use super::databases::follow_scripts;
 use super::epoch::{EpochSource, PrimaryEpoch};
 use super::handshake::{Established, Handshake, HandshakeMode, RawConnection};
 use super::open::{Connection, ConnectionDriver};
@@ -286,6 +287,8 @@ impl Dialler {
 
         capabilities.needs_sources =
             check_scripts(&mut open, mode, answers.next(), account).await?;
+        let product = server_info.as_ref().map(|server_info| server_info.product);
+        capabilities.has_left_database = follow_scripts(&mut open, product, account).await?;
 
         capabilities.has_pushes &=
             self.failed_subscriptions.load(Ordering::Relaxed) < MAX_FAILED_SUBSCRIPTIONS;

@@ -277,6 +277,18 @@ impl RawConnection {
         self.wait_for(self.wire.send(command)).await
     }
 
+    /// Sends `commands` in one round trip, and returns their replies.
+    pub(crate) async fn request_all<const N: usize>(
+        &mut self,
+        commands: [&Command; N],
+    ) -> Result<[Value; N], RequestError> {
+        let mut values = [const { Value::Nil }; N];
+        for (value, reply) in values.iter_mut().zip(self.wire.send_all(commands)) {
+            *value = self.wait_for(reply).await?;
+        }
+        Ok(values)
+    }
+
     async fn wait_for(&mut self, mut reply: Pending) -> Result<Value, RequestError> {
         LatencyEstimate::step(async {
             tokio::select! {

@@ -5,9 +5,11 @@
 //! when it breaks, or when `silence` says so. `requests` sends each request with its checks: `epoch`,
 //! `predecessor` and `promotion` for failovers, `replicas` for replication, and `lax_servers` for
 //! servers that accept writes which they should refuse. `exchange` is the future of one request.
-//! `uptime` shares readings of the uptime.
+//! `uptime` shares readings of the uptime. `databases` handles a server whose scripts ignore
+//! `SELECT`.
 
 pub(crate) mod capabilities;
+mod databases;
 pub(crate) mod dial;
 pub(crate) mod discovery;
 pub(crate) mod epoch;

@@ -14,9 +14,10 @@ use super::permissions::{
     with_missing_permissions,
 };
 use super::queue::RepeatedCalls;
-use crate::node::redis::connection::capabilities::Probe;
+use crate::node::redis::connection::capabilities::{Probe, ProbedCapability};
 use crate::node::redis::connection::open::Preloaded;
 use crate::node::redis::dialect::client::Reply;
+use crate::node::redis::dialect::faults::is_command_refusal;
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::replies::{
     fence_arguments, holder_with_time, millis, parse_fence, unexpected,
@@ -158,7 +159,62 @@ async fn set_if_free(route: &Route, claim: &Claim) -> Result<SetOutcome, NodeFau
             Reply::Text(holder) => Ok(SetOutcome::Value(holder)),
             reply => Err(unexpected("SET", &reply)),
         },
-        probe => Box::pin(set_and_read(route, claim, probe == Probe::Untested)).await,
+        probe => Box::pin(set_cautiously(route, claim, probe == Probe::Untested)).await,
+    }
+}
+
+/// Does what [`set_and_read`] does, unless scripts may not see what `SET` writes.
+///
+/// SAFETY RULE (protocol §5): they would grant the lock again. The acquire script decides then.
+async fn set_cautiously(
+    route: &Route,
+    claim: &Claim,
+    is_probe: bool,
+) -> Result<SetOutcome, NodeFault> {
+    if let Some(shares_database) = route.own_client_shares_database() {
+        return set_on_own_client(route, claim, shares_database).await;
+    }
+
+    if route.account().database != 0
+        && let Some(connection) = route.connection(&claim.name).await?
+        && connection.capabilities.has_left_database
+    {
+        return Ok(SetOutcome::Unclear);
+    }
+    set_and_read(route, claim, is_probe).await
+}
+
+/// The client's database is the program's to choose. Until a `SET` has granted a lease, a script
+/// follows it in the same round trip, and tests whether it sees that lease.
+async fn set_on_own_client(
+    route: &Route,
+    claim: &Claim,
+    shares_database: &ProbedCapability,
+) -> Result<SetOutcome, NodeFault> {
+    match shares_database.get() {
+        Probe::Passed => return set_and_read(route, claim, false).await,
+        Probe::Failed => return Ok(SetOutcome::Unclear),
+        Probe::Untested | Probe::Running => {}
+    }
+
+    let read = scripts::HOLDERS.by_source(&[Keys::new(&claim.name).lease()]);
+    let (found, seen) =
+        tokio::join!(biased; set_and_read(route, claim, false), route.execute(read));
+    if !matches!(found, Ok(SetOutcome::Free)) {
+        return found;
+    }
+
+    let is_seen = match seen {
+        Ok(seen) => seen == Reply::Array(vec![Reply::Text(claim.token.as_str().into())]),
+        // Where no script runs, none grants the lock again.
+        Err(fault) if is_command_refusal(&fault) => true,
+        Err(fault) => return Err(fault.perhaps_applied()),
+    };
+    shares_database.settle(is_seen);
+    if is_seen {
+        found
+    } else {
+        Ok(SetOutcome::Unclear)
     }
 }
 
@@ -211,6 +267,12 @@ async fn set_and_read(
 }
 
 async fn acquire_by_script(route: &Route, claim: &Claim) -> Result<Acquired, NodeFault> {
+    if let Some(search) = route.older_holder(claim)
+        && let Some(holder) = search.await?
+    {
+        return Ok(Acquired::Taken(holder));
+    }
+
     let keys = [Keys::new(&claim.name).lease()];
     let reply = run_on_primary(route, &claim.name, &scripts::ACQUIRE, &keys, |command| {
         let command = command
@@ -274,6 +336,12 @@ async fn acquire_fenced(
     claim: &Claim,
     proposal: Proposal,
 ) -> Result<Acquired, NodeFault> {
+    if let Some(search) = route.older_holder(claim)
+        && let Some(holder) = search.await?
+    {
+        return Ok(Acquired::Taken(holder));
+    }
+
     if let Some(acquired) = acquire_in_batch(route, claim, proposal).await? {
         return Ok(acquired);
     }
@@ -329,6 +397,12 @@ async fn acquire_with_all_keys(
     claim: &Claim,
     script: &'static Script,
 ) -> Result<Acquired, NodeFault> {
+    if let Some(search) = route.older_holder(claim)
+        && let Some(holder) = search.await?
+    {
+        return Ok(Acquired::Taken(holder));
+    }
+
     let keys = Keys::new(&claim.name).all();
     let (fence, retention) = fence_arguments(claim.fence);
     let arguments = |command: Command| {
@@ -491,7 +565,7 @@ enum SetOutcome {
     /// Nothing, so the token holds the lease now.
     Free,
     Value(Vec<u8>),
-    /// The name was taken, but the holder is unknown.
+    /// The holder is unknown, so the acquire script has to decide.
     Unclear,
 }
 

@@ -63,6 +63,8 @@ enum Server {
         channels: Channels,
         /// As in `Capabilities::counts_receivers`.
         counts_receivers: ProbedCapability,
+        /// Whether scripts run in the database that the client has selected.
+        shares_database: ProbedCapability,
         /// SAFETY RULE (protocol §7): this random number is part of the names of this node's
         /// channels. So a grant counts for the node that pushed it, even if the program passes the
         /// messages of all its connections to one receiver.
@@ -103,6 +105,7 @@ impl Route {
             readings: UptimeReadings::default(),
             channels: Channels::default(),
             counts_receivers: ProbedCapability::untested_if(true),
+            shares_database: ProbedCapability::untested_if(true),
             number: rand::random(),
         };
         Self::from_server(server, Arc::default())

@@ -6,14 +6,15 @@ use std::time::Instant;
 use super::cluster::Cluster;
 use super::{Route, Server};
 use crate::node::redis::config::address::Address;
-use crate::node::redis::connection::capabilities::Capabilities;
+use crate::node::redis::connection::capabilities::{Capabilities, ProbedCapability};
 use crate::node::redis::connection::reconnecting::ReconnectingConnection;
 use crate::node::redis::dialect::info::ServerInfo;
 use crate::node::redis::dialect::slots::HostAndPort;
 use crate::node::redis::dialect::{info, replies};
 use crate::node::redis::wire::Command;
-use crate::node::{NodeFault, Uptime, identities};
+use crate::node::{Claim, Holder, NodeFault, Uptime, identities};
 use crate::protocol::LockName;
+use crate::runtime::cold::Cold;
 use crate::sync::join_all;
 
 impl Route {
@@ -27,6 +28,33 @@ impl Route {
     /// Returns false for the program's own client, whose handshake redsync never sees.
     pub(crate) const fn knows_capabilities(&self) -> bool {
         !matches!(self.server, Server::Client { .. })
+    }
+
+    /// For the program's own client, returns whether scripts run in the database of its commands.
+    pub(crate) const fn own_client_shares_database(&self) -> Option<&ProbedCapability> {
+        match &self.server {
+            Server::Client {
+                shares_database, ..
+            } => Some(shares_database),
+            _ => None,
+        }
+    }
+
+    /// Returns the search for an older client that holds the claim's lock where scripts do not see
+    /// it. `None` if there can be none; see `connection::databases`.
+    pub(crate) fn older_holder<'a>(
+        &'a self,
+        claim: &'a Claim,
+    ) -> Option<Cold<'a, Result<Option<Holder>, NodeFault>>> {
+        let server = self.single().filter(|it| it.account().database != 0)?;
+        if server.capabilities(|it| it.has_left_database) == Some(false) {
+            return None;
+        }
+
+        Some(Box::pin(async move {
+            let connection = server.connection().await?;
+            connection.older_holder(claim, server.account()).await
+        }))
     }
 
     /// Returns true if the node is connected to one server, which is not in a cluster.

@@ -1,8 +1,8 @@
--- Returns the holders of a semaphore's slots. Changes nothing.
+-- Returns the holders of leases, such as a semaphore's slots. Changes nothing.
 --
 -- KEYS   the leases
 -- Reply  for each: the holder's token, or nil
--- Called by holders::read_holders.
+-- Called by holders::read_holders and acquire::set_on_own_client.
 
 local call, reply = redis.call, {}
 for i = 1, #KEYS do
