@@ -47,7 +47,10 @@ async fn fences_follow_the_clock_without_time_although_expiries_are_capped() {
     let server = RedisServer::builder()
         .user("app", "secret", "~* &* +@all -time")
         .start();
-    let thirty_days = vec![Quirk::CapsExpiryAt(30 * 24 * 3_600_000)];
+    let thirty_days = vec![
+        Quirk::CapsExpiryAt(30 * 24 * 3_600_000),
+        Quirk::BarsInScripts("PEXPIRETIME"),
+    ];
     for quirks in [Provider::Dragonfly.quirks(), thirty_days, Vec::new()] {
         server.command(&["FLUSHALL"]);
         let front = Front::before(&server, &quirks);

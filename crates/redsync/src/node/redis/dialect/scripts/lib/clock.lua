@@ -27,11 +27,17 @@ local function now_micros(key)
   -- A reading is then too late. So it starts in the year 2255, and counts only if an expiry a
   -- minute after the previous reading confirms that.
   local now, is_confirmed = time_by_expiry(9000000000000), false
-  for _ = 1, 4000 do
+  for reading = 1, 4000 do
     local previous = now
     now = time_by_expiry(previous + 60000)
     is_confirmed = now > previous - 60000
-    if is_confirmed then
+
+    -- A shortcut, if the server has PEXPIRETIME and the user may run it.
+    local ends = not is_confirmed and reading == 1 and redis.pcall('PEXPIRETIME', key)
+    if type(ends) == 'number' and ends > 0 then
+      now, is_confirmed = ends - redis.call('PTTL', key), true
+    end
+    if is_confirmed or now < 0 then
       break
     end
   end
@@ -46,7 +52,7 @@ local function now_micros(key)
   end
 
   if not is_confirmed then
-    redis.call('TIME')
+    error('it caps expiries, so its clock cannot be read without TIME; permit +time', 0)
   end
   return now * 1000
 end
