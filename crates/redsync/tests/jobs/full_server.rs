@@ -106,6 +106,21 @@ async fn a_job_runs_once_if_the_server_fills_up_during_its_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_full_server_records_the_run_of_a_user_who_may_not_read_its_time() {
+    for_each_kind(async |server, job| {
+        server.command(&["ACL", "SETUSER", "app", "-time"]);
+        let turn = turn(job).await;
+
+        fill(server);
+        turn.finish().await.unwrap();
+
+        server.command(&["CONFIG", "SET", "maxmemory", "0"]);
+        assert!(job().begin().await.unwrap().is_none());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_job_runs_once_if_the_server_fills_up_at_the_end_of_its_run() {
     for_each_kind(async |server, job| {
         let (guard, record) = turn(job).await.split();

@@ -9,6 +9,7 @@
 //! If blocks are smaller than 4 KiB, it does not reserve all of `-shm`.
 
 use super::store::Store;
+use super::wal::CHECKPOINT_PAGES;
 use crate::node::NodeFault;
 
 /// The minimum number of free pages.
@@ -24,7 +25,14 @@ impl Store {
         request: impl FnOnce(&mut Self) -> Result<T, NodeFault>,
     ) -> Result<T, NodeFault> {
         self.reserve_space()?;
-        let is_copy_due = self.is_log_long(super::wal::CHECKPOINT_PAGES);
+
+        // A process that takes only one lock may exit during the copy, and would leave its lease.
+        if !self.has_released {
+            self.shorten_log(CHECKPOINT_PAGES);
+            return request(self);
+        }
+
+        let is_copy_due = self.is_log_long(CHECKPOINT_PAGES);
         let reply = request(self)?;
 
         // After an earlier copy, the request's own write would have had to restart the log.

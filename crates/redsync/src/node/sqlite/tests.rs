@@ -252,17 +252,43 @@ async fn the_timeout_of_a_query_begins_when_a_new_store_is_open() {
 }
 
 #[tokio::test]
-async fn a_call_for_a_lock_gets_extra_time_only_to_create_a_store() {
+async fn a_call_gets_extra_time_only_to_create_a_store() {
     let directory = directory();
     for is_new in [true, false] {
         let node = SqliteNode::new(directory.path().join("locks.db"));
 
-        node.connecting(Some(&name())).unwrap().await.ok();
+        node.connecting(None).unwrap().await.ok();
 
         let openings = node.request(|worker| Ok(worker.store.openings)).await;
         assert_eq!(openings.unwrap(), u64::from(is_new));
         assert!(node.connecting(None).is_none());
+        node.acquire(&place(1, 1, 1).claim).await.unwrap();
     }
+}
+
+/// Such a process may exit while it waits for the disk. Nobody would release a lease from before.
+#[test]
+fn a_process_that_takes_one_lock_copies_the_log_before_its_grant() {
+    let directory = directory();
+    let path = directory.path().join("locks.db");
+    let mut files = BTreeSet::new();
+    for _ in 0..100 {
+        let (node, file) = (
+            SqliteNode::with_clock(&path, DrivenClock::new()),
+            path.clone(),
+        );
+        let granted = node.request(move |worker| {
+            let read = || std::fs::read(&file).unwrap();
+            let at_grant = worker.store.grant(|_| Ok(read()))?;
+            Ok((at_grant, read()))
+        });
+        let (at_grant, at_reply) = block_on(granted).unwrap();
+        assert!(at_grant == at_reply);
+        files.insert(at_reply);
+        block_on(node.acquire(&place(1, 1, 1).claim)).unwrap();
+        block_on(node.release(&name(), &token(1), Succession::HandOver)).unwrap();
+    }
+    assert!(files.len() > 1, "the log was never copied");
 }
 
 #[tokio::test]

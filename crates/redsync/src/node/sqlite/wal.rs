@@ -3,8 +3,8 @@
 //! SQLite would copy a long log to the database within a commit. On a busy disk, its fsyncs would
 //! make a renewal fail. So the store does that itself: with a grant, and after a renewal's reply.
 //!
-//! A copy takes two fsyncs, and the restart of the log that follows it takes one. A grant's reply is
-//! sent between the two, so that neither it nor the caller's next request waits for all three.
+//! A copy takes two fsyncs, and the restart of the log that follows it takes one. If a process takes
+//! one lock after another, a grant's reply is sent between the two, so that no request waits for all three.
 //!
 //! Before 3.51.3, SQLite can lose a committed change if one connection copies the log while another
 //! one writes: the "WAL-reset bug". A lost lease means two holders. A program's other dependencies

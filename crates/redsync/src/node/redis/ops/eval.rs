@@ -46,7 +46,7 @@ pub(crate) async fn run_script(
         }
         (Err(mut fault), _) => {
             // SAFETY RULE (protocol §5): a script that fails is not rolled back.
-            if script.may_grant() && may_follow_a_write(route, name, &fault) {
+            if script.may_grant() && may_follow_a_write(route, &fault) {
                 fault = fault.perhaps_applied();
             }
             if fault.remedy().is_some() {
@@ -60,7 +60,7 @@ pub(crate) async fn run_script(
 
 /// Returns true unless a script's error is known to precede its first write.
 #[cold]
-fn may_follow_a_write(route: &Route, name: &LockName, fault: &NodeFault) -> bool {
+fn may_follow_a_write(route: &Route, fault: &NodeFault) -> bool {
     match fault.code() {
         // The server refuses the call or its first write, or the script has cleaned up.
         None
@@ -71,8 +71,11 @@ fn may_follow_a_write(route: &Route, name: &LockName, fault: &NodeFault) -> bool
         // The denial of a command in a script names the script.
         Some("NOPERM") => fault.to_string().contains("script"),
         // Redis lets a script finish once it has written.
-        Some("OOM") => !route.capabilities(name, |capabilities| capabilities.is_genuine),
-        Some(_) => true,
+        Some("OOM") => route
+            .known_info()
+            .is_some_and(|known| !known.product.has_code_of_redis()),
+        // Before Redis 7.0, that refusal is a part of the script's error.
+        Some(_) => !fault.to_string().contains("-OOM "),
     }
 }
 

@@ -108,12 +108,8 @@ pub(crate) fn recall(
     age: Duration,
 ) {
     if let Some(connection) = route.silent_connection(name, age) {
-        let (script, keys) = (script_for(token), Keys::new(name).all());
-        // Nobody would follow NOSCRIPT up, and a connection loads only the exclusive release.
-        let call = match connection.capabilities.needs_sources || token.is_shared() {
-            true => script.by_source(&keys),
-            false => script.by_hash(&keys),
-        };
+        // By its source, because nobody would follow NOSCRIPT up.
+        let call = script_for(token).by_source(&Keys::new(name).all());
         drop(
             connection
                 .wire

@@ -19,8 +19,9 @@ local holder = redis.call('GET', LEASE)
 local reply = {holder and string.sub(holder, 1, 513), redis.call('PTTL', LEASE), math.ceil(redis.call('ZCARD', QUEUE) / 2)}
 reply[#reply + 1] = counter_at(FENCE) or 0
 
--- The user may lack the permissions for this, and may still inspect locks.
-local has_clock, now = pcall(now_micros, FENCE)
+-- The user may lack the permissions for this, and may still inspect locks. A job needs the time to
+-- record its run, also on a full server.
+local has_clock, now = pcall(now_micros, FENCE, true)
 now = has_clock and now or 0
 reply[#reply + 1] = now
 

@@ -7,7 +7,10 @@
 --
 -- Some providers refuse TIME in scripts. The fallback sets the string `key` to expire at a known
 -- time, derives the clock from its PTTL, in milliseconds, and restores the key.
-local function now_micros(key)
+--
+-- A full server refuses that, except in a script that has written already. With `even_if_full`, a
+-- harmless write comes first.
+local function now_micros(key, even_if_full)
   local time = redis.pcall('TIME')
   if time[1] then
     return time[1] * 1000000 + time[2]
@@ -16,7 +19,16 @@ local function now_micros(key)
   local value, left = redis.call('GET', key), redis.call('PTTL', key)
   local function time_by_expiry(at)
     -- An absent counter and the counter 0 mean the same.
-    if redis.pcall('SET', key, value or '0', 'PXAT', string.format('%.0f', at)).err then
+    local failure = redis.pcall('SET', key, value or '0', 'PXAT', string.format('%.0f', at)).err
+    if failure and even_if_full and string.find(failure, 'OOM') then
+      even_if_full = false
+      if value then
+        redis.pcall('PEXPIRE', key, string.format('%.0f', left > 0 and left or at))
+      else
+        redis.pcall('DEL', key)
+      end
+      return time_by_expiry(at)
+    elseif failure then
       -- Redis 6.0 lacks PXAT. Calling TIME again raises the error that explains the failure.
       redis.call('TIME')
     end
