@@ -12,8 +12,7 @@ use crate::support::calendar::Calendar;
 use crate::support::scripted::Kind;
 use crate::support::stores::Stores;
 use crate::support::{
-    DEADLINE, Held, assert_matches, before_expiry, connect, connect_to,
-    connect_with_query_timeouts, soon,
+    DEADLINE, Held, assert_matches, before_expiry, connect_to, connect_with_query_timeouts, soon,
 };
 use redsync::inspect::{LeaderState, Observer};
 use redsync::{Election, ErrorKind, Fence, Leadership, Wait};
