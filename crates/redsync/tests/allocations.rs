@@ -38,8 +38,9 @@ fn a_lock_makes_no_more_allocations_than_before() {
     // All tasks of the client run on this thread.
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let [first, second, mutex] = ["contended", "contended", "name"].map(|name| {
+        let builder = Redsync::builder().query_timeout(redsync_testkit::secs(10));
         runtime
-            .block_on(Redsync::connect([server.url()]))
+            .block_on(builder.urls([server.url()]).connect())
             .unwrap()
             .mutex(name)
             .timeout_factor(0.5)

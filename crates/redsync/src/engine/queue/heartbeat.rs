@@ -2,23 +2,24 @@
 //! waiters in one batch for each node, sends their yields, and passes each reply back to the queue.
 
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use super::{Queue, WaiterHandle};
-use crate::clock::Clock;
+use crate::clock::{Clock, Sleep};
 use crate::engine::Engine;
 use crate::engine::acquire::Vote;
 use crate::engine::broadcast::uptime_if;
 use crate::engine::patience::{Patience, TimedOut};
 use crate::error::NodeError;
 use crate::events::RequestKind;
-use crate::node::{Entered, NodeFault, Place, Placed};
+use crate::node::{Answer, Entered, NodeFault, Place, Placed};
 use crate::protocol::Instant;
 use crate::protocol::leases::RequestNumber;
 use crate::protocol::timetable::{Asked, LINGER};
 use crate::restart_detector::RestartDetector;
+use crate::runtime::cold::Cold;
 use crate::runtime::scheduler::{Job, Scheduler};
 
 /// The task that renews the queue entries of one lock and sends its yields.
@@ -180,8 +181,19 @@ pub(super) struct Request {
     pub(super) index: usize,
     pub(super) kind: RequestKind,
     pub(super) parts: Vec<Part>,
-    reply: Pin<Box<dyn Future<Output = Reply> + Send>>,
-    is_answered: bool,
+    engine: Arc<Engine>,
+    sent: Instant,
+    timeout: Duration,
+    patience: Patience,
+    stage: Stage,
+}
+
+enum Stage {
+    /// Within its timeout. The timer is created after the request is sent.
+    Open(Answer<'static, Vote<Entered>>, Option<Sleep>),
+    /// After its timeout, on a node that answers late.
+    Overdue(Cold<'static, Reply>),
+    Answered,
 }
 
 impl Request {
@@ -206,7 +218,7 @@ impl Request {
 
         let node = Arc::clone(&engine.nodes[index]);
         let client = engine.client.clone();
-        let mut answer = Box::pin(async move {
+        let answer = Box::pin(async move {
             let server_generation =
                 RestartDetector::generation_before_request(&*node, has_detector).await?;
             let entered = match kind {
@@ -232,40 +244,15 @@ impl Request {
             })
         });
 
-        let (engine, sent) = (Arc::clone(engine), engine.clock.now());
-        let reply = async move {
-            let node = || engine.node_name(index);
-            let in_time = engine.timeout_at(Some(sent + timeout), &mut answer).await;
-            if let Some(Ok(vote)) = &in_time {
-                let now = engine.clock.now();
-                engine
-                    .node_clocks
-                    .record_reply(index, sent, now, vote.reply.micros);
-                engine.record_reply(index, sent, now.saturating_since(sent), timeout);
-            } else {
-                engine.record_failure(index);
-            }
-            if let Some(reply) = in_time {
-                return reply.map_err(|source| NodeError::failed(node(), source));
-            }
-
-            let request = TimedOut {
-                index,
-                sent,
-                reply: answer,
-            };
-            match engine.wait_longer(request, kind, patience) {
-                Some(rest) => rest.await,
-                None => Err(NodeError::timeout(node(), timeout)),
-            }
-        };
-
         Self {
             index,
             kind,
             parts,
-            reply: Box::pin(reply),
-            is_answered: false,
+            engine: Arc::clone(engine),
+            sent: engine.clock.now(),
+            timeout,
+            patience,
+            stage: Stage::Open(answer, None),
         }
     }
 
@@ -274,9 +261,52 @@ impl Request {
     }
 
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Reply> {
-        let reply = self.reply.as_mut().poll(context);
-        self.is_answered |= reply.is_ready();
-        reply
+        let reply = match &mut self.stage {
+            Stage::Open(answer, timer) => match answer.as_mut().poll(context) {
+                Poll::Ready(reply) => self.record_timely(reply),
+                Poll::Pending => {
+                    let sleep = || self.engine.clock.sleep_until(self.sent + self.timeout);
+                    ready!(timer.get_or_insert_with(sleep).as_mut().poll(context));
+                    if self.wait_longer() {
+                        return self.poll(context);
+                    }
+                    let node = self.engine.node_name(self.index);
+                    Err(NodeError::timeout(node, self.timeout))
+                }
+            },
+            Stage::Overdue(rest) => ready!(rest.as_mut().poll(context)),
+            Stage::Answered => return Poll::Pending,
+        };
+        self.stage = Stage::Answered;
+        Poll::Ready(reply)
+    }
+
+    fn record_timely(&self, reply: Result<Vote<Entered>, NodeFault>) -> Reply {
+        let (engine, index, sent) = (&self.engine, self.index, self.sent);
+        let vote = reply.map_err(|source| {
+            engine.record_failure(index);
+            NodeError::failed(engine.node_name(index), source)
+        })?;
+
+        let now = engine.clock.now();
+        engine
+            .node_clocks
+            .record_reply(index, sent, now, vote.reply.micros);
+        engine.record_reply(index, sent, now.saturating_since(sent), self.timeout);
+        Ok(vote)
+    }
+
+    /// Handles the timeout. Returns true if the request goes on, because its node answers late.
+    #[cold]
+    fn wait_longer(&mut self) -> bool {
+        self.engine.record_failure(self.index);
+        let Stage::Open(reply, _) = std::mem::replace(&mut self.stage, Stage::Answered) else {
+            return false;
+        };
+        let (index, sent) = (self.index, self.sent);
+        let request = TimedOut { index, sent, reply };
+        let rest = self.engine.wait_longer(request, self.kind, self.patience);
+        rest.map(|rest| self.stage = Stage::Overdue(rest)).is_some()
     }
 }
 
@@ -284,7 +314,7 @@ impl Request {
 /// it needs a new token.
 impl Drop for Request {
     fn drop(&mut self) {
-        if self.is_answered {
+        if matches!(self.stage, Stage::Answered) {
             return;
         }
 
