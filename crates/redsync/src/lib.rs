@@ -136,7 +136,6 @@ mod options;
 mod random;
 #[cfg(feature = "redis")]
 pub mod redis;
-mod restart_detector;
 mod runtime;
 mod sync;
 mod sys;

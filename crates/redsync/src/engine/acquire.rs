@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use crate::engine::broadcast::{NodeResult, OnReply, QuorumCall, uptime_if};
 use crate::engine::patience::Patience;
+use crate::engine::restart_detector::RestartDetector;
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
 use crate::node::{Acquired, Uptime};
 use crate::protocol::leases::RequestNumber;
-use crate::restart_detector::RestartDetector;
 
 /// What a caller does if its attempt finds the lock taken.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -12,28 +12,18 @@
 //! 4. [`state`] records each reply, and the protocol's `Course` returns `Hold` once a majority of
 //!    the leases is valid. If the caller wants a fence and the nodes' counters differ, [`fence`]
 //!    raises them first.
-//! 5. [`renewal`] schedules the guard's first renewal.
+//! 5. [`holding`] renews the guard until it ends or is lost.
+//! 6. [`ending`] releases its leases.
 //!
-//! # Renewal
-//!
-//! 1. A task of [`deadlines`] wakes at the earliest deadline of all guards.
-//! 2. [`renewal`] decides which renewals are due, and [`loss`] reports each guard whose validity has
-//!    ended.
-//! 3. [`extend`] sends it through [`broadcast`]. The replies move the guard's validity in
-//!    [`state`].
-//!
-//! # Hand-over
+//! # Handover
 //!
 //! 1. A caller that finds the lock taken enters each node's queue. [`queue`] keeps its entries
 //!    alive.
-//! 2. The holder calls [`release`]. Each node grants the lease to its first waiter and pushes the
-//!    grant.
-//! 3. In the waiter's process, [`waiters`] receives the push and finds the lock's queue.
+//! 2. The holder calls [`ending::release`]. Each node grants the lease to its first waiter and pushes
+//!    the grant.
+//! 3. In the waiter's process, [`queue::waiters`] receives the push and finds the lock's queue.
 //! 4. [`queue`] records the grant, and wakes the caller once it has a majority.
 //! 5. `lock/acquire/queue.rs` continues with step 4 of a lock.
-//!
-//! If more callers arrive than the lock can serve, [`overload`] tells waiters when to leave the
-//! queue.
 //!
 //! [`role`] has all that is special about semaphores and `lock_all`, and [`lock_order`] the order in
 //! which the engine's mutexes nest.
@@ -42,28 +32,17 @@ pub(crate) mod acquire;
 pub(crate) mod broadcast;
 pub(crate) mod caller;
 pub(crate) mod connect;
-pub(crate) mod deadlines;
 pub(crate) mod ending;
-pub(crate) mod extend;
 pub(crate) mod fence;
-mod late_replies;
+pub(crate) mod holding;
 mod lock_order;
-mod loss;
-pub(crate) mod minimum_hold;
-pub(crate) mod node_clocks;
-pub(crate) mod orphaned_releases;
-mod overload;
 pub(crate) mod patience;
 pub(crate) mod queue;
-mod queue_visit;
 mod record_lease;
-pub(crate) mod release;
-pub(crate) mod renewal;
-mod repair;
+pub(crate) mod restart_detector;
 pub(crate) mod role;
 pub(crate) mod settings;
 pub(crate) mod state;
-pub(crate) mod waiters;
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -74,13 +53,13 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use crate::clock::{Clock, timeout_at};
-use crate::engine::deadlines::Renewer;
-use crate::engine::node_clocks::NodeClocks;
-use crate::engine::orphaned_releases::OrphanedReleases;
+use crate::engine::ending::orphans::OrphanedReleases;
+use crate::engine::ending::release::PendingReleases;
+use crate::engine::holding::renewer::Renewer;
 use crate::engine::patience::Lateness;
-use crate::engine::release::PendingReleases;
+use crate::engine::queue::node_clocks::NodeClocks;
+use crate::engine::queue::waiters::Waiters;
 use crate::engine::settings::Defaults;
-use crate::engine::waiters::Waiters;
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
 use crate::node::identities::Identities;

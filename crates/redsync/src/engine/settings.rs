@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::broadcast::Replies;
+use crate::engine::restart_detector::RestartDetector;
 use crate::engine::role::Role;
 use crate::error::Error;
 use crate::node::Claim;
@@ -19,7 +20,6 @@ use crate::protocol::{
     Drift, DriftFactor, Expiry, Fence, InvalidOption, LeaseEnds, LockName, OwnerLabel, Payload,
     Proposal, Quarantine, RequestTimeout, Ticket, TimeoutFactor, Token,
 };
-use crate::restart_detector::RestartDetector;
 use crate::tokens::{drawn_reader_token, drawn_token};
 use crate::wait::{WaitLimit, WaitMode};
 

@@ -15,8 +15,8 @@ mod split_vote;
 
 use std::sync::Arc;
 
+use crate::engine::queue::waiters::Waiters;
 use crate::engine::settings::Settings;
-use crate::engine::waiters::Waiters;
 use crate::error::Error;
 use crate::lock::guard::Guard;
 use crate::protocol::{Instant, Ticket};

@@ -14,10 +14,10 @@ use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use crate::engine::caller::Caller;
+use crate::engine::ending::minimum_hold::MinimumHold;
+use crate::engine::ending::orphans::OnOutcome;
 use crate::engine::ending::{LeaseEnd, WorkState};
-use crate::engine::minimum_hold::MinimumHold;
-use crate::engine::orphaned_releases::OnOutcome;
-use crate::engine::renewal::BlockingWork;
+use crate::engine::holding::renewal::BlockingWork;
 use crate::engine::state::TokenState;
 use crate::error::{Error, Lost};
 use crate::events;

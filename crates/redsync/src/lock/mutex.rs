@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use tracing::Instrument;
 
+use crate::engine::queue::waiters::Waiters;
 use crate::engine::settings::Settings;
 use crate::engine::state::TokenState;
-use crate::engine::waiters::Waiters;
 use crate::error::Error;
 use crate::events;
 use crate::lock::acquire::{Acquiring, try_once, wait_and_lock};

@@ -12,13 +12,13 @@ use crate::engine::Engine;
 use crate::engine::acquire::Vote;
 use crate::engine::broadcast::uptime_if;
 use crate::engine::patience::{Patience, TimedOut};
+use crate::engine::restart_detector::RestartDetector;
 use crate::error::NodeError;
 use crate::events::RequestKind;
 use crate::node::{Answer, Entered, NodeFault, Place, Placed};
 use crate::protocol::Instant;
 use crate::protocol::leases::RequestNumber;
 use crate::protocol::timetable::{Asked, LINGER};
-use crate::restart_detector::RestartDetector;
 use crate::runtime::cold::Cold;
 use crate::runtime::scheduler::{Job, Scheduler};
 

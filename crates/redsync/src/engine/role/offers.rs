@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::engine::lock_order::Ordered;
-use crate::engine::waiters::Waiters;
+use crate::engine::queue::waiters::Waiters;
 use crate::node::{Offer, Offered};
 use crate::protocol::{Expiry, Fence, Instant, LockName, Slots};
 use crate::random;

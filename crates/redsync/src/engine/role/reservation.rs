@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
 
 use crate::engine::lock_order::Ordered;
-use crate::engine::queue_visit::Visit;
+use crate::engine::queue::visit::Visit;
 use crate::engine::role::SharedByRoles;
 use crate::engine::role::offers::Offers;
 use crate::engine::state::TokenState;

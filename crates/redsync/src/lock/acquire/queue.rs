@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::caller::Caller;
+use crate::engine::queue::waiters::Waiters;
 use crate::engine::settings::{AttemptConfig, Settings};
-use crate::engine::waiters::Waiters;
 use crate::error::Error;
 use crate::events;
 use crate::lock::guard::Guard;

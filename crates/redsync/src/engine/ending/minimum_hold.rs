@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::broadcast::{Answers, NodeResult, Replies};
+use crate::engine::ending::release::MIN_RETRY_DELAY;
 use crate::engine::patience::Patience;
-use crate::engine::release::MIN_RETRY_DELAY;
 use crate::engine::settings::AttemptConfig;
 use crate::engine::state::TokenState;
 use crate::error::{Error, Operation};
@@ -22,14 +22,14 @@ use crate::runtime::cold::Cold;
 /// The leases of a guard that has ended, which must last until a given instant.
 #[derive(Clone)]
 pub(crate) struct MinimumHold {
-    pub(super) state: Arc<TokenState>,
+    pub(in crate::engine) state: Arc<TokenState>,
     /// The nodes that may have the lease.
     voters: Vec<usize>,
-    pub(super) until: Instant,
+    pub(in crate::engine) until: Instant,
     /// True if a node may apply an older request after the client's last one.
     may_be_overtaken: bool,
     /// True once a majority has answered.
-    pub(super) is_answered: bool,
+    pub(in crate::engine) is_answered: bool,
 }
 
 impl TokenState {
@@ -63,7 +63,7 @@ impl TokenState {
 
 impl MinimumHold {
     /// Creates the hold for a guard that has ended already.
-    pub(super) fn new(state: Arc<TokenState>, until: Instant) -> Self {
+    pub(in crate::engine) fn new(state: Arc<TokenState>, until: Instant) -> Self {
         let voters = state.lock().leases.holders();
         Self {
             state,
@@ -75,7 +75,7 @@ impl MinimumHold {
     }
 
     /// Sets the leases to expire at the end of the hold, which may be earlier than before.
-    pub(super) fn send(&self) -> Answers<Extended> {
+    pub(in crate::engine) fn send(&self) -> Answers<Extended> {
         let mut config = self.config();
         config.claim.purpose = Purpose::Hold;
         self.state
@@ -87,7 +87,7 @@ impl MinimumHold {
     /// SAFETY RULE (protocol §8): a retry never shortens a lease, because another process may have
     /// adopted it by now. redsync's nodes check that in the same step. For any other node, the client
     /// looks first.
-    pub(super) fn send_again(&self, timeout: Duration) -> Answers<Extended> {
+    pub(in crate::engine) fn send_again(&self, timeout: Duration) -> Answers<Extended> {
         let engine = &self.state.engine;
         let mut claim = self.state.with_agreed_fence(self.config().claim);
         claim.purpose = Purpose::HoldRetry;
@@ -105,7 +105,7 @@ impl MinimumHold {
 
     /// Retries once if the request may have had no effect. If no majority answers that either, or
     /// a renewal is overdue, a task goes on, for which neither a shutdown nor the exit waits.
-    pub(super) async fn follow_up(&self) {
+    pub(in crate::engine) async fn follow_up(&self) {
         let engine = &self.state.engine;
         let pause = match self {
             // A renewal that a node applies late would set the lease to the usual expiry, which may

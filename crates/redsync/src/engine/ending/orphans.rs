@@ -14,9 +14,9 @@ use tokio::runtime;
 use tokio::sync::oneshot;
 
 use crate::engine::broadcast::{NodeResult, OnReply, QuorumCall, Replies};
+use crate::engine::ending::minimum_hold::MinimumHold;
+use crate::engine::ending::release::Targets;
 use crate::engine::lock_order::Ordered;
-use crate::engine::minimum_hold::MinimumHold;
-use crate::engine::release::Targets;
 use crate::engine::state::TokenState;
 use crate::error::{Error, Lost, Operation};
 use crate::events;
@@ -28,21 +28,21 @@ use crate::runtime::fallback::fallback_runtime;
 use crate::sync::Mutex;
 
 /// A release in the background. It may be interrupted and sent again.
-pub(super) struct BackgroundRelease {
-    pub(super) state: Arc<TokenState>,
+pub(in crate::engine) struct BackgroundRelease {
+    pub(in crate::engine) state: Arc<TokenState>,
     /// Present if the leases are extended for `hold_at_least` instead of released.
-    pub(super) hold: Option<MinimumHold>,
-    pub(super) on_outcome: Option<OnOutcome>,
+    pub(in crate::engine) hold: Option<MinimumHold>,
+    pub(in crate::engine) on_outcome: Option<OnOutcome>,
 }
 
 impl BackgroundRelease {
     /// Returns until when the lock must stay taken, if the leases are extended instead of released.
-    pub(super) fn closed_until(&self) -> Option<protocol::Instant> {
+    pub(in crate::engine) fn closed_until(&self) -> Option<protocol::Instant> {
         self.hold.as_ref().map(|hold| hold.until)
     }
 
     /// Keeps the lock taken for at least `delay` from now.
-    pub(super) fn keep_closed_for(&mut self, delay: Duration) {
+    pub(in crate::engine) fn keep_closed_for(&mut self, delay: Duration) {
         if delay.is_zero() {
             return;
         }
@@ -56,7 +56,7 @@ impl BackgroundRelease {
     }
 
     /// Completes when every node has answered or timed out.
-    pub(super) async fn send(&mut self, progress: Option<OrphanReport>) {
+    pub(in crate::engine) async fn send(&mut self, progress: Option<OrphanReport>) {
         let state = Arc::clone(&self.state);
         match &self.hold {
             None => {
@@ -106,7 +106,7 @@ impl BackgroundRelease {
     }
 
     /// Repeats the request for nodes that may have missed it, or may apply an older one after it.
-    pub(super) async fn follow_up(&mut self) {
+    pub(in crate::engine) async fn follow_up(&mut self) {
         match &self.hold {
             None => self.state.retry_release().await,
             Some(hold) => hold.follow_up().await,
@@ -126,7 +126,7 @@ pub(crate) enum OnOutcome {
 }
 
 impl OnOutcome {
-    pub(super) fn handle(self, state: &TokenState, outcome: Result<(), Error>) {
+    pub(in crate::engine) fn handle(self, state: &TokenState, outcome: Result<(), Error>) {
         match self {
             Self::Ignore => {}
             Self::Report => state.report_release(&outcome),
@@ -177,7 +177,10 @@ struct Burst {
 
 impl OrphanedReleases {
     /// Returns the scope for a release whose task is spawned in `runtime`.
-    pub(super) fn scope(self: &Arc<Self>, runtime: Option<runtime::Id>) -> Arc<OrphanScope> {
+    pub(in crate::engine) fn scope(
+        self: &Arc<Self>,
+        runtime: Option<runtime::Id>,
+    ) -> Arc<OrphanScope> {
         self.is_given_up.store(false, Ordering::Relaxed);
 
         let mut scopes = self.scopes.lock();
@@ -206,7 +209,7 @@ impl OrphanedReleases {
     }
 
     /// Runs `release` in the fallback runtime, because its own runtime has ended and dropped it.
-    pub(super) fn start(
+    pub(in crate::engine) fn start(
         self: Arc<Self>,
         ended: Option<runtime::Id>,
         mut release: BackgroundRelease,
@@ -326,15 +329,15 @@ impl State {
 }
 
 /// Shared by the unfinished releases of one runtime.
-pub(super) struct OrphanScope {
+pub(in crate::engine) struct OrphanScope {
     orphaned_releases: Arc<OrphanedReleases>,
-    pub(super) runtime: Option<runtime::Id>,
+    pub(in crate::engine) runtime: Option<runtime::Id>,
     waits: AtomicBool,
 }
 
 impl OrphanScope {
     /// Makes the drop of the last reference wait for the orphaned releases.
-    pub(super) fn wait_on_drop(&self) {
+    pub(in crate::engine) fn wait_on_drop(&self) {
         self.waits.store(true, Ordering::Relaxed);
     }
 }
@@ -349,7 +352,7 @@ impl Drop for OrphanScope {
 
 /// Reports the progress of an orphaned release to the blocked thread. Drop it when all nodes have
 /// replied.
-pub(super) struct OrphanReport {
+pub(in crate::engine) struct OrphanReport {
     orphaned_releases: Arc<OrphanedReleases>,
     number: u64,
     is_decided: bool,

@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 
-use crate::engine::extend::RegisteredExtension;
+use crate::engine::holding::extend::RegisteredExtension;
 use crate::engine::patience::{Patience, TimedOut};
 use crate::engine::state::TokenState;
 use crate::error::NodeError;
@@ -17,9 +17,9 @@ use crate::protocol::Instant;
 
 /// What an extension does about a node that has not answered by the timeout.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum IfLate {
+pub(in crate::engine) enum IfLate {
     Fail,
-    /// See [`patience`](super::patience).
+    /// See [`patience`](crate::engine::patience).
     Wait(Patience),
     /// It fails, but the reply counts when it arrives.
     CountLater,
@@ -27,12 +27,12 @@ pub(super) enum IfLate {
 
 /// A guard's last overdue requests.
 #[derive(Default)]
-pub(super) struct OverdueRequests {
+pub(in crate::engine) struct OverdueRequests {
     /// When the extension was sent, and when the retake.
-    pub(super) extension: Option<Instant>,
+    pub(in crate::engine) extension: Option<Instant>,
     retake: Option<Instant>,
     /// When the client stops expecting a reply to any of them.
-    pub(super) expected_until: Instant,
+    pub(in crate::engine) expected_until: Instant,
 }
 
 impl OverdueRequests {
@@ -55,7 +55,7 @@ impl OverdueRequests {
 
 impl TokenState {
     /// Starts the task that waits for the reply to `request`, or else records that it is lost.
-    pub(super) fn keep_overdue(
+    pub(in crate::engine) fn keep_overdue(
         self: &Arc<Self>,
         extension: &Arc<RegisteredExtension>,
         mut request: TimedOut<Extended>,

@@ -7,6 +7,10 @@
 //! each waiter's [`TokenState`], and the caller is woken once it has a majority or must start over.
 
 mod heartbeat;
+pub(crate) mod node_clocks;
+mod overload;
+pub(super) mod visit;
+pub(crate) mod waiters;
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -21,10 +25,10 @@ use crate::engine::Engine;
 use crate::engine::acquire::Vote;
 use crate::engine::broadcast::Count;
 use crate::engine::lock_order::{MANY_TOKENS, Ordered};
-use crate::engine::overload::Load;
-use crate::engine::queue_visit::Visit;
+use crate::engine::queue::overload::Load;
+use crate::engine::queue::visit::Visit;
+use crate::engine::queue::waiters::Waiters;
 use crate::engine::state::TokenState;
-use crate::engine::waiters::Waiters;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
 use crate::node::{Entered, Grant, Holder, Place, Placed, Remedy, Uptime};

@@ -12,7 +12,7 @@ use crate::protocol::Instant;
 
 /// A token's completed wait in a queue.
 #[derive(Clone)]
-pub(super) struct QueueVisit {
+pub(in crate::engine) struct QueueVisit {
     queue: Weak<Queue>,
     /// When the call began.
     arrived: Instant,
@@ -24,14 +24,19 @@ pub(super) struct QueueVisit {
 
 /// How a wait in a queue has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Visit {
+pub(in crate::engine) enum Visit {
     Served,
     GaveUp,
 }
 
 impl TokenState {
     /// Records that the caller, whose call began at `arrived`, has left `queue`.
-    pub(super) fn record_queue_visit(&self, queue: &Arc<Queue>, arrived: Instant, outcome: Visit) {
+    pub(in crate::engine) fn record_queue_visit(
+        &self,
+        queue: &Arc<Queue>,
+        arrived: Instant,
+        outcome: Visit,
+    ) {
         let visit = QueueVisit {
             queue: Arc::downgrade(queue),
             arrived,
@@ -51,7 +56,7 @@ impl TokenState {
 
     /// Records that a release has found the lease on one more node. If a majority had granted it to
     /// a waiter that has left, that was a missed hand-over.
-    pub(super) fn record_released_lease(&self) {
+    pub(in crate::engine) fn record_released_lease(&self) {
         if self.config.settings.role.is_obsolete() {
             return;
         }
@@ -81,7 +86,7 @@ impl TokenState {
     }
 
     /// Records that the work under this token was cancelled.
-    pub(super) fn record_cancelled_work(&self, now: Instant) {
+    pub(in crate::engine) fn record_cancelled_work(&self, now: Instant) {
         let Some(visit) = self.lock().queue_visit.take() else {
             return;
         };

@@ -16,12 +16,16 @@
 //! unlocked, and [`EndOfRuntime::decide`] when a runtime drops the resulting request. The rest of
 //! the file carries them out.
 
+pub(crate) mod minimum_hold;
+pub(crate) mod orphans;
+pub(crate) mod release;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::{SystemClock, timeout_at};
-use crate::engine::minimum_hold::MinimumHold;
-use crate::engine::orphaned_releases::{BackgroundRelease, OnOutcome, OrphanScope};
+use crate::engine::ending::minimum_hold::MinimumHold;
+use crate::engine::ending::orphans::{BackgroundRelease, OnOutcome, OrphanScope};
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::protocol::Instant;

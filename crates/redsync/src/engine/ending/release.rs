@@ -4,8 +4,8 @@
 //! The release goes to each node that may have a lease or a queue entry for the token. It is
 //! retried with backoff until each of them has confirmed it or the leases have expired. With
 //! `hold_at_least`, an early release extends the leases instead; see
-//! [`minimum_hold`](super::minimum_hold).
-//! [`ending`](super::ending) decides when the release of a dropped guard is sent.
+//! [`minimum_hold`](crate::engine::ending::minimum_hold).
+//! [`ending`](crate::engine::ending) decides when the release of a dropped guard is sent.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -86,7 +86,7 @@ impl TokenState {
 
     /// Recalls an attempt from hung nodes, which would grant it when they resume. A guard is never
     /// recalled, because its release would then find no lease, and report a loss.
-    pub(super) fn recall(&self) {
+    pub(in crate::engine) fn recall(&self) {
         let Claim { name, token, .. } = &self.config.claim;
         let age = self.engine.clock.now().saturating_since(self.drawn);
         for node in &*self.engine.nodes {
@@ -115,7 +115,7 @@ impl TokenState {
     }
 
     /// Prepares the release.
-    pub(super) fn prepare_release(
+    pub(in crate::engine) fn prepare_release(
         self: &Arc<Self>,
         targets: Targets,
         now: Instant,
@@ -141,7 +141,7 @@ impl TokenState {
         })
     }
 
-    pub(super) fn send_release(
+    pub(in crate::engine) fn send_release(
         self: &Arc<Self>,
         nodes: impl IntoIterator<Item = usize>,
     ) -> Answers<Released> {
@@ -231,7 +231,7 @@ impl TokenState {
 
 /// The nodes that a release goes to.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Targets {
+pub(in crate::engine) enum Targets {
     /// Those that have confirmed a lease or a queue entry for the token.
     Known,
     /// All that may have one.
@@ -383,5 +383,5 @@ impl Drop for PendingRelease {
 }
 
 /// The backoff between retries of a release doubles within these bounds.
-pub(super) const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(in crate::engine) const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);

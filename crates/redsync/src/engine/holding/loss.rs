@@ -31,7 +31,7 @@ impl Drop for PendingLoss {
 impl TokenState {
     /// Reports the end of the guard. This may run the program's `on_lost` and its tracing
     /// subscriber.
-    pub(super) fn report_end(&self) {
+    pub(in crate::engine) fn report_end(&self) {
         let reported = catch_unwind(AssertUnwindSafe(|| match self.standing() {
             Standing::Lost if self.config.settings.role.is_obsolete() => {}
             Standing::Lost => {
@@ -94,7 +94,7 @@ impl TokenState {
 
     /// Records the error of the last extension, or clears it after a success. [`lost`](Self::lost)
     /// reports it as the cause.
-    pub(super) fn record_extension(&self, result: &Result<(), Error>) {
+    pub(in crate::engine) fn record_extension(&self, result: &Result<(), Error>) {
         // The loss is not its own cause.
         if let Err(Error::Lost(_)) = result {
             return;
@@ -138,7 +138,7 @@ impl TokenState {
 
     /// Wakes the tasks that wait for the loss. Each checks the guard, and registers again if it is
     /// still valid.
-    pub(super) fn wake_loss_waiters(&self) {
+    pub(in crate::engine) fn wake_loss_waiters(&self) {
         let wakers = self.lock().loss_wakers.take();
         wake(wakers);
     }
@@ -146,19 +146,19 @@ impl TokenState {
 
 /// The tasks that wait for one guard's loss.
 #[derive(Debug, Default)]
-pub(super) struct LossWakers {
+pub(in crate::engine) struct LossWakers {
     last_key: u64,
     wakers: BTreeMap<u64, Waker>,
 }
 
 impl LossWakers {
     /// Removes all wakers. Pass them to [`wake`] after unlocking the token's mutex.
-    pub(super) fn take(&mut self) -> BTreeMap<u64, Waker> {
+    pub(in crate::engine) fn take(&mut self) -> BTreeMap<u64, Waker> {
         std::mem::take(&mut self.wakers)
     }
 }
 
-pub(super) fn wake(wakers: BTreeMap<u64, Waker>) {
+pub(in crate::engine) fn wake(wakers: BTreeMap<u64, Waker>) {
     for waker in wakers.into_values() {
         // A waker that panics must not keep the other tasks asleep.
         let _ = catch_unwind(AssertUnwindSafe(|| waker.wake()));

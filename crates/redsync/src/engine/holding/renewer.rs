@@ -20,9 +20,9 @@ use tracing::instrument::WithSubscriber;
 
 use crate::clock::{Clock, timeout_at};
 use crate::engine::caller::Caller;
+use crate::engine::holding::loss::PendingLoss;
+use crate::engine::holding::renewal::Due;
 use crate::engine::lock_order::{MANY_TOKENS, Ordered};
-use crate::engine::loss::PendingLoss;
-use crate::engine::renewal::Due;
 use crate::engine::state::TokenState;
 use crate::error::Error;
 use crate::events;
@@ -173,11 +173,11 @@ impl Renewer {
 
     /// Stops starting renewals, except for guards under which a thread works. Losses are still
     /// reported.
-    pub(super) fn shut_down(&self) {
+    pub(in crate::engine) fn shut_down(&self) {
         self.is_shut_down.store(true, Ordering::SeqCst);
     }
 
-    pub(super) fn is_shut_down(&self) -> bool {
+    pub(in crate::engine) fn is_shut_down(&self) -> bool {
         self.is_shut_down.load(Ordering::SeqCst)
     }
 

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::engine::extend::RegisteredExtension;
+use crate::engine::holding::extend::RegisteredExtension;
 use crate::engine::patience::Patience;
 use crate::engine::state::TokenState;
 use crate::events::{self, RequestKind};
@@ -17,10 +17,10 @@ use crate::protocol::{Instant, Round, Ticket};
 
 /// The nodes in whose queues a holder waits, each with the time at which it last entered.
 #[derive(Default)]
-pub(super) struct HolderEntries(Vec<(usize, Instant)>);
+pub(in crate::engine) struct HolderEntries(Vec<(usize, Instant)>);
 
 impl TokenState {
-    pub(super) fn needs_repair(&self) -> bool {
+    pub(in crate::engine) fn needs_repair(&self) -> bool {
         // With a single node, no majority of other nodes could confirm a lost lease.
         let is_wanted = self.config.options().repair_on_extend && self.engine.quorum.nodes() > 1;
         // Until the fence is agreed, a retake would raise the node's counter to a wrong number.
@@ -31,7 +31,7 @@ impl TokenState {
     ///
     /// SAFETY RULE (protocol §3): a guard does this only after a majority has `confirmed` its leases.
     /// So a retaken lease adds a vote, and never replaces a lost one.
-    pub(super) async fn repair(self: Arc<Self>, confirmed: Arc<RegisteredExtension>) {
+    pub(in crate::engine) async fn repair(self: Arc<Self>, confirmed: Arc<RegisteredExtension>) {
         if !self.is_valid() {
             return;
         }
@@ -57,7 +57,7 @@ impl TokenState {
     }
 
     /// Takes the next step after node `index` has given this `reply` to `extension`.
-    pub(super) fn continue_repair(
+    pub(in crate::engine) fn continue_repair(
         self: &Arc<Self>,
         extension: &RegisteredExtension,
         index: usize,

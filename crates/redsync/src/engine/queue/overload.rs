@@ -10,24 +10,24 @@ use crate::protocol::overload::{Caller, Departure, LoadMonitor};
 use crate::protocol::{Instant, LockName};
 
 /// The load on one lock, as this client sees it.
-pub(super) struct Load {
+pub(in crate::engine) struct Load {
     name: LockName,
     monitor: Ordered<LoadMonitor>,
 }
 
 impl Load {
-    pub(super) fn new(name: &LockName) -> Self {
+    pub(in crate::engine) fn new(name: &LockName) -> Self {
         Self {
             name: name.clone(),
             monitor: Ordered::default(),
         }
     }
 
-    pub(super) fn is_overloaded(&self, now: Instant) -> bool {
+    pub(in crate::engine) fn is_overloaded(&self, now: Instant) -> bool {
         self.monitor.lock().is_overloaded(now)
     }
 
-    pub(super) fn departure(
+    pub(in crate::engine) fn departure(
         &self,
         caller: &Caller,
         round_trip: Duration,
@@ -37,14 +37,18 @@ impl Load {
     }
 
     /// Reports the end of the overload if it is over. Otherwise returns when to check again.
-    pub(super) fn check_for_end(&self, now: Instant) -> Option<Instant> {
+    pub(in crate::engine) fn check_for_end(&self, now: Instant) -> Option<Instant> {
         self.update(now, |_| {});
         self.monitor.lock().overload_ends_at()
     }
 
     /// Lets `record` change the monitor, and reports the end and the beginning of an overload.
     /// Returns true if waiters must begin to leave early.
-    pub(super) fn update(&self, now: Instant, record: impl FnOnce(&mut LoadMonitor)) -> bool {
+    pub(in crate::engine) fn update(
+        &self,
+        now: Instant,
+        record: impl FnOnce(&mut LoadMonitor),
+    ) -> bool {
         let mut monitor = self.monitor.lock();
         let ended = monitor.expire(now);
         let was_overloaded = monitor.is_overloaded(now);

@@ -1,6 +1,6 @@
 //! Extends a token's leases, for the caller or for a renewal. The request goes to each node that
 //! may have the lease, and succeeds if a majority confirms it while the guard is still valid.
-//! [`repair`](super::repair) may then retake the lease on nodes that lost it.
+//! [`repair`](crate::engine::holding::repair) may then retake the lease on nodes that lost it.
 //!
 //! Adopting the leases of another process is an extension too.
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::clock::{SystemClock, timeout_at};
 use crate::engine::broadcast::{Answers, NodeResult, OnReply, QuorumCall, Replies, uptime_if};
-use crate::engine::late_replies::IfLate;
+use crate::engine::holding::late_replies::IfLate;
 use crate::engine::patience::Patience;
 use crate::engine::settings::AttemptConfig;
 use crate::engine::state::{Inner, TokenState};
@@ -281,7 +281,7 @@ impl TokenState {
     }
 
     /// Sends an extension, and waits for a majority.
-    pub(super) fn send_registered(
+    pub(in crate::engine) fn send_registered(
         self: &Arc<Self>,
         request: Arc<RegisteredExtension>,
     ) -> impl Future<Output = Result<(), Error>> {
@@ -290,7 +290,7 @@ impl TokenState {
 
     /// Extends the leases of an attempt with `config`. Waits for more replies after a majority: until
     /// `is_enough` returns true, all nodes have replied, or `extra_wait` has passed.
-    pub(super) fn extend_until(
+    pub(in crate::engine) fn extend_until(
         self: &Arc<Self>,
         config: AttemptConfig,
         patience: Option<Patience>,
@@ -365,7 +365,7 @@ impl TokenState {
     }
 
     /// Prepares the requests of an extension. Their replies are recorded as they arrive.
-    pub(super) fn prepare_extension(
+    pub(in crate::engine) fn prepare_extension(
         self: &Arc<Self>,
         extension: &Arc<RegisteredExtension>,
     ) -> QuorumCall<Extended, impl OnReply<Extended> + use<>> {
@@ -394,7 +394,7 @@ impl TokenState {
     }
 
     /// Prepares a request to `voters` to extend their leases.
-    pub(super) fn send_extend(
+    pub(in crate::engine) fn send_extend(
         &self,
         voters: Vec<usize>,
         config: &AttemptConfig,
@@ -418,14 +418,14 @@ impl TokenState {
     ///
     /// SAFETY RULE (protocol §9): a node limits the proposal of a grant, but not that of an extension. So
     /// no extension carries the client's own time.
-    pub(super) fn with_agreed_fence(&self, mut claim: Claim) -> Claim {
+    pub(in crate::engine) fn with_agreed_fence(&self, mut claim: Claim) -> Claim {
         if let (Some(proposal), Some(fence)) = (&mut claim.fence, self.fence()) {
             proposal.fence = fence;
         }
         claim
     }
 
-    pub(super) fn record_extend_reply(
+    pub(in crate::engine) fn record_extend_reply(
         self: &Arc<Self>,
         extension: &RegisteredExtension,
         index: usize,
@@ -475,7 +475,11 @@ impl TokenState {
     }
 
     /// Converts the reply of node `index` into its vote.
-    pub(super) fn extension_vote(&self, index: usize, extended: Extended) -> Result<(), NodeError> {
+    pub(in crate::engine) fn extension_vote(
+        &self,
+        index: usize,
+        extended: Extended,
+    ) -> Result<(), NodeError> {
         match extended {
             Extended::Extended(_) | Extended::Retaken => Ok(()),
             Extended::NotHeld => Err(NodeError::not_held(self.engine.node_name(index))),
@@ -491,7 +495,7 @@ impl Inner {
     ///
     /// SAFETY RULE (protocol §3): choose its expiry without unlocking the token. Otherwise an outdated
     /// choice could count as newer than a caller's extension, and undo it.
-    pub(super) fn register_extension(
+    pub(in crate::engine) fn register_extension(
         &mut self,
         config: AttemptConfig,
         if_free: IfFree,
@@ -511,17 +515,17 @@ impl Inner {
 
 /// An extension that counts as unanswered. Send it at once.
 #[derive(Clone)]
-pub(super) struct RegisteredExtension {
-    pub(super) config: AttemptConfig,
-    pub(super) number: RequestNumber,
+pub(in crate::engine) struct RegisteredExtension {
+    pub(in crate::engine) config: AttemptConfig,
+    pub(in crate::engine) number: RequestNumber,
     voters: Vec<usize>,
-    pub(super) if_free: IfFree,
-    pub(super) if_late: IfLate,
+    pub(in crate::engine) if_free: IfFree,
+    pub(in crate::engine) if_late: IfLate,
 }
 
 /// A caller's extensions since the last successful one.
 #[derive(Clone, Copy)]
-pub(super) struct Outage {
+pub(in crate::engine) struct Outage {
     /// When they stop waiting for a restart.
     deadline: Instant,
     /// The same by the system clock, because a test's clock may stand still.

@@ -28,7 +28,7 @@ pub(crate) struct Waiters {
     has_queues: AtomicBool,
     /// Tokens that were handed on to another process. A late grant for them must not be released.
     handed_on: Ordered<VecDeque<Token>>,
-    pub(super) roles: Opaque<SharedByRoles>,
+    pub(in crate::engine) roles: Opaque<SharedByRoles>,
 }
 
 impl Waiters {
@@ -82,7 +82,7 @@ impl Waiters {
     }
 
     /// Removes the queue of `name` if it is empty.
-    pub(super) fn close(&self, name: &LockName) {
+    pub(in crate::engine) fn close(&self, name: &LockName) {
         let mut queues = self.queues.lock();
         if queues.get(name).is_some_and(|queue| queue.is_empty()) {
             queues.remove(name);
@@ -137,7 +137,7 @@ impl Waiters {
     }
 
     /// Records that this client has released the lease for `name` on node `index`.
-    pub(super) fn released(&self, name: &LockName, index: usize) {
+    pub(in crate::engine) fn released(&self, name: &LockName, index: usize) {
         if let Some(queue) = self.queue(name) {
             queue.released(index, self.engine.clock.now());
         }
@@ -159,7 +159,7 @@ impl Waiters {
 
     /// Releases a lease that node `index` has pushed and that no guard owns. That hands it to the
     /// next waiter.
-    pub(super) fn release_grant(
+    pub(in crate::engine) fn release_grant(
         &self,
         index: usize,
         grant: Grant,
@@ -173,7 +173,7 @@ impl Waiters {
         }
     }
 
-    pub(super) fn queue(&self, name: &LockName) -> Option<Arc<Queue>> {
+    pub(in crate::engine) fn queue(&self, name: &LockName) -> Option<Arc<Queue>> {
         self.queues.lock().get(name).cloned()
     }
 }
@@ -188,7 +188,7 @@ fn opaque<T: Send + Sync + 'static>(value: T) -> Opaque<T> {
 
 impl Engine {
     /// Registers the listeners, once. A node skips the queue entries of a client that has none.
-    pub(super) fn listen(&self) {
+    pub(in crate::engine) fn listen(&self) {
         let listen = |index| {
             let waiters = self.waiters.get().cloned().unwrap_or_default();
             let listener: Arc<dyn Listener> = Arc::new(GrantListener { index, waiters });

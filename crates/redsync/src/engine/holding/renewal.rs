@@ -1,17 +1,17 @@
 //! Renews one guard (protocol §8).
 //!
-//! Each guard plans its next renewal. At that time the [`Renewer`](super::deadlines::Renewer) asks it what is
+//! Each guard plans its next renewal. At that time the [`Renewer`](crate::engine::holding::renewer::Renewer) asks it what is
 //! due, and spawns a [`Renewal`], which plans the next one when it ends. If the guard's validity
-//! ends first, [`loss`](super::loss) reports that.
+//! ends first, [`loss`](crate::engine::holding::loss) reports that.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::engine::caller::Caller;
-use crate::engine::extend::RegisteredExtension;
-use crate::engine::late_replies::{IfLate, OverdueRequests};
-use crate::engine::loss::{PendingLoss, wake};
+use crate::engine::holding::extend::RegisteredExtension;
+use crate::engine::holding::late_replies::{IfLate, OverdueRequests};
+use crate::engine::holding::loss::{PendingLoss, wake};
 use crate::engine::settings::AttemptConfig;
 use crate::engine::state::{Inner, TokenState};
 use crate::error::{Error, NodeError, Operation};
@@ -66,7 +66,7 @@ impl TokenState {
     }
 
     /// Stops renewing the guard, and reports its end. Call this after it is released or detached.
-    pub(super) fn stop_renewing(self: &Arc<Self>) {
+    pub(in crate::engine) fn stop_renewing(self: &Arc<Self>) {
         let was_scheduled = self.engine.renewer.remove(self);
         let (is_lost, wakers) = {
             let inner = &mut *self.lock();
@@ -137,18 +137,18 @@ impl TokenState {
     }
 
     /// Returns true if a renewal that began now would ask for `expiry`.
-    pub(super) fn would_renew_with(&self, expiry: Expiry) -> bool {
+    pub(in crate::engine) fn would_renew_with(&self, expiry: Expiry) -> bool {
         let now = self.engine.clock.now();
         !self.has_ended_renewals() && self.renewal_expiry(&self.lock(), now) == Some(expiry)
     }
 
     /// Returns true if a shutdown has ended the guard's renewals.
-    pub(super) fn has_ended_renewals(&self) -> bool {
+    pub(in crate::engine) fn has_ended_renewals(&self) -> bool {
         self.engine.is_shut_down() && !self.has_blocking_work()
     }
 
     /// Records that a majority has confirmed an extension after its timeout.
-    pub(super) fn renewed_late(self: &Arc<Self>) {
+    pub(in crate::engine) fn renewed_late(self: &Arc<Self>) {
         let now = self.engine.clock.now();
         let was_failing = {
             let inner = &mut *self.lock();
@@ -171,7 +171,7 @@ impl TokenState {
     }
 
     /// Retries a failed renewal at once, because its reply will not come.
-    pub(super) fn retry_renewal(self: &Arc<Self>) {
+    pub(in crate::engine) fn retry_renewal(self: &Arc<Self>) {
         let now = self.engine.clock.now();
         {
             let renewal = &mut self.lock().renewal;
@@ -192,7 +192,7 @@ impl TokenState {
     ///
     /// Neither option limits what an extension has promised. The guard may trust less than that at
     /// first, if an older request with a shorter expiry is unanswered. Renewals then make up for it.
-    pub(super) fn capped_expiry(&self, inner: &Inner, now: Instant) -> Option<Expiry> {
+    pub(in crate::engine) fn capped_expiry(&self, inner: &Inner, now: Instant) -> Option<Expiry> {
         let Inner {
             leases, renewal, ..
         } = inner;
@@ -219,7 +219,7 @@ impl TokenState {
 
     /// Returns what is due at `now`. A renewal may start up to `early` before its time. If one is
     /// due, this records it as in flight.
-    pub(super) fn due(&self, now: Instant, early: Duration) -> Due {
+    pub(in crate::engine) fn due(&self, now: Instant, early: Duration) -> Due {
         let Inner {
             leases, renewal, ..
         } = &mut *self.lock();
@@ -260,7 +260,7 @@ impl TokenState {
 
     /// Runs the renewal that [`due`](Self::due) recorded. Cancel safe: dropping the future plans
     /// the next one.
-    pub(super) fn renew(self: Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
+    pub(in crate::engine) fn renew(self: Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
         let number = self.lock().renewal.last_number;
         let renewal = Renewal {
             began: self.engine.clock.now(),
@@ -330,7 +330,7 @@ impl TokenState {
 
     /// Registers the caller's extension. It may shorten the leases, and the caller may drop it before
     /// the replies arrive. So the renewal is planned for the new expiry now, and again afterwards.
-    pub(super) fn begin_extension(
+    pub(in crate::engine) fn begin_extension(
         self: &Arc<Self>,
         config: AttemptConfig,
     ) -> (Arc<RegisteredExtension>, Extension<'_>) {
@@ -385,7 +385,7 @@ impl TokenState {
     }
 
     /// Call this when a node's `denial` of the lease has shortened the guard's validity.
-    pub(super) fn lease_denied(self: &Arc<Self>, denial: &NodeError) {
+    pub(in crate::engine) fn lease_denied(self: &Arc<Self>, denial: &NodeError) {
         if self.standing() == Standing::Lost {
             let error = Error::denied(self.name(), Operation::Extend, vec![denial.clone()]);
             self.record_extension(&Err(error));
@@ -436,7 +436,7 @@ impl TokenState {
     }
 
     /// Returns true if blocking work runs under the guard.
-    pub(super) fn has_blocking_work(&self) -> bool {
+    pub(in crate::engine) fn has_blocking_work(&self) -> bool {
         self.lock().renewal.threads > 0
     }
 
@@ -502,7 +502,7 @@ impl Promise {
 }
 
 /// A caller's extension in flight. Dropping it plans the next renewal anew.
-pub(super) struct Extension<'a> {
+pub(in crate::engine) struct Extension<'a> {
     state: &'a Arc<TokenState>,
     until: Instant,
     unanswered_since: Option<Instant>,
@@ -510,7 +510,7 @@ pub(super) struct Extension<'a> {
 }
 
 impl Extension<'_> {
-    pub(super) fn finish(mut self, is_confirmed: bool) {
+    pub(in crate::engine) fn finish(mut self, is_confirmed: bool) {
         self.unanswered_since = None;
         self.is_confirmed = is_confirmed;
     }
@@ -559,7 +559,7 @@ pub(crate) enum Due {
 }
 
 /// The renewal schedule of one guard.
-pub(super) struct RenewalState {
+pub(in crate::engine) struct RenewalState {
     /// When the next renewal is due. `None` if the guard is not renewed, or while a renewal is in
     /// flight.
     renew_at: Option<Instant>,
@@ -570,12 +570,12 @@ pub(super) struct RenewalState {
     is_failing: bool,
     /// True if the last renewal succeeded after its timeout.
     was_late: bool,
-    pub(super) overdue: OverdueRequests,
+    pub(in crate::engine) overdue: OverdueRequests,
     /// The last expiry that the caller asked for. Renewals ask for the same.
-    pub(super) expiry: Expiry,
+    pub(in crate::engine) expiry: Expiry,
     promise: Promise,
     /// When the last extension that its caller has dropped was sent. Nothing reads its replies.
-    pub(super) last_cancelled: Instant,
+    pub(in crate::engine) last_cancelled: Instant,
     /// When the guard was acquired.
     since: Instant,
     /// The task or thread that holds the guard.
@@ -588,11 +588,11 @@ pub(super) struct RenewalState {
     /// After a shutdown: when the `LostSignal` tells these threads to stop.
     stop_at: Option<Instant>,
     /// The error of the last extension, if it failed.
-    pub(super) last_error: Option<Arc<Error>>,
+    pub(in crate::engine) last_error: Option<Arc<Error>>,
 }
 
 impl RenewalState {
-    pub(super) fn new(expiry: Expiry) -> Self {
+    pub(in crate::engine) fn new(expiry: Expiry) -> Self {
         Self {
             renew_at: None,
             in_flight: None,
