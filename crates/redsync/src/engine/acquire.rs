@@ -43,10 +43,9 @@ impl TokenState {
             async move {
                 let has_detector = state.config.settings.restart_detector.is_some();
                 // A try has no second chance, so it goes on although the connection is late.
-                let server_generation =
-                    RestartDetector::generation_before_request(&*node, has_detector)
-                        .await
-                        .unwrap_or_else(|_| RestartDetector::known_generation(&*node));
+                let generation = RestartDetector::generation_before_request(&*node, has_detector)
+                    .await
+                    .unwrap_or_else(|_| RestartDetector::known_generation(&*node));
                 let acquired = node.acquire(&state.config.claim).await?;
                 let needs_uptime =
                     matches!(acquired, Acquired::Granted(_)) && state.config.settings.restart_guard;
@@ -54,7 +53,7 @@ impl TokenState {
                 Ok(Vote {
                     reply: acquired,
                     uptime,
-                    server_generation,
+                    generation,
                 })
             }
         });
@@ -98,17 +97,17 @@ impl TokenState {
         let Vote {
             reply,
             uptime,
-            server_generation,
+            generation,
         } = result.inspect_err(|error| self.failed(index, number, error))?;
 
         let now = self.engine.clock.now();
         match reply {
             Acquired::Granted(fence) => {
-                self.observe(index, server_generation, None);
+                self.observe(index, generation, None);
                 self.granted(index, number, fence, uptime, now)
             }
             Acquired::Taken(holder) => {
-                self.observe(index, server_generation, Some(&holder));
+                self.observe(index, generation, Some(&holder));
                 let must_yield = self.config.settings.role.yields_to(&holder);
                 let mut inner = self.lock();
                 inner.must_yield |= must_yield;
@@ -126,7 +125,7 @@ pub(super) struct Vote<T = Acquired> {
     /// Read only after a grant, and only with the restart guard.
     pub(super) uptime: Uptime,
     /// The server's generation before the request. It changes with each restart.
-    pub(super) server_generation: u64,
+    pub(super) generation: u64,
 }
 
 /// Hands the outstanding replies to a background task when it is dropped, so late grants are

@@ -32,7 +32,7 @@ pub(crate) struct Settings {
     pub(crate) is_shared: bool,
     pub(crate) role: Role,
     /// How long a waiter without a deadline keeps trying while no quorum is reachable.
-    pub(crate) outage: Duration,
+    pub(crate) outage_limit: Duration,
     pub(crate) limit: WaitLimit,
     pub(crate) wait_mode: WaitMode,
     pub(crate) restart_guard: bool,
@@ -73,7 +73,7 @@ impl Settings {
             is_fenced: false,
             is_shared: false,
             role: Role::Single,
-            outage: timing.expiry.as_duration(),
+            outage_limit: timing.expiry.as_duration(),
             limit,
             wait_mode,
             restart_guard,

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::engine::Engine;
-use crate::engine::holding::extend::Outage;
+use crate::engine::holding::extend::FailedExtensions;
 use crate::engine::holding::loss::LossWakers;
 use crate::engine::holding::renewal::RenewalState;
 use crate::engine::holding::renewer::Deadline;
@@ -75,9 +75,9 @@ pub(super) struct Inner {
     /// See [`must_yield`](TokenState::must_yield).
     pub(super) must_yield: bool,
     /// The server generation in which the token got its last reply or push.
-    answered_in: u64,
+    generation: u64,
     /// A successful extension clears it.
-    pub(super) outage: Option<Outage>,
+    pub(super) failed_extensions: Option<FailedExtensions>,
 }
 
 impl TokenState {
@@ -99,8 +99,8 @@ impl TokenState {
             waiters: None,
             queue_visit: None,
             must_yield: false,
-            answered_in: 0,
-            outage: None,
+            generation: 0,
+            failed_extensions: None,
         });
 
         Arc::new(Self {
@@ -269,11 +269,11 @@ impl TokenState {
 
     /// Tells the call's restart detector, if there is one, that node `index` answered in the given
     /// server generation, and which `holder` was in the way.
-    pub(super) fn observe(&self, index: usize, server_generation: u64, holder: Option<&Holder>) {
+    pub(super) fn observe(&self, index: usize, generation: u64, holder: Option<&Holder>) {
         if let Some(restart_detector) = &self.config.settings.restart_detector {
-            self.lock().answered_in = server_generation;
+            self.lock().generation = generation;
             if let Some(holder) = holder {
-                restart_detector.saw(holder, server_generation, &*self.engine.nodes[index]);
+                restart_detector.saw(holder, generation, &*self.engine.nodes[index]);
             }
         }
     }
@@ -282,8 +282,8 @@ impl TokenState {
     /// this token, as if the call had seen a holder whose name proves nothing.
     pub(crate) fn distrust_restarts(&self) {
         if let Some(restart_detector) = &self.config.settings.restart_detector {
-            let server_generation = self.lock().answered_in;
-            restart_detector.saw_unknown_holder(server_generation, &*self.engine.nodes[0]);
+            let generation = self.lock().generation;
+            restart_detector.saw_unknown_holder(generation, &*self.engine.nodes[0]);
         }
     }
 

@@ -171,7 +171,7 @@ impl<F> Guard<F> {
     }
 
     /// Call this when the guard goes to the caller. Its release is then logged as an event.
-    pub(crate) fn announced(mut self) -> Self {
+    pub(crate) fn given_to_caller(mut self) -> Self {
         self.on_drop = OnDrop::End;
         self
     }
@@ -285,7 +285,7 @@ impl<F> Guard<F> {
         let mut plan = self.state.plan_end(WorkState::Ended);
         if let LeaseEnd::HoldUntil(_) | LeaseEnd::DelayUntil(_) = plan.end {
             self.state.engine.enter_runtime()?;
-            if let Some(hold) = self.state.keep_closed(&mut plan) {
+            if let Some(hold) = self.state.keep_taken(&mut plan) {
                 // Boxed to keep this future small, because few locks have a minimum hold.
                 return Box::pin(self.hold_to_minimum(hold)).await;
             }

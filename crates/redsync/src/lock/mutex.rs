@@ -619,7 +619,7 @@ impl<F: MaybeFence> Mutex<F> {
         events::adopted(lease.name(), || state.remaining(), adopted.as_ref());
         adopted?;
 
-        let guard = Guard::new(Arc::clone(&state)).announced();
+        let guard = Guard::new(Arc::clone(&state)).given_to_caller();
         state.record_receipt();
         state.start_renewing_with(std::time::Duration::ZERO);
         if self.redsync.engine.is_shut_down() {

@@ -97,16 +97,16 @@ impl EndOfGuard {
         let delay_until = cancelled_at
             .max(self.interrupted_at)
             .map(|at| at + self.lock_delay);
-        let closed_until = self
+        let taken_until = self
             .hold_until
             .max(delay_until)
             .filter(|until| self.now < *until);
-        let end = match closed_until {
+        let end = match taken_until {
             // The delay gives the former holder's writes time to finish, so nothing may free the
             // lock earlier.
             _ if self.is_lost && !self.lock_delay.is_zero() => LeaseEnd::Expire,
             _ if self.is_lost => LeaseEnd::Release,
-            Some(until) if closed_until == delay_until => LeaseEnd::DelayUntil(until),
+            Some(until) if taken_until == delay_until => LeaseEnd::DelayUntil(until),
             Some(until) => LeaseEnd::HoldUntil(until),
             None => LeaseEnd::Release,
         };
@@ -232,7 +232,7 @@ impl TokenState {
         // A shutdown must find either the guard or its release.
         let _counted = self.engine.tasks.count_task();
         let mut plan = self.plan_end(work);
-        let hold = self.keep_closed(&mut plan);
+        let hold = self.keep_taken(&mut plan);
         let EndPlan { end, work, is_lost } = plan;
 
         let on_outcome = if is_lost {
@@ -253,7 +253,7 @@ impl TokenState {
 
     /// Begins the hold or the delay, if `plan` has one. If the guard has been lost since, it
     /// corrects the plan, because a lost lock must not be released during its delay.
-    pub(crate) fn keep_closed(self: &Arc<Self>, plan: &mut EndPlan) -> Option<MinimumHold> {
+    pub(crate) fn keep_taken(self: &Arc<Self>, plan: &mut EndPlan) -> Option<MinimumHold> {
         let (LeaseEnd::HoldUntil(until) | LeaseEnd::DelayUntil(until)) = plan.end else {
             return None;
         };
@@ -364,7 +364,7 @@ impl Drop for ReleaseTask {
         let facts = EndOfRuntime {
             work: self.work,
             was_closing: is_refused_by_closing_runtime(),
-            must_extend: release.closed_until() > state.valid_until().map(|end| end + delay),
+            must_extend: release.taken_until() > state.valid_until().map(|end| end + delay),
         };
 
         let orphaned_releases = Arc::clone(&state.engine.orphaned_releases);
@@ -378,7 +378,7 @@ impl Drop for ReleaseTask {
             OrphanStart::AfterThreads => {
                 let deferred = at_exit(state.expiry().as_duration(), move || {
                     // A last query of the work may still be in flight.
-                    release.keep_closed_for(delay);
+                    release.keep_taken_for(delay);
                     orphaned_releases.start(ended, release);
                 });
                 start_after_this_runtime(deferred);

@@ -37,12 +37,12 @@ pub(in crate::engine) struct BackgroundRelease {
 
 impl BackgroundRelease {
     /// Returns until when the lock must stay taken, if the leases are extended instead of released.
-    pub(in crate::engine) fn closed_until(&self) -> Option<protocol::Instant> {
+    pub(in crate::engine) fn taken_until(&self) -> Option<protocol::Instant> {
         self.hold.as_ref().map(|hold| hold.until)
     }
 
     /// Keeps the lock taken for at least `delay` from now.
-    pub(in crate::engine) fn keep_closed_for(&mut self, delay: Duration) {
+    pub(in crate::engine) fn keep_taken_for(&mut self, delay: Duration) {
         if delay.is_zero() {
             return;
         }
@@ -50,7 +50,7 @@ impl BackgroundRelease {
         let state = Arc::clone(&self.state);
         let delay_ends = state.engine.clock.now() + delay;
         let until = self
-            .closed_until()
+            .taken_until()
             .map_or(delay_ends, |until| until.max(delay_ends));
         self.hold = Some(MinimumHold::new(state, until));
     }

@@ -22,17 +22,17 @@ use crate::protocol::{Expiry, Fence, Instant, InvalidOption, RequestTimeout, Wit
 impl TokenState {
     /// Extends the leases for a caller, and waits for servers that are restarting. The wait takes
     /// at most half of the remaining validity, so that the caller still has time to stop its work.
-    /// The calls of one [`Outage`] share that wait.
+    /// The calls of one [`FailedExtensions`] share that wait.
     pub(crate) async fn reconnect_and_extend(
         self: &Arc<Self>,
         expiry: Expiry,
     ) -> Result<(), Error> {
         let now = self.engine.enter_runtime()?;
         let wait = MAX_RESTART_WAIT.min(self.remaining() / 2);
-        let outage = {
-            let known = &mut self.lock().outage;
-            known.take_if(|outage| outage.last_call + OUTAGE_MEMORY <= now);
-            let outage = known.get_or_insert_with(|| Outage {
+        let failures = {
+            let known = &mut self.lock().failed_extensions;
+            known.take_if(|failures| failures.last_call + OUTAGE_MEMORY <= now);
+            let failures = known.get_or_insert_with(|| FailedExtensions {
                 deadline: now + wait,
                 system_deadline: self.engine.clock.system_deadline(wait),
                 failed_calls: 0,
@@ -40,39 +40,39 @@ impl TokenState {
             });
             // Recorded now too, because the caller may drop this future.
             std::mem::replace(
-                outage,
-                Outage {
+                failures,
+                FailedExtensions {
                     last_call: now,
-                    ..*outage
+                    ..*failures
                 },
             )
         };
 
         // A failed extension may have shortened the validity.
-        let deadline = outage.deadline.min(now + wait);
+        let deadline = failures.deadline.min(now + wait);
         let extended = self
-            .extend_within(expiry, deadline, outage.system_deadline)
+            .extend_within(expiry, deadline, failures.system_deadline)
             .await;
         if let Err(Error::NoQuorum { .. }) = extended {
             // Boxed, to keep the future small.
-            Box::pin(self.pace_failures(outage)).await;
+            Box::pin(self.pace_failures(failures)).await;
         }
         extended
     }
 
     /// Counts a failed call. In a long series, it delays the error, so that a loop cannot spin.
-    async fn pace_failures(&self, outage: Outage) {
+    async fn pace_failures(&self, failures: FailedExtensions) {
         let clock = &*self.engine.clock;
-        let earliest = outage.last_call + MIN_FAILURE_GAP.min(self.remaining() / 2);
-        if outage.failed_calls >= UNPACED_FAILURES && clock.now() < earliest {
+        let earliest = failures.last_call + MIN_FAILURE_GAP.min(self.remaining() / 2);
+        if failures.failed_calls >= UNPACED_FAILURES && clock.now() < earliest {
             let system_deadline = clock.system_deadline(MIN_FAILURE_GAP);
             timeout_at(&SystemClock, system_deadline, clock.sleep_until(earliest)).await;
         }
 
         let now = clock.now();
-        if let Some(outage) = &mut self.lock().outage {
-            outage.failed_calls = outage.failed_calls.saturating_add(1);
-            outage.last_call = now;
+        if let Some(failures) = &mut self.lock().failed_extensions {
+            failures.failed_calls = failures.failed_calls.saturating_add(1);
+            failures.last_call = now;
         }
     }
 
@@ -283,7 +283,7 @@ impl TokenState {
     /// Sends an extension, and waits for a majority.
     pub(in crate::engine) fn send_registered(
         self: &Arc<Self>,
-        request: Arc<RegisteredExtension>,
+        request: Arc<ExtensionRequest>,
     ) -> impl Future<Output = Result<(), Error>> {
         self.send_until(request, || true, None)
     }
@@ -307,7 +307,7 @@ impl TokenState {
 
     async fn send_until(
         self: &Arc<Self>,
-        request: Arc<RegisteredExtension>,
+        request: Arc<ExtensionRequest>,
         is_enough: impl Fn() -> bool,
         extra_wait: Option<Duration>,
     ) -> Result<(), Error> {
@@ -345,7 +345,7 @@ impl TokenState {
 
         let extended = match result {
             Ok(()) if self.is_valid() => {
-                self.lock().outage = None;
+                self.lock().failed_extensions = None;
                 if self.needs_repair() {
                     let repair = Arc::clone(self).repair(Arc::clone(&request));
                     if config.options().fail_fast {
@@ -367,7 +367,7 @@ impl TokenState {
     /// Prepares the requests of an extension. Their replies are recorded as they arrive.
     pub(in crate::engine) fn prepare_extension(
         self: &Arc<Self>,
-        extension: &Arc<RegisteredExtension>,
+        extension: &Arc<ExtensionRequest>,
     ) -> QuorumCall<Extended, impl OnReply<Extended> + use<>> {
         let answers = self.send_extend(
             extension.voters.clone(),
@@ -427,7 +427,7 @@ impl TokenState {
 
     pub(in crate::engine) fn record_extend_reply(
         self: &Arc<Self>,
-        extension: &RegisteredExtension,
+        extension: &ExtensionRequest,
         index: usize,
         returned: NodeResult<Extended>,
     ) -> Result<(), NodeError> {
@@ -501,9 +501,9 @@ impl Inner {
         if_free: IfFree,
         if_late: IfLate,
         now: Instant,
-    ) -> Arc<RegisteredExtension> {
+    ) -> Arc<ExtensionRequest> {
         let (number, voters) = self.leases.extend(if_free, config.term(), now);
-        Arc::new(RegisteredExtension {
+        Arc::new(ExtensionRequest {
             config,
             number,
             voters,
@@ -515,7 +515,7 @@ impl Inner {
 
 /// An extension that counts as unanswered. Send it at once.
 #[derive(Clone)]
-pub(in crate::engine) struct RegisteredExtension {
+pub(in crate::engine) struct ExtensionRequest {
     pub(in crate::engine) config: AttemptConfig,
     pub(in crate::engine) number: RequestNumber,
     voters: Vec<usize>,
@@ -525,7 +525,7 @@ pub(in crate::engine) struct RegisteredExtension {
 
 /// A caller's extensions since the last successful one.
 #[derive(Clone, Copy)]
-pub(in crate::engine) struct Outage {
+pub(in crate::engine) struct FailedExtensions {
     /// When they stop waiting for a restart.
     deadline: Instant,
     /// The same by the system clock, because a test's clock may stand still.

@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 
-use crate::engine::holding::extend::RegisteredExtension;
+use crate::engine::holding::extend::ExtensionRequest;
 use crate::engine::patience::{Patience, TimedOut};
 use crate::engine::state::TokenState;
 use crate::error::NodeError;
@@ -57,7 +57,7 @@ impl TokenState {
     /// Starts the task that waits for the reply to `request`, or else records that it is lost.
     pub(in crate::engine) fn keep_overdue(
         self: &Arc<Self>,
-        extension: &Arc<RegisteredExtension>,
+        extension: &Arc<ExtensionRequest>,
         mut request: TimedOut<Extended>,
     ) {
         // A first renewal on a node that may fail over takes up to three round trips.
@@ -84,7 +84,7 @@ impl TokenState {
 /// One node's outstanding reply. If it is dropped before that arrives, the request counts as lost.
 struct LateReply {
     state: Arc<TokenState>,
-    extension: Arc<RegisteredExtension>,
+    extension: Arc<ExtensionRequest>,
     request: TimedOut<Extended>,
     patience: Patience,
     /// Its registration for the end of the guard.

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::engine::caller::Caller;
-use crate::engine::holding::extend::RegisteredExtension;
+use crate::engine::holding::extend::ExtensionRequest;
 use crate::engine::holding::late_replies::{IfLate, OverdueRequests};
 use crate::engine::holding::loss::{PendingLoss, wake};
 use crate::engine::settings::AttemptConfig;
@@ -333,7 +333,7 @@ impl TokenState {
     pub(in crate::engine) fn begin_extension(
         self: &Arc<Self>,
         config: AttemptConfig,
-    ) -> (Arc<RegisteredExtension>, Extension<'_>) {
+    ) -> (Arc<ExtensionRequest>, PromisedExtension<'_>) {
         self.change_schedule(|inner, sent| {
             let renewal = &mut inner.renewal;
             renewal.expiry = config.timing.expiry;
@@ -343,7 +343,7 @@ impl TokenState {
                 confirmed_until: renewal.promise.confirmed_until.min(until),
                 in_flight: renewal.promise.in_flight + 1,
             };
-            let extension = Extension {
+            let extension = PromisedExtension {
                 state: self,
                 until,
                 unanswered_since: Some(sent),
@@ -502,21 +502,21 @@ impl Promise {
 }
 
 /// A caller's extension in flight. Dropping it plans the next renewal anew.
-pub(in crate::engine) struct Extension<'a> {
+pub(in crate::engine) struct PromisedExtension<'a> {
     state: &'a Arc<TokenState>,
     until: Instant,
     unanswered_since: Option<Instant>,
     is_confirmed: bool,
 }
 
-impl Extension<'_> {
+impl PromisedExtension<'_> {
     pub(in crate::engine) fn finish(mut self, is_confirmed: bool) {
         self.unanswered_since = None;
         self.is_confirmed = is_confirmed;
     }
 }
 
-impl Drop for Extension<'_> {
+impl Drop for PromisedExtension<'_> {
     fn drop(&mut self) {
         self.state.change_schedule(|Inner { renewal, .. }, _| {
             renewal.promise.in_flight -= 1;

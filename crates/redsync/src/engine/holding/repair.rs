@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::engine::holding::extend::RegisteredExtension;
+use crate::engine::holding::extend::ExtensionRequest;
 use crate::engine::patience::Patience;
 use crate::engine::state::TokenState;
 use crate::events::{self, RequestKind};
@@ -31,7 +31,7 @@ impl TokenState {
     ///
     /// SAFETY RULE (protocol §3): a guard does this only after a majority has `confirmed` its leases.
     /// So a retaken lease adds a vote, and never replaces a lost one.
-    pub(in crate::engine) async fn repair(self: Arc<Self>, confirmed: Arc<RegisteredExtension>) {
+    pub(in crate::engine) async fn repair(self: Arc<Self>, confirmed: Arc<ExtensionRequest>) {
         if !self.is_valid() {
             return;
         }
@@ -59,7 +59,7 @@ impl TokenState {
     /// Takes the next step after node `index` has given this `reply` to `extension`.
     pub(in crate::engine) fn continue_repair(
         self: &Arc<Self>,
-        extension: &RegisteredExtension,
+        extension: &ExtensionRequest,
         index: usize,
         reply: &Extended,
     ) {
@@ -89,7 +89,7 @@ impl TokenState {
     /// Enters the queue of node `index`, which has denied `retake`, if the guard has a renewal to come
     /// that can use the lease.
     #[cold]
-    fn enter_as_holder(self: &Arc<Self>, index: usize, retake: &RegisteredExtension) -> Option<()> {
+    fn enter_as_holder(self: &Arc<Self>, index: usize, retake: &ExtensionRequest) -> Option<()> {
         let (engine, expiry) = (&self.engine, self.expiry());
         let config = self.config.with_expiry(expiry).ok()?;
         // The caller may extend the lock in a loop, or hold it only for a moment.
@@ -148,7 +148,7 @@ impl TokenState {
         Some(())
     }
 
-    fn repair_after(self: &Arc<Self>, delay: Duration, retake: Arc<RegisteredExtension>) {
+    fn repair_after(self: &Arc<Self>, delay: Duration, retake: Arc<ExtensionRequest>) {
         let state = Arc::clone(self);
         self.engine.tasks.run_uncounted(async move {
             state.engine.clock.sleep(delay).await;

@@ -209,7 +209,7 @@ impl Request {
         let mut configs = parts.iter().map(|(entry, _)| &entry.waiter.state.config);
         let timeouts = configs.clone().map(|config| config.timing.timeout);
         let timeout = timeouts.max().unwrap_or_default();
-        let expiries = configs.clone().map(|config| config.settings.outage);
+        let expiries = configs.clone().map(|config| config.settings.outage_limit);
         let patience = Patience::of(expiries.max().unwrap_or_default());
         let has_detector = configs
             .clone()
@@ -219,7 +219,7 @@ impl Request {
         let node = Arc::clone(&engine.nodes[index]);
         let client = engine.client.clone();
         let answer = Box::pin(async move {
-            let server_generation =
+            let generation =
                 RestartDetector::generation_before_request(&*node, has_detector).await?;
             let entered = match kind {
                 RequestKind::Yield => node.yield_lease(&client, &places[0]).await?,
@@ -240,7 +240,7 @@ impl Request {
             Ok(Vote {
                 reply: entered,
                 uptime,
-                server_generation,
+                generation,
             })
         });
 

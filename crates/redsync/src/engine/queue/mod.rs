@@ -164,7 +164,7 @@ impl Waiter {
             return Ok(now + state.refresh_interval());
         }
 
-        let outage = state.config.settings.outage;
+        let outage = state.config.settings.outage_limit;
         let quorum = state.engine.quorum;
         let (remedy, outage_began) = {
             let views = self.queue.views.lock();
@@ -515,7 +515,7 @@ impl Queue {
         let Vote {
             reply: entered,
             uptime,
-            server_generation,
+            generation,
         } = vote;
         let index = request.index;
         let answers = request.parts.iter().zip(&entered.places);
@@ -525,11 +525,11 @@ impl Queue {
             let state = &entry.waiter.state;
             match *placed {
                 Placed::Queued(_) => {
-                    state.observe(index, server_generation, Some(&entered.holder));
+                    state.observe(index, generation, Some(&entered.holder));
                     state.lock().leases.queued(index, *number, now);
                 }
                 Placed::Granted(fence) => {
-                    state.observe(index, server_generation, None);
+                    state.observe(index, generation, None);
                     if let Err(withheld) = state.granted(index, *number, fence, uptime, now) {
                         withheld_votes.push((entry, withheld));
                     }

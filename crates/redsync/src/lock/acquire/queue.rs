@@ -142,7 +142,7 @@ impl QueueWait<'_> {
         let engine = &self.waiters.engine;
         let mut config = self.settings.config(wall_micros, || fence)?;
         if self.is_too_short(&config) {
-            config = config.with_expiry(Expiry::new(self.settings.outage)?)?;
+            config = config.with_expiry(Expiry::new(self.settings.outage_limit)?)?;
         }
         Attempt::begin(engine, config, IfTaken::Queue, limit)
     }
@@ -152,7 +152,7 @@ impl QueueWait<'_> {
     #[inline]
     fn is_too_short(&self, config: &AttemptConfig) -> bool {
         let expiry = config.timing.expiry.as_duration();
-        expiry < self.settings.outage
+        expiry < self.settings.outage_limit
             && self.waiters.engine.late_round_trip() > Some(RequestTimeout::patience(expiry))
     }
 

@@ -125,7 +125,7 @@ impl Acquiring {
             ),
             Err(error) => events::not_acquired(&self.name, self.tries, self.waited(), error),
         }
-        locked.map(Guard::announced)
+        locked.map(Guard::given_to_caller)
     }
 
     fn waited(&self) -> Duration {

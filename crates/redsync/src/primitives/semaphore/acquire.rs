@@ -98,7 +98,7 @@ impl PermitAcquisition {
 
         let mut door = mutex.checked(door)?;
         door.is_fenced = false;
-        door.outage = slot.expiry();
+        door.outage_limit = slot.expiry();
         door.restart_detector.clone_from(&slot.restart_detector);
         door.role = Role::Door {
             call: Arc::clone(&call.unfinished),
@@ -245,7 +245,7 @@ impl PermitAcquisition {
         guards.sort_by_key(|guard| guard.name().slot_number());
 
         let first = self.acquiring.end(Ok(guards.remove(0)))?;
-        let others = guards.into_iter().map(Guard::announced);
+        let others = guards.into_iter().map(Guard::given_to_caller);
         Ok(Guards::new(std::iter::once(first).chain(others).collect()))
     }
 

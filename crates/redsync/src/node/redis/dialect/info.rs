@@ -20,7 +20,7 @@ pub(crate) struct ServerInfo {
     /// Changes each time the server starts. Empty if it is unknown.
     run_id: String,
     /// How many restarts and promotions of the node's server the client has seen.
-    generation_number: u64,
+    generation: u64,
     /// The id of the server's data history. A promotion begins a new history, but so may a backup.
     replication_id: String,
     /// `None` if the server hides its command statistics, or if the client has not asked for them.
@@ -76,7 +76,7 @@ impl ServerInfo {
         Some(Self {
             product,
             run_id: field(server, "run_id").unwrap_or_default().to_owned(),
-            generation_number: 0,
+            generation: 0,
             replication_id: replication_id.to_owned(),
             command_counts: None,
             is_replica: field(replication, "role") == Some("slave"),
@@ -128,8 +128,7 @@ impl ServerInfo {
             }
             _ => self.run_id == earlier.run_id,
         };
-        self.generation_number =
-            earlier.generation_number + u64::from(!is_same_process || is_promoted);
+        self.generation = earlier.generation + u64::from(!is_same_process || is_promoted);
 
         if !is_same_process {
             // A server that restarted here began after it was last alive. One that claims to be
@@ -185,7 +184,7 @@ impl ServerInfo {
 
     /// Returns the run id if the node has reached no other process between an `earlier` INFO and this.
     pub(crate) fn run_id_since(&self, earlier: &Self) -> Option<&str> {
-        (self.generation_number == earlier.generation_number).then_some(&self.run_id)
+        (self.generation == earlier.generation).then_some(&self.run_id)
     }
 
     /// Returns for how long the server has certainly remembered every lease that this node has
@@ -210,7 +209,7 @@ impl ServerInfo {
             return None;
         };
         Some(ServerRun {
-            number: self.generation_number,
+            number: self.generation,
             uptime,
         })
     }
