@@ -285,7 +285,7 @@ impl LockOptions {
     /// Sets whether a release frees the lock instead of handing it to the next waiter in
     /// the queue. Default: off.
     ///
-    /// With hand-over, a busy lock is never free. Programs that poll for it, as other
+    /// With handover, a busy lock is never free. Programs that poll for it, as other
     /// libraries do, may then never get it. Set this in all redsync clients of a lock that
     /// such programs share. A release then only notifies the next waiter, and the lock goes
     /// to the client whose request arrives first.
@@ -322,10 +322,10 @@ impl LockOptions {
         self
     }
 
-    /// Sets whether a waiter confirms a hand-over with the node before it treats the lock
-    /// as acquired. Default: off. It costs one round trip for each hand-over.
+    /// Sets whether a waiter confirms a handover with the node before it treats the lock
+    /// as acquired. Default: off. It costs one round trip for each handover.
     ///
-    /// A node announces a hand-over by publishing a message. Other users of a Redis server
+    /// A node announces a handover by publishing a message. Other users of a Redis server
     /// may have permission to publish such messages, so turn this on if you do not trust
     /// them. Messages with a fence more than a second ahead of the clock are always
     /// confirmed.
@@ -456,7 +456,7 @@ macro_rules! option_methods {
                 self
             }
 
-            /// Sets whether a waiter confirms a hand-over with the node; see
+            /// Sets whether a waiter confirms a handover with the node; see
             /// [`LockOptions::confirm_grants`](crate::LockOptions::confirm_grants).
             #[must_use]
             pub fn confirm_grants(mut self, confirm: bool) -> Self {

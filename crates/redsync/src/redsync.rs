@@ -586,7 +586,7 @@ impl Builder {
         self
     }
 
-    /// Sets whether waiters confirm a hand-over with the node, for locks that do not set this
+    /// Sets whether waiters confirm a handover with the node, for locks that do not set this
     /// option themselves; see [`Mutex::confirm_grants`](crate::Mutex::confirm_grants). Default:
     /// off.
     pub fn confirm_grants(mut self, confirm: bool) -> Self {

@@ -2,7 +2,7 @@
 //! how evenly they share the lock.
 //!
 //! Each combination of options is one row of the report. In it, each caller is a task that locks,
-//! holds and unlocks in a loop. The gap is compared with the "floor", the fastest possible hand-over:
+//! holds and unlocks in a loop. The gap is compared with the "floor", the fastest possible handover:
 //! the time from a `PUBLISH` on every node until a majority has delivered the message.
 
 use std::error::Error;
@@ -388,7 +388,7 @@ impl SharedState {
         let released_at = self.released_at.load(Ordering::SeqCst);
         {
             let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
-            // Skips the first holder, and holders that did not wait for a hand-over.
+            // Skips the first holder, and holders that did not wait for a handover.
             if released_at > 0 && requested_at < released_at {
                 times.gap.saturating_record(now.saturating_sub(released_at));
             }

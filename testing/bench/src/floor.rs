@@ -1,4 +1,4 @@
-//! The baseline of a hand-over: one client publishes, and the push wakes another client's task.
+//! The baseline of a handover: one client publishes, and the push wakes another client's task.
 
 use std::error::Error;
 use std::time::{Duration, Instant};

@@ -8,7 +8,7 @@ use redsync_testkit::{RedisServer, Stopwatch, ms, servers, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// A lock whose leases outlast the test, so that a waiter can only get it by a hand-over.
+/// A lock whose leases outlast the test, so that a waiter can only get it by a handover.
 const LONG: &str = "--expiry 1h backup";
 
 #[test]

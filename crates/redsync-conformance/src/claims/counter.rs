@@ -150,7 +150,7 @@ pub(crate) async fn fences_up_to_the_highest_are_exact(trial: &Trial) -> Verdict
     holder.releases().await?;
     lock.is_counted_to(Some(HIGHEST - 1)).await?;
     exactly(HIGHEST, lock.owner("last").proposing(1).is_fenced().await?)?;
-    // The same holds for a hand-over.
+    // The same holds for a handover.
     let lock = trial.lock();
     let holder = lock.owner("holder").proposing(1);
     holder.is_fenced().await?;

@@ -1,4 +1,4 @@
-//! The next holder: hand-overs, skipped waiters, yields and barging.
+//! The next holder: handovers, skipped waiters, yields and barging.
 
 use std::time::{Duration, Instant};
 
@@ -155,7 +155,7 @@ pub(crate) async fn release_after_expiry_grants_the_name_to_the_first_waiter(
     let asked = Instant::now();
     match entered.places[..] {
         [Placed::Queued(1)] => former.has_nothing_to_release().await?,
-        // On a slow machine, the lease had ended before the waiter entered. There is no hand-over
+        // On a slow machine, the lease had ended before the waiter entered. There is no handover
         // to check.
         _ => return Ok(()),
     }

@@ -119,7 +119,7 @@ impl Waiter {
         }
     }
 
-    /// Expects that the waiter learns of a hand-over with the fence that `inspect` returns. `enter`
+    /// Expects that the waiter learns of a handover with the fence that `inspect` returns. `enter`
     /// must then return the same fence.
     pub(crate) async fn is_handed_a_fence(&self) -> Result<u64, Breach> {
         let Some(fence) = self.learns_its_fence(LONG).await?.map(Fence::as_u64) else {

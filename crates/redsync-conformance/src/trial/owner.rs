@@ -103,7 +103,7 @@ impl Owner {
             .await
     }
 
-    /// Expects that `release` ends the lease without a hand-over.
+    /// Expects that `release` ends the lease without a handover.
     pub(crate) async fn releases_barging(&self) -> Verdict {
         self.is_answered(Succession::Barging, Released::Released)
             .await

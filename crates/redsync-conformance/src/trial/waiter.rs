@@ -1,6 +1,6 @@
 //! A waiter in the queue, and the answers that it expects.
 //!
-//! In a *hand-over*, a node grants a released lease to the first waiter. A *push* is the message
+//! In a *handover*, a node grants a released lease to the first waiter. A *push* is the message
 //! that tells the waiter so. A waiter *yields* when it gives its lease back and queues again.
 
 use std::sync::Arc;
@@ -75,7 +75,7 @@ impl Waiter {
         QueueEntry::new(self.owner.token().as_str(), self.ticket)
     }
 
-    /// Returns the push that this waiter gets with a hand-over.
+    /// Returns the push that this waiter gets with a handover.
     pub(crate) fn grant(&self) -> Push {
         Push::Granted(Grant::new(
             self.lock().name().clone(),

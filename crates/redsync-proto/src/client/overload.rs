@@ -21,20 +21,20 @@ use crate::{Instant, Ticket};
 
 /// What one client knows about the load on one lock.
 ///
-/// The client records each caller that gives up, and each hand-over that was wasted. It then asks
+/// The client records each caller that gives up, and each handover that was wasted. It then asks
 /// for the [`departure`](Self::departure) of each waiter.
 #[derive(Debug, Default)]
 pub struct LoadMonitor {
     /// When the overload began. `None` without overload.
     overloaded_since: Option<Instant>,
-    /// The hand-overs that were wasted in this overload. Before it, those of the latest series.
+    /// The handovers that were wasted in this overload. Before it, those of the latest series.
     missed_hand_overs: u64,
     last_miss: Instant,
     /// The latest callers that gave up, oldest first.
     give_ups: VecDeque<GiveUp>,
     /// The time that a caller needs for its work. Zero until a cancellation has interrupted work.
     service_time: Duration,
-    /// True from a short wait until the next missed hand-over.
+    /// True from a short wait until the next missed handover.
     is_queue_short: bool,
     starvation: Starvation,
 }
@@ -68,7 +68,7 @@ pub struct Departure {
 pub struct Overload {
     /// The time from its detection until the last caller gave up.
     pub duration: Duration,
-    /// How many hand-overs were wasted.
+    /// How many handovers were wasted.
     pub missed_hand_overs: u64,
 }
 
@@ -144,7 +144,7 @@ impl LoadMonitor {
         self.expire(now);
 
         if self.overloaded_since.is_none() && now >= self.last_miss + self.quiet_period() {
-            // Missed hand-overs that are far apart do not indicate overload.
+            // Missed handovers that are far apart do not indicate overload.
             self.missed_hand_overs = 0;
         }
         self.missed_hand_overs += 1;
@@ -157,7 +157,7 @@ impl LoadMonitor {
     }
 
     /// Records that a caller was cancelled while it worked under the lock. Returns true if that
-    /// counts as a missed hand-over, because the wait took most of the caller's time. Work of a
+    /// counts as a missed handover, because the wait took most of the caller's time. Work of a
     /// second or more never counts.
     pub fn record_cancelled_work(
         &mut self,
@@ -351,7 +351,7 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// How many missed hand-overs show an overload. One or two may be chance.
+/// How many missed handovers show an overload. One or two may be chance.
 const MISSES_UNTIL_OVERLOAD: u64 = 3;
 
 /// After so many give-ups without a grant, a client halves the time that it keeps for work.

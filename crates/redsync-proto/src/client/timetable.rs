@@ -201,7 +201,7 @@ impl<W: Clone> Timetable<W> {
         asked
     }
 
-    /// Returns the waiters that a hand-over to this client would serve: the first one, or the
+    /// Returns the waiters that a handover to this client would serve: the first one, or the
     /// readers up to the first writer.
     fn next_in_turn(&self) -> Vec<Token> {
         let tokens = self.order.iter().map(|(_, token)| token).take(MAX_BATCH);

@@ -158,7 +158,7 @@ pub struct Lease<T> {
 pub struct Counter {
     /// The last fence.
     pub fence: Fence,
-    /// True once the counter has reached [`Fence::MAX`] and a hand-over has granted the lease
+    /// True once the counter has reached [`Fence::MAX`] and a handover has granted the lease
     /// without a fence. The counter is then hidden, so that this holder does not get an earlier
     /// holder's fence.
     pub is_spent: bool,

@@ -2,7 +2,7 @@
 //! and the reservation of a semaphore's slot.
 //!
 //! Each is one atomic step on the lease and the queue. `enter`, yield and release end with a
-//! hand-over: if the name is free, the first live waiter gets the lease. The step collects the
+//! handover: if the name is free, the first live waiter gets the lease. The step collects the
 //! pushes to such waiters, and the node sends them afterwards.
 //!
 //! A *push* is a message from the node to a waiter, and a *contact* is its address. A [`Place`] asks
@@ -263,7 +263,7 @@ impl<'a, T: NodeToken, Q: Queue<T>> Step<'a, T, Q> {
         Ok(())
     }
 
-    /// Returns the fence for a hand-over. That cannot refuse, so if the counter is at its maximum, it
+    /// Returns the fence for a handover. That cannot refuse, so if the counter is at its maximum, it
     /// grants without a fence.
     fn count_hand_over(&mut self, token: &T, proposal: Proposal) -> Option<Fence> {
         let fence = self.count_grant(token, self.for_new_counter(proposal));

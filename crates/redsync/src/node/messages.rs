@@ -293,7 +293,7 @@ pub trait Listener: fmt::Debug + Send + Sync + 'static {
     /// The node handed a lease over to a waiter.
     fn granted(&self, grant: Grant);
 
-    /// A holder released this lock without a hand-over. A waiter may try to acquire it.
+    /// A holder released this lock without a handover. A waiter may try to acquire it.
     fn freed(&self, name: LockName);
 
     /// A push may have been missed, for example because the connection broke. Waiters should repeat

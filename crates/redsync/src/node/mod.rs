@@ -220,7 +220,7 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     ///
     /// If a waiter's claim asks for a fence, the later grant raises the counter as
     /// [`acquire`](Node::acquire) does. If the node cannot raise the counter, it grants the lease
-    /// without a fence, because a hand-over has no caller to refuse. If there is no counter, it should
+    /// without a fence, because a handover has no caller to refuse. If there is no counter, it should
     /// start no lower than the node's clock, because a waiter's proposal is as old as its wait.
     fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered>;
 

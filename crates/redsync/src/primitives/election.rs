@@ -371,7 +371,7 @@ impl Leadership {
     ///
     /// # Cancel safety
     ///
-    /// May be dropped at any point. The hand-over goes on in the background.
+    /// May be dropped at any point. The handover goes on in the background.
     pub async fn resign(self) -> Result<(), Error> {
         self.log.resign();
         self.guard.unlock().await

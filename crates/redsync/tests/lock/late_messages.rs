@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 const EXPIRY: Duration = ms(1_500);
 
-/// The longest hand-over on a busy machine. Less than the interval at which places are renewed.
+/// The longest handover on a busy machine. Less than the interval at which places are renewed.
 const SOON: Duration = secs(1);
 
 /// Returns a node, a client whose messages the test can delay, and a client with a fast connection.

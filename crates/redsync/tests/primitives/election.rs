@@ -237,7 +237,7 @@ async fn a_limited_wait_ends_a_candidate() {
     leadership.resign().await.unwrap();
 }
 
-/// The next state that is not `Unknown`: a look during a hand-over may see no majority.
+/// The next state that is not `Unknown`: a look during a handover may see no majority.
 async fn next_known(observer: &mut Observer) -> LeaderState {
     let known = async {
         loop {

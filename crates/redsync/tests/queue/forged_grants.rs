@@ -13,7 +13,7 @@ fn server() -> RedisServer {
         .start()
 }
 
-/// Publishes the message of a hand-over to the first waiter, with this fence. The server has not
+/// Publishes the message of a handover to the first waiter, with this fence. The server has not
 /// handed the lock over. The default `round` is that of the waiter's queue entry.
 fn forge(server: &RedisServer, fence: u64, round: Option<&str>) {
     let read = server.command_as(

@@ -56,7 +56,7 @@ fn as_user(server: &RedisServer) -> Redsync {
     client_for([format!("redis://redsync:secret@{}", server.address())])
 }
 
-/// Returns how long a hand-over of this lock from `first` to `second` takes.
+/// Returns how long a handover of this lock from `first` to `second` takes.
 async fn hand_over(first: &Redsync, second: &Redsync, name: &str) -> Duration {
     let holder = first.mutex(name).held().await;
     let mutex = second.mutex(name);

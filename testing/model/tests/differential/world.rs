@@ -123,7 +123,7 @@ impl World {
     }
 
     async fn step(&mut self, name: usize, request: &Request) -> Result<(), Disagreement> {
-        // A file's node tells of what came after the last it told of: two hand-overs may not fall
+        // A file's node tells of what came after the last it told of: two handovers may not fall
         // on one instant.
         if !self.has_moved {
             self.set_clock(self.now() + 1);

@@ -72,7 +72,7 @@ impl TokenState {
         self.engine.timeout_at(deadline, votes.finish()).await;
 
         if votes.is_open() && self.lock().queue_visit.is_some() {
-            // Only these replies show a missed hand-over. A second release would find nothing.
+            // Only these replies show a missed handover. A second release would find nothing.
             let replies = LateReplies {
                 votes: Some(votes),
                 state: Arc::clone(self),

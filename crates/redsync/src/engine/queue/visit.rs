@@ -1,4 +1,4 @@
-//! Detects wasted hand-overs, and reports them to the lock's queue as load (protocol §7).
+//! Detects wasted handovers, and reports them to the lock's queue as load (protocol §7).
 //!
 //! A waiter's token remembers its [`QueueVisit`], because the waste becomes visible only later:
 //! when the release of a waiter that has left finds the lease, or when the work is cancelled.
@@ -55,7 +55,7 @@ impl TokenState {
     }
 
     /// Records that a release has found the lease on one more node. If a majority had granted it to
-    /// a waiter that has left, that was a missed hand-over.
+    /// a waiter that has left, that was a missed handover.
     pub(in crate::engine) fn record_released_lease(&self) {
         if self.config.settings.role.is_obsolete() {
             return;

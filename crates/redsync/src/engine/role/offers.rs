@@ -286,7 +286,7 @@ impl Drop for Offers {
 }
 
 /// With up to this many slots, the door's holder enters all their queues at once. That is cheap, and
-/// a hand-over there takes one round trip instead of two.
+/// a handover there takes one round trip instead of two.
 pub(crate) const FEW_SLOTS: u32 = 4;
 
 /// How many random slots are offered with a released one. This finds those that became free while

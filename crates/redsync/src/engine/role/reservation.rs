@@ -113,7 +113,7 @@ pub(crate) struct Reservation {
     index: usize,
     pub(crate) grant: Grant,
     is_released: bool,
-    /// True if dropping it now is a missed hand-over: a grant that its waiter never used, which is
+    /// True if dropping it now is a missed handover: a grant that its waiter never used, which is
     /// a sign of overload.
     is_wasted: bool,
 }

@@ -208,7 +208,7 @@ pub(super) fn load_lease(
 }
 
 /// Selects all readers if `?3` is null. Otherwise selects the reader `?3`, the readers that are
-/// also in the queue, which a hand-over may reach, and the other reader whose lease ends last,
+/// also in the queue, which a handover may reach, and the other reader whose lease ends last,
 /// which determines the end of the shared lease.
 const READERS: &str = "SELECT token, ends FROM redsync_readers WHERE name = ?1 AND ends > ?2 AND ?3 IS NULL
     UNION ALL SELECT token, ends FROM redsync_readers WHERE name = ?1 AND ends > ?2

@@ -2,7 +2,7 @@
 //! other processes.
 //!
 //! While there are waiters, the poller reads SQLite's change counter. If the file has changed, it
-//! reads the hand-overs and releases since the last poll, and calls the listeners. The interval
+//! reads the handovers and releases since the last poll, and calls the listeners. The interval
 //! backs off from 1 ms while no queue moves.
 
 use std::collections::HashMap;
@@ -26,7 +26,7 @@ pub(super) struct Poller {
     opening: Option<u64>,
     /// True if this node changed the file itself. The file's version does not show that.
     has_changed_file: bool,
-    /// The times of the last hand-over and of the last `freed` push that this node has seen.
+    /// The times of the last handover and of the last `freed` push that this node has seen.
     last_grant: i64,
     last_freed: i64,
     due: Instant,

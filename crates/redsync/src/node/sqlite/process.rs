@@ -1,4 +1,4 @@
-//! Identifies a waiter's process, so that a hand-over can skip waiters whose process has ended.
+//! Identifies a waiter's process, so that a handover can skip waiters whose process has ended.
 
 use crate::sys;
 

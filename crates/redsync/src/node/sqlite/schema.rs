@@ -176,7 +176,7 @@ CREATE TABLE IF NOT EXISTS redsync_leases (
 PRAGMA user_version = 1;
 ";
 
-/// A lease has a `round` from its hand-over until its holder's next request. The waiter's process
+/// A lease has a `round` from its handover until its holder's next request. The waiter's process
 /// polls for such leases. A process of format 1 that still has the file open writes leases without
 /// a round.
 ///

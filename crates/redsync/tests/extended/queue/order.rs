@@ -171,7 +171,7 @@ async fn cost_of_each_waiter(waiters: usize) -> (usize, f64) {
 /// Returns how many lock requests the server has processed.
 fn requests(server: &RedisServer) -> u64 {
     ["evalsha", "eval", "fcall", "set", "ping"].iter().map(|command| server.command_count(command)).sum::<u64>()
-        // Each hand-over publishes inside a script, which the statistics count as well.
+        // Each handover publishes inside a script, which the statistics count as well.
         - server.command_count("publish")
 }
 

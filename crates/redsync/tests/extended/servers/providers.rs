@@ -210,7 +210,7 @@ async fn a_message_that_comes_as_an_array_is_no_reply() {
         let front = Front::before(&server, &quirks);
         let (holder, rival) = (client_for([front.url()]), client_for([front.url()]));
         let _held = patient(&holder, "held").held().await;
-        // Each hand-over sends a message, while the tries below wait for their replies.
+        // Each handover sends a message, while the tries below wait for their replies.
         let mut hand_overs = JoinSet::new();
         for mutex in [&holder, &rival].map(|client| patient(client, "turn")) {
             hand_overs.spawn(async move {

@@ -131,6 +131,6 @@ const LOCKS: usize = 4;
 const TRIAL: Duration = secs(60);
 const PARTS: usize = 4;
 
-/// A client that needed the renewal of its place to notice each hand-over would get about one turn
+/// A client that needed the renewal of its place to notice each handover would get about one turn
 /// in a part.
 const FEWEST_TURNS: u32 = 10;

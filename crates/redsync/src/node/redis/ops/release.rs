@@ -33,7 +33,7 @@ pub(crate) async fn release_lease(
     }
 
     // `Remaining` is the work left after the compare-and-delete fast path: nothing, only the
-    // hand-over to the first waiter, or the whole release.
+    // handover to the first waiter, or the whole release.
     match compare_delete(route, hints, name, token).await? {
         Remaining::Nothing => {}
         Remaining::HandOver => {

@@ -93,7 +93,7 @@ for i = 3, #ARGV, 6 do
   else
     if reads then
       is_read = end_reader(token, now)
-      -- The lease stays until the hand-over, for the same reason as in `grant_to_reader`.
+      -- The lease stays until the handover, for the same reason as in `grant_to_reader`.
       holder = is_read and holder
     end
     join(i)
@@ -106,7 +106,7 @@ if not holder or is_read or (yields and callers[holder]) then
     if redis.call('GET', LEASE) ~= READERS or not is_read and last_end() <= now then
       redis.call('DEL', LEASE)
     end
-    -- The hand-over is unfinished, so the client calls again.
+    -- The handover is unfinished, so the client calls again.
     return 1
   end
 end

@@ -8,7 +8,7 @@
 -- Reply    1: released; 2: the token had no lease, and has left the queue; 0: it had neither;
 --          {holder's token, milliseconds left or -1}: another token has the lease;
 --          10, 11, 12: as 0, 1, 2, but unfinished. More waiters may be dead, or may get the lease,
---          so the client calls again. Before a hand-over, the lease stays with this token until the
+--          so the client calls again. Before a handover, the lease stays with this token until the
 --          last call, so that no newcomer overtakes the waiters.
 -- Called by release::release_by_script.
 

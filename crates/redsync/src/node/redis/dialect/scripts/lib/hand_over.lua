@@ -1,4 +1,4 @@
--- The hand-over: finds the first live waiter in the queue, grants it the lease, and pushes the
+-- The handover: finds the first live waiter in the queue, grants it the lease, and pushes the
 -- grant to it.
 --
 -- Needs from lib/: expiry.lua, fence.lua, readers.lua, queue.lua.
@@ -129,7 +129,7 @@ local function hand_over(callers, now, is_read, has_value)
         return token
       end
 
-      -- A reader may have retaken its lease while it was queued. A hand-over must not shorten that.
+      -- A reader may have retaken its lease while it was queued. A handover must not shorten that.
       local ends = is_read and reads_until(token, now)
       if not ends or ends < now + expiry * 1000 then
         grant_to_reader(token, expiry, now, not is_read)

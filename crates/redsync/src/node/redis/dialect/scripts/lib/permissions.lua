@@ -1,7 +1,7 @@
 -- The user's permissions for one lock. From Redis 7 on, the commands that a user may run can
 -- differ by key, and a script can ask for them without an entry in the ACL log.
 
--- Returns what a release and its hand-over need, and the user may not do: {command, key, …}.
+-- Returns what a release and its handover need, and the user may not do: {command, key, …}.
 -- The list is empty on a server that cannot tell.
 local function denials(lease, queue, fence, readers)
   local denied = {}

@@ -18,7 +18,7 @@ local COUNTED = 'counted'
 local DRAWN = '^[0-9a-f]*()%.[0-9a-z][0-9a-z][0-9a-z][0-9a-z][0-9a-z][0-9a-z][0-9a-z][0-9a-z][0-9a-z][A-Za-z]+@'
 local function is_shared(token)
   -- A cheap test first: few other tokens have letters at this offset, and the whole pattern would
-  -- slow each hand-over.
+  -- slow each handover.
   local letters = string.match(token, '^[A-Za-z]+@', 51)
   -- The match gives the dot's position, which must follow 40 hex digits.
   return letters and string.find(letters, 's', 1, true) and string.match(token, DRAWN) == 41

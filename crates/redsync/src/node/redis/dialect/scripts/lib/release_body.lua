@@ -17,7 +17,7 @@ if holder ~= token then
 end
 
 -- The clock is unreadable if the server refuses TIME and is out of memory. Then there is no
--- hand-over, and the waiters find the lock free at their next request.
+-- handover, and the waiters find the lock free at their next request.
 local has_clock, now = pcall(now_micros, FENCE)
 if not has_clock then
   if holder ~= token then
@@ -70,5 +70,5 @@ if former_end and not is_read and redis.call('GET', LEASE) ~= READERS then
   redis.call('DEL', ENDS)
 end
 
--- `next` is true if the hand-over is unfinished. Adding 10 makes the client call again.
+-- `next` is true if the handover is unfinished. Adding 10 makes the client call again.
 return next == true and reply + 10 or other or reply
