@@ -12,14 +12,13 @@ use crate::{Token, Uptime};
 /// One start of a server, and how long it has been up since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerRun {
-    /// Changes whenever the server may have lost its leases.
+    /// The server's *generation*. It changes whenever the server may have lost its leases.
     pub number: u64,
     /// A lower bound.
     pub uptime: Duration,
 }
 
-/// A restart detector for one call: the last holder that the call has seen, and in which run of the
-/// server.
+/// What one call has seen: the last holder, and in which run of the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Witness(Option<(u64, String)>);
 

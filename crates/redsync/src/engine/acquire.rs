@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::engine::broadcast::{NodeResult, OnReply, QuorumCall, uptime_if};
 use crate::engine::patience::Patience;
-use crate::engine::restart_detector::RestartDetector;
 use crate::engine::state::TokenState;
+use crate::engine::witness::SharedWitness;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
 use crate::node::{Acquired, Uptime};
@@ -41,11 +41,11 @@ impl TokenState {
         let answers = engine.ask_all(RequestKind::Acquire, timeout, |node| {
             let state = Arc::clone(self);
             async move {
-                let has_detector = state.config.settings.restart_detector.is_some();
+                let has_witness = state.config.settings.witness.is_some();
                 // A try has no second chance, so it goes on although the connection is late.
-                let generation = RestartDetector::generation_before_request(&*node, has_detector)
+                let generation = SharedWitness::generation_before_request(&*node, has_witness)
                     .await
-                    .unwrap_or_else(|_| RestartDetector::known_generation(&*node));
+                    .unwrap_or_else(|_| SharedWitness::known_generation(&*node));
                 let acquired = node.acquire(&state.config.claim).await?;
                 let needs_uptime =
                     matches!(acquired, Acquired::Granted(_)) && state.config.settings.restart_guard;

@@ -39,10 +39,10 @@ mod lock_order;
 pub(crate) mod patience;
 pub(crate) mod queue;
 mod record_lease;
-pub(crate) mod restart_detector;
 pub(crate) mod role;
 pub(crate) mod settings;
 pub(crate) mod state;
+pub(crate) mod witness;
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::broadcast::Replies;
-use crate::engine::restart_detector::RestartDetector;
 use crate::engine::role::Role;
+use crate::engine::witness::SharedWitness;
 use crate::error::Error;
 use crate::node::Claim;
 use crate::node::prefixed::Prefix;
@@ -40,7 +40,7 @@ pub(crate) struct Settings {
     /// How long the votes of a restarted node are withheld, if they are.
     pub(crate) quarantine: Option<Quarantine>,
     /// Present if the restart guard is off by default, rather than turned off explicitly.
-    pub(crate) restart_detector: Option<RestartDetector>,
+    pub(crate) witness: Option<SharedWitness>,
     max_expiry: Option<Expiry>,
     timing: Timing,
     owner: OwnerLabel,
@@ -79,7 +79,7 @@ impl Settings {
             restart_guard,
             confirm_grants: options.confirm_grants.unwrap_or(defaults.confirm_grants),
             quarantine: (choice != Some(false)).then(|| options.quarantine(timing, max_expiry)),
-            restart_detector: choice.is_none().then(RestartDetector::default),
+            witness: choice.is_none().then(SharedWitness::default),
             max_expiry,
             timing,
             owner: options

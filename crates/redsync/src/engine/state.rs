@@ -254,12 +254,10 @@ impl TokenState {
     }
 
     /// Returns the uptime that decides whether a grant from node `index` counts: `uptime` under the
-    /// restart guard, and otherwise what the call's restart detector has observed.
+    /// restart guard, and otherwise what the call's witness has observed.
     pub(super) fn effective_uptime(&self, index: usize, uptime: Uptime) -> Uptime {
-        let restart_detector = self.config.settings.restart_detector.as_ref();
-        restart_detector.map_or(uptime, |restart_detector| {
-            restart_detector.uptime(&*self.engine.nodes[index])
-        })
+        let witness = self.config.settings.witness.as_ref();
+        witness.map_or(uptime, |witness| witness.uptime(&*self.engine.nodes[index]))
     }
 
     /// Returns true if a node has named a holder to which the lock's role gives way.
@@ -267,23 +265,23 @@ impl TokenState {
         self.lock().must_yield
     }
 
-    /// Tells the call's restart detector, if there is one, that node `index` answered in the given
+    /// Tells the call's witness, if there is one, that node `index` answered in the given
     /// server generation, and which `holder` was in the way.
     pub(super) fn observe(&self, index: usize, generation: u64, holder: Option<&Holder>) {
-        if let Some(restart_detector) = &self.config.settings.restart_detector {
+        if let Some(witness) = &self.config.settings.witness {
             self.lock().generation = generation;
             if let Some(holder) = holder {
-                restart_detector.saw(holder, generation, &*self.engine.nodes[index]);
+                witness.saw(holder, generation, &*self.engine.nodes[index]);
             }
         }
     }
 
-    /// Makes the call's restart detector distrust any server generation after the one that granted
+    /// Makes the call's witness distrust any server generation after the one that granted
     /// this token, as if the call had seen a holder whose name proves nothing.
     pub(crate) fn distrust_restarts(&self) {
-        if let Some(restart_detector) = &self.config.settings.restart_detector {
+        if let Some(witness) = &self.config.settings.witness {
             let generation = self.lock().generation;
-            restart_detector.saw_unknown_holder(generation, &*self.engine.nodes[0]);
+            witness.saw_unknown_holder(generation, &*self.engine.nodes[0]);
         }
     }
 

@@ -260,10 +260,10 @@ impl OrderedAcquisition {
         let settings = settings?;
         let last = settings.len() - 1;
 
-        let restart_detector = settings[0].restart_detector.clone();
+        let witness = settings[0].witness.clone();
         let wanted = settings.into_iter().enumerate().map(|(at, mut settings)| {
             settings.is_fenced = F::IS_FENCED;
-            settings.restart_detector = restart_detector.clone();
+            settings.witness = witness.clone();
             settings.role = Role::Member {
                 call: Arc::clone(&call.unfinished),
                 is_last: at == last,

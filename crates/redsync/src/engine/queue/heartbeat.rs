@@ -12,7 +12,7 @@ use crate::engine::Engine;
 use crate::engine::acquire::Vote;
 use crate::engine::broadcast::uptime_if;
 use crate::engine::patience::{Patience, TimedOut};
-use crate::engine::restart_detector::RestartDetector;
+use crate::engine::witness::SharedWitness;
 use crate::error::NodeError;
 use crate::events::RequestKind;
 use crate::node::{Answer, Entered, NodeFault, Place, Placed};
@@ -211,16 +211,15 @@ impl Request {
         let timeout = timeouts.max().unwrap_or_default();
         let expiries = configs.clone().map(|config| config.settings.outage_limit);
         let patience = Patience::of(expiries.max().unwrap_or_default());
-        let has_detector = configs
+        let has_witness = configs
             .clone()
-            .any(|config| config.settings.restart_detector.is_some());
+            .any(|config| config.settings.witness.is_some());
         let has_restart_guard = configs.any(|config| config.settings.restart_guard);
 
         let node = Arc::clone(&engine.nodes[index]);
         let client = engine.client.clone();
         let answer = Box::pin(async move {
-            let generation =
-                RestartDetector::generation_before_request(&*node, has_detector).await?;
+            let generation = SharedWitness::generation_before_request(&*node, has_witness).await?;
             let entered = match kind {
                 RequestKind::Yield => node.yield_lease(&client, &places[0]).await?,
                 _ => node.enter(&client, &places).await?,

@@ -99,7 +99,7 @@ impl PermitAcquisition {
         let mut door = mutex.checked(door)?;
         door.is_fenced = false;
         door.outage_limit = slot.expiry();
-        door.restart_detector.clone_from(&slot.restart_detector);
+        door.witness.clone_from(&slot.witness);
         door.role = Role::Door {
             call: Arc::clone(&call.unfinished),
             inbox: None,

@@ -10,14 +10,14 @@ use crate::node::{Holder, Node, NodeFault, Uptime};
 use crate::protocol::{ServerRun, Token, Witness};
 use crate::sync::Mutex;
 
-/// The restart detector of one call. All the call's tokens share it, and so do its clones, such as
+/// The [`Witness`] of one call. All the call's tokens share it, and so do its clones, such as
 /// those for a semaphore's slots.
 ///
 /// It is allocated on first use, because most calls find their lock free.
 #[derive(Debug, Default)]
-pub(crate) struct RestartDetector(OnceLock<Arc<Mutex<Witness>>>);
+pub(crate) struct SharedWitness(OnceLock<Arc<Mutex<Witness>>>);
 
-impl RestartDetector {
+impl SharedWitness {
     /// Returns the server generation that gets the next request to `node`. Call it right before
     /// sending. Returns 0 if `is_needed` is false. Fails if no connection opens.
     ///
@@ -85,7 +85,7 @@ impl RestartDetector {
     }
 }
 
-impl Clone for RestartDetector {
+impl Clone for SharedWitness {
     fn clone(&self) -> Self {
         Self(Arc::clone(self.shared()).into())
     }
