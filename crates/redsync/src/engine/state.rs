@@ -11,11 +11,12 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::engine::Engine;
-use crate::engine::holding::extend::FailedExtensions;
+use crate::engine::holding::by_caller::FailedExtensions;
 use crate::engine::holding::loss::LossWakers;
 use crate::engine::holding::renewal::RenewalState;
 use crate::engine::holding::renewer::Deadline;
 use crate::engine::holding::repair::HolderEntries;
+use crate::engine::holding::work::Work;
 use crate::engine::lock_order::{Ordered, OrderedGuard};
 use crate::engine::queue::visit::QueueVisit;
 use crate::engine::queue::waiters::Waiters;
@@ -53,11 +54,7 @@ pub(super) struct Inner {
     pub(super) proposed_fence: Ticket,
     pub(super) renewal: RenewalState,
     pub(super) holder_entries: HolderEntries,
-    /// When a `run` future was dropped before its work had ended, unless later work has ended
-    /// since.
-    pub(super) cancelled_at: Option<Instant>,
-    /// When the unfinished work of a re-entrant call was last dropped.
-    pub(super) interrupted_at: Option<Instant>,
+    pub(super) work: Work,
     /// Set when the guard ends: the time until which a release should still find the leases. `None`
     /// if the guard was lost, or if an earlier release may have removed them.
     pub(super) expected_until: Option<Instant>,
@@ -90,8 +87,7 @@ impl TokenState {
             proposed_fence: Ticket::from_micros(0),
             renewal: RenewalState::new(config.timing.expiry),
             holder_entries: HolderEntries::default(),
-            cancelled_at: None,
-            interrupted_at: None,
+            work: Work::default(),
             expected_until: None,
             awaits_release: false,
             deadline: None,

@@ -17,7 +17,7 @@ use crate::engine::caller::Caller;
 use crate::engine::ending::minimum_hold::MinimumHold;
 use crate::engine::ending::orphans::OnOutcome;
 use crate::engine::ending::{LeaseEnd, WorkState};
-use crate::engine::holding::renewal::BlockingWork;
+use crate::engine::holding::work::BlockingWork;
 use crate::engine::state::TokenState;
 use crate::error::{Error, Lost};
 use crate::events;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use crate::clock::Sleep;
-use crate::engine::holding::renewal::BlockingWork;
+use crate::engine::holding::work::BlockingWork;
 use crate::engine::state::TokenState;
 use crate::error::Lost;
 use crate::protocol::Instant;

@@ -151,26 +151,6 @@ impl EndOfRuntime {
 }
 
 impl TokenState {
-    /// Records that a `run` future was dropped before its work had ended.
-    pub(crate) fn record_cancellation(&self) {
-        let now = self.engine.clock.now();
-        self.lock().cancelled_at = Some(now);
-        self.record_cancelled_work(now);
-    }
-
-    /// Records that a re-entrant call has ended before its work: it was dropped, or stopped by a
-    /// shutdown or by the end of its enclosing call.
-    pub(crate) fn record_interruption(&self) {
-        let now = self.engine.clock.now();
-        let latest = &mut self.lock().interrupted_at;
-        *latest = Some(now).max(*latest);
-    }
-
-    /// Records that the work of a `run` future has ended.
-    pub(crate) fn record_completion(&self) {
-        self.lock().cancelled_at = None;
-    }
-
     /// Releases the token in the background, for attempts that failed or were dropped. Never
     /// blocks.
     pub(crate) fn abandon(self: &Arc<Self>) {
@@ -210,7 +190,7 @@ impl TokenState {
 
         let mut inner = self.lock();
         let is_lost = inner.leases.standing(now) == Standing::Lost;
-        let (cancelled_at, interrupted_at) = (inner.cancelled_at, inner.interrupted_at);
+        let (cancelled_at, interrupted_at) = (inner.work.cancelled_at, inner.work.interrupted_at);
         drop(inner);
 
         let facts = EndOfGuard {

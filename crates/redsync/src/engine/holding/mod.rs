@@ -6,10 +6,16 @@
 //! 3. [`extend`] sends the requests, and records the replies, which move the guard's validity.
 //!    [`late_replies`] counts those that miss their timeout, and [`repair`] regains a lease that one
 //!    node has lost.
+//!
+//! [`by_caller`] and [`adopt`] extend a lock outside of that schedule. [`work`] records who works
+//! under the guard.
 
+mod adopt;
+pub(super) mod by_caller;
 pub(crate) mod extend;
 pub(super) mod late_replies;
 pub(super) mod loss;
 pub(crate) mod renewal;
 pub(crate) mod renewer;
 pub(super) mod repair;
+pub(crate) mod work;

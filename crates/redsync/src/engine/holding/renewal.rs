@@ -1,24 +1,22 @@
-//! Renews one guard (protocol §8).
+//! Schedules the renewals of one guard (protocol §8).
 //!
 //! Each guard plans its next renewal. At that time the [`Renewer`](crate::engine::holding::renewer::Renewer) asks it what is
 //! due, and spawns a [`Renewal`], which plans the next one when it ends. If the guard's validity
 //! ends first, [`loss`](crate::engine::holding::loss) reports that.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::engine::caller::Caller;
-use crate::engine::holding::extend::ExtensionRequest;
+use crate::engine::holding::by_caller::Promise;
 use crate::engine::holding::late_replies::{IfLate, OverdueRequests};
 use crate::engine::holding::loss::{PendingLoss, wake};
-use crate::engine::settings::AttemptConfig;
 use crate::engine::state::{Inner, TokenState};
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
 use crate::node::IfFree;
 use crate::protocol::leases::Standing;
-use crate::protocol::{Expiry, Instant, LockName, RequestTimeout};
+use crate::protocol::{Expiry, Instant, RequestTimeout};
 use crate::random;
 use crate::runtime::cold;
 
@@ -36,7 +34,7 @@ impl TokenState {
         {
             let mut inner = self.lock();
             inner.renewal.since = now;
-            inner.renewal.caller = Caller::current();
+            inner.work.caller = Caller::current();
             self.plan_renewal(&mut inner, now);
             let end = inner.leases.valid_until().unwrap_or_default();
             inner.renewal.renew_by(end - reserve);
@@ -96,7 +94,7 @@ impl TokenState {
     }
 
     /// Plans a renewal if a shutdown has ended the guard's renewals. It is sent only while a
-    /// [`BlockingWork`] exists.
+    /// [`BlockingWork`](super::work::BlockingWork) exists.
     pub(crate) fn resume_renewing(self: &Arc<Self>) {
         if !self.engine.is_shut_down() {
             return;
@@ -182,7 +180,7 @@ impl TokenState {
         self.engine.renewer.reschedule(self);
     }
 
-    fn is_being_collected(&self) -> bool {
+    pub(super) fn is_being_collected(&self) -> bool {
         let call = self.config.settings.role.call();
         call.is_some_and(|call| !call.is_complete())
     }
@@ -221,7 +219,10 @@ impl TokenState {
     /// due, this records it as in flight.
     pub(in crate::engine) fn due(&self, now: Instant, early: Duration) -> Due {
         let Inner {
-            leases, renewal, ..
+            leases,
+            renewal,
+            work,
+            ..
         } = &mut *self.lock();
         // SAFETY RULE (protocol §8): the clock decides that a guard is lost, and never the result
         // of a request.
@@ -246,10 +247,10 @@ impl TokenState {
         if self.engine.is_shut_down() {
             // SAFETY RULE (protocol §8): a thread cannot be stopped, so its lock is renewed until
             // it returns. Its `LostSignal` fires as if renewal had stopped.
-            if renewal.threads == 0 {
+            if work.threads == 0 {
                 return Due::Nothing;
             }
-            renewal.stop_at.get_or_insert(end);
+            work.stop_at.get_or_insert(end);
         }
 
         renewal.last_number = renewal.last_number.wrapping_add(1);
@@ -271,104 +272,17 @@ impl TokenState {
         renewal.run()
     }
 
-    /// Extends the leases of a guard that comes from the queue, in three cases. If some grants are
-    /// unconfirmed, the extension makes them count. If the call was polled so late that the leases
-    /// are about to end, the caller must not get them as they are. If the guard has `renew(false)`
-    /// and has waited for a tenth of its expiry, a background extension restores its full
-    /// expiry. A failure is not returned; it shows in the guard's validity.
-    pub(crate) async fn extend_after_wait(self: &Arc<Self>) {
-        let expiry = self.config.timing.expiry;
-        let has_unconfirmed = self.lock().leases.has_unconfirmed();
-
-        // If nodes must confirm pushed grants, they are doing so already.
-        let is_confirming =
-            || (0..self.engine.quorum.nodes()).any(|index| self.must_confirm_grants(index));
-        let is_about_to_end = self.remaining() < self.config.trusted().mul_f64(ABOUT_TO_END);
-        let has_waited_long = || {
-            let was_renewed = self.lock().renewal.last_number > 0;
-            was_renewed || self.remaining() < self.config.trusted().mul_f64(NEARLY_WHOLE)
-        };
-        if is_about_to_end || (has_unconfirmed && !is_confirming()) {
-            let _ = self.extend(expiry).await;
-        } else if !self.config.options().renew && has_waited_long() {
-            let until = self.engine.clock.now() + expiry.as_duration();
-            let last_request = self.lock().renewal.promise.requested_until;
-            self.engine
-                .tasks
-                .run_cold(Arc::clone(self).restore_expiry(until, last_request));
-        }
-    }
-
-    /// Extends a guard without renewal to its full expiry, which ends at `until`. If the caller has asked
-    /// for an extension after `last_request`, that one wins.
-    async fn restore_expiry(self: Arc<Self>, until: Instant, last_request: Instant) {
-        let now = self.engine.clock.now();
-        let request = {
-            let mut inner = self.lock();
-            if inner.renewal.promise.requested_until != last_request {
-                // The caller's extension may fail or be cancelled. A renewal then makes up for this one.
-                inner.renewal.promise.confirm(until);
-                None
-            } else if inner.leases.standing(now) == Standing::Held {
-                // This one promises nothing, so it cannot take a promise back.
-                Some(inner.register_extension(
-                    self.config.clone(),
-                    IfFree::Leave,
-                    IfLate::Fail,
-                    now,
-                ))
-            } else {
-                return;
-            }
-        };
-
-        if let Some(request) = request {
-            _ = self.send_registered(request).await;
-        }
-        self.change_schedule(|_, _| {});
-    }
-
-    /// Registers the caller's extension. It may shorten the leases, and the caller may drop it before
-    /// the replies arrive. So the renewal is planned for the new expiry now, and again afterwards.
-    pub(in crate::engine) fn begin_extension(
-        self: &Arc<Self>,
-        config: AttemptConfig,
-    ) -> (Arc<ExtensionRequest>, PromisedExtension<'_>) {
-        self.change_schedule(|inner, sent| {
-            let renewal = &mut inner.renewal;
-            renewal.expiry = config.timing.expiry;
-            let until = sent + renewal.expiry.as_duration();
-            renewal.promise = Promise {
-                requested_until: until,
-                confirmed_until: renewal.promise.confirmed_until.min(until),
-                in_flight: renewal.promise.in_flight + 1,
-            };
-            let extension = PromisedExtension {
-                state: self,
-                until,
-                unanswered_since: Some(sent),
-                is_confirmed: false,
-            };
-            // Where a renewal would ask for the same, this extension takes its place.
-            let if_late = match (config.options().renew, config.options().max_hold) {
-                (true, None) => IfLate::CountLater,
-                _ => IfLate::Fail,
-            };
-            (
-                inner.register_extension(config, IfFree::Leave, if_late, sent),
-                extension,
-            )
-        })
-    }
-
     /// Applies what an extension has changed, and plans the next renewal anew.
-    fn change_schedule<T>(self: &Arc<Self>, change: impl FnOnce(&mut Inner, Instant) -> T) -> T {
+    pub(super) fn change_schedule<T>(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut Inner, Instant) -> T,
+    ) -> T {
         let now = self.engine.clock.now();
         let output = {
             let mut inner = self.lock();
             let output = change(&mut inner, now);
             // After a shutdown, an extension by the program still prolongs its work.
-            inner.renewal.stop_at.take_if(|stop| now < *stop);
+            inner.work.stop_at.take_if(|stop| now < *stop);
             if inner.renewal.in_flight.is_none() {
                 let planned = inner.renewal.renew_at;
                 self.plan_renewal(&mut inner, now);
@@ -415,48 +329,6 @@ impl TokenState {
         Some(leases.valid_until().unwrap_or_default() - renewal.expiry.as_duration() / 2)
     }
 
-    /// Returns until when work under the guard may continue, unless a renewal succeeds, or `None`
-    /// if it must stop at `now`.
-    pub(crate) fn may_work_until(&self, now: Instant) -> Option<Instant> {
-        let Inner {
-            leases, renewal, ..
-        } = &mut *self.lock();
-        let is_held = leases.standing(now) == Standing::Held;
-        renewal
-            .stop_at
-            .into_iter()
-            .chain(leases.valid_until())
-            .min()
-            .filter(|end| is_held && now < *end)
-    }
-
-    /// Records that `caller` holds the guard, in place of the task that acquired it.
-    pub(crate) fn set_caller(&self, caller: Caller) {
-        self.lock().renewal.caller = caller;
-    }
-
-    /// Returns true if blocking work runs under the guard.
-    pub(in crate::engine) fn has_blocking_work(&self) -> bool {
-        self.lock().renewal.threads > 0
-    }
-
-    /// Returns true if `caller` acquired this guard of the lock `name` and it is still valid.
-    pub(crate) fn is_held_by(&self, caller: Caller, name: &LockName) -> bool {
-        let is_callers = self.config.claim.name == *name && self.lock().renewal.caller == caller;
-        is_callers && self.is_valid()
-    }
-
-    /// Records whether the guard belongs to a `run` whose work is not being polled.
-    pub(crate) fn set_run_suspended(&self, is_suspended: bool) {
-        self.is_run_suspended.store(is_suspended, Ordering::Relaxed);
-    }
-
-    /// Returns true if a future owns the guard that is not being polled now, and that releases it
-    /// without the caller's help. Only meaningful in the task that holds the guard.
-    pub(crate) fn belongs_to_sibling(&self) -> bool {
-        self.is_being_collected() || self.is_run_suspended.load(Ordering::Relaxed)
-    }
-
     /// Returns the expiry that renewals ask for.
     pub(crate) fn expiry(&self) -> Expiry {
         self.lock().renewal.expiry
@@ -472,84 +344,6 @@ impl TokenState {
     }
 }
 
-/// What the caller's extensions have promised. No renewal asks for an earlier end.
-#[derive(Clone, Copy)]
-struct Promise {
-    /// The end that the last of them has asked for.
-    requested_until: Instant,
-    /// The end that a majority has confirmed, unless a later one has asked for less.
-    confirmed_until: Instant,
-    in_flight: u32,
-}
-
-impl Promise {
-    const NONE: Self = Self {
-        requested_until: Instant::from_nanos(0),
-        confirmed_until: Instant::from_nanos(0),
-        in_flight: 0,
-    };
-
-    fn confirm(&mut self, until: Instant) {
-        self.confirmed_until = self.confirmed_until.max(until.min(self.requested_until));
-    }
-
-    const fn end(self) -> Instant {
-        match self.in_flight {
-            0 => self.confirmed_until,
-            _ => self.requested_until,
-        }
-    }
-}
-
-/// A caller's extension in flight. Dropping it plans the next renewal anew.
-pub(in crate::engine) struct PromisedExtension<'a> {
-    state: &'a Arc<TokenState>,
-    until: Instant,
-    unanswered_since: Option<Instant>,
-    is_confirmed: bool,
-}
-
-impl PromisedExtension<'_> {
-    pub(in crate::engine) fn finish(mut self, is_confirmed: bool) {
-        self.unanswered_since = None;
-        self.is_confirmed = is_confirmed;
-    }
-}
-
-impl Drop for PromisedExtension<'_> {
-    fn drop(&mut self) {
-        self.state.change_schedule(|Inner { renewal, .. }, _| {
-            renewal.promise.in_flight -= 1;
-            if self.is_confirmed {
-                renewal.promise.confirm(self.until);
-                renewal.renew_at = None;
-            }
-            if let Some(sent) = self.unanswered_since {
-                renewal.last_cancelled = renewal.last_cancelled.max(sent);
-            }
-        });
-    }
-}
-
-/// Exists while a thread works under a guard. The guard is then renewed even through a shutdown,
-/// and through the end of its runtime.
-pub(crate) struct BlockingWork(Arc<TokenState>);
-
-impl BlockingWork {
-    pub(crate) fn new(state: Arc<TokenState>) -> Self {
-        state.lock().renewal.threads += 1;
-        // The runtime may have ended since the lock was acquired.
-        state.engine.ensure_renewing();
-        Self(state)
-    }
-}
-
-impl Drop for BlockingWork {
-    fn drop(&mut self) {
-        self.0.lock().renewal.threads -= 1;
-    }
-}
-
 /// What is due for a guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Due {
@@ -562,10 +356,10 @@ pub(crate) enum Due {
 pub(in crate::engine) struct RenewalState {
     /// When the next renewal is due. `None` if the guard is not renewed, or while a renewal is in
     /// flight.
-    renew_at: Option<Instant>,
+    pub(super) renew_at: Option<Instant>,
     /// The number of the renewal in flight, and when it counts as stalled.
     in_flight: Option<(u32, Instant)>,
-    last_number: u32,
+    pub(super) last_number: u32,
     /// True if the last renewal failed.
     is_failing: bool,
     /// True if the last renewal succeeded after its timeout.
@@ -573,20 +367,14 @@ pub(in crate::engine) struct RenewalState {
     pub(in crate::engine) overdue: OverdueRequests,
     /// The last expiry that the caller asked for. Renewals ask for the same.
     pub(in crate::engine) expiry: Expiry,
-    promise: Promise,
+    pub(super) promise: Promise,
     /// When the last extension that its caller has dropped was sent. Nothing reads its replies.
     pub(in crate::engine) last_cancelled: Instant,
     /// When the guard was acquired.
     since: Instant,
-    /// The task or thread that holds the guard.
-    caller: Caller,
     /// A fixed jitter from 0 to 255, for guards that are renewed together. `None` draws a new one
     /// for each renewal.
     jitter: Option<u8>,
-    /// How many threads work under the guard.
-    threads: u32,
-    /// After a shutdown: when the `LostSignal` tells these threads to stop.
-    stop_at: Option<Instant>,
     /// The error of the last extension, if it failed.
     pub(in crate::engine) last_error: Option<Arc<Error>>,
 }
@@ -604,10 +392,7 @@ impl RenewalState {
             promise: Promise::NONE,
             last_cancelled: Instant::from_nanos(0),
             since: Instant::from_nanos(0),
-            caller: Caller::NONE,
             jitter: None,
-            threads: 0,
-            stop_at: None,
             last_error: None,
         }
     }
@@ -758,7 +543,3 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A jitter of up to 255 such parts is a tenth of the pause.
 const JITTER_PARTS: u32 = 2_550;
-
-/// Shares of a lease's time that may be left when its caller comes from the queue.
-const ABOUT_TO_END: f64 = 0.125;
-const NEARLY_WHOLE: f64 = 0.9;

@@ -19,7 +19,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use super::turns::{Place, Turns};
 use crate::engine::Engine;
 use crate::engine::caller::Caller;
-use crate::engine::holding::renewal::BlockingWork;
+use crate::engine::holding::work::BlockingWork;
 use crate::engine::state::TokenState;
 use crate::error::Lost;
 use crate::lock::guard::Guard;
