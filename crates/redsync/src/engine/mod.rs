@@ -53,8 +53,8 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use crate::clock::{Clock, timeout_at};
+use crate::engine::ending::background::PendingReleases;
 use crate::engine::ending::orphans::OrphanedReleases;
-use crate::engine::ending::release::PendingReleases;
 use crate::engine::holding::renewer::Renewer;
 use crate::engine::patience::Lateness;
 use crate::engine::queue::node_clocks::NodeClocks;

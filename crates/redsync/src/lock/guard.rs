@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use crate::engine::caller::Caller;
+use crate::engine::ending::background::OnOutcome;
 use crate::engine::ending::minimum_hold::MinimumHold;
-use crate::engine::ending::orphans::OnOutcome;
 use crate::engine::ending::{LeaseEnd, WorkState};
 use crate::engine::holding::work::BlockingWork;
 use crate::engine::state::TokenState;

@@ -13,9 +13,13 @@
 //!    counts from when the release would have been sent.
 //!
 //! Two pure functions make these decisions: [`EndOfGuard::decide`] when a guard is dropped or
-//! unlocked, and [`EndOfRuntime::decide`] when a runtime drops the resulting request. The rest of
-//! the file carries them out.
+//! unlocked, and [`EndOfRuntime::decide`] when a runtime drops the resulting request.
+//!
+//! [`release`] sends a release, and [`minimum_hold`] the extension that replaces an early one.
+//! [`background`] runs either for a caller that does not wait, and [`orphans`] finishes it if its
+//! runtime ends first.
 
+pub(crate) mod background;
 pub(crate) mod minimum_hold;
 pub(crate) mod orphans;
 pub(crate) mod release;
@@ -23,16 +27,12 @@ pub(crate) mod release;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::{SystemClock, timeout_at};
-use crate::engine::ending::minimum_hold::MinimumHold;
-use crate::engine::ending::orphans::{BackgroundRelease, OnOutcome, OrphanScope};
+use self::background::{OnOutcome, ReleaseTask};
+use self::minimum_hold::MinimumHold;
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::protocol::Instant;
 use crate::protocol::leases::Standing;
-use crate::runtime::closed::start_after_this_runtime;
-use crate::runtime::exit::at_exit;
-use crate::runtime::tasks::is_refused_by_closing_runtime;
 
 /// What is known about the work under a token when it is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -267,103 +267,6 @@ impl MinimumHold {
     pub(crate) fn run(self, work: WorkState, on_outcome: OnOutcome) {
         let state = Arc::clone(&self.state);
         ReleaseTask::spawn(&state, Some(self), work, on_outcome);
-    }
-}
-
-/// A background release in one of the program's runtimes. If that runtime drops it unfinished, it
-/// moves to the fallback runtime, either at once or when the process exits.
-struct ReleaseTask {
-    release: Option<BackgroundRelease>,
-    work: WorkState,
-    /// A runtime that shuts down waits for the orphaned releases when it drops the last reference to
-    /// this scope.
-    scope: Arc<OrphanScope>,
-}
-
-impl ReleaseTask {
-    /// Spawns the release of `state`, or the extension for its `hold`.
-    fn spawn(
-        state: &Arc<TokenState>,
-        hold: Option<MinimumHold>,
-        work: WorkState,
-        on_outcome: OnOutcome,
-    ) {
-        let release = BackgroundRelease {
-            state: Arc::clone(state),
-            hold,
-            on_outcome: Some(on_outcome),
-        };
-        let engine = &state.engine;
-        let scope = engine
-            .orphaned_releases
-            .scope(engine.tasks.runtime().map(|runtime| runtime.id()));
-
-        let task = Self {
-            release: Some(release),
-            work,
-            scope,
-        };
-        let sending = engine.pending_releases.track(state.name(), task.send());
-
-        let WorkState::Cancelled(at) = work else {
-            return engine.tasks.run(sending);
-        };
-
-        let pause = engine.clock.sleep_until(at + CANCEL_GRACE);
-        let end = engine.clock.system_deadline(CANCEL_GRACE);
-        engine.tasks.run_cold(async move {
-            timeout_at(&SystemClock, end, pause).await;
-            sending.await;
-        });
-    }
-
-    async fn send(mut self) {
-        let work = std::mem::replace(&mut self.work, WorkState::Ended);
-        if let Some(release) = &mut self.release {
-            if work == WorkState::NotBegun {
-                release.state.recall();
-            }
-            release.send(None).await;
-            // The follow-up may be orphaned too: an ending runtime may close the connection on one
-            // worker while another still runs this task.
-            release.follow_up().await;
-        }
-        self.release = None;
-    }
-}
-
-impl Drop for ReleaseTask {
-    fn drop(&mut self) {
-        let Some(mut release) = self.release.take() else {
-            return;
-        };
-        let state = Arc::clone(&release.state);
-        state.expect_no_grants();
-
-        let delay = state.lock_delay();
-        let facts = EndOfRuntime {
-            work: self.work,
-            was_closing: is_refused_by_closing_runtime(),
-            must_extend: release.taken_until() > state.valid_until().map(|end| end + delay),
-        };
-
-        let orphaned_releases = Arc::clone(&state.engine.orphaned_releases);
-        let ended = self.scope.runtime;
-        match facts.decide() {
-            OrphanStart::NowAndWait => {
-                orphaned_releases.start(ended, release);
-                self.scope.wait_on_drop();
-            }
-            OrphanStart::Now => orphaned_releases.start(ended, release),
-            OrphanStart::AfterThreads => {
-                let deferred = at_exit(state.expiry().as_duration(), move || {
-                    // A last query of the work may still be in flight.
-                    release.keep_taken_for(delay);
-                    orphaned_releases.start(ended, release);
-                });
-                start_after_this_runtime(deferred);
-            }
-        }
     }
 }
 

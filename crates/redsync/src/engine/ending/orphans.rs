@@ -11,134 +11,16 @@ use std::sync::{Arc, Condvar, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::runtime;
-use tokio::sync::oneshot;
 
-use crate::engine::broadcast::{NodeResult, OnReply, QuorumCall, Replies};
-use crate::engine::ending::minimum_hold::MinimumHold;
-use crate::engine::ending::release::Targets;
+use super::background::BackgroundRelease;
 use crate::engine::lock_order::Ordered;
-use crate::engine::state::TokenState;
-use crate::error::{Error, Lost, Operation};
 use crate::events;
-use crate::protocol::{self, LockName};
+use crate::protocol::LockName;
 use crate::runtime::cold;
 use crate::runtime::connection_owners;
 use crate::runtime::exit::{self, Unfinished};
 use crate::runtime::fallback::fallback_runtime;
 use crate::sync::Mutex;
-
-/// A release in the background. It may be interrupted and sent again.
-pub(in crate::engine) struct BackgroundRelease {
-    pub(in crate::engine) state: Arc<TokenState>,
-    /// Present if the leases are extended for `hold_at_least` instead of released.
-    pub(in crate::engine) hold: Option<MinimumHold>,
-    pub(in crate::engine) on_outcome: Option<OnOutcome>,
-}
-
-impl BackgroundRelease {
-    /// Returns until when the lock must stay taken, if the leases are extended instead of released.
-    pub(in crate::engine) fn taken_until(&self) -> Option<protocol::Instant> {
-        self.hold.as_ref().map(|hold| hold.until)
-    }
-
-    /// Keeps the lock taken for at least `delay` from now.
-    pub(in crate::engine) fn keep_taken_for(&mut self, delay: Duration) {
-        if delay.is_zero() {
-            return;
-        }
-
-        let state = Arc::clone(&self.state);
-        let delay_ends = state.engine.clock.now() + delay;
-        let until = self
-            .taken_until()
-            .map_or(delay_ends, |until| until.max(delay_ends));
-        self.hold = Some(MinimumHold::new(state, until));
-    }
-
-    /// Completes when every node has answered or timed out.
-    pub(in crate::engine) async fn send(&mut self, progress: Option<OrphanReport>) {
-        let state = Arc::clone(&self.state);
-        match &self.hold {
-            None => {
-                let votes = state.prepare_release(Targets::Possible, state.engine.clock.now());
-                self.await_replies(votes, Replies::Enough, progress).await;
-            }
-            Some(hold) => {
-                let wanted = state.config.settings.replies();
-                let answers = match self.on_outcome {
-                    Some(_) => hold.send(),
-                    None => hold.send_again(state.config.timing.timeout),
-                };
-                let on_reply =
-                    move |index, returned: NodeResult<_>| state.extension_vote(index, returned?);
-                let votes = answers.quorum_call(Operation::Unlock, on_reply);
-                self.await_replies(votes, wanted, progress).await;
-            }
-        }
-    }
-
-    async fn await_replies<T>(
-        &mut self,
-        mut votes: QuorumCall<T, impl OnReply<T>>,
-        wanted: Replies,
-        mut progress: Option<OrphanReport>,
-    ) {
-        votes.decide(wanted).await;
-        let result = votes.result(&self.state.config.claim.name);
-        let is_unanswered = matches!(result, Err(Error::NoQuorum { .. }));
-        if let Some(hold) = &mut self.hold {
-            hold.is_answered = !is_unanswered;
-        }
-
-        // If the outcome was reported before, this is a repetition that goes only to the slow nodes.
-        let has_answered = !is_unanswered || self.on_outcome.is_none();
-        if let Some(on_outcome) = self.on_outcome.take() {
-            on_outcome.handle(&self.state, result);
-        }
-        if let Some(progress) = &mut progress {
-            if has_answered {
-                progress.confirm();
-            }
-            progress.decided();
-        }
-
-        votes.finish().await;
-    }
-
-    /// Repeats the request for nodes that may have missed it, or may apply an older one after it.
-    pub(in crate::engine) async fn follow_up(&mut self) {
-        match &self.hold {
-            None => self.state.retry_release().await,
-            Some(hold) => hold.follow_up().await,
-        }
-    }
-}
-
-/// What to do with the outcome of a background release.
-pub(crate) enum OnOutcome {
-    Ignore,
-    /// Record it as an event.
-    Report,
-    /// Record this loss instead, as `unlock` does for a lost guard.
-    ReportLoss(Lost),
-    /// Record it, and send it to the caller of `unlock`.
-    Reply(oneshot::Sender<Result<(), Error>>),
-}
-
-impl OnOutcome {
-    pub(in crate::engine) fn handle(self, state: &TokenState, outcome: Result<(), Error>) {
-        match self {
-            Self::Ignore => {}
-            Self::Report => state.report_release(&outcome),
-            Self::ReportLoss(lost) => state.report_release(&Err(Error::Lost(lost))),
-            Self::Reply(caller) => {
-                state.report_release(&outcome);
-                // The caller may have dropped its future.
-                _ = caller.send(outcome);
-            }
-        }
-    }
-}
 
 /// The orphaned releases of one [`Redsync`](crate::Redsync).
 #[derive(Debug, Default)]
@@ -177,10 +59,7 @@ struct Burst {
 
 impl OrphanedReleases {
     /// Returns the scope for a release whose task is spawned in `runtime`.
-    pub(in crate::engine) fn scope(
-        self: &Arc<Self>,
-        runtime: Option<runtime::Id>,
-    ) -> Arc<OrphanScope> {
+    pub(super) fn scope(self: &Arc<Self>, runtime: Option<runtime::Id>) -> Arc<OrphanScope> {
         self.is_given_up.store(false, Ordering::Relaxed);
 
         let mut scopes = self.scopes.lock();
@@ -209,7 +88,7 @@ impl OrphanedReleases {
     }
 
     /// Runs `release` in the fallback runtime, because its own runtime has ended and dropped it.
-    pub(in crate::engine) fn start(
+    pub(super) fn start(
         self: Arc<Self>,
         ended: Option<runtime::Id>,
         mut release: BackgroundRelease,
@@ -329,15 +208,15 @@ impl State {
 }
 
 /// Shared by the unfinished releases of one runtime.
-pub(in crate::engine) struct OrphanScope {
+pub(super) struct OrphanScope {
     orphaned_releases: Arc<OrphanedReleases>,
-    pub(in crate::engine) runtime: Option<runtime::Id>,
+    pub(super) runtime: Option<runtime::Id>,
     waits: AtomicBool,
 }
 
 impl OrphanScope {
     /// Makes the drop of the last reference wait for the orphaned releases.
-    pub(in crate::engine) fn wait_on_drop(&self) {
+    pub(super) fn wait_on_drop(&self) {
         self.waits.store(true, Ordering::Relaxed);
     }
 }
@@ -352,7 +231,7 @@ impl Drop for OrphanScope {
 
 /// Reports the progress of an orphaned release to the blocked thread. Drop it when all nodes have
 /// replied.
-pub(in crate::engine) struct OrphanReport {
+pub(super) struct OrphanReport {
     orphaned_releases: Arc<OrphanedReleases>,
     number: u64,
     is_decided: bool,
@@ -360,7 +239,7 @@ pub(in crate::engine) struct OrphanReport {
 
 impl OrphanReport {
     /// Records that a majority has answered.
-    fn confirm(&self) {
+    pub(super) fn confirm(&self) {
         let mut state = self.orphaned_releases.state.lock();
         state.unconfirmed.remove(&self.number);
         if let Some(burst) = &mut state.burst {
@@ -369,7 +248,7 @@ impl OrphanReport {
     }
 
     /// Records that the outcome is certain.
-    fn decided(&mut self) {
+    pub(super) fn decided(&mut self) {
         let mut state = self.orphaned_releases.state.lock();
         if !self.is_decided {
             self.is_decided = true;

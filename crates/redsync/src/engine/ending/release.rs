@@ -7,23 +7,18 @@
 //! [`minimum_hold`](crate::engine::ending::minimum_hold).
 //! [`ending`](crate::engine::ending) decides when the release of a dropped guard is sent.
 
-use std::collections::HashMap;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use crate::engine::broadcast::{Answers, NodeResult, OnReply, QuorumCall};
-use crate::engine::lock_order::Ordered;
 use crate::engine::patience::Patience;
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, LossReason, RequestKind};
 use crate::node::{Claim, Node, Released};
-use crate::protocol::{Expiry, Instant, LockName};
+use crate::protocol::{Expiry, Instant};
 use crate::runtime::cold::Cold;
 
 impl TokenState {
@@ -317,68 +312,6 @@ impl<H: OnReply<Released>> Drop for LateReplies<H> {
         // First the old request must count as lost, or its nodes would get no new one.
         self.votes = None;
         self.state.abandon();
-    }
-}
-
-/// The background releases that have not been sent yet. An attempt on the same lock waits for them;
-/// otherwise it would find the lock taken by a guard that the program has just dropped.
-///
-/// Each lock has a channel, which closes when its last release is sent.
-#[derive(Debug, Default)]
-pub(crate) struct PendingReleases(Ordered<HashMap<LockName, watch::Sender<()>>>);
-
-impl PendingReleases {
-    /// Wraps `release`, which counts as pending from now until its first poll has sent the
-    /// requests.
-    pub(crate) fn track<R: Future<Output = ()>>(
-        self: &Arc<Self>,
-        name: LockName,
-        release: R,
-    ) -> impl Future<Output = ()> + use<R> {
-        let receiver = Some(self.0.lock().entry(name.clone()).or_default().subscribe());
-        let mut unsent = Some(PendingRelease {
-            pending_releases: Arc::clone(self),
-            name,
-            receiver,
-        });
-
-        async move {
-            let mut release = pin!(release);
-            poll_fn(|context| {
-                // Dropped after the first poll, which sends the requests.
-                let _pending = unsent.take();
-                release.as_mut().poll(context)
-            })
-            .await;
-        }
-    }
-
-    /// Returns a future that completes when the releases of `name` are sent, or `None` if none is
-    /// pending.
-    pub(crate) fn sent(&self, name: &LockName) -> Option<impl Future<Output = ()> + use<>> {
-        let channel = self.0.lock().get(name)?.clone();
-        Some(async move { channel.closed().await })
-    }
-
-    /// Stops tracking the releases of `name`, because their runtime has stalled.
-    pub(crate) fn forget(&self, name: &LockName) {
-        self.0.lock().remove(name);
-    }
-}
-
-struct PendingRelease {
-    pending_releases: Arc<PendingReleases>,
-    name: LockName,
-    receiver: Option<watch::Receiver<()>>,
-}
-
-impl Drop for PendingRelease {
-    fn drop(&mut self) {
-        drop(self.receiver.take());
-        let mut names = self.pending_releases.0.lock();
-        if names.get(&self.name).is_some_and(watch::Sender::is_closed) {
-            names.remove(&self.name);
-        }
     }
 }
 
