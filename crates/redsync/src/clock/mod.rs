@@ -77,6 +77,16 @@ impl dyn Clock {
         self.sleep_until(self.now() + pause)
     }
 
+    /// Sleeps until `end`. If this clock is a test's and stands still, wakes after `limit` of real time.
+    pub(crate) fn sleep_at_most(
+        &self,
+        end: Instant,
+        limit: Duration,
+    ) -> impl Future<Output = ()> + use<> {
+        let (pause, deadline) = (self.sleep_until(end), self.system_deadline(limit));
+        async move { _ = timeout_at(&SystemClock, deadline, pause).await }
+    }
+
     /// Returns when a wait of `limit` must end by the [`SystemClock`], in case this clock is a test's
     /// and stands still.
     pub(crate) fn system_deadline(&self, limit: Duration) -> Option<Instant> {

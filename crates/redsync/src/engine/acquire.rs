@@ -41,14 +41,14 @@ impl TokenState {
         let answers = engine.ask_all(RequestKind::Acquire, timeout, |node| {
             let state = Arc::clone(self);
             async move {
-                let has_witness = state.config.settings.witness.is_some();
+                let has_witness = state.config.settings.restart_policy.witness().is_some();
                 // A try has no second chance, so it goes on although the connection is late.
                 let generation = SharedWitness::generation_before_request(&*node, has_witness)
                     .await
                     .unwrap_or_else(|_| SharedWitness::known_generation(&*node));
                 let acquired = node.acquire(&state.config.claim).await?;
-                let needs_uptime =
-                    matches!(acquired, Acquired::Granted(_)) && state.config.settings.restart_guard;
+                let needs_uptime = matches!(acquired, Acquired::Granted(_))
+                    && state.config.settings.restart_policy.is_guard();
                 let uptime = uptime_if(needs_uptime, &*node, &state.config.claim.name).await?;
                 Ok(Vote {
                     reply: acquired,

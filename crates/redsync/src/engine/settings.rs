@@ -35,12 +35,8 @@ pub(crate) struct Settings {
     pub(crate) outage_limit: Duration,
     pub(crate) limit: WaitLimit,
     pub(crate) wait_mode: WaitMode,
-    pub(crate) restart_guard: bool,
     pub(crate) confirm_grants: bool,
-    /// How long the votes of a restarted node are withheld, if they are.
-    pub(crate) quarantine: Option<Quarantine>,
-    /// Present if the restart guard is off by default, rather than turned off explicitly.
-    pub(crate) witness: Option<SharedWitness>,
+    pub(crate) restart_policy: RestartPolicy,
     max_expiry: Option<Expiry>,
     timing: Timing,
     owner: OwnerLabel,
@@ -57,16 +53,17 @@ impl Settings {
     ) -> Result<Self, InvalidOption> {
         defaults.check_name(&name)?;
         let choice = options.restart_guard.or(defaults.restart_guard);
-        let restart_guard = choice == Some(true);
-        let max_expiry = defaults.max_expiry.filter(|_| restart_guard);
+        let max_expiry = defaults.max_expiry.filter(|_| choice == Some(true));
 
-        let timing = if max_expiry.is_none() && options.has_timing_of(&defaults.options) {
+        let wanted = TimingOptions::of(&options);
+        let timing = if max_expiry.is_none() && wanted == TimingOptions::of(&defaults.options) {
             defaults.timing
         } else {
-            Timing::new(Expiry::new(options.expiry)?, &options, max_expiry)?
+            Timing::new(Expiry::new(wanted.expiry)?, wanted, max_expiry)?
         };
         let (limit, wait_mode) = options.wait.checked()?;
         options.check_times(timing.expiry)?;
+        let quarantine = || options.quarantine(timing, max_expiry);
 
         Ok(Self {
             name,
@@ -76,10 +73,12 @@ impl Settings {
             outage_limit: timing.expiry.as_duration(),
             limit,
             wait_mode,
-            restart_guard,
             confirm_grants: options.confirm_grants.unwrap_or(defaults.confirm_grants),
-            quarantine: (choice != Some(false)).then(|| options.quarantine(timing, max_expiry)),
-            witness: choice.is_none().then(SharedWitness::default),
+            restart_policy: match choice {
+                Some(false) => RestartPolicy::Ignore,
+                None => RestartPolicy::Detect(quarantine(), SharedWitness::default()),
+                Some(true) => RestartPolicy::Guard(quarantine()),
+            },
             max_expiry,
             timing,
             owner: options
@@ -196,6 +195,45 @@ impl Settings {
     }
 }
 
+/// How a call treats a node that has restarted, and may have lost leases (protocol §10). The
+/// [`Quarantine`] says for how long its votes are withheld.
+#[derive(Clone, Debug)]
+pub(crate) enum RestartPolicy {
+    /// The program has turned the restart guard off.
+    Ignore,
+    /// The default on one server. Only a restart after the call has seen a holder counts.
+    Detect(Quarantine, SharedWitness),
+    /// Each restart counts, so each grant needs the node's uptime.
+    Guard(Quarantine),
+}
+
+impl RestartPolicy {
+    pub(crate) const fn is_guard(&self) -> bool {
+        matches!(self, Self::Guard(_))
+    }
+
+    pub(crate) const fn quarantine(&self) -> Option<Quarantine> {
+        match self {
+            Self::Ignore => None,
+            Self::Detect(quarantine, _) | Self::Guard(quarantine) => Some(*quarantine),
+        }
+    }
+
+    pub(crate) const fn witness(&self) -> Option<&SharedWitness> {
+        match self {
+            Self::Detect(_, witness) => Some(witness),
+            Self::Ignore | Self::Guard(_) => None,
+        }
+    }
+
+    /// Uses the witness of `other`, which is for another lock of the same call.
+    pub(crate) fn share_witness(&mut self, other: &Self) {
+        if let (Self::Detect(_, own), Some(shared)) = (self, other.witness()) {
+            own.clone_from(shared);
+        }
+    }
+}
+
 /// The settings, token and timing of one attempt.
 #[derive(Clone, Debug)]
 pub(crate) struct AttemptConfig {
@@ -207,7 +245,11 @@ pub(crate) struct AttemptConfig {
 impl AttemptConfig {
     /// Returns a copy of this configuration with another expiry.
     pub(crate) fn with_expiry(&self, expiry: Expiry) -> Result<Self, Error> {
-        let timing = Timing::new(expiry, self.options(), self.settings.max_expiry)?;
+        let timing = Timing::new(
+            expiry,
+            TimingOptions::of(self.options()),
+            self.settings.max_expiry,
+        )?;
         let mut claim = Claim {
             expiry: timing.lease,
             ..self.claim.clone()
@@ -258,7 +300,7 @@ impl Timing {
     /// assumes.
     fn new(
         expiry: Expiry,
-        options: &LockOptions,
+        options: TimingOptions,
         max_expiry: Option<Expiry>,
     ) -> Result<Self, InvalidOption> {
         let lock_delay = options.lock_delay.unwrap_or_default();
@@ -308,6 +350,34 @@ impl Timing {
     }
 }
 
+/// The options from which a [`Timing`] follows. Locks that agree on them have the same timing.
+#[derive(Clone, Copy, PartialEq)]
+struct TimingOptions {
+    expiry: Duration,
+    lock_delay: Option<Duration>,
+    drift_factor: Option<f64>,
+    timeout_factor: Option<f64>,
+}
+
+impl TimingOptions {
+    #[inline(always)]
+    const fn of(options: &LockOptions) -> Self {
+        Self {
+            expiry: options.expiry,
+            lock_delay: options.lock_delay,
+            drift_factor: options.drift_factor,
+            timeout_factor: options.timeout_factor,
+        }
+    }
+
+    fn drift(self, expiry: Expiry) -> Result<Drift, InvalidOption> {
+        let factor = self
+            .drift_factor
+            .map_or(Ok(DriftFactor::default()), DriftFactor::new)?;
+        Drift::of(expiry, factor)
+    }
+}
+
 impl LockOptions {
     /// An expired fence counter restarts at the current time. Clocks may differ by a second, so
     /// this leaves a margin.
@@ -316,25 +386,10 @@ impl LockOptions {
     /// Returns the timing of a client's default options, or fails if no lock could use them. Only a
     /// lock can tell whether they fit `max_expiry`.
     pub(crate) fn checked_timing(&self) -> Result<Timing, InvalidOption> {
-        let timing = Timing::new(Expiry::new(self.expiry)?, self, None)?;
+        let timing = Timing::new(Expiry::new(self.expiry)?, TimingOptions::of(self), None)?;
         self.wait.checked()?;
         self.check_times(timing.expiry)?;
         Ok(timing)
-    }
-
-    /// Returns true if both agree on each option that [`Timing::new`] reads.
-    fn has_timing_of(&self, other: &Self) -> bool {
-        self.expiry == other.expiry
-            && self.lock_delay == other.lock_delay
-            && self.drift_factor == other.drift_factor
-            && self.timeout_factor == other.timeout_factor
-    }
-
-    fn drift(&self, expiry: Expiry) -> Result<Drift, InvalidOption> {
-        let factor = self
-            .drift_factor
-            .map_or(Ok(DriftFactor::default()), DriftFactor::new)?;
-        Drift::of(expiry, factor)
     }
 
     /// SAFETY RULE (protocol §10): a restarted node votes only after every lease that it may have
@@ -347,7 +402,7 @@ impl LockOptions {
         let drift = if longest == timing.expiry {
             None
         } else {
-            self.drift(longest).ok()
+            TimingOptions::of(self).drift(longest).ok()
         };
         Quarantine::of(longest, drift.unwrap_or(timing.drift))
     }

@@ -82,7 +82,7 @@ impl TokenState {
     #[inline]
     pub(crate) fn new(engine: Arc<Engine>, config: AttemptConfig) -> Arc<Self> {
         let inner = Ordered::new(Inner {
-            leases: Leases::new(engine.quorum, config.settings.quarantine),
+            leases: Leases::new(engine.quorum, config.settings.restart_policy.quarantine()),
             fence: None,
             proposed_fence: Ticket::from_micros(0),
             renewal: RenewalState::new(config.timing.expiry),
@@ -252,7 +252,7 @@ impl TokenState {
     /// Returns the uptime that decides whether a grant from node `index` counts: `uptime` under the
     /// restart guard, and otherwise what the call's witness has observed.
     pub(super) fn effective_uptime(&self, index: usize, uptime: Uptime) -> Uptime {
-        let witness = self.config.settings.witness.as_ref();
+        let witness = self.config.settings.restart_policy.witness();
         witness.map_or(uptime, |witness| witness.uptime(&*self.engine.nodes[index]))
     }
 
@@ -264,7 +264,7 @@ impl TokenState {
     /// Tells the call's witness, if there is one, that node `index` answered in the given
     /// server generation, and which `holder` was in the way.
     pub(super) fn observe(&self, index: usize, generation: u64, holder: Option<&Holder>) {
-        if let Some(witness) = &self.config.settings.witness {
+        if let Some(witness) = self.config.settings.restart_policy.witness() {
             self.lock().generation = generation;
             if let Some(holder) = holder {
                 witness.saw(holder, generation, &*self.engine.nodes[index]);
@@ -275,7 +275,7 @@ impl TokenState {
     /// Makes the call's witness distrust any server generation after the one that granted
     /// this token, as if the call had seen a holder whose name proves nothing.
     pub(crate) fn distrust_restarts(&self) {
-        if let Some(witness) = &self.config.settings.witness {
+        if let Some(witness) = self.config.settings.restart_policy.witness() {
             let generation = self.lock().generation;
             witness.saw_unknown_holder(generation, &*self.engine.nodes[0]);
         }

@@ -16,7 +16,6 @@ use super::minimum_hold::MinimumHold;
 use super::orphans::{OrphanReport, OrphanScope};
 use super::release::Targets;
 use super::{CANCEL_GRACE, EndOfRuntime, OrphanStart, WorkState};
-use crate::clock::{SystemClock, timeout_at};
 use crate::engine::broadcast::{NodeResult, OnReply, QuorumCall, Replies};
 use crate::engine::lock_order::Ordered;
 use crate::engine::state::TokenState;
@@ -65,10 +64,9 @@ impl ReleaseTask {
             return engine.tasks.run(sending);
         };
 
-        let pause = engine.clock.sleep_until(at + CANCEL_GRACE);
-        let end = engine.clock.system_deadline(CANCEL_GRACE);
+        let pause = engine.clock.sleep_at_most(at + CANCEL_GRACE, CANCEL_GRACE);
         engine.tasks.run_cold(async move {
-            timeout_at(&SystemClock, end, pause).await;
+            pause.await;
             sending.await;
         });
     }

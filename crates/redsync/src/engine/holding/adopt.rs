@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::engine::broadcast::uptime_if;
+use crate::engine::settings::RestartPolicy;
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
@@ -52,8 +53,7 @@ impl TokenState {
     /// SAFETY RULE (protocol §10): the client does not know whether the lock was held without
     /// interruption. So adopting needs the same votes as acquiring.
     async fn refuse_after_failover(&self, sent: Instant) -> Result<(), Error> {
-        let settings = &self.config.settings;
-        let Some(quarantine) = settings.quarantine.filter(|_| settings.restart_guard) else {
+        let RestartPolicy::Guard(quarantine) = self.config.settings.restart_policy else {
             return Ok(());
         };
 

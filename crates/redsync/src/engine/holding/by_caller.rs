@@ -62,8 +62,7 @@ impl TokenState {
         let clock = &*self.engine.clock;
         let earliest = failures.last_call + MIN_FAILURE_GAP.min(self.remaining() / 2);
         if failures.failed_calls >= UNPACED_FAILURES && clock.now() < earliest {
-            let system_deadline = clock.system_deadline(MIN_FAILURE_GAP);
-            timeout_at(&SystemClock, system_deadline, clock.sleep_until(earliest)).await;
+            clock.sleep_at_most(earliest, MIN_FAILURE_GAP).await;
         }
 
         let now = clock.now();
@@ -187,12 +186,7 @@ impl TokenState {
             if !is_worth_waiting || pause > self.remaining() / 4 {
                 break;
             }
-            timeout_at(
-                &SystemClock,
-                clock.system_deadline(pause),
-                clock.sleep(pause),
-            )
-            .await;
+            clock.sleep_at_most(clock.now() + pause, pause).await;
         }
         self.lock().leases.would_trust(term)
     }

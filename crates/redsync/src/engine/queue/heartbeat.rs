@@ -213,8 +213,8 @@ impl Request {
         let patience = Patience::of(expiries.max().unwrap_or_default());
         let has_witness = configs
             .clone()
-            .any(|config| config.settings.witness.is_some());
-        let has_restart_guard = configs.any(|config| config.settings.restart_guard);
+            .any(|config| config.settings.restart_policy.witness().is_some());
+        let has_restart_guard = configs.any(|config| config.settings.restart_policy.is_guard());
 
         let node = Arc::clone(&engine.nodes[index]);
         let client = engine.client.clone();

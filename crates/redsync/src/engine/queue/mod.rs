@@ -407,7 +407,7 @@ impl Queue {
 
         // This runs in a synchronous callback, so it polls only once. If the uptime is not known at
         // once, the grant stays unconfirmed until the heartbeat task has asked the node.
-        let uptime = if handle.state.config.settings.restart_guard {
+        let uptime = if handle.state.config.settings.restart_policy.is_guard() {
             let mut context = Context::from_waker(Waker::noop());
             let mut uptime = engine.nodes[index].uptime(&grant.name);
             match uptime.as_mut().poll(&mut context) {

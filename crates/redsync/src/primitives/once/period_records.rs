@@ -26,7 +26,7 @@ impl RunRecords {
         let mut errors = Vec::new();
         let mut due = Due::default();
         let quorum = self.engine.quorum;
-        let is_guarded = self.config.settings.restart_guard;
+        let is_guarded = self.config.settings.restart_policy.is_guard();
         let waited = || {
             arrival.map_or(Duration::ZERO, |arrival| {
                 self.engine.clock.now().saturating_since(arrival.at)

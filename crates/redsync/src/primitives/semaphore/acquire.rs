@@ -99,7 +99,7 @@ impl PermitAcquisition {
         let mut door = mutex.checked(door)?;
         door.is_fenced = false;
         door.outage_limit = slot.expiry();
-        door.witness.clone_from(&slot.witness);
+        door.restart_policy.share_witness(&slot.restart_policy);
         door.role = Role::Door {
             call: Arc::clone(&call.unfinished),
             inbox: None,
