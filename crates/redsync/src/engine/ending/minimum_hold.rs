@@ -29,7 +29,7 @@ pub(crate) struct MinimumHold {
     /// True if a node may apply an older request after the client's last one.
     may_be_overtaken: bool,
     /// True once a majority has answered.
-    pub(in crate::engine) is_answered: bool,
+    pub(super) is_answered: bool,
 }
 
 impl TokenState {
@@ -87,7 +87,7 @@ impl MinimumHold {
     /// SAFETY RULE (protocol §8): a retry never shortens a lease, because another process may have
     /// adopted it by now. redsync's nodes check that in the same step. For any other node, the client
     /// looks first.
-    pub(in crate::engine) fn send_again(&self, timeout: Duration) -> Answers<Extended> {
+    pub(super) fn send_again(&self, timeout: Duration) -> Answers<Extended> {
         let engine = &self.state.engine;
         let mut claim = self.state.with_agreed_fence(self.config().claim);
         claim.purpose = Purpose::HoldRetry;
@@ -105,7 +105,7 @@ impl MinimumHold {
 
     /// Retries once if the request may have had no effect. If no majority answers that either, or
     /// a renewal is overdue, a task goes on, for which neither a shutdown nor the exit waits.
-    pub(in crate::engine) async fn follow_up(&self) {
+    pub(super) async fn follow_up(&self) {
         let engine = &self.state.engine;
         let pause = match self {
             // A renewal that a node applies late would set the lease to the usual expiry, which may

@@ -81,7 +81,7 @@ impl TokenState {
 
     /// Recalls an attempt from hung nodes, which would grant it when they resume. A guard is never
     /// recalled, because its release would then find no lease, and report a loss.
-    pub(in crate::engine) fn recall(&self) {
+    pub(super) fn recall(&self) {
         let Claim { name, token, .. } = &self.config.claim;
         let age = self.engine.clock.now().saturating_since(self.drawn);
         for node in &*self.engine.nodes {
@@ -110,7 +110,7 @@ impl TokenState {
     }
 
     /// Prepares the release.
-    pub(in crate::engine) fn prepare_release(
+    pub(super) fn prepare_release(
         self: &Arc<Self>,
         targets: Targets,
         now: Instant,
@@ -136,7 +136,7 @@ impl TokenState {
         })
     }
 
-    pub(in crate::engine) fn send_release(
+    pub(super) fn send_release(
         self: &Arc<Self>,
         nodes: impl IntoIterator<Item = usize>,
     ) -> Answers<Released> {

@@ -18,7 +18,7 @@ use crate::protocol::{Instant, failover};
 
 impl TokenState {
     /// Sends an extension, and waits for a majority.
-    pub(in crate::engine) fn send_registered(
+    pub(super) fn send_registered(
         self: &Arc<Self>,
         request: Arc<ExtensionRequest>,
     ) -> impl Future<Output = Result<(), Error>> {
@@ -102,7 +102,7 @@ impl TokenState {
     }
 
     /// Prepares the requests of an extension. Their replies are recorded as they arrive.
-    pub(in crate::engine) fn prepare_extension(
+    pub(super) fn prepare_extension(
         self: &Arc<Self>,
         extension: &Arc<ExtensionRequest>,
     ) -> QuorumCall<Extended, impl OnReply<Extended> + use<>> {
@@ -162,7 +162,7 @@ impl TokenState {
         claim
     }
 
-    pub(in crate::engine) fn record_extend_reply(
+    pub(super) fn record_extend_reply(
         self: &Arc<Self>,
         extension: &ExtensionRequest,
         index: usize,
@@ -232,7 +232,7 @@ impl Inner {
     ///
     /// SAFETY RULE (protocol §3): choose its expiry without unlocking the token. Otherwise an outdated
     /// choice could count as newer than a caller's extension, and undo it.
-    pub(in crate::engine) fn register_extension(
+    pub(super) fn register_extension(
         &mut self,
         config: AttemptConfig,
         if_free: IfFree,
@@ -256,6 +256,6 @@ pub(in crate::engine) struct ExtensionRequest {
     pub(in crate::engine) config: AttemptConfig,
     pub(in crate::engine) number: RequestNumber,
     voters: Vec<usize>,
-    pub(in crate::engine) if_free: IfFree,
-    pub(in crate::engine) if_late: IfLate,
+    pub(super) if_free: IfFree,
+    pub(super) if_late: IfLate,
 }

@@ -55,7 +55,7 @@ impl OverdueRequests {
 
 impl TokenState {
     /// Starts the task that waits for the reply to `request`, or else records that it is lost.
-    pub(in crate::engine) fn keep_overdue(
+    pub(super) fn keep_overdue(
         self: &Arc<Self>,
         extension: &Arc<ExtensionRequest>,
         mut request: TimedOut<Extended>,

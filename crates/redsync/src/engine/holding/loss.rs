@@ -31,7 +31,7 @@ impl Drop for PendingLoss {
 impl TokenState {
     /// Reports the end of the guard. This may run the program's `on_lost` and its tracing
     /// subscriber.
-    pub(in crate::engine) fn report_end(&self) {
+    pub(super) fn report_end(&self) {
         let reported = catch_unwind(AssertUnwindSafe(|| match self.standing() {
             Standing::Lost if self.config.settings.role.is_obsolete() => {}
             Standing::Lost => {
@@ -94,7 +94,7 @@ impl TokenState {
 
     /// Records the error of the last extension, or clears it after a success. [`lost`](Self::lost)
     /// reports it as the cause.
-    pub(in crate::engine) fn record_extension(&self, result: &Result<(), Error>) {
+    pub(super) fn record_extension(&self, result: &Result<(), Error>) {
         // The loss is not its own cause.
         if let Err(Error::Lost(_)) = result {
             return;
@@ -138,7 +138,7 @@ impl TokenState {
 
     /// Wakes the tasks that wait for the loss. Each checks the guard, and registers again if it is
     /// still valid.
-    pub(in crate::engine) fn wake_loss_waiters(&self) {
+    pub(super) fn wake_loss_waiters(&self) {
         let wakers = self.lock().loss_wakers.take();
         wake(wakers);
     }

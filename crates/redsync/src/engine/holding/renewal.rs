@@ -135,18 +135,18 @@ impl TokenState {
     }
 
     /// Returns true if a renewal that began now would ask for `expiry`.
-    pub(in crate::engine) fn would_renew_with(&self, expiry: Expiry) -> bool {
+    pub(super) fn would_renew_with(&self, expiry: Expiry) -> bool {
         let now = self.engine.clock.now();
         !self.has_ended_renewals() && self.renewal_expiry(&self.lock(), now) == Some(expiry)
     }
 
     /// Returns true if a shutdown has ended the guard's renewals.
-    pub(in crate::engine) fn has_ended_renewals(&self) -> bool {
+    pub(super) fn has_ended_renewals(&self) -> bool {
         self.engine.is_shut_down() && !self.has_blocking_work()
     }
 
     /// Records that a majority has confirmed an extension after its timeout.
-    pub(in crate::engine) fn renewed_late(self: &Arc<Self>) {
+    pub(super) fn renewed_late(self: &Arc<Self>) {
         let now = self.engine.clock.now();
         let was_failing = {
             let inner = &mut *self.lock();
@@ -169,7 +169,7 @@ impl TokenState {
     }
 
     /// Retries a failed renewal at once, because its reply will not come.
-    pub(in crate::engine) fn retry_renewal(self: &Arc<Self>) {
+    pub(super) fn retry_renewal(self: &Arc<Self>) {
         let now = self.engine.clock.now();
         {
             let renewal = &mut self.lock().renewal;
@@ -190,7 +190,7 @@ impl TokenState {
     ///
     /// Neither option limits what an extension has promised. The guard may trust less than that at
     /// first, if an older request with a shorter expiry is unanswered. Renewals then make up for it.
-    pub(in crate::engine) fn capped_expiry(&self, inner: &Inner, now: Instant) -> Option<Expiry> {
+    pub(super) fn capped_expiry(&self, inner: &Inner, now: Instant) -> Option<Expiry> {
         let Inner {
             leases, renewal, ..
         } = inner;
@@ -217,7 +217,7 @@ impl TokenState {
 
     /// Returns what is due at `now`. A renewal may start up to `early` before its time. If one is
     /// due, this records it as in flight.
-    pub(in crate::engine) fn due(&self, now: Instant, early: Duration) -> Due {
+    pub(super) fn due(&self, now: Instant, early: Duration) -> Due {
         let Inner {
             leases,
             renewal,
@@ -299,7 +299,7 @@ impl TokenState {
     }
 
     /// Call this when a node's `denial` of the lease has shortened the guard's validity.
-    pub(in crate::engine) fn lease_denied(self: &Arc<Self>, denial: &NodeError) {
+    pub(super) fn lease_denied(self: &Arc<Self>, denial: &NodeError) {
         if self.standing() == Standing::Lost {
             let error = Error::denied(self.name(), Operation::Extend, vec![denial.clone()]);
             self.record_extension(&Err(error));
@@ -369,14 +369,14 @@ pub(in crate::engine) struct RenewalState {
     pub(in crate::engine) expiry: Expiry,
     pub(super) promise: Promise,
     /// When the last extension that its caller has dropped was sent. Nothing reads its replies.
-    pub(in crate::engine) last_cancelled: Instant,
+    pub(super) last_cancelled: Instant,
     /// When the guard was acquired.
     since: Instant,
     /// A fixed jitter from 0 to 255, for guards that are renewed together. `None` draws a new one
     /// for each renewal.
     jitter: Option<u8>,
     /// The error of the last extension, if it failed.
-    pub(in crate::engine) last_error: Option<Arc<Error>>,
+    pub(super) last_error: Option<Arc<Error>>,
 }
 
 impl RenewalState {

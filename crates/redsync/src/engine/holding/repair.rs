@@ -20,7 +20,7 @@ use crate::protocol::{Instant, Round, Ticket};
 pub(in crate::engine) struct HolderEntries(Vec<(usize, Instant)>);
 
 impl TokenState {
-    pub(in crate::engine) fn needs_repair(&self) -> bool {
+    pub(super) fn needs_repair(&self) -> bool {
         // With a single node, no majority of other nodes could confirm a lost lease.
         let is_wanted = self.config.options().repair_on_extend && self.engine.quorum.nodes() > 1;
         // Until the fence is agreed, a retake would raise the node's counter to a wrong number.
@@ -57,7 +57,7 @@ impl TokenState {
     }
 
     /// Takes the next step after node `index` has given this `reply` to `extension`.
-    pub(in crate::engine) fn continue_repair(
+    pub(super) fn continue_repair(
         self: &Arc<Self>,
         extension: &ExtensionRequest,
         index: usize,

@@ -47,7 +47,7 @@ impl TokenState {
     }
 
     /// Returns true if blocking work runs under the guard.
-    pub(in crate::engine) fn has_blocking_work(&self) -> bool {
+    pub(super) fn has_blocking_work(&self) -> bool {
         self.lock().work.threads > 0
     }
 

@@ -64,7 +64,7 @@ impl NodeClocks {
 
     /// Returns a replacement for `ticket` if the nodes' clocks show that the local clock was wrong
     /// at `drawn`.
-    pub(in crate::engine) fn correction(&self, ticket: Ticket, drawn: Instant) -> Option<Ticket> {
+    pub(super) fn correction(&self, ticket: Ticket, drawn: Instant) -> Option<Ticket> {
         let micros = ticket.as_micros();
         let corrected = self.corrected(micros, drawn, TOLERANCE);
         if corrected == micros {
@@ -145,10 +145,7 @@ impl NodeClocks {
         (self.slowest_round_trip(nodes) * 3).clamp(MIN_YIELD_DELAY, MAX_YIELD_DELAY)
     }
 
-    pub(in crate::engine) fn slowest_round_trip(
-        &self,
-        nodes: impl Iterator<Item = usize>,
-    ) -> Duration {
+    pub(super) fn slowest_round_trip(&self, nodes: impl Iterator<Item = usize>) -> Duration {
         nodes
             .map(|index| self.node(index).round_trip)
             .max()

@@ -23,11 +23,11 @@ impl Load {
         }
     }
 
-    pub(in crate::engine) fn is_overloaded(&self, now: Instant) -> bool {
+    pub(super) fn is_overloaded(&self, now: Instant) -> bool {
         self.monitor.lock().is_overloaded(now)
     }
 
-    pub(in crate::engine) fn departure(
+    pub(super) fn departure(
         &self,
         caller: &Caller,
         round_trip: Duration,
@@ -37,18 +37,14 @@ impl Load {
     }
 
     /// Reports the end of the overload if it is over. Otherwise returns when to check again.
-    pub(in crate::engine) fn check_for_end(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn check_for_end(&self, now: Instant) -> Option<Instant> {
         self.update(now, |_| {});
         self.monitor.lock().overload_ends_at()
     }
 
     /// Lets `record` change the monitor, and reports the end and the beginning of an overload.
     /// Returns true if waiters must begin to leave early.
-    pub(in crate::engine) fn update(
-        &self,
-        now: Instant,
-        record: impl FnOnce(&mut LoadMonitor),
-    ) -> bool {
+    pub(super) fn update(&self, now: Instant, record: impl FnOnce(&mut LoadMonitor)) -> bool {
         let mut monitor = self.monitor.lock();
         let ended = monitor.expire(now);
         let was_overloaded = monitor.is_overloaded(now);
