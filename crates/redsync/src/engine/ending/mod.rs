@@ -18,6 +18,19 @@
 //! [`release`] sends a release, and [`minimum_hold`] the extension that replaces an early one.
 //! [`background`] runs either for a caller that does not wait, and [`orphans`] finishes it if its
 //! runtime ends first.
+//!
+//! A release starts in the background in these ways:
+//!
+//! | when | where |
+//! | --- | --- |
+//! | a guard is dropped | [`release_on_drop`](TokenState::release_on_drop) |
+//! | an attempt fails or is dropped | [`abandon`](TokenState::abandon) |
+//! | a guard is unlocked during its minimum hold | [`MinimumHold::run`] |
+//! | a `lock_delay` ends | [`hand_over_at`](TokenState::hand_over_at) |
+//! | a node has not confirmed a release | [`retry_release`](TokenState::retry_release) |
+//! | a grant arrives after the release | [`handle_late_grants`](TokenState::handle_late_grants) |
+//! | a node pushes a grant that no waiter wants | [`waiters`](crate::engine::queue::waiters) |
+//! | the runtime ends first | [`orphans`] |
 
 pub(crate) mod background;
 pub(crate) mod minimum_hold;
