@@ -487,7 +487,7 @@ async fn extend_alone(
     let mut reply = None;
     if claim.purpose == Purpose::Hold {
         let with_queue = Keys::new(&claim.name).all();
-        let waking = |command| arguments(command).unless_slot_moves();
+        let waking = |command| arguments(command).failing_while_slot_moves();
         reply = match Box::pin(run_on_primary(
             route,
             &claim.name,

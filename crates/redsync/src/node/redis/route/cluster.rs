@@ -196,7 +196,7 @@ impl Cluster {
                 return server.shared.read(value);
             };
             match error.code() {
-                "TRYAGAIN" if !command.waits_for_slot() => {
+                "TRYAGAIN" if command.fails_while_slot_moves => {
                     return server.shared.read(value);
                 }
                 // The slot is moving. Only some of the lock's keys have moved, or the importer

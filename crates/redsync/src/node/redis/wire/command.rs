@@ -13,15 +13,17 @@ pub struct Command {
     parts: Vec<u8>,
     count: usize,
     effect: Effect,
-    has_fallback: bool,
+    /// True if the caller gets `TRYAGAIN` while a cluster moves the slot. Otherwise the client
+    /// repeats the command.
+    pub(crate) fails_while_slot_moves: bool,
 }
 
 /// Whether a command may grant a lease. If so, a server that may fail over needs a check of its
 /// epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Effect {
-    #[default]
     /// It neither grants nor extends a lease.
+    #[default]
     None,
     /// It may grant or extend a lease.
     Grants,
@@ -59,15 +61,11 @@ impl Command {
     }
 
     /// Makes the command fail with `TRYAGAIN` while a cluster moves its slot, instead of waiting.
-    pub(crate) fn unless_slot_moves(self) -> Self {
+    pub(crate) fn failing_while_slot_moves(self) -> Self {
         Self {
-            has_fallback: true,
+            fails_while_slot_moves: true,
             ..self
         }
-    }
-
-    pub(crate) const fn waits_for_slot(&self) -> bool {
-        !self.has_fallback
     }
 
     /// Returns the command with one more argument.
@@ -148,6 +146,7 @@ impl Command {
                 | b"PEXPIRE"
                 | b"EVAL"
                 | b"EVALSHA"
+                // The sorted-set commands.
                 | [b'Z', ..]
         )
     }
