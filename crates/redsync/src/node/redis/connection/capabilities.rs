@@ -16,10 +16,10 @@ use crate::node::redis::wire::Value;
 use crate::protocol::Pattern;
 use crate::sync::Mutex;
 
-/// What one connection may use. The handshake decides most of it. The [`ProbedCapability`]
-/// fields are tested at their first use.
+/// What one connection may use.
 #[derive(Debug, Default)]
 pub(crate) struct Capabilities {
+    // Facts, which are fixed once the connection is open.
     /// True if the server has proved to be a genuine Redis or Valkey: it speaks RESP3, names itself
     /// in HELLO, and shows its run id, uptime and replication id in INFO. Proxies and compatible
     /// servers lack at least one of these, or name their own product in INFO.
@@ -31,34 +31,38 @@ pub(crate) struct Capabilities {
     pub(crate) needs_sources: bool,
     /// True if the connection has followed the server's scripts to database 0; see `databases`.
     pub(crate) has_left_database: bool,
-    /// True if its scripts ignore `min-replicas-to-write`; see `lax_servers`.
+    /// True if the server's scripts ignore `min-replicas-to-write`; see `lax_servers`.
     pub(crate) has_lax_scripts: bool,
-    /// True if that option is also set. Batches and pushes then grant nothing, because no check
-    /// follows them. If it is set later, the first refusal replaces the connection.
+    /// True if the scripts ignore `min-replicas-to-write` and the server has it set. Batches and
+    /// pushes then grant nothing, because no check follows them. If the option is set later, the
+    /// first refusal replaces the connection.
     pub(crate) checks_each_grant: bool,
-    /// True if the server was a replica when the client last read its role, unless the URL has
-    /// `failover=off`.
-    pub(crate) was_replica: AtomicBool,
     /// The server's own command to delete a key that has a certain value, if it has one.
     pub(crate) delete_if: Option<DeleteIf>,
+
+    // Probes, which run when their capability is needed.
     /// Whether `SET` with both `NX` and `GET` returns the value of a key that exists. Redis 6
     /// refuses it. miniredis 2.30 returns nil, which would mean a grant. The connection's first
     /// acquisition tests it.
     pub(crate) set_get: ProbedCapability,
-    /// Whether one script reaches all keys; see `ops::batch`.
-    pub(crate) unsharded: ProbedCapability,
-    /// How many fenced locks were acquired one by one, for lack of that proof.
-    pub(crate) unbatched_grants: AtomicUsize,
-    /// Whether one script reaches all keys with one hash tag; see `ops::holders`.
-    pub(crate) keeps_hash_tags: ProbedCapability,
-    /// How many slots of semaphores were read one by one, for lack of that proof.
-    pub(crate) slots_read: AtomicUsize,
+    /// Whether one script reaches all keys; see `ops::batch`. The fallback is to acquire a fenced
+    /// lock by a request of its own.
+    pub(crate) unsharded: DeferredProbe,
+    /// Whether one script reaches all keys with one hash tag; see `ops::holders`. The fallback is
+    /// to read a semaphore's slot by a request of its own.
+    pub(crate) keeps_hash_tags: DeferredProbe,
     /// Whether `PUBLISH` in a script counts every client that receives the message. If not, the
     /// script may withdraw a grant that the waiter has already received. The first subscription
     /// tests it. In a cluster, the channel is in the lock's slot, so no test is needed.
     pub(crate) counts_receivers: Arc<ProbedCapability>,
-    /// True if that test has failed only because the user may not use its keys.
+    /// True if the probe of `counts_receivers` has failed only because the user may not use the
+    /// probe's keys.
     pub(crate) is_echo_denied: AtomicBool,
+
+    // What the client learns while it uses the connection.
+    /// True if the server was a replica when the client last read its role, unless the URL has
+    /// `failover=off`.
+    pub(crate) was_replica: AtomicBool,
     /// The lock names that need no permission check on this server.
     pub(crate) permitted_names: Mutex<PermittedNames>,
 }
@@ -107,10 +111,8 @@ impl Capabilities {
                 .filter(|_| is_genuine)
                 .and_then(|server_info| server_info.delete_if),
             set_get: ProbedCapability::untested_if(is_genuine),
-            unsharded: ProbedCapability::untested_if(is_genuine && !says_cluster),
-            keeps_hash_tags: ProbedCapability::untested_if(is_genuine),
-            slots_read: AtomicUsize::new(0),
-            unbatched_grants: AtomicUsize::new(0),
+            unsharded: DeferredProbe::untested_if(is_genuine && !says_cluster),
+            keeps_hash_tags: DeferredProbe::untested_if(is_genuine),
         }
     }
 
@@ -184,6 +186,24 @@ impl ProbedCapability {
         _ = self
             .0
             .fetch_update(Relaxed, Relaxed, |probe| is_open(probe).then_some(result));
+    }
+}
+
+/// A probe that takes many requests. It waits until the client has used the slower fallback so often
+/// that the probe pays off.
+#[derive(Debug, Default)]
+pub(crate) struct DeferredProbe {
+    pub(crate) probe: ProbedCapability,
+    /// How often the client has used the fallback.
+    pub(crate) fallbacks: AtomicUsize,
+}
+
+impl DeferredProbe {
+    const fn untested_if(may_hold: bool) -> Self {
+        Self {
+            probe: ProbedCapability::untested_if(may_hold),
+            fallbacks: AtomicUsize::new(0),
+        }
     }
 }
 

@@ -55,7 +55,7 @@ pub(crate) fn add_to_batch<'a>(
 /// connection is first busy enough for batches. The first few calls do not count, because the
 /// client's own permission check looks like many callers.
 pub(crate) fn is_unsharded(route: &Route, name: &LockName) -> bool {
-    match route.capabilities(name, |capabilities| capabilities.unsharded.get()) {
+    match route.capabilities(name, |capabilities| capabilities.unsharded.probe.get()) {
         Probe::Untested => {}
         probe => return probe == Probe::Passed,
     }
@@ -63,7 +63,8 @@ pub(crate) fn is_unsharded(route: &Route, name: &LockName) -> bool {
     if let Some((_, connection)) = route.plain_connection(Effect::Grants)
         && connection
             .capabilities
-            .unbatched_grants
+            .unsharded
+            .fallbacks
             .fetch_add(1, Relaxed)
             >= FEW_CALLERS
         && connection.wire.is_busy()
@@ -79,7 +80,7 @@ pub(crate) fn is_unsharded(route: &Route, name: &LockName) -> bool {
 /// One script sets keys in many slots, and one `DEL` per key deletes them. Behind a sharding proxy,
 /// some of these `DEL`s go to another shard and find nothing.
 pub(crate) fn prove_unsharded(route: &Route, connection: &Arc<Connection>, name: &LockName) {
-    if !connection.capabilities.unsharded.begin() {
+    if !connection.capabilities.unsharded.probe.begin() {
         return;
     }
 
@@ -124,8 +125,8 @@ pub(crate) fn prove_unsharded(route: &Route, connection: &Arc<Connection>, name:
             tokio::time::sleep(PROOF_RETRY_DELAY).await;
         }
         match weak.upgrade() {
-            Some(connection) if is_undecided => connection.capabilities.unsharded.reopen(),
-            Some(connection) => connection.capabilities.unsharded.settle(has_all),
+            Some(connection) if is_undecided => connection.capabilities.unsharded.probe.reopen(),
+            Some(connection) => connection.capabilities.unsharded.probe.settle(has_all),
             None => {}
         }
     });

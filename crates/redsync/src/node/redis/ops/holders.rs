@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use super::eval::evaluate;
 use crate::node::fault::is_transient;
-use crate::node::redis::connection::capabilities::{Capabilities, Probe};
+use crate::node::redis::connection::capabilities::{Capabilities, DeferredProbe, Probe};
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::keys::Keys;
@@ -30,12 +30,11 @@ pub(crate) fn read_holders<'a>(
     let capabilities = &connection.capabilities;
 
     // The proof begins once reading slots one by one would cost more than it does.
-    let is_proof_due = capabilities.keeps_hash_tags.get() == Probe::Untested
-        && capabilities.slots_read.load(Ordering::Relaxed) + names.len() > PROOF_KEYS;
+    let DeferredProbe { probe, fallbacks } = &capabilities.keeps_hash_tags;
+    let is_proof_due = probe.get() == Probe::Untested
+        && fallbacks.load(Ordering::Relaxed) + names.len() > PROOF_KEYS;
     if !reaches_all(capabilities) && !is_proof_due {
-        capabilities
-            .slots_read
-            .fetch_add(names.len(), Ordering::Relaxed);
+        fallbacks.fetch_add(names.len(), Ordering::Relaxed);
         return None;
     }
     Some(Box::pin(run_holders_script(route, connection, names)))
@@ -59,7 +58,9 @@ async fn run_holders_script(
     connection: Arc<Connection>,
     names: &[LockName],
 ) -> Result<Vec<Option<Holder>>, NodeFault> {
-    if !reaches_all(&connection.capabilities) && connection.capabilities.keeps_hash_tags.begin() {
+    if !reaches_all(&connection.capabilities)
+        && connection.capabilities.keeps_hash_tags.probe.begin()
+    {
         let proof = test_hash_tags(&connection, &proof_keys(route, &names[0]));
         // The caller's timeout must leave time to read the slots one by one.
         _ = tokio::time::timeout(
@@ -110,29 +111,25 @@ fn test_hash_tags(
             return;
         };
 
-        let Capabilities {
-            keeps_hash_tags,
-            slots_read,
-            ..
-        } = &connection.capabilities;
+        let DeferredProbe { probe, fallbacks } = &connection.capabilities.keeps_hash_tags;
         if run_ids
             .iter()
             .any(|reply| matches!(reply, Ok(Value::Error(error)) if is_transient(error.code())))
         {
-            slots_read.store(0, Ordering::Relaxed);
-            return keeps_hash_tags.reopen();
+            fallbacks.store(0, Ordering::Relaxed);
+            return probe.reopen();
         }
         let is_same =
             |pair: &[_]| matches!(pair, [Ok(Value::Text(a)), Ok(Value::Text(b))] if a == b);
-        keeps_hash_tags.settle(run_ids.windows(2).all(is_same));
+        probe.settle(run_ids.windows(2).all(is_same));
     }
 }
 
 /// Returns true if one script reaches all keys that share a hash tag.
 fn reaches_all(capabilities: &Capabilities) -> bool {
     (capabilities.is_genuine && capabilities.is_cluster)
-        || capabilities.unsharded.get() == Probe::Passed
-        || capabilities.keeps_hash_tags.get() == Probe::Passed
+        || capabilities.unsharded.probe.get() == Probe::Passed
+        || capabilities.keeps_hash_tags.probe.get() == Probe::Passed
 }
 
 /// If a proxy spreads these keys over two shards, the chance that all are on one is 2⁻³¹.

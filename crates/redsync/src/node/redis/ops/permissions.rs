@@ -101,7 +101,7 @@ fn learn_pattern(route: &Route, connection: &Arc<Connection>, name: &LockName) {
     }
 
     // Behind a proxy, another shard may have other rules.
-    if !capabilities.is_cluster && capabilities.unsharded.get() != Probe::Passed {
+    if !capabilities.is_cluster && capabilities.unsharded.probe.get() != Probe::Passed {
         // The keys of the proof resemble only a name without a tag.
         if !is_tagged {
             drop(names);
