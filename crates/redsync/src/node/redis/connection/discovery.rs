@@ -43,15 +43,24 @@ pub(crate) async fn query_one<const N: usize>(
     (login, account): (&Login, &Account),
     commands: &[Command; N],
 ) -> Option<[Value; N]> {
-    let handshake = Handshake {
+    let handshake = plain_handshake(endpoint, (login, account), commands);
+    handshake.perform().await.ok()?.answers.try_into().ok()
+}
+
+/// Returns a handshake that only logs in and sends `commands`, whose replies the caller needs.
+fn plain_handshake<'a>(
+    endpoint: &'a Endpoint,
+    (login, account): (&'a Login, &'a Account),
+    commands: &'a [Command],
+) -> Handshake<'a> {
+    Handshake {
         endpoint,
         login,
         account,
         commands,
         fallback: None,
         on_connected: &|| (),
-    };
-    handshake.perform().await.ok()?.answers.try_into().ok()
+    }
 }
 
 /// The unanswered requests of one command to several servers, each with its server's index.
@@ -148,14 +157,7 @@ impl IdleConnections {
                 // After an error, the login may have ended.
                 None | Some((_, Value::Error(_))) => {
                     let commands = std::slice::from_ref(command);
-                    let handshake = Handshake {
-                        endpoint,
-                        login,
-                        account,
-                        commands,
-                        fallback: None,
-                        on_connected: &|| (),
-                    };
+                    let handshake = plain_handshake(endpoint, (login, account), commands);
                     let Established {
                         open, mut answers, ..
                     } = handshake.perform().await?;
