@@ -1,17 +1,12 @@
-//! Extends and releases leases on a node that may fail over (protocol §10).
+//! Extends and releases leases on a node that may fail over (protocol §10; §1 defines the terms).
 //!
 //! An extension has two steps. The node sends it to the primary. Then it checks that no other
-//! server may still grant the lock, as a primary that was just replaced may. A *marker* key shows
-//! when the primary took over, which is the start of its *epoch*. A young epoch is *contested*, and
-//! the extension then fails. Its fault says for how long rivals may still grant the lock, and the
-//! engine counts the extension if the holder's previous lease outlasts that time.
+//! server may still grant the lock, as a primary that was just replaced may. If one may, the node
+//! returns a fault that says for how long. The extension may count nevertheless: the engine's
+//! `outlasts_rivals` accepts it if the holder's previous lease outlasts that time.
 //!
-//! The submodules handle a young epoch: `rivals` asks the other servers, and `carry` restores a
-//! lease that a new primary lacks. The protocol's module `failover` decides what the replies mean.
-//!
-//! After a failover, redsync's clients *pause*: they trust no new grant until all older leases have
-//! expired. So a holder whose lease was lost with the old primary still has its lock. It *carries*
-//! that lease until the new primary accepts it, which is its *arrival*.
+//! `rivals` finds that time, and `carry` restores a lease that a new primary lacks. Both query
+//! servers through `probe`. The protocol's module `failover` decides what the replies mean.
 
 mod carry;
 mod probe;
@@ -103,7 +98,10 @@ impl FailoverGuard<'_> {
         Box::pin(self.restore(claim, sent)).await
     }
 
-    /// Fails if an extension that the primary has applied does not count by itself.
+    /// Returns `Ok` if an extension that the primary has applied counts by itself.
+    ///
+    /// A fault with [`rivals_for`](NodeFault::rivals_for) is not final. Only the engine knows when
+    /// the holder's previous lease ends, so its `outlasts_rivals` decides.
     ///
     /// SAFETY RULE (protocol §10): a former primary does not know this extension. Once the lease
     /// ends there, it may grant the lock to another client.
