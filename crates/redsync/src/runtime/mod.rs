@@ -1,5 +1,5 @@
 //! Runs background work in the program's tokio runtimes, which may stall or end at any time.
-//! [`tasks`] spawns and counts short tasks, [`scheduler`] keeps a task with deadlines running, and
+//! [`tasks`] spawns and counts short tasks, [`scheduler`] keeps a queue's heartbeat running, and
 //! [`fallback`] is the runtime of last resort. [`exit`] runs work when the process exits, or
 //! earlier if [`closed`] finds that a runtime's threads are done. Nothing here knows what a lock
 //! is.

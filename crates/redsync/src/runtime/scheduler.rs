@@ -1,6 +1,10 @@
 //! Keeps one task running for a [`Job`] with deadlines. The task does what is due, and sleeps until
 //! the next deadline or until an earlier one is set.
 //!
+//! The only job is a queue's heartbeat, which must have a single task because two heartbeats must
+//! not send at once. Guards are renewed by the engine's `Renewer` instead. It has a task in every
+//! runtime, so that a renewal is on time even if one runtime stalls and no caller notices.
+//!
 //! A task ends with its runtime, and stalls with it: a current-thread runtime runs only inside
 //! `block_on`. So callers check the task whenever they use redsync, and if it has ended or is
 //! overdue, they spawn a replacement in their own runtime.

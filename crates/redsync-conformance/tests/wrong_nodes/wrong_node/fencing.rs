@@ -1,4 +1,18 @@
 //! Defects of fence counters.
+//!
+//! The node's requests call the hooks of this file. Each hook matches the defects that act at its
+//! step, and leaves the request alone for all others. A request passes them in this order:
+//!
+//! | request | before the inner node | around the inner node | on the answer |
+//! | --- | --- | --- | --- |
+//! | `acquire` | `misread_proposal` | `acquire_counting` | `misreport_fence` |
+//! | `extend` | `misread_proposal` | `extend_counting` | `misreport_fence` |
+//! | `enter` | `misread_proposal`, `miscount_before_entering` | | `misreport_fences` |
+//! | `yield_lease` | `misread_proposal` | | `misreport_fences` |
+//! | `release` | `miscount_before_release` | | |
+//! | `inspect` | | | `misreport_fence` |
+//!
+//! Every fence that is misreported, also that of a push, goes through [`Fences::misreport`].
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Mutex;

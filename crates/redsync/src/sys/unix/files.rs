@@ -2,6 +2,13 @@
 //!
 //! A new file gets its final mode before other users can find it. Files are identified by device
 //! and inode, without following links.
+//!
+//! Each system's module provides two functions for this file:
+//!
+//! * `change_mode` changes the mode of a file that was found. It follows no link, and drops none of
+//!   SQLite's locks on the file.
+//! * `rename_exclusively` renames a file or directory in one step, and fails if the new name
+//!   exists.
 
 use std::fs::{self, File, Metadata, OpenOptions, Permissions, TryLockError};
 use std::io::{self, ErrorKind};

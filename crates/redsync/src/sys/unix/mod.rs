@@ -1,10 +1,6 @@
-//! Contains the code that all Unixes share. Each system's module adds the rest of the contract, and
-//! two functions for `files`:
-//!
-//! * `change_mode` changes the mode of a file that was found. It follows no link, and drops none of
-//!   SQLite's locks on the file.
-//! * `rename_exclusively` renames a file or directory in one step, and fails if the new name
-//!   exists.
+//! Contains the code that all Unixes share. This file reads clocks, process ids and the host name,
+//! and connects to Unix sockets. `files` and `machine` manage the files of a store, and `posix` has
+//! substitutes for what only Linux has.
 
 #[cfg(feature = "sqlite")]
 mod files;
