@@ -54,16 +54,17 @@ fn a_replaced_renewer_does_not_consume_the_notifications_of_its_successor() {
 fn the_first_runtime_renews_guards_again_after_the_second_has_ended() {
     let redsync = in_memory();
     let lasting = multi_thread(1);
+    let expiry = 2 * RENEWED;
     let guard = lasting
-        .block_on(redsync.mutex("kept").expiry(2 * RENEWED).lock())
+        .block_on(redsync.mutex("kept").expiry(expiry).lock())
         .expect("the lock is free");
     // Long enough for the renewal task to start in this runtime.
     thread::sleep(ms(50));
     // Blocks the only worker until the second runtime has taken over and ended.
     let (unblock, is_unblocked) = mpsc::channel::<()>();
     lasting.spawn(async move { is_unblocked.recv() });
-    // The renewal is overdue now.
-    thread::sleep(ms(1_120));
+    // The renewal is due after a third of the expiry. This makes it overdue.
+    thread::sleep(expiry / 3 + ms(120));
     let passing = current_thread();
     passing.block_on(async {
         redsync.mutex("other").held().await.unlock().await.unwrap();
