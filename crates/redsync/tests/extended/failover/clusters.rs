@@ -9,7 +9,7 @@ use redsync::inspect::Search;
 use redsync::node::{Node, OwnerLabel, drawn_reader_token};
 use redsync::redis::RedisNode;
 use redsync::{Error, NodeError, Redsync};
-use redsync_testkit::{Cluster, RedisServer, Reply, Stopwatch, ms, secs, wait_until};
+use redsync_testkit::{Cluster, RedisServer, Reply, SlotMove, Stopwatch, ms, secs, wait_until};
 use tokio::time::timeout;
 
 const EXPIRY: Duration = secs(8);
@@ -39,6 +39,31 @@ const fn another(primary: usize) -> usize {
     (primary + 1) % 3
 }
 
+/// Returns the primary that owns the slot of `name`.
+fn server_of<'a>(cluster: &'a Cluster, name: &str) -> &'a RedisServer {
+    cluster.server(cluster.owner(cluster.slot_of(name)))
+}
+
+/// Returns a lock name whose slot belongs to the primary `owner`.
+fn name_on(cluster: &Cluster, owner: usize) -> String {
+    (0..)
+        .map(|number| format!("name {number}"))
+        .find(|name| cluster.owner(cluster.slot_of(name)) == owner)
+        .unwrap()
+}
+
+/// Begins to move the slot of `name` to another primary.
+fn begin_move<'a>(cluster: &'a Cluster, name: &str) -> SlotMove<'a> {
+    let slot = cluster.slot_of(name);
+    cluster.begin_move(slot, another(cluster.owner(slot)))
+}
+
+/// Fails unless one attempt gets the lock, and its release succeeds.
+async fn take_and_release(mutex: &redsync::Mutex) {
+    let guard = mutex.try_lock().await.unwrap().expect("the lock is free");
+    guard.unlock().await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_on_all_shards_are_taken_waited_for_handed_over_and_released() {
     let cluster = Cluster::start();
@@ -66,9 +91,20 @@ async fn locks_on_all_shards_are_taken_waited_for_handed_over_and_released() {
             .flat_map(RedisServer::keys)
             .all(|key| key.ends_with(":redsync:marker"))
     });
+}
 
-    let guards = [first.mutex("a").held().await, first.mutex("b").held().await];
-    let listed = first.list(&Search::everything()).await.unwrap();
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_has_the_locks_of_several_shards() {
+    let cluster = Cluster::start();
+    settle(&cluster).await;
+    let redsync = connect(&cluster).await;
+    let guards = [
+        redsync.mutex("a").held().await,
+        redsync.mutex("b").held().await,
+    ];
+
+    let listed = redsync.list(&Search::everything()).await.unwrap();
+
     assert_eq!(listed.held().count(), 2, "{listed:?}");
     drop(guards);
 }
@@ -111,8 +147,7 @@ async fn readers_extend_their_leases_while_their_slot_is_moving() {
     let redsync = connect(&cluster).await;
     let read = redsync.rw_mutex("name").read().expiry(EXPIRY);
     let (plain, fenced) = (read.held().await, read.fenced().held().await);
-    let slot = cluster.slot_of("name");
-    let moving = cluster.begin_move(slot, another(cluster.owner(slot)));
+    let moving = begin_move(&cluster, "name");
 
     plain.extend().await.unwrap();
     fenced.extend().await.unwrap();
@@ -121,6 +156,18 @@ async fn readers_extend_their_leases_while_their_slot_is_moving() {
     plain.unlock().await.unwrap();
     fenced.unlock().await.unwrap();
 }
+
+/// Writes a waiter's entry into the queue of the lock `name`, in the format of `queue.lua`. The
+/// waiter proposes no fence, and has no channel for pushes.
+fn enqueue(server: &RedisServer, ticket: &str, token: &str, deadline: u64) {
+    let (round, expiry, fence, retention, contact) = (1, EXPIRY.as_millis(), 0, 0, "");
+    let entry = format!("{token}\0{deadline}:{round}:{expiry}:{fence}:{retention}:{contact}");
+    server.command(&["ZADD", "{name}:redsync:line", ticket, token, ticket, &entry]);
+}
+
+/// Deadlines of queue entries, in microseconds since 1970.
+const LONG_AGO: u64 = 1;
+const FAR_AHEAD: u64 = 9_000_000_000_000_000;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_that_gets_the_lease_while_the_slot_moves_is_among_the_readers() {
@@ -134,18 +181,12 @@ async fn a_reader_that_gets_the_lease_while_the_slot_moves_is_among_the_readers(
         .expiry(EXPIRY)
         .held()
         .await;
-    // A writer whose place has expired, and a reader behind it that asks by itself.
+    // A writer whose queue entry has expired, and a reader behind it that asks by itself.
     let next = drawn_reader_token(&OwnerLabel::new("next").unwrap(), 0, true);
-    let slot = cluster.slot_of("name");
-    let server = cluster.server(cluster.owner(slot));
-    for (ticket, token, deadline) in [
-        ("1", "writer", 1_u64),
-        ("2", next.as_str(), 9_000_000_000_000_000),
-    ] {
-        let place = format!("{token}\0{deadline}:1:8000:0:0:");
-        server.command(&["ZADD", "{name}:redsync:line", ticket, token, ticket, &place]);
-    }
-    let moving = cluster.begin_move(slot, another(cluster.owner(slot)));
+    let server = server_of(&cluster, "name");
+    enqueue(server, "1", "writer", LONG_AGO);
+    enqueue(server, "2", next.as_str(), FAR_AHEAD);
+    let moving = begin_move(&cluster, "name");
 
     first.unlock().await.unwrap();
 
@@ -165,13 +206,12 @@ async fn a_minimum_hold_begins_while_the_slot_moves() {
     let mutex = redsync.mutex("name").expiry(EXPIRY);
     let began = Stopwatch::start();
     let guard = mutex.hold_at_least(EXPIRY * 2).held().await;
-    let slot = cluster.slot_of("name");
-    let moving = cluster.begin_move(slot, another(cluster.owner(slot)));
+    let moving = begin_move(&cluster, "name");
 
     guard.unlock().await.unwrap();
 
     moving.finish();
-    let left = cluster.server(cluster.owner(slot)).pttl("name").max(0);
+    let left = server_of(&cluster, "name").pttl("name").max(0);
     assert!(
         began.elapsed() + ms(left.unsigned_abs()) > EXPIRY * 2 - ms(100),
         "the lease ends in {left} ms"
@@ -184,8 +224,7 @@ async fn permits_are_counted_across_the_move_of_their_slot() {
     settle(&cluster).await;
     let semaphore = connect(&cluster).await.semaphore("name", 8).expiry(EXPIRY);
     let _permit = semaphore.acquire_many(3).await.unwrap();
-    let slot = cluster.slot_of("name");
-    let moving = cluster.begin_move(slot, another(cluster.owner(slot)));
+    let moving = begin_move(&cluster, "name");
 
     let counting = async move { semaphore.taken_permits().await };
     let taken = through_move(&cluster, counting, || moving.finish()).await;
@@ -234,37 +273,44 @@ fn patient(redsync: &Redsync, name: &str) -> redsync::Mutex {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_outlasts_each_order_of_redirections() {
+async fn a_request_outlasts_tryagain_and_then_moved() {
     let cluster = Cluster::start();
     settle(&cluster).await;
     let redsync = connect(&cluster).await;
-    let begin_move = |name| {
-        let slot = cluster.slot_of(name);
-        cluster.begin_move(slot, another(cluster.owner(slot)))
-    };
-
     // TRYAGAIN from the owner, then MOVED: it has only some of the keys that a release names.
     let guard = patient(&redsync, "a").held().await;
-    let moving = begin_move("a");
+    let moving = begin_move(&cluster, "a");
     through_move(&cluster, async move { guard.unlock().await }, || {
         moving.finish();
     })
     .await
     .unwrap();
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_outlasts_ask_tryagain_and_then_moved() {
+    let cluster = Cluster::start();
+    settle(&cluster).await;
+    let redsync = connect(&cluster).await;
     // ASK, TRYAGAIN from the importer, then MOVED.
     let guard = patient(&redsync, "b").held().await;
-    let moving = begin_move("b");
+    let moving = begin_move(&cluster, "b");
     moving.move_key("b");
     through_move(&cluster, async move { guard.unlock().await }, || {
         moving.finish();
     })
     .await
     .unwrap();
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_outlasts_a_move_that_is_cancelled() {
+    let cluster = Cluster::start();
+    settle(&cluster).await;
+    let redsync = connect(&cluster).await;
     // ASK, then MOVED from an importer that has given up. The owner keeps the slot.
     let (slot, mutex) = (cluster.slot_of("c"), patient(&redsync, "c"));
-    let (owner, _moving) = (cluster.owner(slot), begin_move("c"));
+    let (owner, _moving) = (cluster.owner(slot), begin_move(&cluster, "c"));
     let cancel = |member| {
         drop(
             cluster
@@ -278,11 +324,17 @@ async fn a_request_outlasts_each_order_of_redirections() {
     })
     .await;
     assert!(tried.unwrap().is_some());
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_follows_moved_and_then_ask() {
+    let cluster = Cluster::start();
+    settle(&cluster).await;
+    let redsync = connect(&cluster).await;
     // MOVED, then ASK from the new owner.
     let slot = cluster.slot_of("d");
     cluster.move_slot(slot, another(cluster.owner(slot)));
-    let _moving = begin_move("d");
+    let _moving = begin_move(&cluster, "d");
     assert_free(&patient(&redsync, "d")).await;
 }
 
@@ -383,47 +435,19 @@ async fn a_primary_s_locks_wait_after_its_failover_and_those_of_others_do_not() 
     let cluster = Cluster::start();
     settle(&cluster).await;
     let redsync = connect(&cluster).await;
-    let name_on = |owner: usize| {
-        let names = (0..).map(|number| format!("name {number}"));
-        names
-            .into_iter()
-            .find(|name| cluster.owner(cluster.slot_of(name)) == owner)
-            .unwrap()
-    };
     let victim = cluster.owner(0);
-    let (lost, kept) = (name_on(victim), name_on(another(victim)));
-    redsync
-        .mutex(&lost)
-        .try_lock()
-        .await
-        .unwrap()
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    let (lost, kept) = (
+        name_on(&cluster, victim),
+        name_on(&cluster, another(victim)),
+    );
+    take_and_release(&redsync.mutex(&lost)).await;
 
     cluster.kill_primary(victim);
-    redsync
-        .mutex(&kept)
-        .try_lock()
-        .await
-        .unwrap()
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    take_and_release(&redsync.mutex(&kept)).await;
     cluster.await_failover(victim);
     let error = redsync.mutex(&lost).wait(secs(3)).lock().await.unwrap_err();
     assert_contains(&error, &["restarted or took over"]);
-    redsync
-        .mutex(&kept)
-        .try_lock()
-        .await
-        .unwrap()
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    take_and_release(&redsync.mutex(&kept)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -434,9 +458,7 @@ async fn a_holder_keeps_its_lock_when_its_primary_hangs_and_a_replica_takes_over
     let guard = redsync.mutex("name").expiry(EXPIRY).held().await;
 
     // It refuses nothing, so only the other servers can tell the client.
-    cluster
-        .server(cluster.owner(cluster.slot_of("name")))
-        .pause();
+    server_of(&cluster, "name").pause();
 
     let lost = timeout(EXPIRY + secs(1), guard.lost()).await;
     assert!(
@@ -496,20 +518,9 @@ async fn locks_of_servers_without_names_are_taken_also_while_their_slots_move() 
 
     for number in 0..10 {
         let mutex = redsync.mutex(format!("lock {number}")).expiry(EXPIRY);
-        mutex
-            .try_lock()
-            .await
-            .unwrap()
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        take_and_release(&mutex).await;
     }
-    let name = (0..).map(|number| format!("name {number}"));
-    let name = name
-        .into_iter()
-        .find(|name| cluster.owner(cluster.slot_of(name)) == 0)
-        .unwrap();
+    let name = name_on(&cluster, 0);
     let mutex = redsync.mutex(&name).expiry(EXPIRY);
     // The first server answers `ASK 5798 ?:PORT`, and `MOVED 5798 ?:PORT` later.
     let moving = cluster.begin_move(cluster.slot_of(&name), 1);
@@ -547,20 +558,9 @@ async fn locks_go_on_after_a_pause_if_the_slot_with_a_server_s_marker_moves() {
     settle(&cluster).await;
     let redsync = connect(&cluster).await;
     let first = cluster.owner(0);
-    let name = (0..).map(|number| format!("name {number}"));
-    let name = name
-        .into_iter()
-        .find(|name| cluster.owner(cluster.slot_of(name)) == first)
-        .unwrap();
+    let name = name_on(&cluster, first);
     let mutex = redsync.mutex(&name).expiry(EXPIRY);
-    mutex
-        .try_lock()
-        .await
-        .unwrap()
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    take_and_release(&mutex).await;
 
     let keys = cluster.server(first).keys();
     let marker = keys
@@ -572,14 +572,5 @@ async fn locks_go_on_after_a_pause_if_the_slot_with_a_server_s_marker_moves() {
     assert_contains(&error, &["restarted or took over"]);
     settle(&cluster).await;
     let redsync = connect(&cluster).await;
-    redsync
-        .mutex(&name)
-        .expiry(EXPIRY)
-        .try_lock()
-        .await
-        .unwrap()
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    take_and_release(&redsync.mutex(&name).expiry(EXPIRY)).await;
 }
