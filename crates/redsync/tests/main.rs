@@ -41,6 +41,7 @@ mod lock {
     mod at_risk;
     mod configuration;
     mod end_of_hold;
+    mod end_of_wait;
     mod error_messages;
     mod extend_loops;
     mod extension_races;
@@ -51,6 +52,7 @@ mod lock {
     mod leases;
     mod listing;
     mod lock_delay;
+    mod longer_extensions;
     mod loss;
     mod options;
     mod prefix;
@@ -61,10 +63,10 @@ mod lock {
     mod reserve;
     mod run;
     mod safety_rules;
+    mod shortened_leases;
     mod shutdown;
     mod simulated_time;
     mod slow_nodes;
-    mod waits_and_extensions;
 }
 
 mod primitives {

@@ -13,6 +13,7 @@ use redsync_testkit::{ms, secs};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::support::simulated::{delayed_client, finish_background_work};
 use crate::support::{Held, client_on};
 
 /// Three servers, of which the first becomes the dispatcher.
@@ -395,4 +396,30 @@ fn the_number_of_slots_stays_fixed_for_a_permit_that_is_granted_during_a_heartbe
         });
     }
     assert!(was_prolonged, "no heartbeat has crossed the grant");
+}
+
+#[test]
+fn a_leftover_lease_costs_a_permit_two_round_trips_of_a_slow_node() {
+    simulate(async |clock| {
+        let servers = Server::start(3, clock);
+        let pool =
+            delayed_client(&servers, clock, |index, _| [1, 1, 50][index]).semaphore("pool", 2);
+        for _ in 0..6 {
+            drop(pool.acquire_many(2).await.unwrap());
+            sleep(secs(1)).await;
+        }
+        let near = delayed_client(&servers[..1], clock, |_, _| 0);
+        _ = near
+            .mutex("{pool}:redsync:slot:0")
+            .held()
+            .await
+            .into_lease();
+        let began = clock.millis();
+
+        let permit = pool.acquire_many(2).await.unwrap();
+
+        assert!(clock.millis() - began < 250, "{}", clock.millis() - began);
+        permit.release().await.unwrap();
+        finish_background_work().await;
+    });
 }

@@ -14,6 +14,7 @@ pub(crate) mod route;
 pub(crate) mod runtimes;
 pub(crate) mod scripted;
 pub(crate) mod seed;
+pub(crate) mod simulated;
 pub(crate) mod stores;
 pub(crate) mod timing;
 pub(crate) mod warnings;
