@@ -16,11 +16,7 @@ const COUNTER: &str = "{backup}:redsync:fence";
 #[test]
 fn each_run_gets_a_larger_fence() {
     let servers = servers(3);
-    for machine in [
-        Machine::new(),
-        Machine::with_nodes([&servers[0]]),
-        Machine::with_nodes(&servers),
-    ] {
+    for machine in Machine::each_store(&servers) {
         let fences: Vec<u64> = (0..5)
             .map(|_| number(&machine.run_sh("-q backup", "echo $REDSYNC_FENCE").stdout))
             .collect();
@@ -105,30 +101,24 @@ fn an_inner_run_gets_its_own_fence() {
 #[test]
 fn extend_keeps_the_fence_of_a_lease() {
     let servers = servers(3);
-    for machine in [
-        Machine::new(),
-        Machine::with_nodes([&servers[0]]),
-        Machine::with_nodes(&servers),
-    ] {
-        let locked = json(&machine.lock(&format!("-q --json {LONG}")));
+    for machine in Machine::each_store(&servers) {
+        let locked = machine.lock_json(&format!("-q {LONG}"));
         let (lease, fence) = (
             locked["lease"].as_str().unwrap(),
             locked["fence"].as_u64().unwrap(),
         );
         assert!(lease.ends_with(&format!(":{fence}")), "{locked}");
 
-        let extended = json(
-            &machine
-                .redsync(["extend", "-q", "--json", "--expiry", "2h", lease])
-                .stdout,
-        );
+        let extended = machine
+            .redsync(["extend", "-q", "--json", "--expiry", "2h", lease])
+            .json();
         assert_eq!(extended["fence"], fence, "{extended}");
         let longer = extended["lease"].as_str().unwrap();
         assert!(longer.ends_with(&format!(":{fence}")), "{extended}");
         assert_eq!(status(&machine)["fence"], fence);
 
         machine.redsync(["unlock", "-q", longer]).exits(0);
-        let next = json(&machine.lock(&format!("-q --json {LONG}")));
+        let next = machine.lock_json(&format!("-q {LONG}"));
         assert!(next["fence"].as_u64().unwrap() > fence, "{next}");
     }
 }
@@ -136,14 +126,14 @@ fn extend_keeps_the_fence_of_a_lease() {
 #[test]
 fn extend_adds_no_fence_to_a_lease() {
     let machine = Machine::new();
-    let locked = json(&machine.lock(&format!("-q --json --no-fence {LONG}")));
+    let locked = machine.lock_json(&format!("-q --no-fence {LONG}"));
     let (lease, token) = (
         locked["lease"].as_str().unwrap(),
         locked["token"].as_str().unwrap(),
     );
     assert_eq!(locked["fence"], Value::Null, "{locked}");
     assert!(lease.ends_with(&token.replace(':', "%3A")), "{locked}");
-    let extended = json(&machine.redsync(["extend", "-q", "--json", lease]).stdout);
+    let extended = machine.redsync(["extend", "-q", "--json", lease]).json();
     assert_eq!(
         (&extended["fence"], &extended["lease"]),
         (&Value::Null, &locked["lease"])
@@ -157,7 +147,10 @@ fn status_shows_the_holders_fence() {
     // Without nodes, the machine uses its local store.
     for nodes in [&servers[..0], &servers[..1], &servers] {
         let machine = Machine::with_nodes(nodes);
-        let locked = json(&machine.lock_on_all(nodes, &format!("-q --json {LONG}")));
+        let locked = serde_json::from_str::<Value>(
+            &machine.lock_on_all(nodes, &format!("-q --json {LONG}")),
+        )
+        .unwrap();
         let fence = &locked["fence"];
         let text = machine.redsync(["status", "-q", "backup"]);
         assert!(
@@ -382,16 +375,9 @@ fn number(text: &str) -> u64 {
 
 #[track_caller]
 fn status(machine: &Machine) -> Value {
-    json(
-        &machine
-            .redsync(["status", "--quiet", "--json", "backup"])
-            .stdout,
-    )
-}
-
-#[track_caller]
-fn json(text: &str) -> Value {
-    serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text:?}"))
+    machine
+        .redsync(["status", "--quiet", "--json", "backup"])
+        .json()
 }
 
 fn first_line(outcome: &Outcome) -> &str {

@@ -64,7 +64,7 @@ fn force_hands_the_lock_to_the_next_waiter() {
         let waiter = machine.start_sh("--owner web-2 backup", "echo in > in; exec sleep 60");
         let waits = || {
             let status = machine.redsync(["status", "--json", "backup"]);
-            serde_json::from_str::<Value>(&status.stdout).unwrap()["waiting"] == 1
+            status.json()["waiting"] == 1
         };
         wait_until("the second client waits", SOON, waits);
         let forced = machine.redsync(["unlock", "--force", "--yes", "backup"]);
@@ -105,7 +105,7 @@ fn force_takes_locks_of_other_libraries() {
     for expiry in [None, Some(600_000)] {
         server.set("backup", "q1Zx+/b4u0r3o0B3m9nD3A==", expiry);
         let forced = machine.redsync(["unlock", "--force", "--yes", "--json", "backup"]);
-        let json: Value = serde_json::from_str(&forced.stdout).unwrap();
+        let json = forced.json();
         assert_eq!(
             (&json["outcome"], &json["stale_below"]),
             (&"forced".into(), &Value::Null),

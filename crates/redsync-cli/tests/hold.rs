@@ -186,5 +186,5 @@ fn event(holder: &Running, event: &str) -> Value {
 }
 
 fn status(machine: &Machine) -> Value {
-    serde_json::from_str(&machine.redsync(["status", "--json", "job"]).stdout).unwrap()
+    machine.redsync(["status", "--json", "job"]).json()
 }

@@ -18,7 +18,7 @@ fn once(machine: &Machine, options: &str, name: &str, script: &str) -> Outcome {
 }
 
 fn jobs_in_json(machine: &Machine) -> Value {
-    let list: Value = serde_json::from_str(&machine.redsync(["jobs", "--json"]).stdout).unwrap();
+    let list = machine.redsync(["jobs", "--json"]).json();
     list["jobs"].clone()
 }
 

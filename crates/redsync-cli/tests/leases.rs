@@ -59,7 +59,7 @@ fn extend_and_unlock_read_a_lease_from_stdin_as_text_or_json() {
     let outcome = finish(&mut machine.shell(pipe));
     outcome.exits(0);
     assert_eq!(
-        json(&outcome.stdout),
+        outcome.json(),
         serde_json::json!({ "name": "backup", "outcome": "released" })
     );
     assert_eq!(locks_on(&server), Vec::<String>::new());
@@ -75,7 +75,7 @@ fn extend_and_unlock_read_a_lease_from_stdin_as_text_or_json() {
 fn lock_and_extend_print_the_lease_and_its_facts_as_json() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let locked = json(&machine.lock("--json --expiry 20s backup"));
+    let locked = machine.lock_json("--expiry 20s backup");
     assert_eq!(locked["name"], "backup");
     assert_eq!(locked["token"].as_str(), server.get("backup").as_deref());
     assert_eq!(locked["expiry_ms"], 20_000);
@@ -86,7 +86,7 @@ fn lock_and_extend_print_the_lease_and_its_facts_as_json() {
 
     let lease = locked["lease"].as_str().unwrap();
     let outcome = machine.redsync(["extend", "--json", "--expiry", "1m", lease]);
-    let extended = json(&outcome.stdout);
+    let extended = outcome.json();
     assert_eq!(extended["outcome"], "extended", "{outcome}");
     assert_eq!(extended["expiry_ms"], 60_000);
     assert!(
@@ -349,7 +349,7 @@ fn status_shows_the_answer_of_each_node() {
     held.stdout_has("cannot connect");
 
     let outcome = machine.redsync(["status", "--json", "backup"]);
-    let status = json(&outcome.stdout);
+    let status = outcome.json();
     assert_eq!(status["state"], "held", "{outcome}");
     assert_eq!(status["owner"], "web-2");
     assert_eq!(status["expires"], true);
@@ -393,7 +393,7 @@ fn status_reports_a_key_that_never_expires() {
     server.set("backup", "somebody", None);
     let text = machine.redsync(["status", "backup"]);
     text.stdout_starts_with("backup is held by token somebody forever");
-    let status = json(&machine.redsync(["status", "--json", "backup"]).stdout);
+    let status = machine.redsync(["status", "--json", "backup"]).json();
     assert_eq!(
         (&status["expires"], &status["time_left_ms"]),
         (&Value::Bool(false), &Value::Null)
@@ -436,10 +436,5 @@ fn json_applies_to_errors_too() {
 #[track_caller]
 fn error(outcome: &Outcome) -> Value {
     assert_eq!(outcome.stderr.lines().count(), 1, "{outcome}");
-    json(&outcome.stderr)
-}
-
-#[track_caller]
-fn json(text: &str) -> Value {
-    serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text:?}"))
+    outcome.stderr_json()
 }

@@ -55,7 +55,7 @@ fn a_skipped_command_names_the_machine_that_ran_it() {
     second.stderr_has(" ago (");
     second.stderr_has("; it is due again in 23 h 59 min");
     assert_eq!(second.stderr.lines().count(), 1, "{second}");
-    let event: serde_json::Value = serde_json::from_str(&once("--json").stderr).unwrap();
+    let event = once("--json").stderr_json();
     assert_eq!(
         (&event["warning"], &event["owner"]),
         (&"skipped".into(), &"web-1:311".into()),

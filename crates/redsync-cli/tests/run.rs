@@ -87,7 +87,7 @@ fn run_reports_a_command_that_it_cannot_start_once() {
                 command,
             ]);
             json.exits(code);
-            let said: serde_json::Value = serde_json::from_str(&json.stderr).expect("one object");
+            let said = json.stderr_json();
             assert_eq!(
                 (&said["error"], &said["nodes"]),
                 (&kind.into(), &serde_json::json!([])),

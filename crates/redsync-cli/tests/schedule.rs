@@ -4,7 +4,6 @@ use std::fs;
 
 use redsync::clock::{Clock, SystemClock};
 use redsync_testkit::{RedisServer, servers};
-use serde_json::Value;
 
 use crate::support::{Machine, Outcome, finish};
 
@@ -45,8 +44,7 @@ fn a_time_runs_once_with_its_id_and_status_shows_it_without_a_scan() {
     let line = "last run was due at 2004-02-29T00:00:00Z, and ran on web-1; \
                 its next time is 2032-02-29T00:00:00Z";
     assert!(status.contains(line), "{status}");
-    let status: Value =
-        serde_json::from_str(&machine.redsync(["status", "--json", "job"]).stdout).unwrap();
+    let status = machine.redsync(["status", "--json", "job"]).json();
     assert_eq!(status["last_run"]["scheduled"], 1_078_012_800);
     server.command(&["ACL", "SETUSER", "default", "+scan"]);
     machine.redsync(["ls"]).stdout_is("");

@@ -1,6 +1,6 @@
 //! `status`, `ls` and `--version`.
 
-use crate::support::{Machine, Outcome, finish};
+use crate::support::{Machine, finish};
 use redsync::clock::{Clock, SystemClock};
 use redsync_testkit::{RedisServer, servers};
 use serde_json::Value;
@@ -18,7 +18,7 @@ fn status_shows_the_holder_its_request_time_and_whether_it_renews() {
         text.stdout_has(" unless renewed), requested ");
         text.stdout_has(" s ago (20");
         text.stdout_has("Z)");
-        let json = object(&machine.redsync(["status", "--json", "backup"]));
+        let json = machine.redsync(["status", "--json", "backup"]).json();
         assert_eq!(
             (&json["state"], &json["renews"], &json["owner"]),
             (&"held".into(), &true.into(), &"web-1:20".into())
@@ -38,7 +38,7 @@ fn status_shows_the_holder_its_request_time_and_whether_it_renews() {
         text.stdout_starts_with("report is held by web-2:7 for another 59 min ");
         text.stdout_has(", not renewing, requested ");
         assert_eq!(
-            object(&machine.redsync(["status", "--json", "report"]))["renews"],
+            machine.redsync(["status", "--json", "report"]).json()["renews"],
             false
         );
     }
@@ -53,7 +53,7 @@ fn status_omits_unknown_facts_of_another_librarys_lock() {
     text.stdout_starts_with("backup is held by token q1Zx+/b4u0r3o0B3… for another 5");
     text.stdout_lacks("renewing");
     text.stdout_lacks("requested");
-    let json = object(&machine.redsync(["status", "--json", "backup"]));
+    let json = machine.redsync(["status", "--json", "backup"]).json();
     for member in ["since_ms", "since", "renews", "owner"] {
         assert_eq!(json[member], Value::Null, "{member}");
     }
@@ -74,9 +74,9 @@ fn status_exit_code_reports_the_state() {
     ] {
         let plain = machine.redsync(["status", name]);
         plain.exits(0);
-        let json = machine.redsync(["status", "--exit-code", "--json", name]);
-        json.exits(code);
-        assert_eq!(object(&json)["state"], state, "{json}");
+        let as_json = machine.redsync(["status", "--exit-code", "--json", name]);
+        as_json.exits(code);
+        assert_eq!(as_json.json()["state"], state, "{as_json}");
     }
     servers[0].kill();
     servers[1].kill();
@@ -125,7 +125,7 @@ fn status_does_not_claim_renewal_if_max_hold_is_one_expiry() {
         machine.wait_for_file(name);
         let text = machine.redsync(["status", "-q", name]);
         text.stdout_has(said);
-        let json = object(&machine.redsync(["status", "-q", "--json", name]));
+        let json = machine.redsync(["status", "-q", "--json", name]).json();
         assert_eq!(json["renews"], name == "longer", "{json}");
     }
 }
@@ -137,9 +137,9 @@ fn status_reports_a_free_lock_as_withheld_after_a_restart() {
     let text = machine.redsync(["status", "--exit-code", "backup"]);
     text.stdout_starts_with("backup is free, but cannot be taken yet");
     text.exits(75);
-    let json = machine.redsync(["status", "--json", "backup"]);
-    assert_eq!(object(&json)["state"], "withheld", "{json}");
-    json.exits(0);
+    let as_json = machine.redsync(["status", "--json", "backup"]);
+    assert_eq!(as_json.json()["state"], "withheld", "{as_json}");
+    as_json.exits(0);
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn ls_prints_one_line_for_each_held_lock() {
             "{text}"
         );
 
-        let json = object(&machine.redsync(["ls", "--json"]));
+        let json = machine.redsync(["ls", "--json"]).json();
         let names: Vec<&str> = json["locks"]
             .as_array()
             .unwrap()
@@ -352,7 +352,7 @@ fn ls_shows_contended_locks_only_with_verbose() {
     quiet.stderr_has("redsync: 1 name has leases on a minority of nodes only; -v shows them");
     let all = machine.redsync(["ls", "-v"]);
     all.stdout_is("backup  contended: web-1, web-2\n");
-    let json = object(&machine.redsync(["ls", "--json"]));
+    let json = machine.redsync(["ls", "--json"]).json();
     assert_eq!(
         (&json["locks"][0]["state"], &json["locks"][0]["holder"]),
         (&"contended".into(), &Value::Null)
@@ -373,12 +373,12 @@ fn ls_needs_a_majority_and_reports_failed_nodes() {
     let outcome = machine.redsync(["ls"]);
     outcome.exits(69);
     outcome.stdout_is("");
-    let json = machine.redsync(["ls", "--json"]);
-    json.exits(69);
+    let as_json = machine.redsync(["ls", "--json"]);
+    as_json.exits(69);
     assert_eq!(
-        object(&json)["failed"].as_array().unwrap().len(),
+        as_json.json()["failed"].as_array().unwrap().len(),
         2,
-        "{json}"
+        "{as_json}"
     );
 }
 
@@ -445,9 +445,4 @@ fn version_shows_what_a_bug_report_needs() {
             "{outcome}"
         );
     }
-}
-
-#[track_caller]
-fn object(outcome: &Outcome) -> Value {
-    serde_json::from_str(&outcome.stdout).unwrap_or_else(|error| panic!("{error}: {outcome}"))
 }

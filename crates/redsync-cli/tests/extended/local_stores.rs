@@ -78,14 +78,14 @@ fn status_names_the_local_store() {
     let line = format!("store of user {} only: {}", user_name(), path.display());
     text.stdout_has(&line);
     let json = machine.redsync(["status", "-q", "--json", "backup"]);
-    let value: serde_json::Value = serde_json::from_str(&json.stdout).unwrap();
+    let value = json.json();
     assert_eq!(value["store"]["scope"], "user");
     assert_eq!(value["store"]["path"], path.to_str().unwrap());
     assert_eq!(value["store"]["uid"], geteuid().as_raw());
 
     let server = RedisServer::start();
     let fleet = Machine::with_nodes([&server]).redsync(["status", "--json", "backup"]);
-    let value: serde_json::Value = serde_json::from_str(&fleet.stdout).unwrap();
+    let value = fleet.json();
     assert!(value["store"].is_null(), "{fleet}");
 }
 

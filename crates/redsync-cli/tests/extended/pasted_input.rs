@@ -4,7 +4,6 @@ use std::fs;
 
 use crate::support::{Machine, Outcome, finish};
 use redsync_testkit::RedisServer;
-use serde_json::Value;
 
 /// What editors, shells and mail programs make of a file with this line.
 fn saved(line: &str) -> Vec<(&'static str, Vec<u8>)> {
@@ -49,8 +48,7 @@ fn saved(line: &str) -> Vec<(&'static str, Vec<u8>)> {
 fn a_lease_is_read_from_each_form_of_its_file() {
     let machine = Machine::new();
     let lease = machine.lock("-q --expiry 1h it's");
-    let pretty: Value =
-        serde_json::from_str(&machine.redsync(["extend", "--json", &lease]).stdout).unwrap();
+    let pretty = machine.redsync(["extend", "--json", &lease]).json();
     let pretty = (
         "JSON in several lines",
         serde_json::to_vec_pretty(&pretty).unwrap(),

@@ -5,7 +5,6 @@ use std::io::Write;
 use std::time::Duration;
 
 use redsync_testkit::{Kvrocks, Provider, Stopwatch, Twemproxy, secs, wait_until};
-use serde_json::Value;
 
 use crate::support::{Machine, Outcome, Running, SOON};
 
@@ -27,7 +26,7 @@ fn real_servers_serve_the_commands_as_their_imitations_do() {
         println!("on {provider:?}");
         let machine = Machine::with_urls(&url);
         let waiting =
-            |name: &str| match object(&machine.redsync(["status", "--json", name]))["waiting"]
+            |name: &str| match machine.redsync(["status", "--json", name]).json()["waiting"]
                 .as_u64()
             {
                 Some(waiting) => waiting as usize,
@@ -47,7 +46,7 @@ fn serves_or_is_refused(provider: Provider, url: &str, waiting: Waiting<'_>) {
         machine.redsync(["doctor", "--json"]),
     );
     assert_eq!(
-        object(&doctor)["can_lock"],
+        doctor.json()["can_lock"],
         run.code == Some(0),
         "doctor: {doctor}\nrun: {run}"
     );
@@ -86,15 +85,11 @@ fn shows_the_holder(machine: &Machine, provider: Provider) {
     rival.exits(75);
     let status = succeeded(machine.redsync(["status", "--json", "job"]));
     assert_eq!(
-        (&object(&status)["state"], &object(&status)["owner"]),
+        (&status.json()["state"], &status.json()["owner"]),
         (&"held".into(), &"ann".into()),
         "{status}"
     );
-    assert_eq!(
-        object(&status)["fence"],
-        fence(machine, "holder"),
-        "{status}"
-    );
+    assert_eq!(status.json()["fence"], fence(machine, "holder"), "{status}");
 
     let ls = machine.redsync(["ls"]);
     if provider == Provider::Twemproxy {
@@ -215,11 +210,6 @@ fn fence(machine: &Machine, who: &str) -> u64 {
 fn succeeded(outcome: Outcome) -> Outcome {
     outcome.exits(0);
     outcome
-}
-
-#[track_caller]
-fn object(outcome: &Outcome) -> Value {
-    serde_json::from_str(&outcome.stdout).unwrap_or_else(|error| panic!("{error}: {outcome}"))
 }
 
 /// Enough for a busy machine, and far less than the 100 s after which a waiter renews its entry.

@@ -14,11 +14,7 @@ const LONG: &str = "--expiry 1h backup";
 #[test]
 fn waiters_get_the_lock_in_the_order_of_arrival() {
     let servers = servers(3);
-    for machine in [
-        Machine::new(),
-        Machine::with_nodes([&servers[0]]),
-        Machine::with_nodes(&servers),
-    ] {
+    for machine in Machine::each_store(&servers) {
         let holder = hold(&machine);
         let waiters: Vec<Running> = (1..=3)
             .map(|n| queue(&machine, &format!("w{n}"), &format!("echo {n} >> order")))
@@ -104,11 +100,7 @@ fn unlock_decides_about_barging_for_a_lock_taken_by_lock() {
 #[test]
 fn status_names_the_waiters_in_order() {
     let servers = servers(3);
-    for machine in [
-        Machine::new(),
-        Machine::with_nodes([&servers[0]]),
-        Machine::with_nodes(&servers),
-    ] {
+    for machine in Machine::each_store(&servers) {
         let _holder = hold(&machine);
         let _first = queue(&machine, "web-1:20", "true");
         let alone = machine.redsync(["status", "-q", "backup"]);
@@ -213,11 +205,7 @@ fn status_reports_a_node_with_a_different_queue() {
 #[test]
 fn a_killed_waiter_does_not_delay_the_next_one() {
     let servers = servers(3);
-    for machine in [
-        Machine::new(),
-        Machine::with_nodes([&servers[0]]),
-        Machine::with_nodes(&servers),
-    ] {
+    for machine in Machine::each_store(&servers) {
         let holder = hold(&machine);
         let doomed = queue(&machine, "doomed", "true");
         let next = queue(&machine, "next", "echo mine > mine");
@@ -247,11 +235,7 @@ fn a_killed_waiter_does_not_delay_the_next_one() {
 #[test]
 fn an_interrupted_waiter_leaves_the_queue() {
     let servers = servers(3);
-    for machine in [
-        Machine::new(),
-        Machine::with_nodes([&servers[0]]),
-        Machine::with_nodes(&servers),
-    ] {
+    for machine in Machine::each_store(&servers) {
         let _holder = hold(&machine);
         let (first, _second) = (queue(&machine, "w1", "true"), queue(&machine, "w2", "true"));
         first.signal(Signal::INT);
@@ -263,11 +247,7 @@ fn an_interrupted_waiter_leaves_the_queue() {
 #[test]
 fn a_waiter_leaves_the_queue_at_the_end_of_its_wait() {
     let servers = servers(3);
-    for machine in [
-        Machine::new(),
-        Machine::with_nodes([&servers[0]]),
-        Machine::with_nodes(&servers),
-    ] {
+    for machine in Machine::each_store(&servers) {
         let _holder = hold(&machine);
         let outcome = machine.run_sh(&format!("--wait 500ms {LONG}"), "true");
         outcome.exits(75);
@@ -299,11 +279,7 @@ fn lock_waits_in_the_queue_and_unlock_hands_the_lock_over() {
 #[test]
 fn the_next_command_starts_at_once() {
     let servers = servers(3);
-    for machine in [
-        Machine::new(),
-        Machine::with_nodes([&servers[0]]),
-        Machine::with_nodes(&servers),
-    ] {
+    for machine in Machine::each_store(&servers) {
         let mut took: Vec<Duration> = (0..5)
             .map(|round| time_between_commands(&machine, round))
             .collect();
@@ -401,7 +377,7 @@ fn owners_in_queue(machine: &Machine) -> Vec<String> {
 #[track_caller]
 fn status(machine: &Machine) -> Value {
     let outcome = machine.redsync(["status", "--quiet", "--json", "backup"]);
-    serde_json::from_str(&outcome.stdout).unwrap_or_else(|error| panic!("{error}: {outcome}"))
+    outcome.json()
 }
 
 fn first_line(text: &str) -> &str {

@@ -2,7 +2,7 @@
 
 use crate::support::{Machine, finish};
 use redsync_testkit::RedisServer;
-use serde_json::{Value, json};
+use serde_json::json;
 
 #[test]
 fn a_lease_from_other_nodes_has_not_ended() {
@@ -14,9 +14,9 @@ fn a_lease_from_other_nodes_has_not_ended() {
             text.exits(1);
             text.stderr_has("it is from other nodes");
             text.stderr_lacks("ended");
-            let json: Value =
-                serde_json::from_str(&machine.redsync([command, "-q", "--json", &lease]).stderr)
-                    .unwrap();
+            let json = machine
+                .redsync([command, "-q", "--json", &lease])
+                .stderr_json();
             assert_eq!(json["from_other_nodes"], true, "{json}");
             assert_eq!(json["asked"].as_array().map(Vec::len), Some(1), "{json}");
         }
@@ -51,14 +51,12 @@ fn an_answer_names_the_nodes_if_nothing_is_there() {
         }
         let status = machine.redsync(["status", "stage"]);
         status.stdout_has(place);
-        let listed: Value =
-            serde_json::from_str(&machine.redsync(["ls", "--json"]).stdout).unwrap();
+        let listed = machine.redsync(["ls", "--json"]).json();
         assert!(
             listed["asked"][0].as_str().unwrap().contains(place),
             "{listed}"
         );
-        let refused: Value =
-            serde_json::from_str(&machine.redsync(["ask", "--json", "stage"]).stderr).unwrap();
+        let refused = machine.redsync(["ask", "--json", "stage"]).stderr_json();
         assert_eq!(refused["asked"], json!(listed["asked"]), "{refused}");
     }
 }

@@ -159,7 +159,7 @@ impl Drop for Terminal {
 #[track_caller]
 fn waiting(machine: &Machine) -> u64 {
     let outcome = machine.redsync(["status", "--quiet", "--json", "backup"]);
-    let status: serde_json::Value = serde_json::from_str(&outcome.stdout).unwrap();
+    let status = outcome.json();
     status["waiting"].as_u64().unwrap()
 }
 

@@ -31,7 +31,7 @@ fn try_exits_with_69_after_a_restart_and_names_the_nodes() {
         "run", "--json", "--try", "--expiry", "1h", "backup", "--", "true",
     ]);
     json.exits(69);
-    let said = object(&json.stderr);
+    let said = json.stderr_json();
     assert_eq!(
         (&said["error"], &said["nodes"][0]["error"]),
         (&"no_quorum".into(), &"withheld".into()),
@@ -126,7 +126,7 @@ fn status_names_restarted_nodes_and_when_they_vote_again() {
         );
         text.stdout_has(&line);
     }
-    let json = object(&machine.redsync(["status", "--json", "backup"]).stdout);
+    let json = machine.redsync(["status", "--json", "backup"]).json();
     assert_eq!(json["nodes"][2]["withheld"], true, "{json}");
     assert!(
         (1..8100).contains(&json["nodes"][2]["withheld_for_ms"].as_u64().unwrap()),
@@ -136,11 +136,9 @@ fn status_names_restarted_nodes_and_when_they_vote_again() {
     let off = machine.redsync(["status", "--restart-guard", "off", "backup"]);
     off.stdout_starts_with("backup is free\n");
     off.stdout_lacks("vote");
-    let json = object(
-        &machine
-            .redsync(["status", "--json", "--restart-guard", "off", "backup"])
-            .stdout,
-    );
+    let json = machine
+        .redsync(["status", "--json", "--restart-guard", "off", "backup"])
+        .json();
     assert_eq!(
         (
             &json["nodes"][2]["withheld"],
@@ -187,7 +185,7 @@ fn each_command_warns_once_of_a_node_that_drops_keys() {
         }
     }
     let json = single.redsync(["status", "--json", "backup"]);
-    assert_eq!(object(&json.stderr)["warning"], "unfit_node", "{json}");
+    assert_eq!(json.stderr_json()["warning"], "unfit_node", "{json}");
 }
 
 #[test]
@@ -283,11 +281,6 @@ fn names(outcome: &Outcome, evicting: &RedisServer) -> bool {
         evicting.url()
     );
     outcome.stderr.contains(&line) && outcome.stderr.contains("maxmemory-policy allkeys-lru")
-}
-
-#[track_caller]
-fn object(text: &str) -> Value {
-    serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text:?}"))
 }
 
 #[test]

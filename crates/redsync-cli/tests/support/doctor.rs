@@ -38,7 +38,7 @@ pub(crate) fn without_facts(text: &str) -> String {
 #[track_caller]
 pub(crate) fn in_json(machine: &Machine) -> (Value, Vec<String>) {
     let outcome = machine.redsync(["doctor", "--json"]);
-    let object = object(&outcome);
+    let object = outcome.json();
     let findings = object["nodes"]
         .as_array()
         .unwrap()
@@ -53,11 +53,6 @@ pub(crate) fn in_json(machine: &Machine) -> (Value, Vec<String>) {
     });
     let kinds = kinds.collect();
     (object, kinds)
-}
-
-#[track_caller]
-pub(crate) fn object(outcome: &Outcome) -> Value {
-    serde_json::from_str(&outcome.stdout).unwrap_or_else(|error| panic!("{error}: {outcome}"))
 }
 
 /// Runs `doctor -v` until each primary of a cluster grants locks.

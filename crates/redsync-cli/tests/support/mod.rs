@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use redsync_testkit::{RedisServer, Stopwatch, process_state, temporary_directory, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 use tempfile::TempDir;
 
 pub(crate) use self::outcome::Outcome;
@@ -59,6 +60,16 @@ impl Machine {
             nodes: urls.join(","),
             ..Self::new()
         }
+    }
+
+    /// Returns a machine for each kind of store: the local one, the first server alone, and all
+    /// servers.
+    pub(crate) fn each_store(servers: &[RedisServer]) -> [Self; 3] {
+        [
+            Self::new(),
+            Self::with_nodes([&servers[0]]),
+            Self::with_nodes(servers),
+        ]
     }
 
     /// Uses these URLs as nodes.
@@ -193,6 +204,18 @@ impl Machine {
         let outcome = self.redsync(["lock"].into_iter().chain(options.split_whitespace()));
         outcome.exits(0);
         outcome.stdout.trim().to_owned()
+    }
+
+    /// Takes a lock with `redsync lock --json` and returns what it prints.
+    #[track_caller]
+    pub(crate) fn lock_json(&self, options: &str) -> Value {
+        let outcome = self.redsync(
+            ["lock", "--json"]
+                .into_iter()
+                .chain(options.split_whitespace()),
+        );
+        outcome.exits(0);
+        outcome.json()
     }
 
     /// Empties `servers`, and takes a lock on all of them. Repeats that, because `redsync lock`

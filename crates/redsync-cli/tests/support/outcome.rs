@@ -5,6 +5,8 @@ use std::fmt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use serde_json::Value;
+
 /// The exit status and the output of a process.
 #[derive(Debug)]
 pub(crate) struct Outcome {
@@ -87,6 +89,26 @@ impl Outcome {
     /// stderr with each message on one line: its cause, a semicolon, and its remedy.
     pub(crate) fn said(&self) -> String {
         self.stderr.replace("\n  ", "; ")
+    }
+
+    /// Parses stdout, which must be one JSON value.
+    #[track_caller]
+    pub(crate) fn json(&self) -> Value {
+        self.parse(&self.stdout)
+    }
+
+    /// Parses stderr, which must be one JSON value.
+    #[track_caller]
+    pub(crate) fn stderr_json(&self) -> Value {
+        self.parse(&self.stderr)
+    }
+
+    #[track_caller]
+    fn parse(&self, text: &str) -> Value {
+        match serde_json::from_str(text) {
+            Ok(value) => value,
+            Err(error) => panic!("invalid JSON: {error}\n{}\n{self}", self.command),
+        }
     }
 
     #[track_caller]
