@@ -1,9 +1,10 @@
 //! Implements glob patterns for lock names, with the syntax of Redis. Matching works on bytes, and
 //! backtracks only to the last `*`.
 
-use crate::{InvalidOption, LockName};
 use alloc::format;
 use alloc::string::String;
+
+use crate::{InvalidOption, LockName};
 
 /// A glob pattern for names, matched byte by byte as in the Redis commands `KEYS` and `SCAN`:
 ///
