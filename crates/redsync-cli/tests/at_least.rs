@@ -39,7 +39,7 @@ fn the_lock_is_free_at_once_if_the_command_does_not_start() {
 #[test]
 fn redsync_says_that_at_least_is_why_restarted_nodes_do_not_vote() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let names_both =
         |text: &str| text.contains("because of --at-least") && text.contains("`redsync once`");
     let refused = machine.run_sh("--try --expiry 1m --at-least 1h report", "true");

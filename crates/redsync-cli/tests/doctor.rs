@@ -166,7 +166,7 @@ fn a_single_server_without_persistence_is_a_warning() {
 #[test]
 fn restarted_servers_exit_with_69_until_they_vote() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let (code, text) = doctor(&machine);
     assert_eq!(code, Some(69), "{text}");
     assert_eq!(

@@ -128,7 +128,7 @@ struct Shell {
 
 impl Shell {
     fn start() -> Self {
-        let machine = Machine::new().with_restart_guard();
+        let machine = Machine::new().with_default_restart_guard();
         let programs = Path::new(env!("CARGO_BIN_EXE_redsync")).parent().unwrap();
         let process = machine
             .shell("PATH=$PROGRAMS:$PATH exec bash 2>&1")

@@ -71,7 +71,7 @@ fn a_skipped_command_names_the_machine_that_ran_it() {
 #[test]
 fn unknown_says_what_happens_after_all_nodes_have_lost_their_data() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let once = |options: &str| {
         let words =
             format!("once {options} --every 999d --expiry 1s --timeout-factor 0.5 backup echo ran");
@@ -96,7 +96,7 @@ fn unknown_says_what_happens_after_all_nodes_have_lost_their_data() {
 #[test]
 fn a_refusal_that_is_certain_comes_at_once() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     for options in ["", "--wait 5m", "--at-most-once --wait 999d"] {
         // The lock would come only after its expiry.
         let words = format!("once {options} --every 999d --expiry 5m backup true");
@@ -250,7 +250,7 @@ fn a_mistyped_option_gets_a_suggestion_of_its_own_command() {
 #[test]
 fn a_long_wait_does_not_sit_out_the_doubt_of_new_servers() {
     let servers = redsync_testkit::servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let outcome = machine.redsync("once --every 2400h --wait 2400h job echo ran".split(' '));
     outcome.exits(69);
     outcome.stdout_is("");

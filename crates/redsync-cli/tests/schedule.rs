@@ -102,7 +102,7 @@ fn a_wrong_schedule_is_a_usage_error_that_names_the_field() {
 #[test]
 fn a_doubt_refuses_a_payment_and_a_skip_on_a_guess_is_said_under_quiet() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let refused = once(&machine, "-q --at-most-once", "echo paid");
     refused.exits(69);
     refused.stdout_is("");
@@ -124,7 +124,7 @@ fn a_doubt_refuses_a_payment_and_a_skip_on_a_guess_is_said_under_quiet() {
 #[test]
 fn quiet_reports_a_skip_on_a_guess_once_for_each_run() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let by_schedule = || once(&machine, "-q --at-most-once --unknown skip", "true");
     let by_period = || {
         machine.redsync("once -q --at-most-once --unknown skip --every 24000h pay true".split(' '))

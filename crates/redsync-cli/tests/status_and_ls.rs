@@ -133,7 +133,7 @@ fn status_does_not_claim_renewal_if_max_hold_is_one_expiry() {
 #[test]
 fn status_reports_a_free_lock_as_withheld_after_a_restart() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let text = machine.redsync(["status", "--exit-code", "backup"]);
     text.stdout_starts_with("backup is free, but cannot be taken yet");
     text.exits(75);

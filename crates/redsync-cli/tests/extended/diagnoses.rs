@@ -101,7 +101,8 @@ fn a_denied_info_is_called_a_missing_permission() {
 fn a_replica_is_called_a_replica_and_not_a_restarted_server() {
     let primary = RedisServer::start();
     let replicas = [(); 2].map(|()| RedisServer::builder().replica_of(&primary).start());
-    let machine = Machine::with_nodes([&primary, &replicas[0], &replicas[1]]).with_restart_guard();
+    let machine =
+        Machine::with_nodes([&primary, &replicas[0], &replicas[1]]).with_default_restart_guard();
 
     let status = machine.redsync(["status", "name"]).stdout;
     for replica in &replicas {
@@ -127,7 +128,7 @@ fn one_replica_among_three_nodes_is_not_blamed_for_a_job_in_doubt() {
     let primaries = servers(2);
     let replica = RedisServer::builder().replica_of(&primaries[0]).start();
     let machine =
-        Machine::with_nodes([&primaries[0], &primaries[1], &replica]).with_restart_guard();
+        Machine::with_nodes([&primaries[0], &primaries[1], &replica]).with_default_restart_guard();
 
     let job = machine.redsync(["once", "--every", "1h", "name", "true"]);
 
@@ -160,7 +161,7 @@ fn a_default_user_that_may_only_run_loaded_scripts_still_locks() {
 #[test]
 fn a_server_that_counts_as_restarted_may_just_be_new() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
 
     for command in [&TRY[..], &["status", "name"], &["doctor"]] {
         let outcome = machine.redsync([&["--max-expiry", "1h"], command].concat());

@@ -21,7 +21,7 @@ fn a_long_expiry_is_refused_with_the_documented_phrase_and_the_commands_option()
 #[test]
 fn a_refusal_by_young_servers_names_the_option_that_prolongs_it() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     for option in ["--expiry", "--lock-delay", "--max-expiry"] {
         let outcome = machine.redsync(["lock", "--try", option, "1h", "deploy"]);
         let lines: Vec<&str> = outcome.stderr.lines().collect();
@@ -41,7 +41,8 @@ fn a_refusal_by_young_servers_names_the_option_that_prolongs_it() {
 #[test]
 fn a_refusal_says_that_a_server_may_only_be_new_to_redsync() {
     let server = RedisServer::start();
-    let machine = Machine::with_urls(&format!("{}?failover=1s", server.url())).with_restart_guard();
+    let machine =
+        Machine::with_urls(&format!("{}?failover=1s", server.url())).with_default_restart_guard();
     let outcome = machine.run_sh("--try job", "true");
     outcome.exits(69);
     assert_eq!(outcome.stderr.matches("redsync)").count(), 1, "{outcome}");
@@ -83,7 +84,7 @@ fn a_misspelt_variable_is_reported_unless_quiet() {
 #[test]
 fn doctor_names_the_option_of_the_restart_guard() {
     let server = RedisServer::start();
-    let machine = Machine::with_nodes([&server]).with_restart_guard();
+    let machine = Machine::with_nodes([&server]).with_default_restart_guard();
     machine.redsync(["doctor"]).stderr_has("--restart-guard on");
 }
 

@@ -40,7 +40,7 @@ fn real_servers_serve_the_commands_as_their_imitations_do() {
 type Waiting<'a> = &'a dyn Fn(&str) -> usize;
 
 fn serves_or_is_refused(provider: Provider, url: &str, waiting: Waiting<'_>) {
-    let machine = Machine::with_urls(url).with_restart_guard();
+    let machine = Machine::with_urls(url).with_default_restart_guard();
     let (run, doctor) = (
         machine.run_sh("--expiry 1m --try first", "true"),
         machine.redsync(["doctor", "--json"]),

@@ -32,7 +32,7 @@ async fn holders_keep_their_locks_while_a_shard_is_added_rebalanced_and_removed(
         cluster.server(former + 3).command(&["CLUSTER", "FAILOVER"]);
         cluster.await_failover(former)
     });
-    let operator = Machine::with_urls(&cluster.url()).with_restart_guard();
+    let operator = Machine::with_urls(&cluster.url()).with_default_restart_guard();
     operator.redsync(["doctor", "-v"]);
     for primary in primaries {
         cluster.server(primary).age_markers();

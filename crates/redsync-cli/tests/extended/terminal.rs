@@ -271,7 +271,7 @@ fn a_waiter_sees_which_nodes_are_unreachable() {
 #[test]
 fn a_waiter_sees_which_nodes_restarted_and_when_they_vote_again() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let mut terminal = Terminal::start(
         &machine,
         "stty rows 24 cols 200; exec $redsync lock --expiry 1h backup",

@@ -13,7 +13,7 @@ const LONG: &str = "--expiry 1h backup";
 #[test]
 fn try_exits_with_69_after_a_restart_and_names_the_nodes() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let outcome = machine.run_sh(&format!("--try {LONG}"), "echo in");
     outcome.exits(69);
     outcome.stdout_is("");
@@ -46,7 +46,7 @@ fn try_exits_with_69_after_a_restart_and_names_the_nodes() {
 #[test]
 fn restarted_nodes_vote_at_once_without_the_restart_guard() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let outcome = machine.run_sh(&format!("--restart-guard off --try {LONG}"), "exit 4");
     outcome.exits(4);
     outcome.stderr_is("");
@@ -58,7 +58,7 @@ fn restarted_nodes_vote_at_once_without_the_restart_guard() {
 #[test]
 fn a_single_restarted_node_votes_unless_the_restart_guard_is_on() {
     let server = RedisServer::start();
-    let machine = Machine::with_nodes([&server]).with_restart_guard();
+    let machine = Machine::with_nodes([&server]).with_default_restart_guard();
     let outcome = machine.run_sh(&format!("--try {LONG}"), "exit 4");
     outcome.exits(4);
     outcome.stderr_is("");
@@ -70,7 +70,7 @@ fn a_single_restarted_node_votes_unless_the_restart_guard_is_on() {
 fn run_waits_for_restarted_nodes_and_says_so() {
     let began = Instant::now();
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let outcome = machine.run_sh("--expiry 2s backup", "exit 4");
     outcome.exits(4);
     assert!(
@@ -91,7 +91,7 @@ fn run_waits_for_restarted_nodes_and_says_so() {
 #[test]
 fn restarted_nodes_do_not_vote_for_as_long_as_the_lock_may_stay_closed() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let outcome = machine.run_sh("--wait 1s --expiry 2s --at-least 1h report", "true");
     outcome.exits(69);
     let note = "redsync: waiting for lock \"report\": restarted nodes do not vote for another ";
@@ -105,7 +105,7 @@ fn restarted_nodes_do_not_vote_for_as_long_as_the_lock_may_stay_closed() {
 #[test]
 fn quiet_hides_the_wait_for_restarted_nodes() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let outcome = machine.run_sh("--quiet --wait 1s --expiry 1h backup", "true");
     outcome.exits(69);
     assert_eq!(outcome.said().lines().count(), 1, "{outcome}");
@@ -115,7 +115,7 @@ fn quiet_hides_the_wait_for_restarted_nodes() {
 #[test]
 fn status_names_restarted_nodes_and_when_they_vote_again() {
     let servers = servers(3);
-    let machine = Machine::with_nodes(&servers).with_restart_guard();
+    let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let text = machine.redsync(["status", "backup"]);
     text.exits(0);
     text.stdout_starts_with("backup is free, but cannot be taken yet: too few nodes vote\n");
@@ -151,7 +151,7 @@ fn status_names_restarted_nodes_and_when_they_vote_again() {
 #[test]
 fn status_checks_a_single_nodes_uptime_only_with_the_restart_guard() {
     let server = RedisServer::start();
-    let machine = Machine::with_nodes([&server]).with_restart_guard();
+    let machine = Machine::with_nodes([&server]).with_default_restart_guard();
     let plain = machine.redsync(["status", "backup"]);
     plain.stdout_is(&format!(
         "backup is free\n  {} (from REDSYNC_NODES)\n",

@@ -81,7 +81,7 @@ impl Machine {
     }
 
     /// Keeps redsync's default for the restart guard.
-    pub(crate) fn with_restart_guard(self) -> Self {
+    pub(crate) fn with_default_restart_guard(self) -> Self {
         Self {
             restart_guard: "",
             ..self

@@ -45,7 +45,7 @@ fn change_in_steps(lists: &[&[usize]]) {
     let mut fleet = Fleet::start(&urls(lists[0]));
 
     for (old, new) in lists.iter().zip(&lists[1..]) {
-        let operator = Machine::with_urls(&urls(new).join(",")).with_restart_guard();
+        let operator = Machine::with_urls(&urls(new).join(",")).with_default_restart_guard();
         wait_until("all nodes vote", PATIENCE, || {
             let doctor = operator.redsync(["doctor"]);
             matches!(doctor.code, Some(0 | 1)) && !doctor.stdout.contains("counts again")
@@ -239,7 +239,7 @@ fn an_old_primary_that_gets_a_slot_may_pause_and_then_grants_again() {
 /// Starts a cluster with the default `cluster-node-timeout`, and waits until it grants locks.
 fn cluster_in_use() -> (Cluster, Machine) {
     let cluster = Cluster::with_node_timeout(secs(15));
-    let operator = Machine::with_urls(&cluster.url()).with_restart_guard();
+    let operator = Machine::with_urls(&cluster.url()).with_default_restart_guard();
     await_end_of_pause(&operator);
     (cluster, operator)
 }
