@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use redsync::clock::{Clock, Instant, Sleep};
 use redsync::inspect::{Job, JobOutcome, JobState, Search};
-use redsync::node::{Node, NodeFault, Succession};
-use redsync::{ErrorKind, LockName, LockOptions, Once, Redsync, Token};
+use redsync::node::NodeFault;
+use redsync::{ErrorKind, LockOptions, Once, Redsync};
 use redsync_testkit::{Cluster, Sentinels, ms, secs, servers};
 use tokio::time::sleep;
 

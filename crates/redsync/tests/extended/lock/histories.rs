@@ -25,7 +25,6 @@ use redsync_testkit::{
     ChildTest, RedisServer, child_test, ms, secs, temporary_directory, wait_until,
 };
 use serde::{Deserialize, Serialize};
-use tempfile::TempDir;
 use tokio::time::sleep;
 
 const PROCESSES: usize = 32;
