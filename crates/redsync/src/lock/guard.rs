@@ -64,31 +64,13 @@ use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 ///
 /// # When the next holder may start
 ///
-/// The table shows when a lock taken with `Mutex::run` becomes free, and whether it protects a
-/// thread of `spawn_blocking` or `tokio::fs` that the work was awaiting.
+/// Cancelled work keeps its lock for 20 ms, or for its `lock_delay`. After that, the lock does not
+/// protect a thread that the work was awaiting, such as one of `spawn_blocking` or `tokio::fs`. If
+/// the runtime ends, that thread is protected at most until the lock expires.
 /// [`run_blocking`](crate::Mutex::run_blocking) protects its thread in every case.
 ///
-/// | how the work ends | when the lock becomes free | is the blocking thread protected? |
-/// | --- | --- | --- |
-/// | It returns, fails or panics. | when the work has ended | yes |
-/// | It is aborted, or loses a `select!`. | after 20 ms | **no** |
-/// | It is aborted, and you then call `shutdown`. | after 20 ms | **no** |
-/// | `main` returns. | when the process exits | **only until the lock expires** |
-/// | Its current-thread runtime is dropped. | when the thread that dropped the runtime ends, or next calls redsync | **only until the lock expires** |
-/// | Its runtime shuts down in another way, and the process continues. | when the lock expires | **only until the lock expires** |
-///
-/// In the last three cases, nothing renews the lock any more. It becomes free after one expiry
-/// at the latest, even if the thread is still running. A thread is also unprotected if the work
-/// returns or panics without awaiting it. For other threads and for actix's `LocalSet`, see
-/// `docs/in-a-service.md` in [the manual](crate#the-manual).
-///
-/// With a `lock_delay`, cancelled work keeps its lock for that delay instead of 20 ms, and in
-/// the last three cases the lock becomes free that much later.
-///
-/// The last three rows also apply to a [`Guard`] that is dropped because its runtime shuts
-/// down, or by a `spawn_blocking` thread after that. If the work loses a `select!` and `main`
-/// returns within 20 ms, the lock is released when the process exits. See also
-/// [`Redsync::shutdown`](crate::Redsync::shutdown).
+/// `docs/stopping.md` in [the manual](crate#the-manual) lists each way in which work can end, and
+/// when its lock becomes free. See also [`Redsync::shutdown`](crate::Redsync::shutdown).
 #[must_use = "a guard that is dropped releases its lock; bind it with `let _guard =`, \
               because `let _ =` drops it at once"]
 pub struct Guard<F = ()> {
