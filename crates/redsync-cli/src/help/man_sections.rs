@@ -24,7 +24,10 @@ pub(crate) const FILES: Table = &[
     (
         "$XDG_STATE_HOME/redsync/risks/",
         "Hashes of the warnings that --quiet prints only once. Delete this directory to see them \
-         again.",
+         again. They concern a server that may evict locks, missing nodes for `once` or `lead`, a \
+         mistake in the nodes file, and a key without a TTL that --try finds. If other data has \
+         the lock's name, --quiet --try warns only if that key never expires. If redsync cannot \
+         write to this directory, it prints these warnings every time, as `doctor` always does.",
     ),
     (
         "/run/lock/redsync/",
@@ -113,5 +116,5 @@ pub(crate) const SUPERVISION: Table = &[
 
 pub(crate) const SEE_ALSO: &str = "flock(1), sh(1), redis-server(1), and the manual in the docs/ directory of redsync's \
          source, especially getting-started.md, command.md, scheduled-jobs.md, signals.md, \
-         servers.md, failovers.md, urls.md, monitoring.md, troubleshooting.md and glossary.md. \
-         For a cron job, start with guides/cron-job.md.";
+         local-stores.md, servers.md, failovers.md, urls.md, monitoring.md, troubleshooting.md and \
+         glossary.md. For a cron job, start with guides/cron-job.md.";
