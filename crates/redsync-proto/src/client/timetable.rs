@@ -605,8 +605,8 @@ pub const CLOCK_MARGIN: Duration = Duration::from_millis(3);
 /// the next caller enters the queue directly.
 pub const LINGER: Duration = Duration::from_secs(1);
 
-/// How many queue entries one request renews. A script with this many keeps a server busy for a
-/// millisecond.
+/// How many queue entries one request renews. A script with this many keeps a server busy for at
+/// least 3 ms.
 const MAX_BATCH: usize = 256;
 
 /// The delay between the polls of neighbours in the queue, which avoids a stampede.
