@@ -210,7 +210,8 @@ impl Example {
                 .unwrap_or_else(|| panic!("no lock in {self:?}"))
             {
                 "--node" => write!(nodes, " --node {}", words.next().unwrap()).unwrap(),
-                "--wait" | "--expiry" | "--every" | "--owner" | "--slots" | "--unknown" | "-E" => {
+                "--wait" | "--expiry" | "--max-hold" | "--every" | "--owner" | "--slots"
+                | "--unknown" | "-E" => {
                     _ = words.next();
                 }
                 "--schedule" => _ = words.find(|word| word.ends_with('\'')),
@@ -348,7 +349,7 @@ fn of_crontab() -> Example {
             .splitn(6, ' ')
             .last()
             .unwrap()
-            .to_owned(),
+            .replace("/usr/local/bin/", ""),
     }
 }
 
