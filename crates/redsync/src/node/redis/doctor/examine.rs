@@ -21,7 +21,7 @@ use crate::node::redis::dialect::product::Product;
 use crate::node::redis::dialect::replies::last_text;
 use crate::node::redis::dialect::risky_settings::RiskySetting;
 use crate::node::redis::dialect::{faults, info, keys, risky_settings, scripts};
-use crate::node::redis::ops::acquire::extend_lease;
+use crate::node::redis::ops::extend::extend_lease;
 use crate::node::redis::ops::permissions::{Permission, connect, missing_permissions};
 use crate::node::redis::ops::release::release_by_script;
 use crate::node::redis::route::{Route, Shard};

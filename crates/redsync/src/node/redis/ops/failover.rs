@@ -15,7 +15,7 @@ mod rivals;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::acquire::extend_lease;
+use super::extend::extend_lease;
 use super::hints::Hints;
 use super::release::release_lease;
 use super::takeovers::Takeovers;

@@ -12,7 +12,7 @@
 -- Reply    1: extended without a fence; minus the counter: extended with a fence; 2: granted again;
 --          0: the name is free; {holder's token, milliseconds left or -1}: another token has the
 --          lease
--- Called by acquire::extend_lease.
+-- Called by extend::extend_lease.
 
 --#include lib/expiry.lua: set_expiring
 --#include lib/fence.lua

@@ -6,7 +6,7 @@
 --          Or the four keys of lib/queue.lua, as in extend.lua.
 -- ARGV     as in extend.lua. For a reader, a name that other readers hold counts as free.
 -- Reply    as in extend.lua
--- Called by acquire::extend_lease.
+-- Called by extend::extend_lease.
 
 --#include lib/expiry.lua
 --#include lib/clock.lua: now_micros

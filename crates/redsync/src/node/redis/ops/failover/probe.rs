@@ -6,7 +6,7 @@ use crate::node::overdue::Overdue;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::predecessor::Predecessor;
 use crate::node::redis::dialect::info::field;
-use crate::node::redis::ops::acquire::plain_extension;
+use crate::node::redis::ops::extend::plain_extension;
 use crate::node::redis::wire::{Command, Value};
 use crate::protocol::failover::ProbedLease;
 

@@ -1,0 +1,158 @@
+//! Extends leases, by a script. On a busy connection, an extension first tries to join a batch; see
+//! `batch`.
+
+use super::batch::add_to_batch;
+use super::eval::{preload, run_on_primary};
+use crate::node::redis::connection::open::Preloaded;
+use crate::node::redis::dialect::client::Reply;
+use crate::node::redis::dialect::keys::Keys;
+use crate::node::redis::dialect::replies::{
+    fence_arguments, holder_with_time, parse_fence, unexpected,
+};
+use crate::node::redis::dialect::scripts;
+use crate::node::redis::route::Route;
+use crate::node::redis::wire::{Command, Effect};
+use crate::node::{Claim, Extended, IfFree, NodeFault, Purpose, Remedy};
+
+pub(crate) async fn extend_lease(
+    route: &Route,
+    claim: &Claim,
+    if_free: IfFree,
+) -> Result<Extended, NodeFault> {
+    if let Some(extended) = extend_in_batch(route, claim, if_free).await? {
+        return Ok(extended);
+    }
+    // Boxed, because after a pause thousands of renewals wait for their batches.
+    Box::pin(extend_alone(route, claim, if_free)).await
+}
+
+async fn extend_alone(
+    route: &Route,
+    claim: &Claim,
+    if_free: IfFree,
+) -> Result<Extended, NodeFault> {
+    let (fence, retention) = fence_arguments(claim.fence);
+    let arguments = |command: Command| {
+        let command = command
+            .arg(claim.token.as_str())
+            .number(claim.expiry.as_millis())
+            .number((if_free == IfFree::Retake).into())
+            .number(fence)
+            .number(retention);
+        match claim.purpose {
+            Purpose::HoldRetry => command.arg("at least"),
+            Purpose::Work | Purpose::Hold | Purpose::Record => command,
+        }
+    };
+
+    let keys = Keys::new(&claim.name);
+    let exclusive = [keys.lease(), keys.fence()];
+    let shared = [keys.lease(), keys.readers(), keys.fence()];
+    // Only the keys in use are declared: while a slot migrates, a cluster refuses a request if one
+    // of its keys does not exist.
+    let (script, keys) = match (claim.token.is_shared(), fence) {
+        (false, 0) => (&scripts::EXTEND, &exclusive[..1]),
+        (false, _) => (&scripts::EXTEND, &exclusive[..]),
+        (true, 0) => (&scripts::EXTEND_SHARED, &shared[..2]),
+        (true, _) => (&scripts::EXTEND_SHARED, &shared[..]),
+    };
+
+    let preloaded = match claim.token.is_shared() {
+        true => Preloaded::ExtendShared,
+        false => Preloaded::Extend,
+    };
+    preload(route, &claim.name, preloaded);
+
+    let mut reply = None;
+    if claim.purpose == Purpose::Hold {
+        let with_queue = Keys::new(&claim.name).all();
+        let waking = |command| arguments(command).failing_while_slot_moves();
+        reply = match Box::pin(run_on_primary(
+            route,
+            &claim.name,
+            script,
+            &with_queue,
+            waking,
+        ))
+        .await
+        {
+            // The hold does not depend on the queue's keys, which may be moving, or denied.
+            Err(fault)
+                if fault.code() == Some("TRYAGAIN") || fault.remedy() == Some(Remedy::Access) =>
+            {
+                None
+            }
+            other => Some(other?),
+        };
+    }
+    let reply = match reply {
+        Some(reply) => reply,
+        None => run_on_primary(route, &claim.name, script, keys, arguments).await?,
+    };
+
+    Ok(match reply {
+        Reply::Int(2) => Extended::Retaken,
+        Reply::Int(1) => Extended::Extended(None),
+        Reply::Int(counter @ ..0) if fence > 0 => {
+            Extended::Extended(parse_fence(counter.saturating_neg()))
+        }
+        Reply::Int(0) => Extended::NotHeld,
+        Reply::Array(holder) => Extended::HeldByAnother(holder_with_time(&holder)?),
+        reply => return Err(unexpected("the extend script", &reply)),
+    })
+}
+
+/// Extends the lease in a batch. Returns `None` if the request must be sent individually.
+async fn extend_in_batch(
+    route: &Route,
+    claim: &Claim,
+    if_free: IfFree,
+) -> Result<Option<Extended>, NodeFault> {
+    if if_free == IfFree::Retake || claim.token.is_shared() || claim.purpose != Purpose::Work {
+        return Ok(None);
+    }
+
+    let (fence, retention) = fence_arguments(claim.fence);
+    let batch = add_to_batch(route, &claim.name, Effect::Grants, |keys, arguments| {
+        let lock_keys = Keys::new(&claim.name);
+        let keys = keys.joined(&lock_keys.lease());
+        let kind = if fence > 0 { "x" } else { "e" };
+        let arguments = arguments
+            .arg(kind)
+            .arg(claim.token.as_str())
+            .number(claim.expiry.as_millis());
+        if fence == 0 {
+            return (keys, arguments);
+        }
+
+        let keys = keys.joined(&lock_keys.fence());
+        (keys, arguments.number(fence).number(retention))
+    });
+
+    let Some(batch) = batch else { return Ok(None) };
+    Ok(match batch.await? {
+        Reply::Int(1) => Some(Extended::Extended(None)),
+        Reply::Int(counter) if fence > 0 => {
+            Some(Extended::Extended(parse_fence(counter.saturating_neg())))
+        }
+        _ => None,
+    })
+}
+
+/// Returns the command that extends a lease, without a fence and on any connection.
+pub(crate) fn plain_extension(claim: &Claim) -> Command {
+    let keys = Keys::new(&claim.name);
+    let script = if claim.token.is_shared() {
+        scripts::EXTEND_SHARED.by_source(&[keys.lease(), keys.readers()])
+    } else {
+        scripts::EXTEND.by_source(&[keys.lease()])
+    };
+
+    // The three zeros mean: do not retake a free lock, no fence, no retention.
+    script
+        .arg(claim.token.as_str())
+        .number(claim.expiry.as_millis())
+        .number(0)
+        .number(0)
+        .number(0)
+}
