@@ -101,8 +101,8 @@ impl<C, T: NodeToken> NodeQueue<C, T> {
     pub fn position(&self, token: &T) -> Option<u64> {
         let place = (self.entries.get(token)?.ticket, token.clone());
 
-        // Searches from both ends at once: new waiters are last, and nodes ask most often for the
-        // first.
+        // Walks from the token towards both ends at once: new waiters are last, and nodes ask most
+        // often for the first.
         let mut before = self.order.range(..&place);
         let mut after = self.order.range(&place..);
         let mut steps = 0_u64;
@@ -112,6 +112,7 @@ impl<C, T: NodeToken> NodeQueue<C, T> {
                 return Some(steps);
             }
             if after.next().is_none() {
+                // `after` has yielded the token itself, and so `steps - 2` waiters behind it.
                 return Some(self.len() as u64 + 2 - steps);
             }
         }

@@ -272,8 +272,8 @@ impl TokenState {
         }
     }
 
-    /// Makes the call's witness distrust any server generation after the one that granted
-    /// this token, as if the call had seen a holder whose name proves nothing.
+    /// Makes the call distrust its server if that restarts after it has granted this token. Only a
+    /// call on a single node has a [witness](super::witness) for that.
     pub(crate) fn distrust_restarts(&self) {
         if let Some(witness) = self.config.settings.restart_policy.witness() {
             let generation = self.lock().generation;

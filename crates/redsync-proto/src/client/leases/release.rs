@@ -61,9 +61,9 @@ impl Leases {
             return;
         };
 
-        // If the client did not know of a lease, an unanswered request brought the one that the
-        // release found. A yield cannot have done so, because it gives a lease back, and so needs
-        // one to exist already.
+        // `found` counts the unanswered requests that the released lease accounts for: one, if the
+        // client did not know of that lease. A yield cannot have brought it, because it gives a
+        // lease back, and so needs one to exist already.
         let is_uncertain = release.kind == Kind::Release { is_uncertain: true };
         let found = usize::from(is_uncertain && !self.requests.has(node, Kind::Yield));
         let pending = self.requests.pending_since_release(node);

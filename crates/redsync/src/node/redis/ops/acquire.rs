@@ -159,9 +159,10 @@ async fn set_if_free(route: &Route, claim: &Claim) -> Result<SetOutcome, NodeFau
     }
 }
 
-/// Does what [`set_and_read`] does, unless scripts may not see what `SET` writes.
+/// Does what [`set_and_read`] does, unless the server may run scripts in another database.
 ///
-/// SAFETY RULE (protocol §5): they would grant the lock again. The acquire script decides then.
+/// SAFETY RULE (protocol §5): a script would not see the lease that `SET` wrote, and would grant the
+/// lock again. So the acquire script decides on such a server.
 async fn set_cautiously(
     route: &Route,
     claim: &Claim,
