@@ -257,7 +257,11 @@ async fn a_call_gets_extra_time_only_to_create_a_store() {
     for is_new in [true, false] {
         let node = SqliteNode::new(directory.path().join("locks.db"));
 
-        node.connecting(None).unwrap().await.ok();
+        let connecting = node.connecting(None);
+        assert_eq!(connecting.is_some(), is_new);
+        if let Some(connecting) = connecting {
+            connecting.await.ok();
+        }
 
         let openings = node.request(|worker| Ok(worker.store.openings)).await;
         assert_eq!(openings.unwrap(), u64::from(is_new));
