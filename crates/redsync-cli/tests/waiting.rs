@@ -1,5 +1,6 @@
 //! How commands wait for a lock, and how the wait ends.
 
+use std::collections::HashMap;
 use std::fs;
 use std::thread;
 use std::time::Instant;
@@ -153,6 +154,12 @@ fn no_lock_is_taken_later_if_the_waiter_has_given_up_its_connection_to_the_hung_
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn no_read_lock_is_taken_later_either() {
+    assert_attempt_is_undone("--shared backup", 1);
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
+fn no_read_lock_is_taken_later_if_the_reader_has_given_up_its_connection() {
     assert_attempt_is_undone("--shared backup", 2);
 }
 
@@ -198,9 +205,11 @@ fn queues_at(port: u16) -> Vec<u64> {
         let is_connection = columns.get(1)?.ends_with(&local)
             && columns.get(3).is_some_and(|state| *state != LISTENING);
         let (_, received) = columns.get(4)?.split_once(':')?;
-        is_connection.then(|| u64::from_str_radix(received, 16).unwrap())
+        is_connection.then(|| (columns[2], u64::from_str_radix(received, 16).unwrap()))
     });
-    queues.filter(|bytes| *bytes > 0).collect()
+    // The table repeats rows if other sockets open while it is read.
+    let by_client: HashMap<_, _> = queues.collect();
+    by_client.into_values().filter(|bytes| *bytes > 0).collect()
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod connection {
     mod connecting;
     mod credentials;
     mod faults;
+    mod hung_server;
     mod own_client;
     mod redis_rs;
     mod sent_once;

@@ -29,7 +29,9 @@ pub(crate) struct Connection {
     pub(crate) capabilities: Capabilities,
     pub(crate) channels: Arc<Channels>,
     /// For each [`Preloaded`] script, whether it has been sent.
-    preloaded: [AtomicBool; 6],
+    preloaded: [AtomicBool; 7],
+    /// True once an attempt has been [recalled](crate::node::Node::recall) on it.
+    pub(crate) has_recalled: AtomicBool,
     /// Present if the server may fail over.
     pub(crate) epoch: Option<PrimaryEpoch>,
     pub(super) oldest_marker: OldestMarker,
@@ -66,6 +68,7 @@ impl Connection {
             capabilities,
             channels,
             preloaded: Default::default(),
+            has_recalled: AtomicBool::new(false),
             epoch,
             oldest_marker: OldestMarker::new(),
             rounds: Rounds::default(),
@@ -89,6 +92,7 @@ impl Connection {
             Preloaded::AcquireChecked => &scripts::ACQUIRE_CHECKED,
             Preloaded::Extend => &scripts::EXTEND,
             Preloaded::ExtendShared => &scripts::EXTEND_SHARED,
+            Preloaded::ReleaseShared => &scripts::RELEASE_SHARED,
         };
         let reply = self.wire.send(&source.load());
         // Set after sending, so that no other thread's call overtakes the load.
@@ -135,4 +139,7 @@ pub(crate) enum Preloaded {
     Extend,
     /// Likewise.
     ExtendShared,
+    /// The process may exit before a hung server replies. The handshake loads the other release
+    /// script.
+    ReleaseShared,
 }

@@ -3,6 +3,7 @@
 //! Two fast paths serve a lock without waiters: the server's own compare-and-delete command, and a
 //! batch. The release script handles every other case.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::batch::add_to_batch;
@@ -10,10 +11,11 @@ use super::compare_delete::{Remaining, compare_delete};
 use super::eval::{run_on_primary, run_script};
 use super::hints::Hints;
 use super::queue::RepeatedCalls;
+use crate::node::redis::connection::open::Preloaded;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::replies::{holder_with_time, unexpected};
-use crate::node::redis::dialect::scripts::{self, Script};
+use crate::node::redis::dialect::scripts;
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Effect};
 use crate::node::{NodeFault, Released, Succession};
@@ -70,7 +72,17 @@ pub(crate) async fn release_by_script(
     succession: Succession,
 ) -> Result<Released, NodeFault> {
     let keys = &Keys::new(name).all();
-    let script = script_for(token);
+    let script = if token.is_shared() {
+        // An unanswered request may be the attempt that this release undoes.
+        if let Some(connection) = route.open_connection(name)
+            && connection.wire.awaits_replies()
+        {
+            connection.preload(Preloaded::ReleaseShared);
+        }
+        &scripts::RELEASE_SHARED
+    } else {
+        &scripts::RELEASE
+    };
     let arguments = |command| with_arguments(command, token, succession);
 
     let mut reply = run_on_primary(route, name, script, keys, arguments).await?;
@@ -107,24 +119,22 @@ pub(crate) fn recall(
     succession: Succession,
     age: Duration,
 ) {
-    if let Some(connection) = route.silent_connection(name, age) {
-        // By its source, because nobody would follow NOSCRIPT up.
-        let call = script_for(token).by_source(&Keys::new(name).all());
-        drop(
-            connection
-                .wire
-                .send(&with_arguments(call, token, succession)),
-        );
-    }
-}
+    let Some(connection) = route.silent_connection(name, age) else {
+        return;
+    };
 
-#[inline]
-fn script_for(token: &Token) -> &'static Script {
-    if token.is_shared() {
-        &scripts::RELEASE_SHARED
+    // The first call carries the source, because nobody would follow NOSCRIPT up. The others must be
+    // short: Redis reads only about 40 kB from a client that has exited. This script also releases
+    // readers.
+    let keys = Keys::new(name).all();
+    let is_first = !connection.has_recalled.swap(true, Relaxed);
+    let call = if is_first || connection.capabilities.needs_sources {
+        scripts::RELEASE.by_source(&keys)
     } else {
-        &scripts::RELEASE
-    }
+        scripts::RELEASE.by_hash(&keys)
+    };
+    let call = with_arguments(call, token, succession);
+    drop(connection.wire.send(&call));
 }
 
 #[inline]

@@ -129,6 +129,11 @@ impl Multiplexer {
         self.state.lock().callers() >= FEW_CALLERS
     }
 
+    /// True if a request is unanswered, even if its caller has given up.
+    pub(crate) fn awaits_replies(&self) -> bool {
+        !self.state.lock().requests.outstanding().is_empty()
+    }
+
     /// Returns how many replies have arrived, which is also the number of the next one.
     pub(crate) fn replies(&self) -> u64 {
         self.state.lock().requests.outstanding().start

@@ -10,7 +10,7 @@
 --          10, 11, 12: as 0, 1, 2, but unfinished. More waiters may be dead, or may get the lease,
 --          so the client calls again. Before a handover, the lease stays with this token until the
 --          last call, so that no newcomer overtakes the waiters.
--- Called by release::release_by_script.
+-- Called by release::release_by_script, and by release::recall, for readers too.
 
 -- Fast path for the most frequent release: this token has the lease, and the queue is empty. It
 -- precedes the includes, because defining their functions costs the server more than this release
