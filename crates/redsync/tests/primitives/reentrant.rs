@@ -17,7 +17,7 @@ use redsync_simulation::simulate;
 use redsync_testkit::secs;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::task::{LocalSet, spawn_blocking, spawn_local, yield_now};
+use tokio::task::{LocalSet, consume_budget, spawn_blocking, spawn_local, yield_now};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::scripted::{Kind, Scripted};
@@ -570,4 +570,59 @@ async fn joined_calls_whose_work_never_waits_are_not_refused_when_the_tasks_budg
     };
 
     lock.run(work).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_call_that_has_only_yielded_gets_no_joined_call_refused() {
+    let (_site, lock) = Site::new();
+    let hasty = lock.clone().wait(Wait::tries(1));
+    let work = async {
+        for _ in 0..1_000 {
+            let results = tokio::join!(
+                lock.run(ready(())),
+                lock.run(ready(())),
+                hasty.run(ready(())),
+                lock.try_run(ready(())),
+                lock.run(ready(())),
+            );
+            assert_matches!(results, (Ok(()), Ok(()), Ok(()), Ok(Some(())), Ok(())));
+        }
+    };
+
+    lock.run(work).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_call_that_was_passed_waits_for_that_work_and_is_next() {
+    let (_site, lock) = Site::new();
+    let work = async {
+        let mut passed = pin!(lock.run(ready(())));
+        while consume_budget().now_or_never().is_some() {}
+        assert!(passed.as_mut().now_or_never().is_none());
+
+        let meanwhile = async { passed.as_mut().now_or_never() };
+        assert_matches!(lock.try_run(meanwhile).await, Ok(Some(None)));
+
+        assert_matches!(lock.try_run(ready(())).await, Ok(None));
+        passed.await.unwrap();
+    };
+
+    lock.run(work).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_loop_of_nested_calls_cannot_be_cancelled_between_a_work_and_its_result() {
+    let (_site, lock) = Site::new();
+    let (mut ran, mut returned) = (0, 0);
+    let calls = async {
+        for _ in 0..1_000 {
+            lock.run(async { ran += 1 }).await.unwrap();
+            returned += 1;
+        }
+    };
+
+    let cancelled_at_first_yield = lock.run(async { calls.now_or_never() }).await;
+
+    assert_matches!(cancelled_at_first_yield, Ok(None));
+    assert_eq!(ran, returned);
 }

@@ -3,7 +3,7 @@
 //! The outermost call acquires the lock from the nodes. A nested call only waits for its turn in the
 //! enclosing scope.
 
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::pin::{Pin, pin};
 use std::slice;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::task::Poll;
 use tokio::task::{consume_budget, unconstrained};
 
 use super::scope::{OpenScope, Scope, Turn, WorkKind};
-use crate::error::Error;
+use crate::error::{Error, Lost};
 use crate::events;
 use crate::lock::blocking_work::on_thread;
 use crate::lock::fenced::{MaybeFence, Sealed};
@@ -51,12 +51,12 @@ impl Access {
                 },
             };
 
-            // If tokio's budget delayed the first poll, a later caller could overtake this one.
-            let waiting = pin!(wait_for_turn(&scope, &mutex.options.wait));
+            // Before the yield, so that no later caller gets an earlier place.
+            let turn = scope.queue_up();
+            yield_if_busy().await;
+
+            let waiting = pin!(wait_for_turn(&scope, turn, &mutex.options.wait));
             let turn = unconstrained(unless_lost(scope.lost(), LostSignal::check, waiting)).await;
-            if !matches!(turn, Ok(Ok(_))) {
-                yield_if_busy().await;
-            }
             Ok(Self::Nested(turn??))
         })
     }
@@ -160,15 +160,22 @@ fn enclosing<F: MaybeFence>(mutex: &Mutex<F>) -> Result<Option<Arc<Scope>>, Erro
     Ok(Some(scope))
 }
 
-async fn wait_for_turn(scope: &Arc<Scope>, wait: &Wait) -> Result<Turn, Error> {
+async fn wait_for_turn(
+    scope: &Arc<Scope>,
+    turn: impl Future<Output = Result<Turn, Lost>>,
+    wait: &Wait,
+) -> Result<Turn, Error> {
     let engine = &scope.lock.engine;
-    let mut turn = pin!(Arc::clone(scope).turn());
-
     let result = match wait.checked()? {
         // The caller keeps its place, for as long as its tries would take.
         (WaitLimit::Tries(tries), WaitMode::Polling(delay)) => {
             let mut pauses = (1..tries).map(|tried| delay.after(tried, random::number()));
-            let mut result = scope.try_turn().map(Ok);
+            let mut turn = pin!(turn);
+            let mut result = tokio::select! {
+                biased;
+                turn = &mut turn => Some(turn),
+                () = ready(()) => None,
+            };
             while result.is_none()
                 && let Some(pause) = pauses.next()
             {
@@ -178,13 +185,17 @@ async fn wait_for_turn(scope: &Arc<Scope>, wait: &Wait) -> Result<Turn, Error> {
         }
         _ => engine.timeout_at(wait.end(engine.clock.now()), turn).await,
     };
+
+    // The last try. It passes calls that have only yielded.
+    let result = result.or_else(|| scope.try_turn().map(Ok));
     Ok(result.ok_or_else(|| Error::turn_taken(scope.lock.config.claim.name.clone()))??)
 }
 
 /// Yields if the task has used up tokio's budget, so that a loop of nested calls lets the runtime
 /// renew the lock. It yields only once, or many joined calls would take quadratic time.
 ///
-/// A call must not yield while it has the turn: a joined call that does not wait would be refused.
+/// A call yields before it takes the turn. With the turn, it would get a joined call refused. After
+/// its work, it could be cancelled, and the result would be lost.
 async fn yield_if_busy() {
     let mut has_yielded = false;
     poll_fn(|context| {
@@ -199,8 +210,7 @@ async fn yield_if_busy() {
 
 /// Closes `scope`, and releases the lock if this was the outermost call.
 async fn release(scope: OpenScope) {
-    match scope.finish() {
-        Some(guard) => events::released_after_work(Box::pin(guard.unlock()).await),
-        None => yield_if_busy().await,
+    if let Some(guard) = scope.finish() {
+        events::released_after_work(Box::pin(guard.unlock()).await);
     }
 }
