@@ -36,11 +36,11 @@ impl Store {
             acquired(store.step(name, Some(token), |step| step.acquire(&claim))?)
         };
         if !is_record(name) {
-            return self.grant(step);
+            return self.grant(claim.expiry, step);
         }
 
         // A record must survive a power failure too.
-        self.grant(|store| {
+        self.grant(claim.expiry, |store| {
             store.read(|connection| connection.pragma_update(None, "synchronous", "FULL"))?;
             let acquired = step(store);
             let _ =
@@ -68,7 +68,7 @@ impl Store {
         };
         let places: Vec<_> = places.iter().map(Place::unnamed).collect();
 
-        self.grant(|store| {
+        self.grant(places[0].claim.expiry, |store| {
             store.step(name, about, |step| {
                 let placed = step.enter(&client.to_string(), &places)?;
                 Ok(Entered::from_step(placed, step))
@@ -85,7 +85,7 @@ impl Store {
         let about = Some(&place.claim.token);
         let place = place.unnamed();
 
-        self.grant(|store| {
+        self.grant(place.claim.expiry, |store| {
             store.step(name, about, |step| {
                 let placed = step.yield_lease(&client.to_string(), &place)?;
                 Ok(Entered::from_step(placed, step))

@@ -11,6 +11,7 @@
 use super::store::Store;
 use super::wal::CHECKPOINT_PAGES;
 use crate::node::NodeFault;
+use crate::protocol::Expiry;
 
 /// The minimum number of free pages.
 const MIN_FREE_PAGES: i64 = 16;
@@ -19,15 +20,18 @@ const MIN_FREE_PAGES: i64 = 16;
 const FILLER_BYTES: usize = 64 * 4_096;
 
 impl Store {
-    /// Runs a `request` that may grant a lease, and makes room for the lease's renewals.
+    /// Runs a `request` that may grant a lease of `expiry`, and makes room for its renewals.
     pub(super) fn grant<T>(
         &mut self,
+        expiry: Expiry,
         request: impl FnOnce(&mut Self) -> Result<T, NodeFault>,
     ) -> Result<T, NodeFault> {
         self.reserve_space()?;
 
-        // A process that takes only one lock may exit during the copy, and would leave its lease.
-        if !self.has_released {
+        // A caller that times out during a copy may exit, and would leave its lease. So the grant
+        // comes first only if the default timeout is enough for a copy, but hardly for a restart too.
+        let timeout = expiry.as_duration() / 20;
+        if !(timeout / 2..timeout * 9 / 10).contains(&self.copy_time) {
             self.shorten_log(CHECKPOINT_PAGES);
             return request(self);
         }

@@ -194,7 +194,10 @@ fn no_request_of_a_busy_caller_waits_for_both_a_copy_and_a_restart_of_the_log() 
         let mut request = |step: fn(&mut Worker, &Claim)| {
             let path = path.clone();
             let state = node.request(move |worker| {
-                step(worker, &place(1, 1, 1).claim);
+                let claim = place(1, 1, 1).claim;
+                // Two thirds of the default timeout.
+                worker.store.copy_time = claim.expiry.as_duration() / 30;
+                step(worker, &claim);
                 let log = std::fs::read(path.with_extension("db-wal")).unwrap();
                 // A restart changes the log's header.
                 Ok((std::fs::read(path).unwrap(), log[..32].to_vec()))
@@ -270,29 +273,58 @@ async fn a_call_gets_extra_time_only_to_create_a_store() {
     }
 }
 
-/// Such a process may exit while it waits for the disk. Nobody would release a lease from before.
-#[test]
-fn a_process_that_takes_one_lock_copies_the_log_before_its_grant() {
+#[tokio::test]
+async fn a_failed_opening_does_not_fail_a_later_request() {
     let directory = directory();
-    let path = directory.path().join("locks.db");
-    let mut files = BTreeSet::new();
-    for _ in 0..100 {
-        let (node, file) = (
-            SqliteNode::with_clock(&path, DrivenClock::new()),
-            path.clone(),
-        );
-        let granted = node.request(move |worker| {
-            let read = || std::fs::read(&file).unwrap();
-            let at_grant = worker.store.grant(|_| Ok(read()))?;
-            Ok((at_grant, read()))
-        });
-        let (at_grant, at_reply) = block_on(granted).unwrap();
-        assert!(at_grant == at_reply);
-        files.insert(at_reply);
-        block_on(node.acquire(&place(1, 1, 1).claim)).unwrap();
-        block_on(node.release(&name(), &token(1), Succession::HandOver)).unwrap();
+    let missing = directory.path().join("missing");
+    let node = SqliteNode::new(missing.join("locks.db"));
+    node.connecting(None).unwrap().await.unwrap_err();
+
+    std::fs::create_dir(missing).unwrap();
+
+    node.acquire(&place(1, 1, 1).claim).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_store_measures_the_copies_of_its_log() {
+    let directory = directory();
+    let node = SqliteNode::new(directory.path().join("locks.db"));
+
+    for _ in 0..200 {
+        node.acquire(&place(1, 1, 1).claim).await.unwrap();
+        node.release(&name(), &token(1), Succession::HandOver)
+            .await
+            .unwrap();
     }
-    assert!(files.len() > 1, "the log was never copied");
+
+    let copy_time = node.request(|worker| Ok(worker.store.copy_time)).await;
+    assert!(copy_time.unwrap() > Duration::ZERO);
+}
+
+/// Its caller may exit after the timeout. Nobody would release a lease from before the copy.
+#[test]
+fn a_copy_of_the_log_precedes_the_grant_unless_it_is_known_to_end_in_time() {
+    let expiry = place(1, 1, 1).claim.expiry;
+    for copy_time in [Duration::ZERO, expiry.as_duration() / 20] {
+        let directory = directory();
+        let node = SqliteNode::with_clock(directory.path().join("locks.db"), DrivenClock::new());
+        let mut files = BTreeSet::new();
+        for _ in 0..200 {
+            let file = node.path().to_owned();
+            let granted = node.request(move |worker| {
+                let read = || std::fs::read(&file).unwrap();
+                worker.store.copy_time = copy_time;
+                let at_grant = worker.store.grant(expiry, |_| Ok(read()))?;
+                Ok((at_grant, read()))
+            });
+            let (at_grant, at_reply) = block_on(granted).unwrap();
+            assert!(at_grant == at_reply);
+            files.insert(at_reply);
+            block_on(node.acquire(&place(1, 1, 1).claim)).unwrap();
+            block_on(node.release(&name(), &token(1), Succession::HandOver)).unwrap();
+        }
+        assert!(files.len() > 1, "the log was never copied");
+    }
 }
 
 #[tokio::test]

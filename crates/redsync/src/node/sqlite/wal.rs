@@ -3,8 +3,8 @@
 //! SQLite would copy a long log to the database within a commit. On a busy disk, its fsyncs would
 //! make a renewal fail. So the store does that itself: with a grant, and after a renewal's reply.
 //!
-//! A copy takes two fsyncs, and the restart of the log that follows it takes one. If a process takes
-//! one lock after another, a grant's reply is sent between the two, so that no request waits for all three.
+//! A copy takes two fsyncs, and the restart of the log that follows it takes one. If a grant has no
+//! time for all three, its reply is sent between the two.
 //!
 //! Before 3.51.3, SQLite can lose a committed change if one connection copies the log while another
 //! one writes: the "WAL-reset bug". A lost lease means two holders. A program's other dependencies
@@ -19,6 +19,7 @@ use rusqlite::{Connection, OpenFlags, ffi};
 
 use super::files::with_suffix;
 use super::open_files::OpenFiles;
+use crate::clock::Clock;
 use crate::sys;
 
 /// The log's smallest size on disk: far more than requests write during one expiry.
@@ -68,39 +69,46 @@ pub(super) fn is_long(connection: &Connection, pages: u32) -> rusqlite::Result<b
 
 impl Copier {
     /// Copies a log that [`is_long`]. Call [`restart`](Self::restart) before the next write.
+    /// Returns how long a further copy would take, or `None` if this one is incomplete.
     pub(super) fn copy(
         &mut self,
         connection: &Connection,
         files: &OpenFiles,
-    ) -> rusqlite::Result<()> {
+        clock: &dyn Clock,
+    ) -> rusqlite::Result<Option<Duration>> {
         let must_exclude_writers = if has_reset_bug() {
             true
         } else {
             let length = checkpoint(connection, "NOOP")?.pages;
             // A write has restarted the log meanwhile.
             if length < CHECKPOINT_PAGES.into() {
-                return Ok(());
+                return Ok(None);
             }
             self.has_copied && length >= OVERDUE_PAGES.into()
         };
 
         let only_copy = lock_for_copy(&files.path);
         if matches!(only_copy, Err(TryLockError::WouldBlock)) || files.is_stale() {
-            return Ok(());
+            return Ok(None);
         }
 
         let writer = must_exclude_writers
             .then(|| take_write_lock(&files.path, Duration::from_millis(10)))
             .transpose()?;
+        let began = clock.now();
         let log = checkpoint(connection, "PASSIVE")?;
+        let fsyncs = if self.has_copied { 2 } else { 3 };
+        let time = clock.now().saturating_since(began) * 2 / fsyncs;
+
         self.has_copied |= log.copied > 0;
         if log.pages > 0 && log.copied >= log.pages {
             self.copied = Some(Copied {
                 writer,
                 _only_copy: only_copy.ok(),
             });
+            return Ok(Some(time));
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Starts the log anew if it has just been copied, and nobody wrote meanwhile.

@@ -142,7 +142,6 @@ impl Worker {
         succession: Succession,
     ) -> Result<Released, NodeFault> {
         let released = self.store.release(&name, &token, succession)?;
-        self.store.has_released = true;
         self.poller.left(name, token);
         Ok(released)
     }
