@@ -233,8 +233,6 @@ async fn an_older_client_that_locks_in_the_database_of_the_url_is_excluded_and_r
     assert!(takes("theirs"));
     let theirs = redsync.mutex("theirs");
     assert_taken(&theirs).await;
-    assert_taken(&theirs.clone().fenced()).await;
-    assert_taken(&theirs.clone().shared()).await;
 
     let selects = || garnet.fronts()[0].command_count("SELECT");
     let before = selects();
@@ -246,6 +244,19 @@ async fn an_older_client_that_locks_in_the_database_of_the_url_is_excluded_and_r
     assert!(!waiter.is_finished());
     older.ask(&["DEL", "theirs"]).unwrap();
     soon(waiter).await.unwrap().unlock().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fenced_locks_and_readers_do_not_visit_the_database_of_the_url() {
+    let garnet = Provider::GarnetWithLua.start();
+    let mut application = database_1(&garnet.servers()[0]);
+    application
+        .ask(&["SET", "job", "cached", "EX", "600"])
+        .unwrap();
+    let mutex = client_for([format!("{}/1", garnet.url())]).mutex("job");
+
+    assert_free(&mutex.clone().fenced()).await;
+    assert_free(&mutex.shared()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

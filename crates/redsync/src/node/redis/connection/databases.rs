@@ -4,7 +4,7 @@
 //! wrote in another database could not be extended or released, and a script would grant the lock
 //! again. So the handshake tests where scripts write, and follows them to database 0.
 //!
-//! Clients up to 0.1.8 still take their locks without a fence in the URL's database. See
+//! Clients up to 0.1.8 still take exclusive locks without a fence in the URL's database. See
 //! [`Connection::older_holder`].
 
 use std::time::Duration;
@@ -42,6 +42,7 @@ pub(super) async fn follow_scripts(
     let is_tested = match open.request_all([&write, &delete]).await.map_err(broken)? {
         [Value::Int(1), Value::Int(0)] => true,
         [_, Value::Int(1)] => return Ok(false),
+        // Probably a key pattern has denied the test, and Garnet has no such patterns.
         _ if product.is_none() => return Ok(false),
         [Value::Error(error), _] | [_, Value::Error(error)] if is_transient(error.code()) => {
             return Err(refused(error.code(), error.details(), account));

@@ -333,12 +333,6 @@ async fn acquire_fenced(
     claim: &Claim,
     proposal: Proposal,
 ) -> Result<Acquired, NodeFault> {
-    if let Some(search) = route.older_holder(claim)
-        && let Some(holder) = search.await?
-    {
-        return Ok(Acquired::Taken(holder));
-    }
-
     if let Some(acquired) = acquire_in_batch(route, claim, proposal).await? {
         return Ok(acquired);
     }

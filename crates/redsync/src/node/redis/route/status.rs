@@ -47,7 +47,9 @@ impl Route {
         claim: &'a Claim,
     ) -> Option<Cold<'a, Result<Option<Holder>, NodeFault>>> {
         let server = self.single().filter(|it| it.account().database != 0)?;
-        if server.capabilities(|it| it.has_left_database) == Some(false) {
+        // Older clients take these kinds of lock by a script too.
+        let is_scripted = claim.fence.is_some() || claim.token.is_shared();
+        if is_scripted || server.capabilities(|it| it.has_left_database) == Some(false) {
             return None;
         }
 
