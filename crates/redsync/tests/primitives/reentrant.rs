@@ -593,21 +593,37 @@ async fn a_call_that_has_only_yielded_gets_no_joined_call_refused() {
 }
 
 #[tokio::test]
-async fn a_call_that_was_passed_waits_for_that_work_and_is_next() {
+async fn a_try_does_not_pass_a_call_that_has_yielded_and_does_not_wait_for_it_forever() {
     let (_site, lock) = Site::new();
     let work = async {
-        let mut passed = pin!(lock.run(ready(())));
+        let mut first = pin!(lock.run(ready(())));
         while consume_budget().now_or_never().is_some() {}
-        assert!(passed.as_mut().now_or_never().is_none());
-
-        let meanwhile = async { passed.as_mut().now_or_never() };
-        assert_matches!(lock.try_run(meanwhile).await, Ok(Some(None)));
+        assert!(first.as_mut().now_or_never().is_none());
 
         assert_matches!(lock.try_run(ready(())).await, Ok(None));
-        passed.await.unwrap();
+        first.await.unwrap();
     };
 
     lock.run(work).await.unwrap();
+}
+
+#[tokio::test]
+async fn many_joined_calls_all_run_and_leave_time_for_the_renewal() {
+    let (_, locks) = driven();
+    let lock = locks.mutex("a").reentrant();
+    for nested in [lock.clone(), lock.clone().wait(Wait::tries(1))] {
+        let in_this_poll = &Cell::new(0);
+        let work = || async { in_this_poll.set(in_this_poll.get() + 1) };
+        let mut calls = pin!(lock.run(join_all((0..1_000).map(|_| nested.run(work())))));
+
+        let results = poll_fn(|context| {
+            let polled = calls.poll_unpin(context);
+            assert!(in_this_poll.take() < 300);
+            polled
+        });
+
+        assert!(results.await.unwrap().iter().all(Result::is_ok));
+    }
 }
 
 #[tokio::test]

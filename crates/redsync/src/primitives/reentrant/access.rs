@@ -3,16 +3,16 @@
 //! The outermost call acquires the lock from the nodes. A nested call only waits for its turn in the
 //! enclosing scope.
 
-use std::future::{poll_fn, ready};
+use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::slice;
 use std::sync::Arc;
 use std::task::Poll;
 
-use tokio::task::{consume_budget, unconstrained};
+use tokio::task::{consume_budget, unconstrained, yield_now};
 
 use super::scope::{OpenScope, Scope, Turn, WorkKind};
-use crate::error::{Error, Lost};
+use crate::error::Error;
 use crate::events;
 use crate::lock::blocking_work::on_thread;
 use crate::lock::fenced::{MaybeFence, Sealed};
@@ -51,13 +51,17 @@ impl Access {
                 },
             };
 
-            // Before the yield, so that no later caller gets an earlier place.
-            let turn = scope.queue_up();
-            yield_if_busy().await;
-
-            let waiting = pin!(wait_for_turn(&scope, turn, &mutex.options.wait));
+            // If tokio's budget delayed the first poll, a later caller could overtake this one.
+            let waiting = pin!(wait_for_turn(&scope, &mutex.options.wait));
             let turn = unconstrained(unless_lost(scope.lost(), LostSignal::check, waiting)).await;
-            Ok(Self::Nested(turn??))
+            let has_yielded = yield_if_busy().await;
+            let turn = match turn? {
+                Err(refusal @ Error::Taken { .. }) if has_yielded => {
+                    wait_while_queue_moves(&scope).await.ok_or(refusal)
+                }
+                turn => turn,
+            };
+            turn.map(Self::Nested)
         })
     }
 
@@ -68,8 +72,12 @@ impl Access {
                 return Ok(mutex.try_lock().await?.map(Self::from));
             };
             // A loop of tries must also let the call that has the turn go on.
-            yield_if_busy().await;
-            Ok(scope.try_turn().map(Self::Nested))
+            let has_yielded = yield_if_busy().await;
+            let turn = match scope.try_turn() {
+                None if has_yielded => wait_while_queue_moves(&scope).await,
+                turn => turn,
+            };
+            Ok(turn.map(Self::Nested))
         })
     }
 
@@ -160,22 +168,15 @@ fn enclosing<F: MaybeFence>(mutex: &Mutex<F>) -> Result<Option<Arc<Scope>>, Erro
     Ok(Some(scope))
 }
 
-async fn wait_for_turn(
-    scope: &Arc<Scope>,
-    turn: impl Future<Output = Result<Turn, Lost>>,
-    wait: &Wait,
-) -> Result<Turn, Error> {
+async fn wait_for_turn(scope: &Arc<Scope>, wait: &Wait) -> Result<Turn, Error> {
     let engine = &scope.lock.engine;
+    let mut turn = pin!(Arc::clone(scope).turn());
+
     let result = match wait.checked()? {
         // The caller keeps its place, for as long as its tries would take.
         (WaitLimit::Tries(tries), WaitMode::Polling(delay)) => {
             let mut pauses = (1..tries).map(|tried| delay.after(tried, random::number()));
-            let mut turn = pin!(turn);
-            let mut result = tokio::select! {
-                biased;
-                turn = &mut turn => Some(turn),
-                () = ready(()) => None,
-            };
+            let mut result = scope.try_turn().map(Ok);
             while result.is_none()
                 && let Some(pause) = pauses.next()
             {
@@ -185,27 +186,48 @@ async fn wait_for_turn(
         }
         _ => engine.timeout_at(wait.end(engine.clock.now()), turn).await,
     };
-
-    // The last try. It passes calls that have only yielded.
-    let result = result.or_else(|| scope.try_turn().map(Ok));
     Ok(result.ok_or_else(|| Error::turn_taken(scope.lock.config.claim.name.clone()))??)
+}
+
+/// Gives a refused call a second chance after its task has used up tokio's budget. The call with the
+/// turn may only have yielded for the same reason, and then passes the turn on at once.
+async fn wait_while_queue_moves(scope: &Arc<Scope>) -> Option<Turn> {
+    let standstill = async {
+        let mut owner = None;
+        while std::mem::replace(&mut owner, scope.turn_owner()) != owner {
+            for _ in 0..YIELDS_PER_TURN {
+                yield_now().await;
+            }
+        }
+    };
+    let turn = unconstrained(async {
+        tokio::select! {
+            biased;
+            turn = Arc::clone(scope).turn() => turn.ok(),
+            () = standstill => None,
+        }
+    });
+
+    let turn = turn.await?;
+    yield_if_busy().await;
+    Some(turn)
 }
 
 /// Yields if the task has used up tokio's budget, so that a loop of nested calls lets the runtime
 /// renew the lock. It yields only once, or many joined calls would take quadratic time.
+/// Returns true if it has yielded.
 ///
-/// A call yields before it takes the turn. With the turn, it would get a joined call refused. After
-/// its work, it could be cancelled, and the result would be lost.
-async fn yield_if_busy() {
+/// A call never yields after its work. It could be cancelled then, and the result would be lost.
+async fn yield_if_busy() -> bool {
     let mut has_yielded = false;
     poll_fn(|context| {
         if std::mem::replace(&mut has_yielded, true) {
-            Poll::Ready(())
+            Poll::Ready(true)
         } else {
-            pin!(consume_budget()).poll(context)
+            pin!(consume_budget()).poll(context).map(|()| false)
         }
     })
-    .await;
+    .await
 }
 
 /// Closes `scope`, and releases the lock if this was the outermost call.
@@ -214,3 +236,7 @@ async fn release(scope: OpenScope) {
         events::released_after_work(Box::pin(guard.unlock()).await);
     }
 }
+
+/// The owner of the turn may need one poll to take it, and one after a yield. The third allows for
+/// `join!`, which changes the order of its polls.
+const YIELDS_PER_TURN: usize = 3;

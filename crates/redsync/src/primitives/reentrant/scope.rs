@@ -103,19 +103,19 @@ impl Scope {
         self.keep_place(Turns::try_take)
     }
 
-    /// Takes a place behind all earlier callers at once. The future waits for its turn, and fails
-    /// when the scope closes.
-    pub(super) fn queue_up(self: &Arc<Self>) -> impl Future<Output = Result<Turn, Lost>> {
-        let turn = self.keep_place(|turns| Some(turns.queue_up()));
-        async move {
-            if let Some(turn) = turn {
-                self.turns.wait(turn.number).await;
-                if self.is_open() {
-                    return Ok(turn);
-                }
+    /// Waits for the turn, behind all earlier callers. Fails when the scope closes.
+    pub(super) async fn turn(self: Arc<Self>) -> Result<Turn, Lost> {
+        if let Some(turn) = self.keep_place(|turns| Some(turns.queue_up())) {
+            self.turns.wait(turn.number).await;
+            if self.is_open() {
+                return Ok(turn);
             }
-            Err(self.ended())
         }
+        Err(self.ended())
+    }
+
+    pub(super) fn turn_owner(&self) -> Option<u64> {
+        self.turns.owner()
     }
 
     /// Takes a place with `take`, and keeps it for the caller. Returns `None` if the scope is closed.

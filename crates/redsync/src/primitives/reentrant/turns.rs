@@ -1,8 +1,5 @@
 //! Lets the nested calls of one scope work one at a time, in the order of their arrival.
 //!
-//! A call takes its place first, and may then have to yield to the runtime. That alone must not get
-//! another call refused, so a call that cannot wait may pass it meanwhile.
-//!
 //! A future that is not polled keeps its turn, and the others wait forever. So the turns note
 //! when their owner needs a poll, and a waiter warns if that lasts for an expiry.
 
@@ -30,34 +27,13 @@ pub(super) struct Turns {
 #[derive(Default)]
 struct Queue {
     last_number: u64,
-    /// The place that has the turn.
-    owner: Option<u64>,
-    /// The other places. The first is next.
-    waiters: BTreeMap<u64, Waiter>,
-}
-
-struct Waiter {
-    waker: Waker,
-    /// True until it finds that another call has the turn.
-    may_be_passed: bool,
+    /// The first place has the turn.
+    places: BTreeMap<u64, Waker>,
 }
 
 impl Queue {
-    fn is_free(&self) -> bool {
-        let first = self.waiters.values().next();
-        self.owner.is_none() && first.is_none_or(|waiter| waiter.may_be_passed)
-    }
-
-    /// Returns the place that has the turn, or takes it at its next poll.
-    fn front(&self) -> Option<u64> {
-        self.owner.or(self.waiters.keys().next().copied())
-    }
-
-    /// Gives the turn to a place, if that is waiting.
-    fn admit(&mut self, number: u64) -> Option<Waiter> {
-        let waiter = self.waiters.remove(&number)?;
-        self.owner = Some(number);
-        Some(waiter)
+    fn is_waiting(&self, number: u64) -> bool {
+        self.places.contains_key(&number) && self.places.keys().next() != Some(&number)
     }
 }
 
@@ -71,12 +47,10 @@ impl Turns {
         })
     }
 
-    /// Takes the turn, unless another call has it or has had to wait for it.
+    /// Takes the turn, unless another call has it.
     pub(super) fn try_take(self: &Arc<Self>) -> Option<Place> {
         let mut queue = self.queue.lock();
-        let place = queue.is_free().then(|| self.add_place(&mut queue))?;
-        queue.admit(place.number);
-        Some(place)
+        queue.places.is_empty().then(|| self.add_place(&mut queue))
     }
 
     /// Takes a place behind all earlier callers.
@@ -88,27 +62,26 @@ impl Turns {
     pub(super) async fn wait(&self, number: u64) {
         let waiting = poll_fn(|context| {
             let mut queue = self.queue.lock();
-            let is_free = queue.is_free();
-            let (polled, previous) = if queue.front() == Some(number) {
-                (Poll::Ready(()), queue.admit(number).map(|it| it.waker))
-            } else if let Some(waiter) = queue.waiters.get_mut(&number) {
-                waiter.may_be_passed &= is_free;
-                let previous = std::mem::replace(&mut waiter.waker, context.waker().clone());
-                (Poll::Pending, Some(previous))
-            } else {
+            if !queue.is_waiting(number) {
                 return Poll::Ready(());
-            };
+            }
+            let previous = queue.places.insert(number, context.waker().clone());
 
             // Dropping a waker may drop a task that has a place.
             drop(queue);
             drop(previous);
-            polled
+            Poll::Pending
         });
         tokio::select! {
             biased;
             () = waiting => {}
             never = self.warn_of_stall() => match never {},
         }
+    }
+
+    /// Returns the number of the place that has the turn.
+    pub(super) fn owner(&self) -> Option<u64> {
+        self.queue.lock().places.keys().next().copied()
     }
 
     pub(super) fn record_wake(&self) {
@@ -127,11 +100,9 @@ impl Turns {
         // Under a read lock, all nested calls read, so all may work at once. Under a write lock,
         // even a reader needs the turn, because it may nest a writer.
         if !self.lock.config.settings.is_shared {
-            let waiter = Waiter {
-                waker: Waker::noop().clone(),
-                may_be_passed: queue.is_free(),
-            };
-            queue.waiters.insert(queue.last_number, waiter);
+            queue
+                .places
+                .insert(queue.last_number, Waker::noop().clone());
         }
         Place {
             turns: Arc::clone(self),
@@ -171,17 +142,16 @@ pub(super) struct Place {
 impl Drop for Place {
     fn drop(&mut self) {
         let mut queue = self.turns.queue.lock();
-        let was_in_front = queue.front() == Some(self.number);
-        queue.owner.take_if(|owner| *owner == self.number);
-        let own = queue.waiters.remove(&self.number);
-        let to_wake = if was_in_front {
+        let was_waiting = queue.is_waiting(self.number);
+        let own = queue.places.remove(&self.number);
+        let to_wake = if was_waiting {
+            own
+        } else {
             // From now on, it is the next owner that needs a poll.
             self.turns.record_poll();
             self.turns.record_wake();
-            let next = queue.waiters.values_mut().next();
-            next.map(|next| std::mem::replace(&mut next.waker, Waker::noop().clone()))
-        } else {
-            own.map(|own| own.waker)
+            let next = queue.places.values_mut().next();
+            next.map(|waker| std::mem::replace(waker, Waker::noop().clone()))
         };
 
         drop(queue);
