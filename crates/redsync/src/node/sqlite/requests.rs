@@ -2,6 +2,7 @@
 //! protocol's node rules in one transaction. The others only read, which blocks no other process.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::columns::{fence, now_nanos};
 use super::lock::{FileStep, load, load_lease};
@@ -16,7 +17,11 @@ use crate::node::{
 use crate::protocol::{LockName, Round, Token};
 
 impl Store {
-    pub(super) fn acquire(&mut self, claim: &Claim) -> Result<Acquired, NodeFault> {
+    pub(super) fn acquire(
+        &mut self,
+        claim: &Claim,
+        timeout: Duration,
+    ) -> Result<Acquired, NodeFault> {
         let name = &claim.name;
         let token = &claim.token;
         let claim = claim.unnamed();
@@ -36,11 +41,11 @@ impl Store {
             acquired(store.step(name, Some(token), |step| step.acquire(&claim))?)
         };
         if !is_record(name) {
-            return self.grant(claim.expiry, step);
+            return self.grant(timeout, step);
         }
 
         // A record must survive a power failure too.
-        self.grant(claim.expiry, |store| {
+        self.grant(timeout, |store| {
             store.read(|connection| connection.pragma_update(None, "synchronous", "FULL"))?;
             let acquired = step(store);
             let _ =
@@ -68,7 +73,7 @@ impl Store {
         };
         let places: Vec<_> = places.iter().map(Place::unnamed).collect();
 
-        self.grant(places[0].claim.expiry, |store| {
+        self.grant(Duration::ZERO, |store| {
             store.step(name, about, |step| {
                 let placed = step.enter(&client.to_string(), &places)?;
                 Ok(Entered::from_step(placed, step))
@@ -85,7 +90,7 @@ impl Store {
         let about = Some(&place.claim.token);
         let place = place.unnamed();
 
-        self.grant(place.claim.expiry, |store| {
+        self.grant(Duration::ZERO, |store| {
             store.step(name, about, |step| {
                 let placed = step.yield_lease(&client.to_string(), &place)?;
                 Ok(Entered::from_step(placed, step))

@@ -8,10 +8,11 @@
 //! This reserves nothing on file systems with copy-on-write (btrfs, ZFS), or without `fallocate`.
 //! If blocks are smaller than 4 KiB, it does not reserve all of `-shm`.
 
+use std::time::Duration;
+
 use super::store::Store;
 use super::wal::CHECKPOINT_PAGES;
 use crate::node::NodeFault;
-use crate::protocol::Expiry;
 
 /// The minimum number of free pages.
 const MIN_FREE_PAGES: i64 = 16;
@@ -20,17 +21,17 @@ const MIN_FREE_PAGES: i64 = 16;
 const FILLER_BYTES: usize = 64 * 4_096;
 
 impl Store {
-    /// Runs a `request` that may grant a lease of `expiry`, and makes room for its renewals.
+    /// Runs a `request` that may grant a lease, and makes room for the lease's renewals. `timeout` is
+    /// how long the caller is likely to wait, or zero if that is unknown.
     pub(super) fn grant<T>(
         &mut self,
-        expiry: Expiry,
+        timeout: Duration,
         request: impl FnOnce(&mut Self) -> Result<T, NodeFault>,
     ) -> Result<T, NodeFault> {
         self.reserve_space()?;
 
         // A caller that times out during a copy may exit, and would leave its lease. So the grant
-        // comes first only if the default timeout is enough for a copy, but hardly for a restart too.
-        let timeout = expiry.as_duration() / 20;
+        // comes first only if the timeout is enough for a copy, but hardly for a restart too.
         if !(timeout / 2..timeout * 9 / 10).contains(&self.copy_time) {
             self.shorten_log(CHECKPOINT_PAGES);
             return request(self);

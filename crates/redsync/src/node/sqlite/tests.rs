@@ -181,6 +181,8 @@ fn an_old_sqlite_waits_for_another_copy_of_the_log() {
     assert!(size() > before);
 }
 
+const TIMEOUT: Duration = Duration::from_millis(400);
+
 /// A copy takes two fsyncs, and a restart takes one. A caller that sends one request after the other
 /// waits for all that the node does between two replies.
 #[test]
@@ -194,10 +196,8 @@ fn no_request_of_a_busy_caller_waits_for_both_a_copy_and_a_restart_of_the_log() 
         let mut request = |step: fn(&mut Worker, &Claim)| {
             let path = path.clone();
             let state = node.request(move |worker| {
-                let claim = place(1, 1, 1).claim;
-                // Two thirds of the default timeout.
-                worker.store.copy_time = claim.expiry.as_duration() / 30;
-                step(worker, &claim);
+                worker.store.copy_time = TIMEOUT * 2 / 3;
+                step(worker, &place(1, 1, 1).claim);
                 let log = std::fs::read(path.with_extension("db-wal")).unwrap();
                 // A restart changes the log's header.
                 Ok((std::fs::read(path).unwrap(), log[..32].to_vec()))
@@ -206,7 +206,7 @@ fn no_request_of_a_busy_caller_waits_for_both_a_copy_and_a_restart_of_the_log() 
         };
 
         for _ in 0..200 {
-            request(|worker, claim| drop(worker.acquire(claim).unwrap()));
+            request(|worker, claim| drop(worker.acquire(claim, TIMEOUT).unwrap()));
             for _ in 0..extensions {
                 request(|worker, claim| drop(worker.extend(claim, IfFree::Leave).unwrap()));
             }
@@ -301,11 +301,28 @@ async fn a_store_measures_the_copies_of_its_log() {
     assert!(copy_time.unwrap() > Duration::ZERO);
 }
 
+#[tokio::test]
+async fn a_node_learns_the_timeout_only_from_a_caller_that_gives_up() {
+    let (directory, clock) = (directory(), DrivenClock::new());
+    let node = SqliteNode::with_clock(directory.path().join("locks.db"), clock.clone());
+    let (go_on, disk) = std::sync::mpsc::channel::<()>();
+    node.submit(Box::new(move |_| _ = disk.recv())).unwrap();
+    let claim = place(1, 1, 1).claim;
+
+    tokio::select! {
+        biased;
+        _ = node.acquire(&claim) => panic!("the node's thread is blocked"),
+        () = async { clock.advance(TIMEOUT) } => drop(go_on),
+    }
+    node.acquire(&claim).await.unwrap();
+
+    assert_eq!(*node.last_timeout.lock(), TIMEOUT);
+}
+
 /// Its caller may exit after the timeout. Nobody would release a lease from before the copy.
 #[test]
 fn a_copy_of_the_log_precedes_the_grant_unless_it_is_known_to_end_in_time() {
-    let expiry = place(1, 1, 1).claim.expiry;
-    for copy_time in [Duration::ZERO, expiry.as_duration() / 20] {
+    for copy_time in [Duration::ZERO, TIMEOUT] {
         let directory = directory();
         let node = SqliteNode::with_clock(directory.path().join("locks.db"), DrivenClock::new());
         let mut files = BTreeSet::new();
@@ -314,7 +331,7 @@ fn a_copy_of_the_log_precedes_the_grant_unless_it_is_known_to_end_in_time() {
             let granted = node.request(move |worker| {
                 let read = || std::fs::read(&file).unwrap();
                 worker.store.copy_time = copy_time;
-                let at_grant = worker.store.grant(expiry, |_| Ok(read()))?;
+                let at_grant = worker.store.grant(TIMEOUT, |_| Ok(read()))?;
                 Ok((at_grant, read()))
             });
             let (at_grant, at_reply) = block_on(granted).unwrap();

@@ -106,7 +106,10 @@ impl Copier {
                 writer,
                 _only_copy: only_copy.ok(),
             });
-            return Ok(Some(time));
+            // SQLite skips an fsync if a write has overlapped the copy.
+            if must_exclude_writers || checkpoint(connection, "NOOP")?.pages == log.pages {
+                return Ok(Some(time));
+            }
         }
         Ok(None)
     }

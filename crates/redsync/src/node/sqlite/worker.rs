@@ -94,8 +94,12 @@ impl Worker {
         });
     }
 
-    pub(super) fn acquire(&mut self, claim: &Claim) -> Result<Acquired, NodeFault> {
-        let acquired = self.store.acquire(claim)?;
+    pub(super) fn acquire(
+        &mut self,
+        claim: &Claim,
+        timeout: Duration,
+    ) -> Result<Acquired, NodeFault> {
+        let acquired = self.store.acquire(claim, timeout)?;
         if matches!(acquired, Acquired::Granted(_)) {
             self.last_grant = Some(self.clock.now());
         }
