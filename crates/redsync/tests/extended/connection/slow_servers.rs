@@ -123,6 +123,7 @@ async fn a_silent_connection_is_not_taken_back_once_another_has_opened() {
     let warm = locks.mutex("warm").expiry(secs(600)).timeout_factor(0.25);
     let _warm = warm.lock().await.unwrap();
     let successor = RedisServer::start();
+    let sets = servers[0].command_count("set");
     proxies[0].hold();
     proxies[0].lead_to(&successor);
     proxies[0].delay_new(ms(0));
@@ -130,7 +131,7 @@ async fn a_silent_connection_is_not_taken_back_once_another_has_opened() {
 
     proxies[0].pass();
     wait_until("the former server answers", DEADLINE, || {
-        servers[0].get("first").is_some()
+        servers[0].command_count("set") > sets
     });
     wait_until("one connection ends", DEADLINE, || {
         proxies[0].open_connections() == 1
