@@ -8,7 +8,6 @@ use std::io::{self, IsTerminal, Read};
 use std::thread;
 use std::time::Duration;
 
-use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guards};
 use redsync_proto::words::{Message, bare};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -54,7 +53,6 @@ pub(crate) async fn hold(
         guard = acquire(client, name, &args.acquire, policy, signals, report) => guard?,
     };
 
-    let began = SystemClock.now();
     let lease = guard.lease();
     let guards = Guards::from(guard);
     // redsync may have been stopped since it got the lock.
@@ -90,7 +88,8 @@ pub(crate) async fn hold(
 
     if exit == Exit::Lost || !guards.is_valid() {
         // The guard skips a last renewal that would gain little.
-        let is_used_up = |most: &Duration| guards.valid_until() + expiry / 10 >= began + *most;
+        let is_used_up =
+            |most: &Duration| guards.valid_until() + expiry / 10 >= guards.held_since() + *most;
         let why = match (guards.lost().check(), max_hold.filter(is_used_up)) {
             (Err(lost), _) if lost.cause().is_some() => cause(&lost),
             (_, Some(most)) => format!("it reached its maximum hold (--max-hold {most:?})").into(),

@@ -39,7 +39,6 @@ pub(crate) struct RunLock<'a> {
 }
 
 impl<'a> RunLock<'a> {
-    /// Call this directly after acquiring the locks, because `--max-hold` counts from here.
     pub(crate) fn new(
         guards: &'a Guards,
         watchdog: Watchdog,
@@ -61,7 +60,7 @@ impl<'a> RunLock<'a> {
             warn_signal: args.warn_signal,
             ask_signal: args.ask_signal,
             expiry,
-            max_hold: args.max_hold.map(MaxHold::from_now),
+            max_hold: args.max_hold.map(|length| MaxHold::new(guards, length)),
         }
     }
 
@@ -161,11 +160,10 @@ pub(crate) struct MaxHold {
 }
 
 impl MaxHold {
-    /// Starts the limit of a lock that was just acquired.
-    fn from_now(length: Duration) -> Self {
+    fn new(guards: &Guards, length: Duration) -> Self {
         Self {
             length,
-            end: SystemClock.now() + length,
+            end: guards.held_since() + length,
         }
     }
 

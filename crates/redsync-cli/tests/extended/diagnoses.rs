@@ -1,6 +1,6 @@
 //! In ordinary setups that go wrong, a message names the real cause, and gives its fix a line.
 
-use redsync_testkit::{Cluster, Front, Quirk, RedisServer, Sentinels, servers};
+use redsync_testkit::{Cluster, Front, Proxy, Quirk, RedisServer, Sentinels, ms, servers};
 use rustix::process::Signal;
 
 use crate::support::{Machine, Outcome, finish, locks_on};
@@ -361,4 +361,19 @@ fn ls_lists_the_slots_of_a_semaphore_whose_name_matches() {
         let patterns = [name, &format!("{name}*"), "*render", "*end*", "other*"];
         assert_eq!(patterns.map(slots), [1, 1, 1, 1, 0], "{prefix}{name}");
     }
+}
+
+/// A job reads its records between the grant and the start of its command.
+#[test]
+fn a_job_on_a_distant_server_names_its_maximum_hold() {
+    let server = RedisServer::start();
+    let proxy = Proxy::before(&server);
+    proxy.delay(ms(400));
+    let once =
+        "once --every 1h --unknown run --expiry 6s --max-hold 6s --timeout-factor 0.4 job sleep 60";
+
+    let outcome = Machine::with_urls(&proxy.url()).redsync(once.split(' '));
+
+    outcome.exits(74);
+    outcome.stderr_has("reached its maximum hold");
 }

@@ -179,6 +179,14 @@ impl<F> Guards<F> {
         extended.into_iter().collect()
     }
 
+    /// Returns the time from which `max_hold` counts. The `redsync` command uses this to say why a
+    /// lock ends.
+    #[doc(hidden)]
+    pub fn held_since(&self) -> Instant {
+        let times = self.iter().map(|guard| guard.state.held_since());
+        times.min().unwrap_or_default()
+    }
+
     /// Releases all locks at once. See [`Guard::unlock`].
     ///
     /// # Errors

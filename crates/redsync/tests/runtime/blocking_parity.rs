@@ -24,6 +24,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
         "AttemptLog::succeeded",
         "it is hidden, and serves the command",
     ),
+    ("Guards::held_since", "it is hidden, and serves the command"),
     ("Turn::take_log", "it is hidden, and serves the command"),
     ("Once::time_of_call", "it is hidden, and serves the command"),
     (
