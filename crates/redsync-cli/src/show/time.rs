@@ -1,7 +1,7 @@
 //! Formats points in time, in UTC or relative to now. Times in tokens come from other machines'
 //! clocks, so they may lie in the future.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use redsync::clock::{Clock, SystemClock};
 use redsync_proto::words::in_words;
@@ -52,10 +52,10 @@ pub(crate) fn roughly(duration: Duration) -> String {
 
 /// Formats a time as RFC 3339, to the second, in UTC.
 pub(crate) fn utc(millis: u64) -> String {
-    // `humantime` fails after the year 9999. The times in tokens end in the year 5188.
-    const END_OF_9999: u64 = 253_402_300_799;
-    let time = UNIX_EPOCH + Duration::from_secs((millis / 1_000).min(END_OF_9999));
-    humantime::format_rfc3339_seconds(time).to_string()
+    // It stops at the end of the year 9999. The times in tokens end in the year 5188.
+    let epoch = jiff::civil::datetime(1970, 1, 1, 0, 0, 0, 0);
+    let time = epoch.saturating_add(Duration::from_millis(millis));
+    format!("{time:.0}Z")
 }
 
 /// If two clocks differ by more milliseconds than this, the text mentions it.
@@ -77,6 +77,7 @@ mod tests {
             (4_107_542_400, "2100-03-01T00:00:00Z"),
             (13_574_563_200, "2400-02-29T00:00:00Z"),
             (101_559_956_668, "5188-04-22T11:04:28Z"),
+            (u64::MAX / 1_000, "9999-12-31T23:59:59Z"),
         ] {
             assert_eq!(utc(seconds * 1_000), text);
         }
