@@ -25,6 +25,7 @@ use crate::node::redis::config::credentials::{Credentials, CredentialsFn};
 use crate::node::{self, ClientId, IntoNodes, IntoUrls, Node, NodeFault};
 use crate::options::LockOptions;
 use crate::protocol::{Expiry, OwnerLabel, Quorum};
+use crate::runtime::cold::Cold;
 use crate::runtime::tasks::TaskTracker;
 use crate::tokens::this_process;
 
@@ -159,57 +160,62 @@ impl Redsync {
     }
 
     /// Checks the nodes. They may answer from what they have read `since` an instant.
-    async fn identify_nodes(&self, since: Option<std::time::Instant>) -> Result<(), Error> {
-        let began = self.engine.enter_runtime()?;
-        let engine = &self.engine;
-        let majority = engine.quorum.majority();
+    #[inline(never)]
+    fn identify_nodes(&self, since: Option<std::time::Instant>) -> Cold<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let began = self.engine.enter_runtime()?;
+            let engine = &self.engine;
+            let majority = engine.quorum.majority();
 
-        if let Some(identities) = &engine.identities {
-            identities.suspend_unknown();
-        }
-        engine.connect(None).await;
+            if let Some(identities) = &engine.identities {
+                identities.suspend_unknown();
+            }
+            engine.connect(None).await;
 
-        let identify = |node| node::identities::identity(node, since);
-        let mut replies =
-            engine.ask_all(RequestKind::Look, engine.defaults.query_timeout, identify);
-        if since.is_some() {
-            replies = replies.may_reuse_handshake();
-        }
+            let identify = |node| node::identities::identity(node, since);
+            let mut replies =
+                engine.ask_all(RequestKind::Look, engine.defaults.query_timeout, identify);
+            if since.is_some() {
+                replies = replies.may_reuse_handshake();
+            }
 
-        let mut known = 0;
-        let mut errors = Vec::new();
-        let mut end = None;
-        while let Some((index, reply)) = engine.timeout_at(end, replies.next()).await.flatten() {
-            let identity = match reply {
-                Ok(identity) => identity,
-                Err(error) => {
-                    errors.push(error);
-                    continue;
-                }
-            };
-            if let Some(identities) = &engine.identities
-                && let Some(other) = identities.set_identity(index, identity)
+            let mut known = 0;
+            let mut errors = Vec::new();
+            let mut end = None;
+            while let Some((index, reply)) = engine.timeout_at(end, replies.next()).await.flatten()
             {
-                let first = identities.name(index.min(other));
-                let second = identities.name(index.max(other));
-                return Err(Error::DuplicateNode { first, second });
+                let identity = match reply {
+                    Ok(identity) => identity,
+                    Err(error) => {
+                        errors.push(error);
+                        continue;
+                    }
+                };
+                if let Some(identities) = &engine.identities
+                    && let Some(other) = identities.set_identity(index, identity)
+                {
+                    let first = identities.name(index.min(other));
+                    let second = identities.name(index.max(other));
+                    return Err(Error::DuplicateNode { first, second });
+                }
+
+                // Once a majority has answered, wait only briefly for the other nodes.
+                known += 1;
+                if known == majority {
+                    let now = engine.clock.now();
+                    let grace = now
+                        .saturating_since(began)
+                        .saturating_mul(Self::IDENTIFY_GRACE_FACTOR);
+                    end =
+                        Some(now + grace.clamp(Self::MIN_IDENTIFY_GRACE, Self::MAX_IDENTIFY_GRACE));
+                }
             }
 
-            // Once a majority has answered, wait only briefly for the other nodes.
-            known += 1;
-            if known == majority {
-                let now = engine.clock.now();
-                let grace = now
-                    .saturating_since(began)
-                    .saturating_mul(Self::IDENTIFY_GRACE_FACTOR);
-                end = Some(now + grace.clamp(Self::MIN_IDENTIFY_GRACE, Self::MAX_IDENTIFY_GRACE));
+            if known < majority {
+                return Err(engine.no_quorum(None, Operation::Connect, errors));
             }
-        }
-
-        if known < majority {
-            return Err(engine.no_quorum(None, Operation::Connect, errors));
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }
 

@@ -16,6 +16,7 @@ pub struct Message {
 
 impl Message {
     /// Creates a message without a fix.
+    #[inline(never)]
     pub fn new(cause: impl Into<String>) -> Self {
         Self {
             cause: cause.into(),

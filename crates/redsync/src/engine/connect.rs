@@ -88,46 +88,50 @@ impl Engine {
 
     /// Connects like [`connect`](Self::connect), for one attempt. Fails if `limit` is reached
     /// first.
-    pub(crate) async fn connect_within(
-        &self,
-        settings: &Settings,
+    #[inline(never)]
+    pub(crate) fn connect_within<'a>(
+        &'a self,
+        settings: &'a Settings,
         limit: TryLimit,
-    ) -> Result<(), Error> {
-        let name = Some(&settings.name);
-        let began = self.clock.now();
-        let mut connecting = pin!(self.connect(name));
-        let mut end = limit.end();
+    ) -> Cold<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let name = Some(&settings.name);
+            let began = self.clock.now();
+            let mut connecting = pin!(self.connect(name));
+            let mut end = limit.end();
 
-        while self.timeout_at(end, &mut connecting).await.is_none() && !self.is_connected(name) {
-            let now = self.clock.now();
-            let after = now.saturating_since(began);
-            let missing = self
-                .all_nodes()
-                .filter(|index| self.nodes[*index].connecting(name).is_some());
+            while self.timeout_at(end, &mut connecting).await.is_none() && !self.is_connected(name)
+            {
+                let now = self.clock.now();
+                let after = now.saturating_since(began);
+                let missing = self
+                    .all_nodes()
+                    .filter(|index| self.nodes[*index].connecting(name).is_some());
 
-            // The deadline has passed. In a first attempt, wait on while some node's next step is
-            // not overdue.
-            let time_left = |latency: &LatencyEstimate| {
-                latency
-                    .reply_timeout()
-                    .min(settings.timeout())
-                    .saturating_sub(latency.since_last_step().min(after))
-            };
-            let left = missing
-                .clone()
-                .map(|index| time_left(&self.latencies[index]))
-                .max();
+                // The deadline has passed. In a first attempt, wait on while some node's next step is
+                // not overdue.
+                let time_left = |latency: &LatencyEstimate| {
+                    latency
+                        .reply_timeout()
+                        .min(settings.timeout())
+                        .saturating_sub(latency.since_last_step().min(after))
+                };
+                let left = missing
+                    .clone()
+                    .map(|index| time_left(&self.latencies[index]))
+                    .max();
 
-            let Some(left) = left.filter(|left| limit.is_first() && !left.is_zero()) else {
-                let timed_out = |index: usize| NodeError::timeout(self.node_name(index), after);
-                let errors = missing.map(timed_out).collect();
-                return Err(self.no_quorum(name.cloned(), Operation::Lock, errors));
-            };
+                let Some(left) = left.filter(|left| limit.is_first() && !left.is_zero()) else {
+                    let timed_out = |index: usize| NodeError::timeout(self.node_name(index), after);
+                    let errors = missing.map(timed_out).collect();
+                    return Err(self.no_quorum(name.cloned(), Operation::Lock, errors));
+                };
 
-            end = Some(now + left);
-        }
+                end = Some(now + left);
+            }
 
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Returns how long `limit` allows the attempt's next request to take.
@@ -168,7 +172,7 @@ impl Engine {
             return Ok(true);
         }
 
-        Box::pin(self.connect_within(settings, limit)).await?;
+        self.connect_within(settings, limit).await?;
         // The client may only have waited for the sentinels, and kept an old connection.
         Ok(self.may_fail_over() && self.is_connected(Some(&settings.name)))
     }

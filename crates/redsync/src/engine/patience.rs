@@ -102,6 +102,7 @@ impl Engine {
     /// A caller does not wait for a late node while a majority answers in time. Only a queue entry
     /// does, because that holds nobody up.
     #[cold]
+    #[inline(never)]
     pub(super) fn wait_longer<T: Send + 'static>(
         self: &Arc<Self>,
         mut request: TimedOut<T>,

@@ -75,7 +75,7 @@ impl TokenState {
                 Arc::clone(&state).handle_late_grants(votes).await;
                 // Only the last replies may show that a node has lost the lease.
                 if may_repair_later && state.needs_repair() {
-                    Box::pin(state.repair(request)).await;
+                    state.repair(request).await;
                 }
             });
         }
@@ -88,7 +88,7 @@ impl TokenState {
                     if config.options().fail_fast {
                         self.engine.tasks.run_cold(repair);
                     } else {
-                        Box::pin(repair).await;
+                        repair.await;
                     }
                 }
                 Ok(())

@@ -14,6 +14,7 @@ use crate::engine::state::TokenState;
 use crate::events::{self, RequestKind};
 use crate::node::{Claim, Extended, IfFree, Place, TimeLeft};
 use crate::protocol::{Instant, Round, Ticket};
+use crate::runtime::cold::Cold;
 
 /// The nodes in whose queues a holder waits, each with the time at which it last entered.
 #[derive(Default)]
@@ -31,29 +32,35 @@ impl TokenState {
     ///
     /// SAFETY RULE (protocol §3): a guard does this only after a majority has `confirmed` its leases.
     /// So a retaken lease adds a vote, and never replaces a lost one.
-    pub(in crate::engine) async fn repair(self: Arc<Self>, confirmed: Arc<ExtensionRequest>) {
-        if !self.is_valid() {
-            return;
-        }
-
-        let (config, now) = (confirmed.config.clone(), self.engine.clock.now());
-        let retake = {
-            let mut inner = self.lock();
-            // A request with an outdated expiry would limit the guard's validity to that.
-            if inner.leases.newest() != confirmed.number
-                && inner.renewal.expiry != config.timing.expiry
-            {
+    #[inline(never)]
+    pub(in crate::engine) fn repair(
+        self: Arc<Self>,
+        confirmed: Arc<ExtensionRequest>,
+    ) -> Cold<'static, ()> {
+        Box::pin(async move {
+            if !self.is_valid() {
                 return;
             }
-            inner.register_extension(config, IfFree::Retake, confirmed.if_late, now)
-        };
 
-        // A node that does not grant the lease again changes nothing.
-        self.prepare_extension(&retake).finish().await;
+            let (config, now) = (confirmed.config.clone(), self.engine.clock.now());
+            let retake = {
+                let mut inner = self.lock();
+                // A request with an outdated expiry would limit the guard's validity to that.
+                if inner.leases.newest() != confirmed.number
+                    && inner.renewal.expiry != config.timing.expiry
+                {
+                    return;
+                }
+                inner.register_extension(config, IfFree::Retake, confirmed.if_late, now)
+            };
 
-        if self.is_released() {
-            self.retry_release().await;
-        }
+            // A node that does not grant the lease again changes nothing.
+            self.prepare_extension(&retake).finish().await;
+
+            if self.is_released() {
+                self.retry_release().await;
+            }
+        })
     }
 
     /// Takes the next step after node `index` has given this `reply` to `extension`.

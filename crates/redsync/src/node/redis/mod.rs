@@ -45,6 +45,7 @@ use self::ops::queue::enter_queue;
 use self::ops::release::{recall, release_lease};
 use self::ops::takeovers::Takeovers;
 use self::route::Route;
+use self::wire::Command;
 use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, Holder, IfFree, InvalidUrl, Listener,
     Look, Node, NodeFault, Offer, Offered, Page, Place, Released, Search, Succession, Uptime,
@@ -295,9 +296,8 @@ impl Node for RedisNode {
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {
         Box::pin(async move {
             let keys = Keys::new(name).all();
-            let reply = run_script(&self.route, name, &scripts::INSPECT, &keys, |command| {
-                command.number(Look::SHOWN as u64)
-            });
+            let arguments = |command: Command| command.number(Look::SHOWN as u64);
+            let reply = run_script(&self.route, name, &scripts::INSPECT, &keys, &arguments);
 
             let reply = reply.await?;
             parse_inspection(&reply).ok_or_else(|| unexpected("the inspect script", &reply))

@@ -4,7 +4,7 @@
 //! if the server may fail over, reads its epoch. While an attempt gets no reply, further ones start
 //! in parallel.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -58,7 +58,7 @@ pub(crate) struct Dialler {
     /// The listeners for the server's messages.
     pub(crate) pushes: Arc<Pushes>,
     /// For a member of a cluster: those of its slots in which callers have waited.
-    pub(crate) awaited_slots: Mutex<BTreeSet<u16>>,
+    pub(crate) awaited_slots: Mutex<HashSet<u16>>,
     /// True if the server has accepted a connection during the current attempt.
     is_connected: AtomicBool,
     /// The server that the sentinels have named in the latest attempt.
@@ -398,7 +398,7 @@ impl Dialler {
                 if is_member && kind == b"sunsubscribe" =>
             {
                 channels.forget(&String::from_utf8_lossy(channel));
-                pushes.interrupted_in(&BTreeSet::from([slot_of(channel)]));
+                pushes.interrupted_in(&HashSet::from([slot_of(channel)]));
             }
             // With one address for a whole cluster, only a new connection may reach that slot.
             [Value::Text(kind), ..] if kind == b"sunsubscribe" => _ = gone.send_replace(true),

@@ -378,50 +378,53 @@ impl ReconnectingConnection {
         self.shared.readings.share(|| self.read_uptime()).await
     }
 
-    async fn read_uptime(&self) -> Result<Uptime, NodeFault> {
-        let connection = self.connection().await?;
-        if let Some(uptime) = self.known_uptime() {
-            return Ok(uptime);
-        }
-
-        if self.may_fail_over() {
-            return Err(NodeFault::disconnected(
-                "it has not reported how long it has been the primary",
-            ));
-        }
-
-        // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the
-        // server. So the client sends INFO each time.
-        let [server, replication, memory] = ServerInfo::commands();
-        let [pending @ .., stats] = connection.wire.send_all([
-            &server,
-            &replication,
-            &memory,
-            &ServerInfo::command_stats(),
-        ]);
-        let mut answers = [const { String::new() }; 3];
-        for (answer, reply) in answers.iter_mut().zip(pending) {
-            let value = self
-                .shared
-                .on_reply(&connection, clock::coarse_now(), reply.await)?;
-            match Reply::read(value, self.account()) {
-                Err(fault) if !is_lasting_refusal(&fault) => return Err(fault),
-                reply => *answer = replies::text(reply)?,
+    #[inline(never)]
+    fn read_uptime(&self) -> Cold<'_, Result<Uptime, NodeFault>> {
+        Box::pin(async move {
+            let connection = self.connection().await?;
+            if let Some(uptime) = self.known_uptime() {
+                return Ok(uptime);
             }
-        }
 
-        // The statistics are optional, so a proxy may refuse them in any words.
-        let stats = self
-            .shared
-            .on_reply(&connection, clock::coarse_now(), stats.await)?;
-        let stats = replies::text(Reply::read(stats, self.account())).unwrap_or_default();
+            if self.may_fail_over() {
+                return Err(NodeFault::disconnected(
+                    "it has not reported how long it has been the primary",
+                ));
+            }
 
-        let Some(server_info) = ServerInfo::read(&answers, Instant::now()) else {
-            return Ok(Uptime::Unknown);
-        };
-        let server_info = server_info.with_command_stats(&stats);
-        let recorded = self.shared.history.record_again(server_info);
-        Ok(recorded.uptime(Instant::now()))
+            // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the
+            // server. So the client sends INFO each time.
+            let [server, replication, memory] = ServerInfo::commands();
+            let [pending @ .., stats] = connection.wire.send_all([
+                &server,
+                &replication,
+                &memory,
+                &ServerInfo::command_stats(),
+            ]);
+            let mut answers = [const { String::new() }; 3];
+            for (answer, reply) in answers.iter_mut().zip(pending) {
+                let value = self
+                    .shared
+                    .on_reply(&connection, clock::coarse_now(), reply.await)?;
+                match Reply::read(value, self.account()) {
+                    Err(fault) if !is_lasting_refusal(&fault) => return Err(fault),
+                    reply => *answer = replies::text(reply)?,
+                }
+            }
+
+            // The statistics are optional, so a proxy may refuse them in any words.
+            let stats = self
+                .shared
+                .on_reply(&connection, clock::coarse_now(), stats.await)?;
+            let stats = replies::text(Reply::read(stats, self.account())).unwrap_or_default();
+
+            let Some(server_info) = ServerInfo::read(&answers, Instant::now()) else {
+                return Ok(Uptime::Unknown);
+            };
+            let server_info = server_info.with_command_stats(&stats);
+            let recorded = self.shared.history.record_again(server_info);
+            Ok(recorded.uptime(Instant::now()))
+        })
     }
 
     /// Returns the latest INFO, without a round trip.

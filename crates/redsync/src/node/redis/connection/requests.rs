@@ -256,48 +256,55 @@ impl ReconnectingConnection {
             return Ok(false);
         }
 
-        let subscribing = || async {
-            let subscribe = Command::new(verb).arg(channel);
-            let begin = |command| Exchange::begin(&self.shared, Arc::clone(&connection), command);
-            // Tests whether `PUBLISH` in a script counts this subscriber.
-            let proving = async {
-                let probe = &connection.capabilities.counts_receivers;
-                if probe.get() != Probe::Untested {
-                    return Ok(());
-                }
+        let subscribing = || -> Cold<'_, _> {
+            Box::pin(async {
+                let subscribe = Command::new(verb).arg(channel);
+                let begin =
+                    |command| Exchange::begin(&self.shared, Arc::clone(&connection), command);
+                // Tests whether `PUBLISH` in a script counts this subscriber.
+                let proving = async {
+                    let probe = &connection.capabilities.counts_receivers;
+                    if probe.get() != Probe::Untested {
+                        return Ok(());
+                    }
 
-                let echo =
-                    unless_transient(begin(echo_command(name, channel)).await?, self.account())?;
-                if let Value::Error(error) = &echo
-                    && error.code() == "NOPERM"
-                    && error.details().contains("key")
-                {
-                    connection
-                        .capabilities
-                        .is_echo_denied
-                        .store(true, Ordering::Relaxed);
-                }
-                probe.settle(matches!(echo, Value::Int(1..)));
-                Ok(())
-            };
-            let (reply, proved) = tokio::join!(biased; begin(subscribe), proving);
+                    let echo = unless_transient(
+                        begin(echo_command(name, channel)).await?,
+                        self.account(),
+                    )?;
+                    if let Value::Error(error) = &echo
+                        && error.code() == "NOPERM"
+                        && error.details().contains("key")
+                    {
+                        connection
+                            .capabilities
+                            .is_echo_denied
+                            .store(true, Ordering::Relaxed);
+                    }
+                    probe.settle(matches!(echo, Value::Int(1..)));
+                    Ok(())
+                };
+                let (reply, proved) = tokio::join!(biased; begin(subscribe), proving);
 
-            let failed = &self.shared.dialler.failed_subscriptions;
-            match &reply {
-                Ok(_) => _ = failed.compare_exchange(1, 0, Ordering::Relaxed, Ordering::Relaxed),
-                Err(fault) => {
-                    let may_be_cause = fault.applied() == Applied::Unknown;
-                    failed.fetch_add(may_be_cause.into(), Ordering::Relaxed);
+                let failed = &self.shared.dialler.failed_subscriptions;
+                match &reply {
+                    Ok(_) => {
+                        _ = failed.compare_exchange(1, 0, Ordering::Relaxed, Ordering::Relaxed)
+                    }
+                    Err(fault) => {
+                        let may_be_cause = fault.applied() == Applied::Unknown;
+                        failed.fetch_add(may_be_cause.into(), Ordering::Relaxed);
+                    }
                 }
-            }
-            match unless_transient(reply?, self.account())? {
-                // The slot may come back to this server.
-                reply if connection.capabilities.is_cluster && has_moved(&reply) => Err(
-                    NodeFault::refused("TRYAGAIN", "the channel's slot has moved"),
-                ),
-                Value::Error(_) => Ok(false),
-                _ => proved.map(|()| true),
-            }
+                match unless_transient(reply?, self.account())? {
+                    // The slot may come back to this server.
+                    reply if connection.capabilities.is_cluster && has_moved(&reply) => Err(
+                        NodeFault::refused("TRYAGAIN", "the channel's slot has moved"),
+                    ),
+                    Value::Error(_) => Ok(false),
+                    _ => proved.map(|()| true),
+                }
+            })
         };
 
         connection.channels.subscribe(channel, subscribing).await
@@ -305,11 +312,17 @@ impl ReconnectingConnection {
 
     /// Waits until enough replicas have the lease that the server has just granted, if the URL sets
     /// `replicas=N`. `importing` is the lease's slot, if the server does not own that yet.
-    pub(crate) async fn confirm_replicas(&self, importing: Option<u16>) -> Result<(), NodeFault> {
-        let Some(replicas) = &self.replicas else {
-            return Ok(());
-        };
-        replicas.confirm(self, importing).await
+    #[inline(never)]
+    pub(crate) fn confirm_replicas(
+        &self,
+        importing: Option<u16>,
+    ) -> Cold<'_, Result<(), NodeFault>> {
+        Box::pin(async move {
+            let Some(replicas) = &self.replicas else {
+                return Ok(());
+            };
+            replicas.confirm(self, importing).await
+        })
     }
 }
 

@@ -2,7 +2,7 @@
 //! free lock. Each client has its own channel. This file parses a message, and passes it to that
 //! client's listener.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::sync::{Arc, Weak};
 
@@ -57,7 +57,7 @@ impl Pushes {
     }
 
     /// Does the same for the locks in these `slots` of a cluster.
-    pub(crate) fn interrupted_in(&self, slots: &BTreeSet<u16>) {
+    pub(crate) fn interrupted_in(&self, slots: &HashSet<u16>) {
         for listener in self.listeners() {
             listener.interrupted_for(&|name| slots.contains(&slot_of(name.as_str().as_bytes())));
         }

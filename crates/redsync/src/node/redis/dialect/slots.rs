@@ -12,6 +12,7 @@ use crate::node::redis::wire::Value;
 pub(crate) const SLOTS: u16 = 16_384;
 
 /// Returns the slot of a key.
+#[inline(never)]
 pub(crate) fn slot_of(key: &[u8]) -> u16 {
     crc16(hashed(key)) % SLOTS
 }

@@ -27,6 +27,7 @@ use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Effect};
 use crate::node::{Acquired, Answer, Applied, Claim, Holder, NodeFault, Purpose, TimeLeft};
 use crate::protocol::{Fence, Proposal};
+use crate::runtime::cold::Cold;
 
 /// Acquires the lease, after the checks that this user, name and server need.
 pub(crate) fn acquire<'a>(
@@ -89,7 +90,7 @@ pub(crate) fn acquire_lease<'a>(
 
     Box::pin(async move {
         if hints.has_large_values.load(Ordering::Relaxed) {
-            return Box::pin(acquire_by_script(route, claim)).await;
+            return acquire_by_script(route, claim).await;
         }
 
         let found = match set_if_free(route, claim).await {
@@ -107,12 +108,10 @@ pub(crate) fn acquire_lease<'a>(
             }
             // If the token already holds the lease, `SET NX` did not restart its expiry. The script
             // does.
-            Ok(SetOutcome::Value(_) | SetOutcome::Unclear) => {
-                Box::pin(acquire_by_script(route, claim)).await
-            }
+            Ok(SetOutcome::Value(_) | SetOutcome::Unclear) => acquire_by_script(route, claim).await,
             // Only a script gets a record onto a full server.
             Err(fault) if claim.purpose == Purpose::Record && fault.code() == Some("OOM") => {
-                Box::pin(acquire_by_script(route, claim)).await
+                acquire_by_script(route, claim).await
             }
             Err(fault) if fault.remedy().is_some() => {
                 Err(with_missing_permissions(route, &claim.name, fault).await)
@@ -122,7 +121,7 @@ pub(crate) fn acquire_lease<'a>(
                 if fault.code() == Some("ERR")
                     && i32::try_from(claim.expiry.as_millis()).is_err() =>
             {
-                Box::pin(acquire_by_script(route, claim)).await
+                acquire_by_script(route, claim).await
             }
             Err(fault) => {
                 // Another program keeps a large value under this name, and the reply has cost us
@@ -263,26 +262,33 @@ async fn set_and_read(
     }
 }
 
-async fn acquire_by_script(route: &Route, claim: &Claim) -> Result<Acquired, NodeFault> {
-    if let Some(search) = route.older_holder(claim)
-        && let Some(holder) = search.await?
-    {
-        return Ok(Acquired::Taken(holder));
-    }
+#[inline(never)]
+fn acquire_by_script<'a>(
+    route: &'a Route,
+    claim: &'a Claim,
+) -> Cold<'a, Result<Acquired, NodeFault>> {
+    Box::pin(async move {
+        if let Some(search) = route.older_holder(claim)
+            && let Some(holder) = search.await?
+        {
+            return Ok(Acquired::Taken(holder));
+        }
 
-    let keys = [Keys::new(&claim.name).lease()];
-    let reply = run_on_primary(route, &claim.name, &scripts::ACQUIRE, &keys, |command| {
-        let command = command
-            .arg(claim.token.as_str())
-            .number(claim.expiry.as_millis());
-        with_record_flag(command, claim)
-    });
+        let keys = [Keys::new(&claim.name).lease()];
+        let arguments = |command: Command| {
+            let command = command
+                .arg(claim.token.as_str())
+                .number(claim.expiry.as_millis());
+            with_record_flag(command, claim)
+        };
+        let reply = run_on_primary(route, &claim.name, &scripts::ACQUIRE, &keys, &arguments);
 
-    match reply.await? {
-        Reply::Nil => Ok(Acquired::Granted(None)),
-        Reply::Array(holder) => Ok(Acquired::Taken(holder_with_time(&holder)?)),
-        reply => Err(unexpected("the acquire script", &reply)),
-    }
+        match reply.await? {
+            Reply::Nil => Ok(Acquired::Granted(None)),
+            Reply::Array(holder) => Ok(Acquired::Taken(holder_with_time(&holder)?)),
+            reply => Err(unexpected("the acquire script", &reply)),
+        }
+    })
 }
 
 /// Adds the last argument of `acquire.lua`.
@@ -340,18 +346,19 @@ async fn acquire_fenced(
     preload(route, &claim.name, Preloaded::AcquireFenced);
     let keys = Keys::new(&claim.name);
     let keys = [keys.lease(), keys.fence()];
+    let arguments = |command: Command| {
+        command
+            .arg(claim.token.as_str())
+            .number(claim.expiry.as_millis())
+            .number(proposal.fence.as_u64())
+            .number(millis(proposal.retention))
+    };
     let reply = run_on_primary(
         route,
         &claim.name,
         &scripts::ACQUIRE_FENCED,
         &keys,
-        |command| {
-            command
-                .arg(claim.token.as_str())
-                .number(claim.expiry.as_millis())
-                .number(proposal.fence.as_u64())
-                .number(millis(proposal.retention))
-        },
+        &arguments,
     );
 
     match reply.await? {
@@ -411,10 +418,10 @@ async fn acquire_with_all_keys(
 
     // The reply 0 means that the script must be called again.
     let mut repeated_calls = RepeatedCalls::default();
-    let mut reply = run_on_primary(route, &claim.name, script, &keys, arguments).await?;
+    let mut reply = run_on_primary(route, &claim.name, script, &keys, &arguments).await?;
     while reply == Reply::Int(0) {
         repeated_calls.pause().await;
-        reply = run_on_primary(route, &claim.name, script, &keys, arguments).await?;
+        reply = run_on_primary(route, &claim.name, script, &keys, &arguments).await?;
     }
 
     match reply {

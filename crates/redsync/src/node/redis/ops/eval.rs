@@ -13,6 +13,10 @@ use crate::node::redis::route::Route;
 use crate::node::redis::wire::Command;
 use crate::node::{Applied, NodeFault};
 use crate::protocol::LockName;
+use crate::runtime::cold::Cold;
+
+/// Adds a script's arguments to its call. It is not generic, so that this file is compiled once.
+type Arguments<'a> = &'a (dyn Fn(Command) -> Command + Sync);
 
 /// Runs a script for the lock `name`, as [`run_script`] does. If the server has become a replica,
 /// runs it once more on the next connection, which may reach the new primary.
@@ -21,9 +25,9 @@ pub(crate) async fn run_on_primary(
     name: &LockName,
     script: &'static Script,
     keys: &[Key<'_>],
-    with_arguments: impl Fn(Command) -> Command,
+    with_arguments: Arguments<'_>,
 ) -> Result<Reply, NodeFault> {
-    match run_script(route, name, script, keys, &with_arguments).await {
+    match run_script(route, name, script, keys, with_arguments).await {
         Err(fault) if route.may_reach_new_primary(&fault) => {
             Box::pin(run_script(route, name, script, keys, with_arguments)).await
         }
@@ -37,12 +41,12 @@ pub(crate) async fn run_script(
     name: &LockName,
     script: &'static Script,
     keys: &[Key<'_>],
-    with_arguments: impl Fn(Command) -> Command,
+    with_arguments: Arguments<'_>,
 ) -> Result<Reply, NodeFault> {
     let reply = evaluate(route, name, script, keys, with_arguments).await;
     match (reply, keys) {
         (Err(fault), [lease, queue, ..]) if fault.code() == Some("WRONGTYPE") => {
-            Err(Box::pin(name_wrong_type(route, fault, *lease, *queue)).await)
+            Err(name_wrong_type(route, fault, *lease, *queue).await)
         }
         (Err(mut fault), _) => {
             // SAFETY RULE (protocol §5): a script that fails is not rolled back.
@@ -81,28 +85,31 @@ fn may_follow_a_write(route: &Route, fault: &NodeFault) -> bool {
 
 /// Names the key with the wrong type, because the server's error does not. The lease is read again:
 /// if it is a string, the queue is the culprit.
-async fn name_wrong_type(
-    route: &Route,
+#[inline(never)]
+fn name_wrong_type<'a>(
+    route: &'a Route,
     fault: NodeFault,
-    lease: Key<'_>,
-    queue: Key<'_>,
-) -> NodeFault {
-    match route.execute(Command::new("GET").joined(&lease)).await {
-        Ok(Reply::Text(_) | Reply::Nil) => {
-            let message = format!(
-                "the key {:?} holds something other than the queue of this lock",
-                queue.concat()
-            );
-            let queue_fault =
-                NodeFault::refused("WRONGTYPE", message).with_fix("delete it (WRONGTYPE)");
-            if fault.applied() == Applied::Unknown {
-                queue_fault.perhaps_applied()
-            } else {
-                queue_fault
+    lease: Key<'a>,
+    queue: Key<'a>,
+) -> Cold<'a, NodeFault> {
+    Box::pin(async move {
+        match route.execute(Command::new("GET").joined(&lease)).await {
+            Ok(Reply::Text(_) | Reply::Nil) => {
+                let message = format!(
+                    "the key {:?} holds something other than the queue of this lock",
+                    queue.concat()
+                );
+                let queue_fault =
+                    NodeFault::refused("WRONGTYPE", message).with_fix("delete it (WRONGTYPE)");
+                if fault.applied() == Applied::Unknown {
+                    queue_fault.perhaps_applied()
+                } else {
+                    queue_fault
+                }
             }
+            _ => fault,
         }
-        _ => fault,
-    }
+    })
 }
 
 /// Loads `script` ahead of its first call, on the open connection for the lock `name`.
@@ -118,7 +125,7 @@ pub(crate) async fn evaluate(
     name: &LockName,
     script: &'static Script,
     keys: &[Key<'_>],
-    with_arguments: impl Fn(Command) -> Command,
+    with_arguments: Arguments<'_>,
 ) -> Result<Reply, NodeFault> {
     if !route.capabilities(name, |capabilities| capabilities.needs_sources) {
         match route.execute(with_arguments(script.by_hash(keys))).await {

@@ -72,7 +72,7 @@ async fn extend_alone(
             &claim.name,
             script,
             &with_queue,
-            waking,
+            &waking,
         ))
         .await
         {
@@ -87,7 +87,7 @@ async fn extend_alone(
     }
     let reply = match reply {
         Some(reply) => reply,
-        None => run_on_primary(route, &claim.name, script, keys, arguments).await?,
+        None => run_on_primary(route, &claim.name, script, keys, &arguments).await?,
     };
 
     Ok(match reply {

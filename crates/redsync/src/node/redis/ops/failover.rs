@@ -121,7 +121,9 @@ impl FailoverGuard<'_> {
         let Some(epoch) = epoch.filter(|epoch| epoch.contested().is_some()) else {
             return Ok(());
         };
-        let fault = Box::pin(self.contested_fault(&connection, claim, extended, sent, epoch)).await;
+        let fault = self
+            .contested_fault(&connection, claim, extended, sent, epoch)
+            .await;
         // No guard trusts the lease of a minimum hold, so it is enough that there is no rival.
         let is_hold = claim.purpose != Purpose::Work;
         match is_hold && fault.rivals_for() == Some(Duration::ZERO) {

@@ -84,7 +84,7 @@ async fn run_holders_script(
         &names[0],
         &scripts::HOLDERS,
         &keys,
-        Command::failing_while_slot_moves,
+        &Command::failing_while_slot_moves,
     );
     match reply.await? {
         Reply::Array(holders) => holders.into_iter().map(holder).collect(),

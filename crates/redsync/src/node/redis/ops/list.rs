@@ -53,17 +53,12 @@ async fn read_locks(
         .map(Keys::new)
         .flat_map(|keys| [keys.lease(), keys.queue(), keys.fence()])
         .collect();
-    let reply = evaluate(
-        route,
-        &names[0],
-        &scripts::LIST,
-        &keys,
-        |command: Command| {
-            command
-                .number(Token::MAX_BYTES as u64)
-                .number(search.others.into())
-        },
-    );
+    let arguments = |command: Command| {
+        command
+            .number(Token::MAX_BYTES as u64)
+            .number(search.others.into())
+    };
+    let reply = evaluate(route, &names[0], &scripts::LIST, &keys, &arguments);
 
     let reply = reply.await?;
     parse_listing(&reply, names).ok_or_else(|| unexpected("the list script", &reply))

@@ -88,7 +88,7 @@ async fn offer_slots(
     keys.extend(offer.slots.iter().map(|slot| Keys::new(slot).lease()));
     let arguments = |command: Command| command.arg(offer.epoch.to_string()).arg(contact);
 
-    match &evaluate(route, &offer.door, &scripts::OFFER, &keys, arguments).await? {
+    match &evaluate(route, &offer.door, &scripts::OFFER, &keys, &arguments).await? {
         Reply::Nil => Ok(Offered::Declined),
         reply @ Reply::Array(numbers) => match numbers[..] {
             [Reply::Int(slots @ 0..), Reply::Int(wants_more)] => Ok(Offered::Reserved {

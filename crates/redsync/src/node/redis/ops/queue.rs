@@ -63,13 +63,13 @@ pub(crate) async fn enter_queue(
     };
 
     preload(route, name, Preloaded::Enter);
-    let entering = run_script(route, name, &scripts::ENTER, keys, arguments);
+    let entering = run_script(route, name, &scripts::ENTER, keys, &arguments);
     let mut reply = tokio::join!(biased; entering, route.test_own_client(name, &channel)).0?;
     // One call drops a limited number of dead waiters. The reply 1 means that more may be left.
     let mut repeated_calls = RepeatedCalls::default();
     while matches!(reply, Reply::Int(1)) {
         repeated_calls.pause().await;
-        let further = run_script(route, name, &scripts::ENTER, keys, arguments).await;
+        let further = run_script(route, name, &scripts::ENTER, keys, &arguments).await;
         reply = further.map_err(NodeFault::perhaps_applied)?;
     }
 

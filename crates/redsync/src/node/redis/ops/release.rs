@@ -85,7 +85,7 @@ pub(crate) async fn release_by_script(
     };
     let arguments = |command| with_arguments(command, token, succession);
 
-    let mut reply = run_on_primary(route, name, script, keys, arguments).await?;
+    let mut reply = run_on_primary(route, name, script, keys, &arguments).await?;
     // One call removes a limited number of dead waiters. If more are left, the script adds
     // `UNFINISHED` to its reply and must be called again. Only the first call's reply, minus
     // `UNFINISHED`, shows whether the token held the lease.
@@ -95,7 +95,7 @@ pub(crate) async fn release_by_script(
         // Boxed, to keep the future small for the usual release.
         Box::pin(repeated_calls.pause()).await;
         first.get_or_insert(Reply::Int(unfinished - UNFINISHED));
-        let further = Box::pin(run_script(route, name, script, keys, arguments)).await;
+        let further = Box::pin(run_script(route, name, script, keys, &arguments)).await;
         reply = further.map_err(NodeFault::perhaps_applied)?;
     }
 

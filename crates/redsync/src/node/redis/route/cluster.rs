@@ -10,7 +10,7 @@
 mod resharding;
 mod slot_records;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
@@ -244,7 +244,7 @@ impl Cluster {
                 }
                 if command.effect() != Effect::None && !matches!(value, Value::Error(_)) {
                     // SAFETY RULE (protocol §10): the owner's replicas know nothing of this lease.
-                    Box::pin(server.confirm_replicas(Some(slot))).await?;
+                    server.confirm_replicas(Some(slot)).await?;
                 }
                 return Ok(Some(value));
             }
@@ -422,7 +422,7 @@ impl Cluster {
             Redirected::To(owner) => {
                 self.get_or_add_server(&owner);
                 if self.topology.lock().set_owner(slot, Some(owner)) {
-                    self.pushes.interrupted_in(&BTreeSet::from([slot]));
+                    self.pushes.interrupted_in(&HashSet::from([slot]));
                 }
             }
             // The redirection names no host, but the slot map does.
@@ -618,7 +618,7 @@ impl Cluster {
             .map(|member| member.address)
             .collect();
         topology.owners.resize(owners.len(), None);
-        let mut moved = BTreeSet::new();
+        let mut moved = HashSet::new();
         for (slot, owner) in (0..).zip(owners) {
             if topology.set_owner(slot, owner) && !is_first {
                 moved.insert(slot);

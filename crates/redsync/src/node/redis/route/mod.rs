@@ -310,7 +310,7 @@ impl Route {
         }
         let server = self.server(name).await;
         match server.map_err(NodeFault::perhaps_applied)? {
-            Some(server) => Box::pin(server.confirm_replicas(None)).await,
+            Some(server) => server.confirm_replicas(None).await,
             None => Ok(()),
         }
     }

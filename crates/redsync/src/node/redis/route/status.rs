@@ -84,21 +84,26 @@ impl Route {
     }
 
     /// Returns the server's INFO. `None` if the server refuses INFO.
-    pub(crate) async fn server_info(&self) -> Result<Option<Arc<ServerInfo>>, NodeFault> {
-        let (client, history) = match &self.server {
-            Server::Single(server) => return server.server_info().await,
-            Server::Cluster(cluster) => return cluster.server(None).await?.1.server_info().await,
-            Server::Client {
-                client, history, ..
-            } => (client, history),
-        };
+    #[inline(never)]
+    pub(crate) fn server_info(&self) -> Cold<'_, Result<Option<Arc<ServerInfo>>, NodeFault>> {
+        Box::pin(async move {
+            let (client, history) = match &self.server {
+                Server::Single(server) => return server.server_info().await,
+                Server::Cluster(cluster) => {
+                    return cluster.server(None).await?.1.server_info().await;
+                }
+                Server::Client {
+                    client, history, ..
+                } => (client, history),
+            };
 
-        let mut answers = [const { String::new() }; 3];
-        let sent = join_all(ServerInfo::commands().map(|command| client.execute(command)));
-        for (answer, reply) in answers.iter_mut().zip(sent.await) {
-            *answer = replies::text(reply)?;
-        }
-        Ok(history.record(ServerInfo::read(&answers, Instant::now())))
+            let mut answers = [const { String::new() }; 3];
+            let sent = join_all(ServerInfo::commands().map(|command| client.execute(command)));
+            for (answer, reply) in answers.iter_mut().zip(sent.await) {
+                *answer = replies::text(reply)?;
+            }
+            Ok(history.record(ServerInfo::read(&answers, Instant::now())))
+        })
     }
 
     /// Returns a text that is the same for two routes to one server.

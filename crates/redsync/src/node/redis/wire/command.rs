@@ -33,7 +33,7 @@ pub(crate) enum Effect {
 
 impl Command {
     /// Creates the command `name`, without arguments.
-    #[inline]
+    #[inline(never)]
     pub fn new(name: &str) -> Self {
         Self::with_room(name, 8, 160)
     }
@@ -81,7 +81,7 @@ impl Command {
 
     /// Returns the command with one more argument: a decimal number.
     #[must_use]
-    #[inline]
+    #[inline(never)]
     pub fn number(self, number: u64) -> Self {
         self.arg(itoa::Buffer::new().format(number))
     }

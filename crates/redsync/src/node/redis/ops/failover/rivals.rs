@@ -24,6 +24,7 @@ use crate::protocol::failover::{Epoch, FormerPrimary, Incarnation, ProbedLease, 
 use crate::protocol::resharding::Primary;
 use crate::protocol::words::{PERHAPS_NEW, in_words};
 use crate::protocol::young_marker::{Role, Sighting};
+use crate::runtime::cold::Cold;
 
 impl FailoverGuard<'_> {
     /// Returns the fault of an extension on a primary whose `epoch` is young. It says for how long
@@ -31,58 +32,66 @@ impl FailoverGuard<'_> {
     ///
     /// SAFETY RULE (protocol §10): it is a fault even if there are none. Only the guard knows
     /// whether its lease has lasted until now.
-    pub(super) async fn contested_fault(
-        &self,
-        connection: &Connection,
-        claim: &Claim,
-        extended: &Extended,
+    #[inline(never)]
+    pub(super) fn contested_fault<'a>(
+        &'a self,
+        connection: &'a Connection,
+        claim: &'a Claim,
+        extended: &'a Extended,
         sent: Instant,
         epoch: Epoch,
-    ) -> NodeFault {
-        let predecessor = connection
-            .epoch
-            .as_ref()
-            .and_then(PrimaryEpoch::predecessor);
-        let (rivals_for, is_silent) = match self.find_cause(connection, claim, extended, sent).await
-        {
-            Some(Cause::Takeover(status)) => {
-                self.takeovers
-                    .lock()
-                    .record(&status.predecessor, claim, sent, Progress::Arrived);
-                (epoch.rivals_for(status.rivals_for), status.is_silent)
-            }
-            Some(Cause::Maintenance) => {
-                let message = match self.route.has_shards() {
-                    true => "its slots have just changed, so only present holders can extend",
-                    false => {
-                        "its replication id has just changed, so only present holders can extend"
-                    }
-                };
-                return NodeFault::refused(FAILOVER, message)
-                    .perhaps_applied()
-                    .with_rivals_for(Duration::ZERO);
-            }
-            None => (epoch.rivals_for(None), false),
-        };
+    ) -> Cold<'a, NodeFault> {
+        Box::pin(async move {
+            let predecessor = connection
+                .epoch
+                .as_ref()
+                .and_then(PrimaryEpoch::predecessor);
+            let (rivals_for, is_silent) = match self
+                .find_cause(connection, claim, extended, sent)
+                .await
+            {
+                Some(Cause::Takeover(status)) => {
+                    self.takeovers.lock().record(
+                        &status.predecessor,
+                        claim,
+                        sent,
+                        Progress::Arrived,
+                    );
+                    (epoch.rivals_for(status.rivals_for), status.is_silent)
+                }
+                Some(Cause::Maintenance) => {
+                    let message = match self.route.has_shards() {
+                        true => "its slots have just changed, so only present holders can extend",
+                        false => {
+                            "its replication id has just changed, so only present holders can extend"
+                        }
+                    };
+                    return NodeFault::refused(FAILOVER, message)
+                        .perhaps_applied()
+                        .with_rivals_for(Duration::ZERO);
+                }
+                None => (epoch.rivals_for(None), false),
+            };
 
-        let message = format!(
-            "it took over from another server, which may still grant this lock for {} \
+            let message = format!(
+                "it took over from another server, which may still grant this lock for {} \
              {PERHAPS_NEW}",
-            in_words(rivals_for)
-        );
-        let fault = NodeFault::refused(FAILOVER, message)
-            .perhaps_applied()
-            .with_rivals_for(rivals_for);
+                in_words(rivals_for)
+            );
+            let fault = NodeFault::refused(FAILOVER, message)
+                .perhaps_applied()
+                .with_rivals_for(rivals_for);
 
-        // Half of the expiry is available; see `doctor::failover_time`.
-        let least = predecessor.map(|it| 2 * (it.observed().unseen + rivals_for));
-        let fault = with_least_expiry(fault, claim, least);
+            // Half of the expiry is available; see `doctor::failover_time`.
+            let least = predecessor.map(|it| 2 * (it.observed().unseen + rivals_for));
+            let fault = with_least_expiry(fault, claim, least);
 
-        if is_silent && self.route.sentinel_server().is_some() {
-            fault.with_fix(PERHAPS_PAUSED)
-        } else {
-            fault
-        }
+            if is_silent && self.route.sentinel_server().is_some() {
+                fault.with_fix(PERHAPS_PAUSED)
+            } else {
+                fault
+            }
+        })
     }
 
     /// Finds out why the marker behind `connection` is young. `None` if the client cannot tell.
@@ -152,56 +161,59 @@ impl FailoverGuard<'_> {
 
     /// Extends the lease on a former primary, and finds out whether that server still grants
     /// leases.
-    pub(super) async fn query_predecessor(
-        &self,
+    #[inline(never)]
+    pub(super) fn query_predecessor<'a>(
+        &'a self,
         predecessor: Arc<Predecessor>,
-        claim: &Claim,
-    ) -> PredecessorStatus {
-        predecessor.observe(FormerPrimary::record_successor);
+        claim: &'a Claim,
+    ) -> Cold<'a, PredecessorStatus> {
+        Box::pin(async move {
+            predecessor.observe(FormerPrimary::record_successor);
 
-        let mut lease = ProbedLease::Unknown;
-        let mut is_silent = false;
-        // If it is known to be a replica, it grants nothing, and need not be queried.
-        if let Some(address) = self.route.predecessor_address(&predecessor)
-            && predecessor.observed().demoted.is_none()
-        {
-            let server = self.takeovers.lock().server(&predecessor, address);
+            let mut lease = ProbedLease::Unknown;
+            let mut is_silent = false;
+            // If it is known to be a replica, it grants nothing, and need not be queried.
+            if let Some(address) = self.route.predecessor_address(&predecessor)
+                && predecessor.observed().demoted.is_none()
+            {
+                let server = self.takeovers.lock().server(&predecessor, address);
 
-            let probing =
-                async { LeaseProbe::send(&*server.connection().await.ok()?, claim).await };
-            let probe = timeout(patience(claim), probing).await;
-            is_silent = probe.is_err();
+                let probing =
+                    async { LeaseProbe::send(&*server.connection().await.ok()?, claim).await };
+                let probe = timeout(patience(claim), probing).await;
+                is_silent = probe.is_err();
 
-            // Another server may be at that address by now, so check the run id.
-            let probe = probe
-                .ok()
-                .flatten()
-                .filter(|probe| probe.field("run_id") == Some(predecessor.incarnation().run));
-            match probe {
-                Some(probe) if probe.field("role") == Some("slave") => {
-                    predecessor.observe(FormerPrimary::record_demotion);
-                }
-                Some(probe) => {
-                    let replica_counts = ["connected_slaves", "min_slaves_good_slaves"]
-                        .map(|name| probe.field(name));
-                    if replica_counts == [Some("0"); 2] {
-                        predecessor.observe(FormerPrimary::record_desertion);
+                // Another server may be at that address by now, so check the run id.
+                let probe = probe
+                    .ok()
+                    .flatten()
+                    .filter(|probe| probe.field("run_id") == Some(predecessor.incarnation().run));
+                match probe {
+                    Some(probe) if probe.field("role") == Some("slave") => {
+                        predecessor.observe(FormerPrimary::record_demotion);
                     }
-                    lease = probe.lease;
+                    Some(probe) => {
+                        let replica_counts = ["connected_slaves", "min_slaves_good_slaves"]
+                            .map(|name| probe.field(name));
+                        if replica_counts == [Some("0"); 2] {
+                            predecessor.observe(FormerPrimary::record_desertion);
+                        }
+                        lease = probe.lease;
+                    }
+                    None => server.disconnect(),
                 }
-                None => server.disconnect(),
             }
-        }
 
-        let rivals_for = predecessor
-            .observed()
-            .rivals_for(lease, self.route.sentinel_server().map(|_| LEFT_WITHIN));
-        PredecessorStatus {
-            predecessor,
-            rivals_for,
-            lease,
-            is_silent,
-        }
+            let rivals_for = predecessor
+                .observed()
+                .rivals_for(lease, self.route.sentinel_server().map(|_| LEFT_WITHIN));
+            PredecessorStatus {
+                predecessor,
+                rivals_for,
+                lease,
+                is_silent,
+            }
+        })
     }
 }
 

@@ -4,7 +4,6 @@
 //! with what the primary shows, and asks the slot's former owners whether they know of the move. The
 //! protocol's [`Sighting`](crate::protocol::young_marker::Sighting) decides.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +24,7 @@ use crate::node::redis::wire::{Command, Value};
 use crate::protocol::resharding::Primary;
 use crate::protocol::young_marker::{Departure, Role};
 use crate::protocol::{Instant, LockName};
+use crate::runtime::cold::Cold;
 
 impl Cluster {
     /// Returns true if the marker behind `connection` names the primary that has kept the lock
@@ -167,9 +167,13 @@ impl Cluster {
     ) -> bool {
         let others: Vec<HostAndPort> = {
             let topology = self.topology.lock();
-            let primaries: BTreeSet<_> = topology.owners.iter().flatten().collect();
-            let others = primaries.into_iter().filter(|primary| *primary != owner);
-            others.cloned().collect()
+            let mut others = Vec::new();
+            for primary in topology.owners.iter().flatten().filter(|it| *it != owner) {
+                if let Err(place) = others.binary_search(primary) {
+                    others.insert(place, primary.clone());
+                }
+            }
+            others
         };
 
         let mut missing = others.len().min(others.len() / 2 + 1);
@@ -213,14 +217,17 @@ impl Cluster {
 
     /// Returns the `INFO server` and the slot map of `member`. Many holders may ask at once, so this
     /// uses an open connection if there is one.
-    async fn query_member(&self, member: &HostAndPort) -> Option<[Value; 2]> {
-        let commands = [Command::new("INFO").arg("server"), slots_command()];
-        let server = self.topology.lock().servers.get(member).cloned();
-        let Some(connection) = server.and_then(|server| server.current()) else {
-            let login = (&self.members.login, &self.members.account);
-            return query_one(&self.endpoint(member)?, login, &commands).await;
-        };
-        let [info, map] = connection.wire.send_all(commands.each_ref());
-        Some([info.await.ok()?, map.await.ok()?])
+    #[inline(never)]
+    fn query_member<'a>(&'a self, member: &'a HostAndPort) -> Cold<'a, Option<[Value; 2]>> {
+        Box::pin(async move {
+            let commands = [Command::new("INFO").arg("server"), slots_command()];
+            let server = self.topology.lock().servers.get(member).cloned();
+            let Some(connection) = server.and_then(|server| server.current()) else {
+                let login = (&self.members.login, &self.members.account);
+                return query_one(&self.endpoint(member)?, login, &commands).await;
+            };
+            let [info, map] = connection.wire.send_all(commands.each_ref());
+            Some([info.await.ok()?, map.await.ok()?])
+        })
     }
 }
