@@ -610,7 +610,7 @@ impl Builder {
         self
     }
 
-    /// Replaces the second that a read-only request may take. Only redsync's own tests use this,
+    /// Replaces the timeout of 1 s for read-only requests. Only redsync's own tests use this,
     /// because they must pass on a busy machine.
     #[doc(hidden)]
     pub fn query_timeout(mut self, timeout: Duration) -> Self {

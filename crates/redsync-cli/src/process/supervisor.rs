@@ -82,10 +82,14 @@ pub(crate) async fn supervise(
         supervisor.signals.record(signal, is_ctrl_c);
     }
 
-    // `lead` waits only briefly for leftover processes: they could keep the lock forever, while no
-    // leader's command runs.
-    if held.ends_rest && (cause.is_none() || !supervisor.signals.requests_exit()) {
-        if cause.is_none() && !child.tree.living().is_empty() {
+    // `redsync lead` ends leftover processes: they could keep the lock forever, while no leader's
+    // command runs. The other subcommands leave them alone, unless a signal has ended the command.
+    let is_signalled = cause.is_some();
+    if !is_signalled {
+        if !held.ends_rest {
+            return Ok(ended(status));
+        }
+        if !child.tree.living().is_empty() {
             supervisor
                 .while_held(timeout(REST_GRACE, child.tree.gone()))
                 .await;
@@ -93,13 +97,14 @@ pub(crate) async fn supervise(
         }
         return supervisor.terminate_rest(child, status).await;
     }
-    if cause.is_none() {
-        return Ok(ended(status));
+    if held.ends_rest && !supervisor.signals.requests_exit() {
+        return supervisor.terminate_rest(child, status).await;
     }
 
     // SAFETY RULE (protocol §11): a signal may end a script at once, while its children still clean
     // up. The lock stays held until all of the work has ended.
-    supervisor.job.wake_rest(!held.watchdog.is_overdue());
+    let may_run = !held.watchdog.is_overdue();
+    supervisor.job.wake_rest(may_run);
     let rest = wait_for_rest(supervisor.job.work(), supervisor.job.has_terminal(), held);
     match supervisor.while_held(rest).await {
         Some(()) => Ok(ended(status)),
@@ -194,7 +199,7 @@ impl Supervisor<'_> {
 
     /// Ends the processes that are left after the command itself has ended with `status`.
     async fn terminate_rest(self, child: Child, status: ExitStatus) -> Result<Ended, Failure> {
-        // Twice, because `is_gone` may miss a process.
+        // Twice, because a scan misses a process whose parent ends during it.
         if (0..2).all(|_| child.tree.is_gone()) {
             return Ok(Ended::ByItself(status));
         }

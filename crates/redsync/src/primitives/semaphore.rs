@@ -47,9 +47,9 @@ use crate::redsync::Redsync;
 /// number gets an [`Error::InvalidOption`] that names both numbers.
 ///
 /// **Order.** Callers get permits in the order of arrival. One that wants several at once keeps
-/// those behind it waiting. A slot passes to the next caller in about two round trips. Without
-/// pushes, on your own connections and on nodes that take no [offers](crate::node::Node::offer),
-/// waiters are admitted one at a time.
+/// those behind it waiting. A slot passes to the next caller in about two round trips. Waiters are
+/// admitted only one at a time if the server cannot notify them, if you supply the connection, or if
+/// the node takes no [offers](crate::node::Node::offer).
 ///
 /// **Crashes.** If a holder crashes, its slot is free after its expiry. If a waiter crashes, free
 /// slots may stay unused for up to 3 s, or for the expiry if that is shorter.
@@ -57,7 +57,7 @@ use crate::redsync::Redsync;
 /// **Options** are those of a [`Mutex`]. Give [`wait`](Semaphore::wait) a duration: a semaphore
 /// does not support polling.
 ///
-/// **The name.** A caller that waits holds the lock of the semaphore's name. Do not use that name
+/// **The name.** The first waiter holds the lock of the semaphore's name. Do not use that name
 /// for a [`Mutex`]. While someone holds such a mutex, new callers wait even though slots are free,
 /// and only a try still gets a slot. The mutex does not exclude callers that already have a permit,
 /// and `redsync status` shows its holder as a waiter.

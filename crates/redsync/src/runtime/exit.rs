@@ -24,7 +24,7 @@ pub(crate) trait Unfinished: Send + Sync {
 /// Identifies work that is deferred until the exit.
 pub(crate) type DeferredId = u64;
 
-/// Calls `start` when the process exits. If the process still runs after `within`, drops it
+/// Calls `start` when the process exits. If the process still runs after `within`, drops `start`
 /// instead.
 pub(crate) fn at_exit(within: Duration, start: impl FnOnce() + Send + 'static) -> DeferredId {
     let mut pending = exit().pending.lock();

@@ -3,6 +3,9 @@
 //! Its token is made from that number alone. So all callers with the same number renew one lease,
 //! and the nodes refuse any other number. No caller releases it: it expires after the last permit
 //! has ended.
+//!
+//! A caller renews the lease when it arrives, unless another has just done so, and then regularly
+//! while it waits. Once it has a permit, the permit's renewals include the lease.
 
 use std::sync::Arc;
 
@@ -37,7 +40,8 @@ impl CapacityLease {
         let mut claim = named.config_for(slots.token()?, None).claim;
 
         // With a fence, a server renews the lease of the same token in one round trip. Without one,
-        // it needs two. The counter also shows since when the node has known the semaphore.
+        // it needs two. The node's fence counter also serves as the semaphore's epoch in offers,
+        // because it changes only if the lease has lapsed.
         claim.fence = Some(Proposal::new(Fence::MIN, claim.expiry.as_duration()));
 
         Ok(Self {
@@ -68,8 +72,8 @@ impl CapacityLease {
             .await
     }
 
-    /// Returns when another call has renewed the lease, if that lasts until this call or its permit
-    /// renews it.
+    /// Returns the time of another call's renewal, if this call can skip its own. That renewal must
+    /// be so recent that it lasts until this call or its permit renews the lease.
     pub(super) fn fresh_renewal(&self, now: Instant) -> Option<Instant> {
         let options = &self.settings.options;
         let (sent, expiry) = self.offers.last_renewal()?;
@@ -81,7 +85,7 @@ impl CapacityLease {
     /// Renews the lease in the background, unless it lasts as long as the permit that is `held`.
     /// The permit's own renewals include the lease, but there may be none.
     pub(super) fn outlast(&self, engine: &Arc<Engine>, held: &Guards) {
-        // The reply to a waiter's heartbeat may still prolong a slot.
+        // A permit ends with its first slot. Each slot's end allows for a reply that is still to come.
         let ends = held.iter().map(|slot| slot.state.may_be_valid_until());
         if self.offers.capacity_ends() < ends.min() {
             let (lease, shared) = (self.clone(), Arc::clone(engine));

@@ -1,9 +1,12 @@
 //! Finds out for how long a *rival*, any server but the present primary, may still grant a lock.
 //!
-//! By a young marker alone, that is for as long as a primary that is cut off goes on granting. Two
-//! findings shorten the time. The *predecessor*, the primary that was replaced, extends the lease
-//! too or has stopped granting. Or no primary was replaced: a cluster has only moved slots, or a
-//! server has only changed its replication id.
+//! Each primary has a *marker*, a key that shows since when it has been the primary. A young marker
+//! may mean a failover. The replaced primary, the *predecessor*, may then be cut off and still grant
+//! locks, until its settings stop it. This file tries to shorten that worst case in two ways:
+//!
+//! 1. It asks the predecessor. That is no rival if it has stopped granting, or extends this lease too.
+//! 2. It shows that there was no failover: a cluster has only moved slots, or a server has only
+//!    changed its replication id.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,11 +30,11 @@ use crate::protocol::young_marker::{Role, Sighting};
 use crate::runtime::cold::Cold;
 
 impl FailoverGuard<'_> {
-    /// Returns the fault of an extension on a primary whose `epoch` is young. It says for how long
-    /// there may be rivals.
+    /// Returns the result of an extension on a primary with a young marker: a fault that says for how
+    /// long there may be rivals.
     ///
-    /// SAFETY RULE (protocol §10): it is a fault even if there are none. Only the guard knows
-    /// whether its lease has lasted until now.
+    /// SAFETY RULE (protocol §10): it is a fault even if that time is zero. The extension may count
+    /// only if the holder's lease has lasted until now, which the engine knows and this node does not.
     #[inline(never)]
     pub(super) fn contested_fault<'a>(
         &'a self,
@@ -82,7 +85,8 @@ impl FailoverGuard<'_> {
                 .perhaps_applied()
                 .with_rivals_for(rivals_for);
 
-            // Half of the expiry is available; see `doctor::failover_time`.
+            // The error advises an expiry of twice the time from the predecessor's last confirmation
+            // until it stops granting; see `doctor::failover_time`.
             let least = predecessor.map(|it| 2 * (it.observed().unseen + rivals_for));
             let fault = with_least_expiry(fault, claim, least);
 
@@ -130,8 +134,8 @@ impl FailoverGuard<'_> {
         Some(Cause::Maintenance)
     }
 
-    /// Returns the primaries that would be the only rival if the one behind `connection` had
-    /// replaced them. Empty unless its marker is young.
+    /// Returns the primaries that the one behind `connection` may have replaced. Each was seen so
+    /// recently that it would be the only rival. Empty unless the marker is young.
     pub(super) fn possible_predecessors(
         &self,
         connection: &Connection,
@@ -217,8 +221,8 @@ impl FailoverGuard<'_> {
     }
 }
 
-/// Returns true if the one primary behind `connection` is the process that the client has sighted, and
-/// has kept its role since. For any other process, this sends no request.
+/// Returns true if the supposed predecessor is the very process behind `connection`, and has been the
+/// primary all along. If it is another process, returns `None` without a request.
 async fn has_kept_its_role(connection: &Connection) -> Option<bool> {
     let epoch = connection.epoch.as_ref()?;
     let sighted = epoch.predecessor()?;
