@@ -37,7 +37,8 @@ pub struct Claim {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Work,
-    /// The lease is to end with a minimum hold. The first waiters must read its new end.
+    /// The work is done, and the lease is set to expire at the end of `hold_at_least` or `lock_delay`.
+    /// The first waiters must learn of that time.
     Hold,
     /// A retry of that, which must not shorten the lease.
     HoldRetry,
@@ -237,7 +238,8 @@ pub enum Offered {
     Reserved {
         /// How many of them it has reserved.
         slots: usize,
-        /// True if it has run out of slots, and the door's holder names a client.
+        /// True if it has run out of slots while another waiter could get one: the token of the
+        /// door's holder names a client to notify.
         wants_more: bool,
     },
     /// The node has changed nothing, because the epoch differs or it cannot push.

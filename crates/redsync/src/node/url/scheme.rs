@@ -79,9 +79,9 @@ pub(in crate::node) fn split(url: &str) -> Option<(&str, &str)> {
     let (scheme, rest) = url.split_once(':')?;
     let is = |other: &&str| scheme.eq_ignore_ascii_case(other);
 
-    // Predis writes `unix:/PATH`.
-    let lacks_slashes = is(&"sqlite") || is(&"unix") && rest.starts_with('/');
-    if is(&"memory") || lacks_slashes && !rest.starts_with("//") {
+    // `sqlite:PATH` needs no `//`, and neither does `unix:/PATH`, which Predis writes.
+    let may_omit_slashes = is(&"sqlite") || (is(&"unix") && rest.starts_with('/'));
+    if is(&"memory") || (may_omit_slashes && !rest.starts_with("//")) {
         return Some((scheme, rest));
     }
 

@@ -40,8 +40,8 @@ impl CapacityLease {
         let mut claim = named.config_for(slots.token()?, None).claim;
 
         // With a fence, a server renews the lease of the same token in one round trip. Without one,
-        // it needs two. The node's fence counter also serves as the semaphore's epoch in offers,
-        // because it changes only if the lease has lapsed.
+        // it needs two. If the node's fence counter changes, that also shows that the node has lost
+        // the lease; see `Offer::epoch`.
         claim.fence = Some(Proposal::new(Fence::MIN, claim.expiry.as_duration()));
 
         Ok(Self {

@@ -78,15 +78,15 @@ impl FailoverGuard<'_> {
 
             let message = format!(
                 "it took over from another server, which may still grant this lock for {} \
-             {PERHAPS_NEW}",
+                 {PERHAPS_NEW}",
                 in_words(rivals_for)
             );
             let fault = NodeFault::refused(FAILOVER, message)
                 .perhaps_applied()
                 .with_rivals_for(rivals_for);
 
-            // The error advises an expiry of twice the time from the predecessor's last confirmation
-            // until it stops granting; see `doctor::failover_time`.
+            // A holder has half of its expiry to outlast a failover (see `doctor::failover_time`), so
+            // the error advises twice the time that this one takes.
             let least = predecessor.map(|it| 2 * (it.observed().unseen + rivals_for));
             let fault = with_least_expiry(fault, claim, least);
 
@@ -135,7 +135,7 @@ impl FailoverGuard<'_> {
     }
 
     /// Returns the primaries that the one behind `connection` may have replaced. Each was seen so
-    /// recently that it would be the only rival. Empty unless the marker is young.
+    /// recently that no primary in between can have granted a lock. Empty unless the marker is young.
     pub(super) fn possible_predecessors(
         &self,
         connection: &Connection,

@@ -1,5 +1,8 @@
 //! Tells a resharding from a takeover, for a holder whose primary has a young marker.
 //!
+//! A primary's *marker* is a key that shows since when it has been the primary. Both events make it
+//! young, but only a takeover can leave a *rival*: another server that still grants the same locks.
+//!
 //! The client notes who serves each of its slots. If a marker is young, it compares that sighting
 //! with what the primary shows, and asks the slot's former owners whether they know of the move. The
 //! protocol's [`Sighting`](crate::protocol::young_marker::Sighting) decides.
@@ -53,7 +56,9 @@ impl Cluster {
         let (address, cut_off) = (epoch.endpoint.host_and_port()?, epoch.cut_off);
         let mut owner = parse_owner(info)?;
 
-        // Each step is taken only if its best outcome would be enough. A former owner may hang.
+        // Four kinds of evidence follow, and each costs requests to servers that may hang. So the
+        // checks in between assume the best for what is still unknown, and give up if even that is
+        // too little. At best, all former owners confirm that they have given the slot up.
         let mut at_best = self.sighting(slot)?;
         let former_owners = std::mem::take(&mut at_best.slot.former_owners);
         at_best.has_left |= !former_owners.is_empty();
@@ -61,33 +66,41 @@ impl Cluster {
             marker_age,
             is_confirmed,
         };
-        let may_count = |owner: &_, role| at_best.rules_out_rivals(owner, role, cut_off);
+        let is_enough = |owner: &_, role| at_best.rules_out_rivals(owner, role, cut_off);
         // If it has replaced the sighted primary, the rules for a takeover decide.
         let is_successor = field(info, "master_replid2") == Some(&at_best.slot.trusted.history);
-        if is_successor || !may_count(&owner, role(Duration::MAX, true)) {
+        if is_successor || !is_enough(&owner, role(Duration::MAX, true)) {
             return None;
         }
 
+        // 1. Was the owner promoted, although its INFO does not show it?
         if owner.primary != at_best.slot.trusted && !owner.shows_promotion {
             add_hidden_promotions(connection, info, &mut owner).await?;
         }
+
+        // 2. Does it have an older marker in another slot? Asked only if the age matters.
         let mut marker_age = Duration::ZERO;
-        if !may_count(&owner, role(marker_age, true)) {
+        if !is_enough(&owner, role(marker_age, true)) {
             let slots = || self.former_marker_slots(&address);
             marker_age = oldest_marker_age(connection, &owner.primary, slots).await?;
         }
-        if !may_count(&owner, role(marker_age, true)) {
+        if !is_enough(&owner, role(marker_age, true)) {
             return None;
         }
+
+        // 3. Do the former owners know of the move?
         for (former, _) in former_owners {
             timeout(patience, self.ask_former_owner(slot, &former, &address))
                 .await
                 .ok()??;
         }
-        let is_confirmed = !may_count(&owner, role(marker_age, false))
-            && self.is_confirmed_by_others(slot, &address, patience).await;
 
-        // The slot may have moved again meanwhile.
+        // 4. Do the other primaries name this owner?
+        let needs_others = !is_enough(&owner, role(marker_age, false));
+        let is_confirmed =
+            needs_others && self.is_confirmed_by_others(slot, &address, patience).await;
+
+        // The decision assumes nothing. The slot may have moved again meanwhile.
         let mut topology = self.topology.lock();
         let is_alone = topology.owner(slot) == Some(&address)
             && topology.records.sighting(slot)?.rules_out_rivals(
@@ -150,15 +163,15 @@ impl Cluster {
     }
 
     /// Returns the slots in which the primary at `address` may have kept its marker before it got
-    /// further ones.
+    /// further slots.
     fn former_marker_slots(&self, address: &HostAndPort) -> Vec<u16> {
         let topology = self.topology.lock();
         let is_owned = |slot: &u16| topology.owner(*slot) == Some(address);
         usual_home_slots().filter(is_owned).collect()
     }
 
-    /// Returns true if more than half of the other primaries name `owner` for `slot`. Each has
-    /// `patience` to answer.
+    /// Returns true if more than half of the other primaries name `owner` for `slot`, or if there are
+    /// none. Each has `patience` to answer.
     async fn is_confirmed_by_others(
         &self,
         slot: u16,
