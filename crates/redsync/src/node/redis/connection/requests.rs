@@ -289,7 +289,7 @@ impl ReconnectingConnection {
                 let failed = &self.shared.dialler.failed_subscriptions;
                 match &reply {
                     Ok(_) => {
-                        _ = failed.compare_exchange(1, 0, Ordering::Relaxed, Ordering::Relaxed)
+                        _ = failed.compare_exchange(1, 0, Ordering::Relaxed, Ordering::Relaxed);
                     }
                     Err(fault) => {
                         let may_be_cause = fault.applied() == Applied::Unknown;
