@@ -30,6 +30,7 @@ pub(crate) enum Executing<'a> {
 impl Future for Executing<'_> {
     type Output = Result<Reply, NodeFault>;
 
+    #[inline]
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match self.get_mut() {
             Self::Direct(exchange) => {

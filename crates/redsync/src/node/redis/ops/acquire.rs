@@ -443,9 +443,12 @@ enum SetOutcome {
 }
 
 fn set_command(claim: &Claim) -> Command {
-    Command::new("SET")
-        .arg(claim.name.as_str())
-        .arg(claim.token.as_str())
+    const OPTION_BYTES: usize = 20;
+
+    let (name, token) = (claim.name.as_str(), claim.token.as_str());
+    Command::with_room("SET", 5, name.len() + token.len() + OPTION_BYTES)
+        .arg(name)
+        .arg(token)
         .arg("NX")
         .arg("PX")
         .number(claim.expiry.as_millis())

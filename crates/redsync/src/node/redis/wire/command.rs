@@ -90,9 +90,13 @@ impl Command {
     #[inline(always)]
     pub(crate) fn joined(mut self, parts: &[&str]) -> Self {
         self.begin_part(parts.iter().map(|part| part.len()).sum());
-        // Most keys have an empty part, and a call of `memcpy` costs more than this test.
-        for part in parts.iter().filter(|part| !part.is_empty()) {
-            self.parts.extend_from_slice(part.as_bytes());
+        for part in parts {
+            // Most keys begin with a brace or nothing, and `memcpy` costs more than these tests.
+            match part.as_bytes() {
+                [] => {}
+                [byte] => self.parts.push(*byte),
+                bytes => self.parts.extend_from_slice(bytes),
+            }
         }
         self.parts.extend_from_slice(b"\r\n");
         self

@@ -126,15 +126,21 @@ impl Requests {
         slot
     }
 
+    #[inline]
     fn close_batch(&mut self) {
-        if let Some(Batch { head, slots, .. }) = self.batch.take() {
-            let (mut keys, mut arguments) = take(&mut self.call);
-            self.append(
-                |out| head.write_call(&mut keys, &mut arguments, out),
-                Recipient::Batch(slots),
-            );
-            self.call = (keys, arguments);
+        if let Some(batch) = self.batch.take() {
+            self.append_batch(batch);
         }
+    }
+
+    #[inline(never)]
+    fn append_batch(&mut self, Batch { head, slots, .. }: Batch) {
+        let (mut keys, mut arguments) = take(&mut self.call);
+        self.append(
+            |out| head.write_call(&mut keys, &mut arguments, out),
+            Recipient::Batch(slots),
+        );
+        self.call = (keys, arguments);
     }
 
     fn append(&mut self, write: impl FnOnce(&mut Vec<u8>), recipient: Recipient) {

@@ -148,9 +148,11 @@ fn call_command(verb: &str, script: &str, keys: &[Key<'_>]) -> Command {
         script.len() + 1 + bytes + ARGUMENTS.1,
     );
 
-    let command = command.arg(script).number(keys.len() as u64);
-    keys.iter()
-        .fold(command, |command, key| command.joined(key))
+    let mut command = command.arg(script).number(keys.len() as u64);
+    for key in keys {
+        command = command.joined(key);
+    }
+    command
 }
 
 #[cfg(test)]
