@@ -47,9 +47,9 @@ use crate::redsync::Redsync;
 /// number gets an [`Error::InvalidOption`] that names both numbers.
 ///
 /// **Order.** Callers get permits in the order of arrival. One that wants several at once keeps
-/// those behind it waiting. A slot passes to the next caller in about two round trips. Waiters are
-/// admitted only one at a time if the server cannot notify them, if you supply the connection, or if
-/// the node takes no [offers](crate::node::Node::offer).
+/// those behind it waiting. A slot passes to the next caller in about two round trips. However,
+/// waiters are admitted one at a time if the server cannot notify them, if you supply the
+/// connection, or if the node takes no [offers](crate::node::Node::offer).
 ///
 /// **Crashes.** If a holder crashes, its slot is free after its expiry. If a waiter crashes, free
 /// slots may stay unused for up to 3 s, or for the expiry if that is shorter.
