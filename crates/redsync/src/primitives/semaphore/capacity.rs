@@ -4,8 +4,8 @@
 //! and the nodes refuse any other number. No caller releases it: it expires after the last permit
 //! has ended.
 //!
-//! A caller renews the lease when it arrives, unless another has just done so, and then regularly
-//! while it waits. Once it has a permit, the permit's renewals include the lease.
+//! A caller renews the lease when it arrives, and regularly while it waits. Once it has a permit, the
+//! permit's renewals include the lease. Under overload, arriving waiters share a recent renewal.
 
 use std::sync::Arc;
 

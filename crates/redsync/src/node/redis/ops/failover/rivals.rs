@@ -4,7 +4,7 @@
 //! may mean a failover. The replaced primary, the *predecessor*, may then be cut off and still grant
 //! locks, until its settings stop it. This file tries to shorten that worst case in two ways:
 //!
-//! 1. It asks the predecessor. That is no rival if it has stopped granting, or extends this lease too.
+//! 1. It asks the predecessor. That is no rival if it is now a replica, or extends this lease too.
 //! 2. It shows that there was no failover: a cluster has only moved slots, or a server has only
 //!    changed its replication id.
 
@@ -135,7 +135,7 @@ impl FailoverGuard<'_> {
     }
 
     /// Returns the primaries that the one behind `connection` may have replaced. Each was seen so
-    /// recently that no primary in between can have granted a lock. Empty unless the marker is young.
+    /// recently that no grant of a primary in between has counted. Empty unless the marker is young.
     pub(super) fn possible_predecessors(
         &self,
         connection: &Connection,
