@@ -58,7 +58,8 @@ impl TokenState {
 
         // A reply may just have shown that the next counter is far ahead. Then the round is
         // repeated with the long wait.
-        course.raised(waits_long || !is_next_far_ahead());
+        let must_repeat = !waits_long && is_next_far_ahead();
+        course.raised(!must_repeat);
 
         // The caller asked for a lock, so the error must not mention an extension.
         raised.map_err(|error| match error {

@@ -19,6 +19,7 @@ impl Leases {
 
     /// Records that the client releases the token at `now`.
     pub fn give_back(&mut self, now: Instant) {
+        // Records a loss that came before the release.
         self.is_past(now);
         self.is_released = true;
     }

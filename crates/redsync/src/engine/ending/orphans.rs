@@ -147,6 +147,7 @@ impl OrphanedReleases {
         if let Some(burst) = &mut state.burst {
             burst.active = Instant::now();
         }
+        // If even the exit would wait no longer, report the releases that may not have arrived.
         if time_left(&state, MAX_WAIT).is_none() {
             let unconfirmed = std::mem::take(&mut state.unconfirmed);
             drop(state);

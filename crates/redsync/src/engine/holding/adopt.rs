@@ -83,6 +83,7 @@ impl TokenState {
             }
         }
 
+        // The extension had a majority, so only a withheld vote is a reason to refuse.
         if withheld.is_empty() || votes >= self.engine.quorum.majority() {
             return Ok(());
         }

@@ -115,9 +115,11 @@ impl PermitAcquisition {
     /// Lets the holder of `door` wait for a reservation. Meanwhile it searches for slots that
     /// nobody has offered, such as expired ones. Returns true if the last search found none.
     pub(super) async fn wait_for_offers(&self, door: &Guard) -> Result<bool, Error> {
+        // The caller has a reservation already, and drops this future when it uses that.
         if door.state.config.settings.role.is_obsolete() {
             return pending().await;
         }
+        // A token that names no recipient gets no offers.
         let Some(time) = door.token().recipient().and(self.time_for_offers()) else {
             return Ok(false);
         };
@@ -228,7 +230,9 @@ impl ReservationTaker {
         };
 
         let grant = reservation.grant.clone();
-        let if_lost = async {
+        // `biased` polls this second, so the caller enters the slot's queue first. Releasing the
+        // reservation then hands it the slot. If a rival gets it, the caller waits for any slot.
+        let handing_over = async {
             reservation.release();
             _ = has_entered.send(());
             self.wait_for_rival(&grant).await;
@@ -239,7 +243,7 @@ impl ReservationTaker {
             tokio::select! {
                 biased;
                 granted = wait_for_slot(&self.call, &self.slot, grant.name.clone()) => granted,
-                granted = if_lost => granted,
+                granted = handing_over => granted,
             }
         });
         Ok((granted.await?, reservation))
