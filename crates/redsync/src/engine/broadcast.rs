@@ -361,10 +361,10 @@ impl<T, H: OnReply<T>> QuorumCall<T, H> {
             } = &self.answers;
             let errors = &self.count.errors;
             let is_split = !errors.is_empty() && errors.iter().all(NodeError::is_answer);
-            let is_slow = |(index, request): &(usize, Request<T>)| {
-                matches!(request, Request::Open(_)) && engine.is_slow(*index)
+            let is_straggler = |(index, request): &(usize, Request<T>)| {
+                matches!(request, Request::Open(_)) && engine.is_straggler(*index)
             };
-            if is_split && requests.iter().all(is_slow) {
+            if is_split && requests.iter().all(is_straggler) {
                 return;
             }
             self.next().await;

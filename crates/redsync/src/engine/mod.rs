@@ -202,12 +202,12 @@ impl Engine {
     }
 
     /// Returns true if node `index` is much slower than a majority, so that nobody should wait for it.
-    pub(crate) fn is_slow(&self, index: usize) -> bool {
-        self.nodes.len() > 2 && self.latencies[index].is_slow_among(&self.latencies)
+    pub(crate) fn is_straggler(&self, index: usize) -> bool {
+        self.nodes.len() > 2 && self.latencies[index].is_straggler_among(&self.latencies)
     }
 
     pub(crate) fn fast_nodes(&self) -> impl Iterator<Item = usize> {
-        self.all_nodes().filter(|index| !self.is_slow(*index))
+        self.all_nodes().filter(|index| !self.is_straggler(*index))
     }
 
     /// Returns how long it may take until all fast nodes have answered a request.

@@ -16,8 +16,8 @@ use crate::engine::broadcast::NodeResult;
 use crate::engine::settings::Settings;
 use crate::error::NodeError;
 use crate::events::RequestKind;
-use crate::node::overdue::Overdue;
-use crate::node::slowness::Slowness;
+use crate::node::late_mark::LateMark;
+use crate::node::overdue::{Cutoff, Overdue};
 use crate::node::{Answer, NodeFault};
 use crate::protocol::{Instant, RequestTimeout};
 use crate::runtime::cold::Cold;
@@ -26,15 +26,15 @@ use crate::wait::{TryLimit, WaitLimit};
 /// How long a request may take on a late node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Patience {
-    expiry: Duration,
+    round_trip: Duration,
     round_trips: u32,
 }
 
 impl Patience {
     /// A request may need a second round trip, to subscribe or to read the uptime.
-    pub(super) const fn of(expiry: Duration) -> Self {
+    pub(super) fn of(expiry: Duration) -> Self {
         Self {
-            expiry,
+            round_trip: RequestTimeout::patience(expiry),
             round_trips: 2,
         }
     }
@@ -48,7 +48,7 @@ impl Patience {
 
     /// Returns how long one round trip may take.
     pub(super) fn round_trip(self) -> Duration {
-        RequestTimeout::patience(self.expiry)
+        self.round_trip
     }
 
     /// Returns how long the whole request may take, with a margin.
@@ -62,7 +62,7 @@ impl Settings {
     #[inline]
     pub(crate) fn patience(&self, limit: TryLimit) -> Option<Patience> {
         let is_unlimited = limit == TryLimit::NoDeadline && self.limit == WaitLimit::Unbounded;
-        is_unlimited.then_some(Patience::of(self.outage_limit))
+        is_unlimited.then(|| Patience::of(self.outage_limit))
     }
 }
 
@@ -112,7 +112,7 @@ impl Engine {
         let (index, sent) = (request.index, request.sent);
         let is_worth_it = matches!(kind, RequestKind::Enter) || self.late_round_trip().is_some();
         let longest = self.lateness[index]
-            .slowness
+            .late_mark
             .longest_reply(self.clock.now());
         let Some(longest) = longest.filter(|_| is_worth_it) else {
             let reply = Box::pin(async move { request.reply.await.map(drop) });
@@ -123,7 +123,7 @@ impl Engine {
         // The node may have died since, so each round trip gets only a quarter more than the longest
         // reply took.
         let expected = Patience {
-            expiry: patience.expiry.min(longest * 5),
+            round_trip: patience.round_trip.min(longest + longest / 4),
             ..patience
         };
         // A process that was stopped sees its timers before the replies that have arrived.
@@ -134,14 +134,14 @@ impl Engine {
             let reply = engine.timeout_at(Some(deadline), reply).await;
             let (node, now) = (engine.node_name(index), engine.clock.now());
             if reply.is_none() {
-                engine.lateness[index].slowness.record_silence(sent);
+                engine.lateness[index].late_mark.record_silence(sent);
             }
             match reply {
                 Some(Ok(reply)) => {
                     engine.lateness[index].record_late_reply(sent, now, patience);
                     Ok(reply)
                 }
-                Some(Err(fault)) if !Overdue::has_ended(&fault) => {
+                Some(Err(fault)) if Cutoff::of(&fault) != Some(Cutoff::DuringWait) => {
                     Err(NodeError::failed(node, fault))
                 }
                 _ => Err(NodeError::timeout(node, now.saturating_since(sent))),
@@ -165,7 +165,8 @@ impl Engine {
             // A request usually needs only half of the round trips that it may take.
             let deadline = sent + patience.for_round_trips(patience.round_trips / 2).limit();
             let reply = engine.timeout_at(Some(deadline), reply).await;
-            if reply.is_some_and(|reply| reply.as_ref().err().is_none_or(Overdue::has_stopped)) {
+            let follows_reply = |fault| Cutoff::of(&fault) == Some(Cutoff::BeforeCommand);
+            if reply.is_some_and(|reply| reply.err().is_none_or(follows_reply)) {
                 engine.lateness[index].record_late_reply(sent, engine.clock.now(), patience);
             }
         });
@@ -194,10 +195,10 @@ impl Engine {
         timeout: Duration,
     ) {
         let lateness = &self.lateness[index];
-        if lateness.slowness.is_remembered(sent) {
+        if lateness.late_mark.is_remembered(sent) {
             lateness.last_reply.store(took.as_nanos() as u64, Relaxed);
             if took < timeout {
-                lateness.slowness.record_timely(sent);
+                lateness.late_mark.record_timely(sent);
             }
         }
         lateness.is_failing.store(false, Relaxed);
@@ -213,7 +214,7 @@ impl Engine {
 /// Whether one node answers late. All times are in nanoseconds.
 #[derive(Debug, Default)]
 pub(crate) struct Lateness {
-    slowness: Slowness,
+    late_mark: LateMark,
     /// How long the last reply took, late or not.
     last_reply: AtomicU64,
     /// When the request of the last late reply was sent.
@@ -226,7 +227,7 @@ pub(crate) struct Lateness {
 
 impl Lateness {
     pub(super) fn record_late_reply(&self, sent: Instant, now: Instant, patience: Patience) {
-        self.slowness.record_late(sent, now, patience.round_trip());
+        self.late_mark.record_late(sent, now, patience.round_trip());
         self.last_late_request.fetch_max(sent.as_nanos(), Relaxed);
         self.last_reply
             .store(now.saturating_since(sent).as_nanos() as u64, Relaxed);
@@ -237,6 +238,6 @@ impl Lateness {
     }
 
     fn is_late(&self, now: Instant) -> bool {
-        self.slowness.is_marked(now)
+        self.late_mark.is_marked(now)
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct LatencyEstimate {
     /// A ring buffer of the last few reply times. Unused entries are zero.
     recent_reply_micros: [AtomicU64; RECENT_REPLIES],
     reply_count: AtomicUsize,
-    is_slow: AtomicBool,
+    is_straggler: AtomicBool,
     last_step: Mutex<Option<Instant>>,
     last_connection: Mutex<Option<Instant>>,
 }
@@ -95,10 +95,10 @@ impl LatencyEstimate {
 
     /// Returns true if this node is much slower than a majority of the nodes.
     ///
-    /// It becomes slow if even its fastest recent reply takes twice as long as theirs. It recovers only
+    /// It becomes a straggler if even its fastest recent reply takes twice as long as theirs. It recovers only
     /// if even its slowest is near theirs. So the answer does not flip, neither after one late reply nor
     /// for a node near the limit.
-    pub(crate) fn is_slow_among(&self, all: &[Arc<Self>]) -> bool {
+    pub(crate) fn is_straggler_among(&self, all: &[Arc<Self>]) -> bool {
         let of_majority = |pick: fn(RangeInclusive<u64>) -> u64| {
             let mut times: Vec<_> = all
                 .iter()
@@ -111,15 +111,15 @@ impl LatencyEstimate {
             return false;
         };
 
-        let is_slow = if self.is_slow.load(Relaxed) {
+        let is_straggler = if self.is_straggler.load(Relaxed) {
             of_majority(|it| *it.end())
                 .is_some_and(|usual| *own.end() > usual * 3 / 2 + NOISE_MICROS / 2)
         } else {
             of_majority(|it| *it.start())
                 .is_some_and(|usual| *own.start() > usual * 2 + NOISE_MICROS)
         };
-        self.is_slow.store(is_slow, Relaxed);
-        is_slow
+        self.is_straggler.store(is_straggler, Relaxed);
+        is_straggler
     }
 
     /// Returns the times of the fastest and the slowest recent reply, if there were enough.
@@ -176,8 +176,8 @@ mod tests {
             for (node, took) in all.iter().zip([6, 6, third]) {
                 node.record_reply(Duration::from_millis(took));
             }
-            let is_slow = all[2].is_slow_among(&all);
-            changes += usize::from(std::mem::replace(&mut was_slow, is_slow) != is_slow);
+            let is_straggler = all[2].is_straggler_among(&all);
+            changes += usize::from(std::mem::replace(&mut was_slow, is_straggler) != is_straggler);
         }
         changes
     }

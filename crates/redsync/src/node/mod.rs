@@ -35,6 +35,7 @@
 pub(crate) mod fault;
 pub(crate) mod identities;
 mod into;
+pub(crate) mod late_mark;
 pub(crate) mod latency;
 pub(crate) mod list;
 mod memory;
@@ -44,7 +45,6 @@ pub(crate) mod overdue;
 pub(crate) mod prefixed;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
-pub(crate) mod slowness;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
 pub(crate) mod url;

@@ -3,6 +3,8 @@
 //!
 //! The engine polls such a request inside [`Overdue::scope`]. A Redis node then judges its connection
 //! as if the request had been dropped, and waits for nothing but replies.
+//!
+//! Each path that sends a renewal must call `Overdue::check_send` first. Nothing enforces that.
 
 use std::time::Duration;
 
@@ -25,17 +27,6 @@ impl Overdue {
     /// Runs `poll`, which polls an overdue request.
     pub(crate) fn scope<T>(self, poll: impl FnOnce() -> T) -> T {
         CURRENT.sync_scope(self, poll)
-    }
-
-    /// Returns true if a request has ended with `fault` because it was not allowed to send its next
-    /// command. So the server has answered the previous one.
-    pub(crate) fn has_stopped(fault: &NodeFault) -> bool {
-        fault.overdue == Some(Cutoff::BeforeCommand)
-    }
-
-    /// Returns true if a request has ended with `fault` because it was not waiting for a reply.
-    pub(crate) fn has_ended(fault: &NodeFault) -> bool {
-        fault.overdue == Some(Cutoff::DuringWait)
     }
 }
 
@@ -70,9 +61,18 @@ impl Overdue {
 
 /// Where the client has ended an overdue request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cutoff {
+pub(crate) enum Cutoff {
+    /// It was not allowed to send its next command. So the server has answered the previous one.
     BeforeCommand,
+    /// It was waiting for something other than a reply.
     DuringWait,
+}
+
+impl Cutoff {
+    /// Returns `None` unless the client itself has caused `fault`.
+    pub(crate) fn of(fault: &NodeFault) -> Option<Self> {
+        fault.overdue
+    }
 }
 
 /// SAFETY RULE (protocol §5): this is no refusal. The client remembers refusals, such as that of a

@@ -68,7 +68,7 @@ impl TokenState {
 
         if votes.is_open() && self.lock().queue_visit.is_some() {
             // Only these replies show a missed handover. A second release would find nothing.
-            let replies = LateReplies {
+            let replies = UndoReplies {
                 votes: Some(votes),
                 state: Arc::clone(self),
             };
@@ -294,12 +294,12 @@ impl Drop for Release {
 
 /// The outstanding replies to the release of a waiter whose caller has returned. Nodes that have
 /// not confirmed it when this is dropped get the release again, even if the runtime is ending.
-struct LateReplies<H: OnReply<Released>> {
+struct UndoReplies<H: OnReply<Released>> {
     votes: Option<QuorumCall<Released, H>>,
     state: Arc<TokenState>,
 }
 
-impl<H: OnReply<Released>> LateReplies<H> {
+impl<H: OnReply<Released>> UndoReplies<H> {
     async fn wait(mut self) {
         if let Some(votes) = &mut self.votes {
             votes.finish().await;
@@ -307,7 +307,7 @@ impl<H: OnReply<Released>> LateReplies<H> {
     }
 }
 
-impl<H: OnReply<Released>> Drop for LateReplies<H> {
+impl<H: OnReply<Released>> Drop for UndoReplies<H> {
     fn drop(&mut self) {
         // First the old request must count as lost, or its nodes would get no new one.
         self.votes = None;

@@ -624,7 +624,7 @@ impl Queue {
             // A waiter cannot hold the lock until its yield is answered, so a slow node lengthens
             // the delay, but only if the yield would go to that node.
             let affects_delay =
-                |index: &usize| !engine.is_slow(*index) || state.is_granted_on(*index);
+                |index: &usize| !engine.is_straggler(*index) || state.is_granted_on(*index);
             engine.yield_delay_of(engine.all_nodes().filter(affects_delay))
         });
         let yields_at = self

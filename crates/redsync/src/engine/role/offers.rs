@@ -132,8 +132,8 @@ impl Offers {
             .enumerate()
             .filter_map(|(index, it)| Some((index, (*it)?)));
         let engine = &self.waiters.engine;
-        let (index, best) =
-            known.min_by_key(|(index, it)| (it.is_failing, engine.is_slow(*index), it.epoch))?;
+        let (index, best) = known
+            .min_by_key(|(index, it)| (it.is_failing, engine.is_straggler(*index), it.epoch))?;
         Some((index, best.epoch))
     }
 

@@ -26,6 +26,7 @@ use super::replicas::Replicas;
 use super::sentinel;
 use super::silence::{LastSilent, Watchers};
 use super::uptime::UptimeReadings;
+use crate::node::late_mark::LateMark;
 use crate::node::latency::LatencyEstimate;
 use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
@@ -36,7 +37,6 @@ use crate::node::redis::dialect::info::{ServerHistory, ServerInfo};
 use crate::node::redis::dialect::pushes::Pushes;
 use crate::node::redis::dialect::replies;
 use crate::node::redis::wire::Value;
-use crate::node::slowness::Slowness;
 use crate::node::{CONNECT_TIMEOUT, NodeFault, Uptime};
 use crate::runtime::cold::{self, Cold};
 use crate::runtime::connection_owners;
@@ -54,7 +54,7 @@ pub(crate) struct Shared {
     state: Mutex<State>,
     /// The last connection that has opened. Lock order: after `state`.
     latest: Mutex<Weak<Connection>>,
-    pub(super) slowness: Slowness,
+    pub(super) late_mark: LateMark,
     watchers: Watchers,
     /// Lock order: after `state`.
     last_silent: LastSilent,
@@ -143,7 +143,7 @@ impl ReconnectingConnection {
             dialler: Arc::new(dialler),
             state: Mutex::new(State::Idle),
             latest: Mutex::default(),
-            slowness: Slowness::default(),
+            late_mark: LateMark::default(),
             watchers: Watchers::default(),
             last_silent: LastSilent::default(),
             history: ServerHistory::default(),
@@ -341,8 +341,8 @@ impl ReconnectingConnection {
     }
 
     /// True if requests time out although the server answers them.
-    pub(crate) fn is_slow(&self) -> bool {
-        self.shared.slowness.is_marked(clock::coarse_now())
+    pub(crate) fn is_late(&self) -> bool {
+        self.shared.late_mark.is_marked(clock::coarse_now())
     }
 
     /// True if the server may fail over.

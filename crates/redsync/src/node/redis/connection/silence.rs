@@ -1,8 +1,8 @@
 //! Decides whether a connection whose requests time out is dead, or only slow (protocol §5).
 //!
 //! The two look the same until a reply arrives. So at first a short silence is enough to give a
-//! connection up. If that connection then answers, its server has *proved slow*, and may stay silent
-//! for as long as a request's patience. [`Slowness`] says when that ends.
+//! connection up. If that connection then answers, its server counts as *late*, and may stay silent
+//! for as long as a request's patience. [`LateMark`] says when that ends.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 
 use super::open::Connection;
-use crate::node::slowness::Slowness;
+use crate::node::late_mark::LateMark;
 use crate::protocol::Instant;
 use crate::sync::Mutex;
 
@@ -112,7 +112,7 @@ impl Silence {
 
     /// Records a timeout on a connection that has had so many `replies`. Returns true if the
     /// connection seems dead.
-    pub(super) fn record_timeout(&self, timeout: Timeout, replies: u64, server: &Slowness) -> bool {
+    pub(super) fn record_timeout(&self, timeout: Timeout, replies: u64, server: &LateMark) -> bool {
         let Timeout {
             sent,
             now,
@@ -168,7 +168,7 @@ mod tests {
 
     /// Takes the send time of each request that times out, and the count of replies by then.
     fn verdicts_on_slow_server<const N: usize>(timeouts: [(u64, u64); N]) -> [bool; N] {
-        let (server, silence) = (Slowness::default(), Silence::new(at(0)));
+        let (server, silence) = (LateMark::default(), Silence::new(at(0)));
         server.record_late(at(0), at(600), timeout(0).patience);
         timeouts.map(|(sent, replies)| silence.record_timeout(timeout(sent), replies, &server))
     }
@@ -180,13 +180,13 @@ mod tests {
     }
 
     #[test]
-    fn a_silence_as_long_as_the_patience_ends_the_proof() {
+    fn a_silence_as_long_as_the_patience_ends_the_mark() {
         let timeouts = [(1_000, 1), (2_600, 1), (3_000, 0)];
         assert_eq!(verdicts_on_slow_server(timeouts), [false, true, true]);
     }
 
     #[test]
-    fn an_expiry_without_timeouts_ends_the_proof() {
+    fn an_expiry_without_timeouts_ends_the_mark() {
         assert_eq!(verdicts_on_slow_server([(8_300, 1)]), [true]);
     }
 }

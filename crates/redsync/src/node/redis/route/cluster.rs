@@ -278,7 +278,7 @@ impl Cluster {
                 return Err(NodeFault::disconnected(message));
             };
             // The retries of an overdue request show whether the server is still silent.
-            if server.is_slow() || Overdue::current().is_some() {
+            if server.is_late() || Overdue::current().is_some() {
                 continue;
             }
 

@@ -87,7 +87,7 @@ impl Shared {
         if !self.state.lock().uses(connection)
             || !connection
                 .silence
-                .record_timeout(timeout, replies, &self.slowness)
+                .record_timeout(timeout, replies, &self.late_mark)
         {
             return;
         }
@@ -105,7 +105,7 @@ impl Shared {
             }
             if let Some(shared) = shared.upgrade().filter(|_| silent.wire.replies() > replies) {
                 shared
-                    .slowness
+                    .late_mark
                     .record_late(timeout.sent, clock::coarse_now(), timeout.patience);
                 shared.take_back(&silent);
             }

@@ -129,7 +129,7 @@ impl FailoverGuard<'_> {
         }
 
         cluster?
-            .rule_out_rivals(&claim.name, connection, &info, sent, patience(claim))
+            .rule_out_rivals(&claim.name, connection, &info, sent, probe_timeout(claim))
             .await?;
         Some(Cause::Maintenance)
     }
@@ -184,7 +184,7 @@ impl FailoverGuard<'_> {
 
                 let probing =
                     async { LeaseProbe::send(&*server.connection().await.ok()?, claim).await };
-                let probe = timeout(patience(claim), probing).await;
+                let probe = timeout(probe_timeout(claim), probing).await;
                 is_silent = probe.is_err();
 
                 // Another server may be at that address by now, so check the run id.
@@ -247,7 +247,7 @@ async fn has_kept_its_role(connection: &Connection) -> Option<bool> {
 
 /// How long an extension waits for another server than the primary. That server may hang, and the
 /// extension may count without it. So it gets only half of the default request timeout.
-fn patience(claim: &Claim) -> Duration {
+fn probe_timeout(claim: &Claim) -> Duration {
     (claim.expiry.as_duration() / 40).clamp(Duration::from_millis(25), Duration::from_secs(1))
 }
 

@@ -42,14 +42,14 @@ impl Cluster {
 
     /// Succeeds if only the primary behind `connection` may grant the lock `name`. It has extended
     /// the lease by a request that was sent at `sent`, and has then reported `info`. Each former
-    /// owner has `patience` to answer.
+    /// owner has `probe_timeout` to answer.
     pub(crate) async fn rule_out_rivals(
         &self,
         name: &LockName,
         connection: &Connection,
         info: &str,
         sent: Instant,
-        patience: Duration,
+        probe_timeout: Duration,
     ) -> Option<()> {
         let slot = slot_of(name.as_str().as_bytes());
         let epoch = connection.epoch.as_ref()?;
@@ -90,15 +90,20 @@ impl Cluster {
 
         // 3. Do the former owners know of the move?
         for (former, _) in former_owners {
-            timeout(patience, self.ask_former_owner(slot, &former, &address))
-                .await
-                .ok()??;
+            timeout(
+                probe_timeout,
+                self.ask_former_owner(slot, &former, &address),
+            )
+            .await
+            .ok()??;
         }
 
         // 4. Do the other primaries name this owner?
         let needs_others = !is_enough(&owner, role(marker_age, false));
-        let is_confirmed =
-            needs_others && self.is_confirmed_by_others(slot, &address, patience).await;
+        let is_confirmed = needs_others
+            && self
+                .is_confirmed_by_others(slot, &address, probe_timeout)
+                .await;
 
         // The decision assumes nothing. The slot may have moved again meanwhile.
         let mut topology = self.topology.lock();
@@ -171,12 +176,12 @@ impl Cluster {
     }
 
     /// Returns true if more than half of the other primaries name `owner` for `slot`, or if there are
-    /// none. Each has `patience` to answer.
+    /// none. Each has `probe_timeout` to answer.
     async fn is_confirmed_by_others(
         &self,
         slot: u16,
         owner: &HostAndPort,
-        patience: Duration,
+        probe_timeout: Duration,
     ) -> bool {
         let others: Vec<HostAndPort> = {
             let topology = self.topology.lock();
@@ -192,7 +197,7 @@ impl Cluster {
         let mut missing = others.len().min(others.len() / 2 + 1);
         for other in &others {
             if missing > 0
-                && let Ok(Some([_, map])) = timeout(patience, self.query_member(other)).await
+                && let Ok(Some([_, map])) = timeout(probe_timeout, self.query_member(other)).await
                 && SlotMap::read(&map, &other.0).is_some_and(|map| map.owner(slot) == Some(owner))
             {
                 missing -= 1;

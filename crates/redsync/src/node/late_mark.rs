@@ -1,6 +1,6 @@
 //! Remembers that a server answers after the timeout (protocol §3).
 //!
-//! A late reply marks the server as slow for a while. That may have been a single stall, so the next
+//! A late reply marks the server as late for a while. That may have been a single stall, so the next
 //! timely reply clears the mark. But if the server is then late again, timely replies no longer do.
 
 use std::sync::atomic::AtomicU64;
@@ -11,7 +11,7 @@ use crate::protocol::Instant;
 use crate::sync::Mutex;
 
 #[derive(Debug, Default)]
-pub(crate) struct Slowness {
+pub(crate) struct LateMark {
     /// When the record is forgotten, in nanoseconds. Replies of a healthy server read nothing else.
     until: AtomicU64,
     record: Mutex<Record>,
@@ -32,8 +32,8 @@ enum Mark {
     Again,
 }
 
-impl Slowness {
-    /// If the server counts as slow, returns how long its longest recent reply took.
+impl LateMark {
+    /// If the server counts as late, returns how long its longest recent reply took.
     pub(crate) fn longest_reply(&self, now: Instant) -> Option<Duration> {
         let record = self.is_remembered(now).then(|| self.record.lock())?;
         (!matches!(record.mark, Mark::Cleared(_))).then_some(record.longest)
@@ -85,7 +85,7 @@ mod tests {
     #[test]
     fn a_timely_reply_clears_only_the_first_mark_of_an_expiry() {
         let at = |seconds| Instant::default() + Duration::from_secs(seconds);
-        let server = Slowness::default();
+        let server = LateMark::default();
 
         let stays_marked = [0, 3, 20].map(|sent| {
             server.record_late(at(sent), at(sent + 1), Duration::from_secs(2));
