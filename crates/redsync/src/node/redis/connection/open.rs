@@ -24,8 +24,6 @@ use crate::runtime::cold;
 pub(crate) struct Connection {
     pub(crate) wire: Arc<Multiplexer>,
     pub(super) silence: Silence,
-    /// True once it has been given up for another reason than its silence.
-    pub(super) is_unusable: AtomicBool,
     pub(crate) capabilities: Capabilities,
     pub(crate) channels: Arc<Channels>,
     /// For each [`Preloaded`] script, whether it has been sent.
@@ -64,7 +62,6 @@ impl Connection {
         Self {
             wire,
             silence: Silence::new(clock::coarse_now()),
-            is_unusable: AtomicBool::new(false),
             capabilities,
             channels,
             preloaded: Default::default(),

@@ -1,14 +1,15 @@
-//! Keeps one connection to a server open, and opens a new one when it is gone. `replacement` decides
-//! when a connection is given up, and `requests` sends the requests on it.
+//! Keeps one connection to a server open, and opens a new one when it is gone. `connections` has
+//! the rules, `replacement` reports a connection's faults to them, and `requests` sends the requests.
 //!
 //! All requests share one multiplexed connection. One task connects at a time. Callers wait for it
 //! before their deadlines begin, and fail fast while the server is known to be down.
 
+mod connections;
 mod replacement;
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
@@ -16,6 +17,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
+use self::connections::{Connections, State};
 pub(crate) use self::replacement::{DEMOTED, LOGGED_OUT, SUBSCRIBED};
 use super::capabilities::Capabilities;
 use super::dial::{DIAL_AGAIN, Dialled, Dialler};
@@ -24,7 +26,7 @@ use super::open::Connection;
 use super::predecessor::Predecessors;
 use super::replicas::Replicas;
 use super::sentinel;
-use super::silence::{LastSilent, Watchers};
+use super::silence::Watchers;
 use super::uptime::UptimeReadings;
 use crate::node::late_mark::LateMark;
 use crate::node::latency::LatencyEstimate;
@@ -51,20 +53,12 @@ pub(crate) struct ReconnectingConnection {
 
 pub(crate) struct Shared {
     pub(crate) dialler: Arc<Dialler>,
-    state: Mutex<State>,
-    /// The last connection that has opened. Lock order: after `state`.
-    latest: Mutex<Weak<Connection>>,
+    connections: Mutex<Connections<Connection, Attempt>>,
     pub(super) late_mark: LateMark,
     watchers: Watchers,
-    /// Lock order: after `state`.
-    last_silent: LastSilent,
     /// The INFO of the current and the previous server. Updated before a connection is used.
     history: ServerHistory,
     readings: UptimeReadings,
-    /// When the rate limit for reconnects permits a full burst again.
-    burst_restored_at: Mutex<Option<Instant>>,
-    /// How many connections in a row were given up because their server refused to write.
-    demotions: AtomicU32,
     /// True if the latest connection led to a genuine Redis or Valkey.
     was_genuine: AtomicBool,
     /// How long the last successful attempt to connect took.
@@ -77,34 +71,12 @@ pub(crate) struct Shared {
     last_reported: Mutex<Option<ServerInfo>>,
 }
 
-enum State {
-    /// No request yet, or the last connection was given up.
-    Idle,
-    /// A task is connecting.
-    Connecting {
-        /// Closed when the task has finished.
-        done: watch::Receiver<()>,
-        /// The error of the previous attempt, if it failed.
-        failed: Option<NodeFault>,
-        since: Instant,
-        /// Where the task runs.
-        runtime: runtime::Id,
-        task: AbortHandle,
-        /// How many attempts in a row have failed before.
-        failures: u32,
-    },
-    Up(Arc<Connection>),
-    Down {
-        fault: NodeFault,
-        failures: u32,
-        retry_at: Instant,
-    },
-}
-
-impl State {
-    fn uses(&self, connection: &Arc<Connection>) -> bool {
-        matches!(self, Self::Up(open) if Arc::ptr_eq(open, connection))
-    }
+/// A task that is connecting.
+struct Attempt {
+    /// Closed when the task has finished.
+    done: watch::Receiver<()>,
+    runtime: runtime::Id,
+    task: AbortHandle,
 }
 
 impl ReconnectingConnection {
@@ -141,14 +113,10 @@ impl ReconnectingConnection {
 
         let shared = Shared {
             dialler: Arc::new(dialler),
-            state: Mutex::new(State::Idle),
-            latest: Mutex::default(),
+            connections: Mutex::new(Connections::new()),
             late_mark: LateMark::default(),
             watchers: Watchers::default(),
-            last_silent: LastSilent::default(),
             history: ServerHistory::default(),
-            burst_restored_at: Mutex::default(),
-            demotions: AtomicU32::new(0),
             readings: UptimeReadings::default(),
             was_genuine: AtomicBool::new(false),
             last_connect_duration: Mutex::default(),
@@ -165,19 +133,15 @@ impl ReconnectingConnection {
     /// Returns the open connection, if there is one.
     #[inline]
     pub(crate) fn current(&self) -> Option<Arc<Connection>> {
-        match &*self.shared.state.lock() {
-            State::Up(connection) => Some(Arc::clone(connection)),
-            State::Idle | State::Connecting { .. } | State::Down { .. } => None,
-        }
+        self.shared.connections.lock().current().cloned()
     }
 
     /// Applies `read` to the capabilities of the open connection, if there is one.
     #[inline]
     pub(crate) fn capabilities<T>(&self, read: impl FnOnce(&Capabilities) -> T) -> Option<T> {
-        match &*self.shared.state.lock() {
-            State::Up(connection) => Some(read(&connection.capabilities)),
-            State::Idle | State::Connecting { .. } | State::Down { .. } => None,
-        }
+        Some(read(
+            &self.shared.connections.lock().current()?.capabilities,
+        ))
     }
 
     /// Waits for a connection for as long as a healthy server may need. The attempt goes on after
@@ -230,8 +194,8 @@ impl ReconnectingConnection {
 
         loop {
             let (mut connecting, failed) = {
-                let mut state = self.shared.state.lock();
-                match &*state {
+                let mut connections = self.shared.connections.lock();
+                match connections.state() {
                     State::Up(connection) => return Ok(Arc::clone(connection)),
                     State::Down {
                         fault, retry_at, ..
@@ -242,7 +206,7 @@ impl ReconnectingConnection {
                     // stalled, the attempt exceeds its limit. Either way, this caller starts a new
                     // attempt.
                     State::Connecting {
-                        done,
+                        attempt: Attempt { done, .. },
                         failed,
                         since,
                         ..
@@ -252,48 +216,16 @@ impl ReconnectingConnection {
                     // This caller's own attempt is gone too: its runtime is ending and drops new
                     // tasks.
                     State::Connecting { .. } if has_tried => {
-                        *state = State::Idle;
+                        connections.cancel();
                         return Err(NodeFault::unreachable("the runtime is shutting down"));
                     }
                     State::Idle | State::Down { .. } | State::Connecting { .. } => {
-                        let (failed, failures) = match &*state {
-                            State::Down {
-                                fault,
-                                failures,
-                                retry_at,
-                            } => (
-                                (retry_at.elapsed() < FAILURE_FORGOTTEN).then(|| fault.clone()),
-                                *failures,
-                            ),
-                            _ => (None, 0),
-                        };
-
-                        let (finished, done) = watch::channel(());
                         has_tried = true;
-                        let since = Instant::now();
-                        let runtime = Handle::current().id();
-                        connection_owners::register(
-                            runtime,
-                            Arc::<Shared>::downgrade(&self.shared),
-                        );
-
-                        let connecting = Arc::clone(&self.shared).connect(failures, finished);
-                        if let Some(latency) = LatencyEstimate::current() {
-                            *self.shared.latency.lock() = Some(latency);
-                        }
-                        let task = cold::spawn(LatencyEstimate::scope(
-                            LatencyEstimate::current(),
-                            connecting,
-                        ));
-                        *state = State::Connecting {
-                            done: done.clone(),
-                            failed: failed.clone(),
-                            since,
-                            runtime,
-                            task: task.abort_handle(),
-                            failures,
-                        };
-                        (done, failed)
+                        let attempt = self.shared.start_attempt();
+                        (
+                            attempt.done.clone(),
+                            connections.begin(attempt, Instant::now()),
+                        )
                     }
                 }
             };
@@ -337,7 +269,8 @@ impl ReconnectingConnection {
 
     /// Returns the connection on which a hung server may still hold a request of the last `time`.
     pub(crate) fn silent_connection(&self, time: Duration) -> Option<Arc<Connection>> {
-        self.shared.last_silent.used_within(time)
+        let connections = self.shared.connections.lock();
+        connections.used_within(time, Instant::now()).cloned()
     }
 
     /// True if requests time out although the server answers them.
@@ -434,41 +367,55 @@ impl ReconnectingConnection {
 }
 
 impl Shared {
+    fn start_attempt(self: &Arc<Self>) -> Attempt {
+        let runtime = Handle::current().id();
+        connection_owners::register(runtime, Arc::<Self>::downgrade(self));
+        if let Some(latency) = LatencyEstimate::current() {
+            *self.latency.lock() = Some(latency);
+        }
+
+        let (finished, done) = watch::channel(());
+        let connecting = Arc::clone(self).connect(finished);
+        let task = cold::spawn(LatencyEstimate::scope(
+            LatencyEstimate::current(),
+            connecting,
+        ));
+        Attempt {
+            done,
+            runtime,
+            task: task.abort_handle(),
+        }
+    }
+
     /// Connects, and stores the outcome in the state. Dropping `finished` wakes the waiting
     /// callers.
-    async fn connect(self: Arc<Self>, failures: u32, finished: watch::Sender<()>) {
+    async fn connect(self: Arc<Self>, finished: watch::Sender<()>) {
         let began = Instant::now();
         let connected = self.dialler.connect().await;
         if connected.is_ok() {
             *self.last_connect_duration.lock() = Some(began.elapsed());
         }
 
-        {
-            let mut state = self.state.lock();
-            // If this task was stalled for long, another attempt has superseded it.
-            let ours = finished.subscribe();
-            if !matches!(&*state, State::Connecting { done, .. } if done.same_channel(&ours)) {
-                return;
-            }
-
-            *state = match &connected {
-                Ok(Dialled {
-                    connection,
-                    server_info,
-                    ..
-                }) => {
-                    *self.latest.lock() = Arc::downgrade(connection);
-                    self.history.record(server_info.clone());
-                    self.was_genuine
-                        .store(connection.capabilities.is_genuine, Ordering::Relaxed);
-                    if let Some(latency) = &*self.latency.lock() {
-                        latency.record_connection();
-                    }
-                    State::Up(Arc::clone(connection))
-                }
-                Err(fault) => down_state(fault.clone(), failures),
-            };
+        let mut connections = self.connections.lock();
+        // If this task was stalled for long, another attempt has superseded it.
+        let is_ours = |attempt: &Attempt| attempt.done.same_channel(&finished.subscribe());
+        if !connections.state().attempt().is_some_and(is_ours) {
+            return;
         }
+
+        let failures = connections.state().failures();
+        let _silent = match &connected {
+            Ok(dialled) => {
+                self.record_server(dialled);
+                connections.opened(Arc::clone(&dialled.connection))
+            }
+            Err(fault) => {
+                let jitter = rand::rng().random_range(0.5..1.0);
+                connections.failed(fault.clone(), jitter, Instant::now());
+                None
+            }
+        };
+        drop(connections);
 
         drop(finished);
         if self.is_reported {
@@ -481,11 +428,20 @@ impl Shared {
             ..
         }) = connected
         {
-            self.last_silent
-                .forget_if(|silent| !Arc::ptr_eq(silent, &connection));
             // Waiters that could not reach the server may retry now.
             self.dialler.interrupt_waiters();
             self.replace_at_end(&connection, is_gone);
+        }
+    }
+
+    /// Records what a new connection has shown of its server. The caller has locked `connections`, so
+    /// that no request uses the connection before.
+    fn record_server(&self, dialled: &Dialled) {
+        self.history.record(dialled.server_info.clone());
+        let is_genuine = dialled.connection.capabilities.is_genuine;
+        self.was_genuine.store(is_genuine, Ordering::Relaxed);
+        if let Some(latency) = &*self.latency.lock() {
+            latency.record_connection();
         }
     }
 
@@ -515,20 +471,6 @@ impl Shared {
     }
 }
 
-/// Returns the state after a failed attempt to connect, with a jittered backoff.
-fn down_state(fault: NodeFault, failures: u32) -> State {
-    let most = MIN_BACKOFF
-        .saturating_mul(1 << failures.min(10))
-        .min(MAX_BACKOFF);
-    let backoff = rand::rng().random_range(most / 2..=most);
-
-    State::Down {
-        fault,
-        failures: failures.saturating_add(1),
-        retry_at: Instant::now() + backoff,
-    }
-}
-
 impl fmt::Display for ReconnectingConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.shared.dialler.address.label)
@@ -545,17 +487,9 @@ impl fmt::Debug for ReconnectingConnection {
 /// one.
 const RECONNECT_GRACE: Duration = Duration::from_millis(30);
 
-/// After this long, a failed attempt to connect says nothing about the next one.
-const FAILURE_FORGOTTEN: Duration = Duration::from_secs(2);
-
 /// A reconnect may take this many times as long as the last connect, plus [`RECONNECT_GRACE`]. If
 /// it takes longer, the server probably hangs, and the request's deadline starts to run.
 const RECONNECT_FACTOR: u32 = 3;
-
-/// The backoff after a failed attempt to connect, during which callers fail at once. It doubles
-/// with each failure, with jitter.
-const MIN_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests {

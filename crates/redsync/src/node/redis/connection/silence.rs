@@ -4,14 +4,12 @@
 //! connection up. If that connection then answers, its server counts as *late*, and may stay silent
 //! for as long as a request's patience. [`LateMark`] says when that ends.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use tokio::task::AbortHandle;
 
-use super::open::Connection;
 use crate::node::late_mark::LateMark;
 use crate::protocol::Instant;
 use crate::sync::Mutex;
@@ -57,30 +55,6 @@ impl Watchers {
             last.replace(task)
         };
         replaced.inspect(|task| task.abort());
-    }
-}
-
-/// The last connection that was given up for its silence, until the server answers on this or on
-/// another one. A hung server executes its requests when it resumes, and only a request on the same
-/// connection is certain to follow them.
-#[derive(Default)]
-pub(super) struct LastSilent(Mutex<Option<(Arc<Connection>, std::time::Instant)>>);
-
-impl LastSilent {
-    pub(super) fn keep(&self, connection: &Arc<Connection>) {
-        let kept = (Arc::clone(connection), std::time::Instant::now());
-        let _former = self.0.lock().replace(kept);
-    }
-
-    pub(super) fn forget_if(&self, is_done: impl FnOnce(&Arc<Connection>) -> bool) {
-        let _former = self.0.lock().take_if(|(kept, _)| is_done(kept));
-    }
-
-    /// Returns the connection if it was still in use within the last `time`.
-    pub(super) fn used_within(&self, time: Duration) -> Option<Arc<Connection>> {
-        let kept = self.0.lock();
-        let (connection, given_up) = kept.as_ref()?;
-        (given_up.elapsed() <= time).then(|| Arc::clone(connection))
     }
 }
 

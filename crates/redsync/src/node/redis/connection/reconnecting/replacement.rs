@@ -1,8 +1,8 @@
-//! Decides when a connection is given up, so that the next caller opens a new one.
+//! Reports to [`Connections`](super::Connections) what happens to a connection, and acts on its
+//! decisions.
 //!
 //! A connection is replaced if it breaks, if it leaves requests unanswered, or if its server refuses
-//! to write and may have been demoted. A silent connection is taken back if it answers before
-//! another is open. Replacements are rate-limited.
+//! to write. A task waits for the next reply on a silent connection, which may then be taken back.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use tokio::runtime;
 use tokio::sync::watch;
 
-use super::{Shared, State};
+use super::Shared;
+use super::connections::{Reason, State};
 use crate::node::NodeFault;
 use crate::node::redis::connection::dial::MAX_FAILED_SUBSCRIPTIONS;
 use crate::node::redis::connection::open::Connection;
@@ -84,7 +85,7 @@ impl Shared {
         timeout: Timeout,
     ) {
         let replies = connection.wire.replies();
-        if !self.state.lock().uses(connection)
+        if !self.connections.lock().uses(connection)
             || !connection
                 .silence
                 .record_timeout(timeout, replies, &self.late_mark)
@@ -93,10 +94,7 @@ impl Shared {
         }
 
         let next_reply = connection.wire.follow(replies);
-        self.give_up(connection, || {
-            self.last_silent.keep(connection);
-            self.state_after_replacement(None)
-        });
+        self.give_up(connection, Reason::Silent, None);
 
         let (shared, silent) = (Arc::downgrade(self), Arc::clone(connection));
         let watcher = cold::spawn_in(&connection.runtime, async move {
@@ -114,64 +112,30 @@ impl Shared {
     }
 
     /// Uses a connection again that has ended its silence.
-    ///
-    /// SAFETY RULE (protocol §5): not once another has opened, because the uptime that the client
-    /// knows is then that of the other's server.
     #[cold]
     fn take_back(&self, connection: &Arc<Connection>) {
-        let former = {
-            let mut state = self.state.lock();
-            let is_latest = self.latest.lock().as_ptr() == Arc::as_ptr(connection);
-            if !is_latest
-                || state.uses(connection)
-                || connection.is_unusable.load(Ordering::Relaxed)
-            {
-                return;
-            }
-            self.last_silent.forget_if(|_| true);
-            std::mem::replace(&mut *state, State::Up(Arc::clone(connection)))
+        let Some(former) = self.connections.lock().answered(connection) else {
+            return;
         };
 
-        if let State::Connecting { task, .. } = &former {
+        if let Some(attempt) = former.attempt() {
             // That also wakes the callers that wait for it.
-            task.abort();
+            attempt.task.abort();
         }
-        if let State::Connecting { failures, .. } | State::Down { failures, .. } = former
-            && failures > 0
-            && self.is_reported
-        {
-            events::connected(&self.dialler.address.label, failures);
+        if former.failures() > 0 && self.is_reported {
+            events::connected(&self.dialler.address.label, former.failures());
         }
         // Waiters that could not reach the server may retry now.
         self.dialler.interrupt_waiters();
     }
 
-    /// Gives up the connection to a server that refused to write. It may have been demoted, and its
-    /// connections can stay open although its name, or a proxy's address, leads to a new primary.
+    /// Gives up the connection to a server that refused to write.
     pub(in crate::node::redis::connection) fn refused_to_write(
         &self,
         connection: &Arc<Connection>,
     ) {
         let age = connection.since.elapsed();
-        let demotions = if age >= DEMOTED_BACKOFF_RESET {
-            0
-        } else {
-            self.demotions.load(Ordering::Relaxed)
-        };
-        let pause = match demotions {
-            0 => Duration::ZERO,
-            more => MIN_DEMOTED_BACKOFF
-                .saturating_mul(1 << (more - 1).min(10))
-                .min(MAX_DEMOTED_BACKOFF),
-        };
-
-        if age < pause || !self.state.lock().uses(connection) {
-            return;
-        }
-
-        self.demotions
-            .store(demotions.saturating_add(1), Ordering::Relaxed);
-        self.replace(connection, None);
+        self.give_up(connection, Reason::RefusedWrite(age), None);
     }
 
     /// Gives a new connection up when its server closes it, or when the current runtime ends.
@@ -191,46 +155,22 @@ impl Shared {
 
     /// Gives a connection up. `why` is the cause, if it is known. The next caller opens a new one.
     pub(crate) fn replace(&self, gone: &Arc<Connection>, why: Option<&NodeFault>) {
-        self.give_up_for_good(gone, || self.state_after_replacement(why));
+        self.give_up(gone, Reason::Broken, why);
     }
 
-    fn state_after_replacement(&self, why: Option<&NodeFault>) -> State {
-        let Some(retry_at) = self.count_replacement() else {
-            return State::Idle;
+    fn give_up(&self, gone: &Arc<Connection>, reason: Reason, why: Option<&NodeFault>) {
+        let fault = || {
+            let is_too_large = why.is_some_and(NodeFault::is_reply_too_large);
+            let why = why.map(|fault| format!(": {fault}")).unwrap_or_default();
+            let fault = NodeFault::unreachable(format!("{KEEPS_BREAKING}{why}"));
+            self.dialler
+                .name_server(fault.with_reply_too_large(is_too_large))
         };
-        let is_too_large = why.is_some_and(NodeFault::is_reply_too_large);
-        let why = why.map(|fault| format!(": {fault}")).unwrap_or_default();
-        let fault = NodeFault::unreachable(format!("{KEEPS_BREAKING}{why}"))
-            .with_reply_too_large(is_too_large);
-        State::Down {
-            fault: self.dialler.name_server(fault),
-            failures: 0,
-            retry_at,
-        }
-    }
-
-    /// Gives up a connection whose runtime has ended. That says nothing about its server, so the
-    /// rate limit does not count it.
-    fn lose_runtime(&self, gone: &Arc<Connection>) {
-        self.give_up_for_good(gone, || State::Idle);
-    }
-
-    fn give_up_for_good(&self, gone: &Arc<Connection>, next: impl FnOnce() -> State) {
-        gone.is_unusable.store(true, Ordering::Relaxed);
-        self.give_up(gone, next);
-        self.last_silent
-            .forget_if(|silent| Arc::ptr_eq(silent, gone));
-    }
-
-    /// Changes the state, unless this connection has already been replaced.
-    fn give_up(&self, gone: &Arc<Connection>, next: impl FnOnce() -> State) {
         {
-            let mut state = self.state.lock();
-            if !state.uses(gone) {
+            let mut connections = self.connections.lock();
+            if !connections.give_up(gone, reason, fault, Instant::now()) {
                 return;
             }
-            *state = next();
-
             self.history.record_end();
             if gone.since.elapsed() >= SUBSCRIBE_RETRY && !gone.capabilities.has_pushes {
                 self.dialler
@@ -240,32 +180,17 @@ impl Shared {
         }
         self.dialler.interrupt_waiters();
     }
-
-    /// Counts a replaced connection. If there were too many, returns when the next caller may
-    /// connect.
-    fn count_replacement(&self) -> Option<Instant> {
-        let mut burst_restored_at = self.burst_restored_at.lock();
-        let now = Instant::now();
-        let full_at =
-            burst_restored_at.map_or(now, |full_at| full_at.max(now)) + RECONNECT_INTERVAL;
-        *burst_restored_at = Some(full_at);
-
-        let wait = full_at
-            .saturating_duration_since(now)
-            .checked_sub(RECONNECT_INTERVAL * RECONNECT_BURST)?;
-        Some(now + wait)
-    }
 }
 
 impl ConnectionOwner for Shared {
     fn leave(&self, ending: runtime::Id) {
-        let mut state = self.state.lock();
-        match &*state {
-            State::Connecting { runtime, .. } if *runtime == ending => *state = State::Idle,
+        let mut connections = self.connections.lock();
+        match connections.state() {
+            State::Connecting { attempt, .. } if attempt.runtime == ending => connections.cancel(),
             State::Up(connection) if connection.runtime.id() == ending => {
                 let connection = Arc::clone(connection);
-                drop(state);
-                self.lose_runtime(&connection);
+                drop(connections);
+                self.give_up(&connection, Reason::RuntimeEnded, None);
             }
             _ => {}
         }
@@ -298,7 +223,7 @@ impl ReplaceOnDrop {
 impl Drop for ReplaceOnDrop {
     fn drop(&mut self) {
         if let Some((shared, connection)) = self.upgrade() {
-            shared.lose_runtime(&connection);
+            shared.give_up(&connection, Reason::RuntimeEnded, None);
         }
     }
 }
@@ -320,21 +245,7 @@ pub(crate) const SUBSCRIBED: &str = "SUBSCRIBED";
 /// expired token does.
 pub(crate) const LOGGED_OUT: &str = "NOAUTH";
 
-/// Reconnects are rate-limited: a burst of this many, then one per [`RECONNECT_INTERVAL`]. Some
-/// servers accept every connection and then break it.
-const RECONNECT_BURST: u32 = 32;
-const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
-
-/// A connection is replaced when its server refuses to write, because the host name may lead to a
-/// new primary by now. If the next server refuses too, its connection is kept for at least this
-/// long. That backoff doubles with each refusal.
-const MIN_DEMOTED_BACKOFF: Duration = Duration::from_millis(250);
-const MAX_DEMOTED_BACKOFF: Duration = Duration::from_secs(1);
-
 /// If a connection without pushes has lasted this long, the next one tries a subscription again.
 const SUBSCRIBE_RETRY: Duration = Duration::from_secs(60);
-
-/// A refusal on a connection of this age resets the backoff.
-const DEMOTED_BACKOFF_RESET: Duration = Duration::from_secs(30);
 
 const KEEPS_BREAKING: &str = "the connection keeps breaking soon after it is made";

@@ -1,0 +1,346 @@
+//! Decides which connection to a server is in use: when one is opened, given up or taken back.
+//!
+//! This file does no I/O and reads no clock. Its caller reports each event with the time, and acts on the
+//! result. Only the count of a connection's timeouts is elsewhere, in `silence`, so that a healthy
+//! reply takes no lock.
+
+use std::mem::replace;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::node::NodeFault;
+
+/// The connections to one server. `C` is a connection, and `A` an attempt to open one.
+///
+/// No method closes a connection. It returns those that it no longer needs, so that the caller can drop
+/// them after unlocking.
+pub(super) struct Connections<C, A> {
+    state: State<C, A>,
+    /// The last connection that has opened, while it is given up only for its silence, and since when.
+    silent: Option<(Arc<C>, Instant)>,
+    /// When the rate limit for reconnects permits a full burst again.
+    burst_restored_at: Option<Instant>,
+    /// How many connections in a row were given up because their server refused to write.
+    demotions: u32,
+}
+
+pub(super) enum State<C, A> {
+    /// No request yet, or the last connection was given up.
+    Idle,
+    Connecting {
+        attempt: A,
+        since: Instant,
+        /// The fault of the previous attempt, if that has failed a moment ago.
+        failed: Option<NodeFault>,
+        /// How many attempts in a row have failed before.
+        failures: u32,
+    },
+    Up(Arc<C>),
+    Down {
+        fault: NodeFault,
+        failures: u32,
+        retry_at: Instant,
+    },
+}
+
+/// Why a connection should be given up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reason {
+    /// It seems dead, but may still answer.
+    Silent,
+    Broken,
+    /// Its server has refused to write, and may have been demoted. Its name, or a proxy's address, may
+    /// lead to a new primary by now. The connection has this age.
+    RefusedWrite(Duration),
+    /// This says nothing about its server, so the rate limit does not count it.
+    RuntimeEnded,
+}
+
+impl<C, A> Connections<C, A> {
+    pub(super) const fn new() -> Self {
+        Self {
+            state: State::Idle,
+            silent: None,
+            burst_restored_at: None,
+            demotions: 0,
+        }
+    }
+
+    pub(super) const fn state(&self) -> &State<C, A> {
+        &self.state
+    }
+
+    #[inline]
+    pub(super) const fn current(&self) -> Option<&Arc<C>> {
+        match &self.state {
+            State::Up(connection) => Some(connection),
+            _ => None,
+        }
+    }
+
+    pub(super) fn uses(&self, connection: &Arc<C>) -> bool {
+        self.current().is_some_and(|it| Arc::ptr_eq(it, connection))
+    }
+
+    /// Returns the connection that may still carry a request of the last `time`, although it is no
+    /// longer in use. Only a request on the same connection is certain to follow that one.
+    pub(super) fn used_within(&self, time: Duration, now: Instant) -> Option<&Arc<C>> {
+        let (connection, given_up) = self.silent.as_ref()?;
+        (now.duration_since(*given_up) <= time).then_some(connection)
+    }
+
+    /// Records that an attempt begins. Returns the fault of the previous one, if that is recent.
+    pub(super) fn begin(&mut self, attempt: A, now: Instant) -> Option<NodeFault> {
+        let (failed, failures) = match &self.state {
+            State::Down {
+                fault,
+                failures,
+                retry_at,
+            } => (
+                (now < *retry_at + FAILURE_FORGOTTEN).then(|| fault.clone()),
+                *failures,
+            ),
+            _ => (None, 0),
+        };
+        self.state = State::Connecting {
+            attempt,
+            since: now,
+            failed: failed.clone(),
+            failures,
+        };
+        failed
+    }
+
+    /// Forgets the attempt, whose runtime is ending.
+    pub(super) fn cancel(&mut self) {
+        self.state = State::Idle;
+    }
+
+    /// Records that the attempt has failed, and starts a backoff. `jitter` is between 0.5 and 1.
+    pub(super) fn failed(&mut self, fault: NodeFault, jitter: f64, now: Instant) {
+        let failures = self.state.failures();
+        self.state = State::Down {
+            fault,
+            failures: failures.saturating_add(1),
+            retry_at: now
+                + doubled(MIN_BACKOFF, failures)
+                    .min(MAX_BACKOFF)
+                    .mul_f64(jitter),
+        };
+    }
+
+    /// Uses the connection that the attempt has opened. Returns the silent one.
+    ///
+    /// SAFETY RULE (protocol §5): that one is never taken back now, because the uptime that the client
+    /// knows is that of the new connection's server.
+    pub(super) fn opened(&mut self, connection: Arc<C>) -> Option<Arc<C>> {
+        self.state = State::Up(connection);
+        Some(self.silent.take()?.0)
+    }
+
+    /// Stops using `connection`. Returns false if it was not in use, or if it stays. If too many have
+    /// been given up, callers get `fault` for a while.
+    pub(super) fn give_up(
+        &mut self,
+        connection: &Arc<C>,
+        reason: Reason,
+        fault: impl FnOnce() -> NodeFault,
+        now: Instant,
+    ) -> bool {
+        if matches!(reason, Reason::Broken | Reason::RuntimeEnded) {
+            self.silent.take_if(|(it, _)| Arc::ptr_eq(it, connection));
+        }
+        if !self.uses(connection) {
+            return false;
+        }
+        match reason {
+            Reason::Silent => self.silent = Some((Arc::clone(connection), now)),
+            Reason::RefusedWrite(age) if !self.count_demotion(age) => return false,
+            _ => {}
+        }
+
+        self.state = State::Idle;
+        if reason != Reason::RuntimeEnded
+            && let Some(retry_at) = self.count_replacement(now)
+        {
+            self.state = State::Down {
+                fault: fault(),
+                failures: 0,
+                retry_at,
+            };
+        }
+        true
+    }
+
+    /// Takes `connection` back if it is the silent one. Returns the state that this ends.
+    pub(super) fn answered(&mut self, connection: &Arc<C>) -> Option<State<C, A>> {
+        let (silent, _) = self.silent.take_if(|(it, _)| Arc::ptr_eq(it, connection))?;
+        Some(replace(&mut self.state, State::Up(silent)))
+    }
+
+    /// Counts a refused write on a connection of this `age`. Returns false if it is too young to go.
+    fn count_demotion(&mut self, age: Duration) -> bool {
+        if age >= DEMOTED_BACKOFF_RESET {
+            self.demotions = 0;
+        }
+        let is_due = self.demotions == 0
+            || age >= doubled(MIN_DEMOTED_BACKOFF, self.demotions - 1).min(MAX_DEMOTED_BACKOFF);
+        self.demotions = self.demotions.saturating_add(is_due.into());
+        is_due
+    }
+
+    /// Counts a replaced connection. If there were too many, returns when the next caller may
+    /// connect.
+    fn count_replacement(&mut self, now: Instant) -> Option<Instant> {
+        let full_at = self.burst_restored_at.map_or(now, |at| at.max(now)) + RECONNECT_INTERVAL;
+        self.burst_restored_at = Some(full_at);
+        Some(now + (full_at - now).checked_sub(RECONNECT_INTERVAL * RECONNECT_BURST)?)
+    }
+}
+
+impl<C, A> State<C, A> {
+    /// Returns how many attempts in a row have failed.
+    pub(super) const fn failures(&self) -> u32 {
+        match self {
+            Self::Connecting { failures, .. } | Self::Down { failures, .. } => *failures,
+            Self::Idle | Self::Up(_) => 0,
+        }
+    }
+
+    pub(super) const fn attempt(&self) -> Option<&A> {
+        match self {
+            Self::Connecting { attempt, .. } => Some(attempt),
+            _ => None,
+        }
+    }
+}
+
+fn doubled(first: Duration, times: u32) -> Duration {
+    first.saturating_mul(1 << times.min(10))
+}
+
+/// The backoff after a failed attempt to connect, during which callers fail at once. It doubles
+/// with each failure.
+const MIN_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_millis(500);
+
+/// After this long, a failed attempt to connect says nothing about the next one.
+const FAILURE_FORGOTTEN: Duration = Duration::from_secs(2);
+
+/// Reconnects are rate-limited: a burst of this many, then one per [`RECONNECT_INTERVAL`]. Some
+/// servers accept every connection and then break it.
+const RECONNECT_BURST: u32 = 32;
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// If the next server refuses to write too, its connection is kept for at least this long. That
+/// backoff doubles with each refusal.
+const MIN_DEMOTED_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_DEMOTED_BACKOFF: Duration = Duration::from_secs(1);
+
+/// A refusal on a connection of this age resets the backoff.
+const DEMOTED_BACKOFF_RESET: Duration = Duration::from_secs(30);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_series_of_events_leaves_the_right_connection_in_use() {
+        let table = [
+            ("open 1", "up 1"),
+            ("open 1, break 1", "idle"),
+            ("open 1, break 1, answer 1", "idle"),
+            ("open 1, break 1, open 2, break 1, silent 1", "up 2"),
+            ("open 1, silent 1", "idle, recalls on 1"),
+            ("open 1, silent 1, wait 1001", "idle"),
+            ("open 1, silent 1, answer 1", "up 1"),
+            ("open 1, silent 1, dial, answer 1", "up 1"),
+            ("open 1, silent 1, dial, fail, answer 1", "up 1"),
+            ("open 1, silent 1, refuse 1, answer 1", "up 1"),
+            ("open 1, silent 1, break 1, answer 1", "idle"),
+            ("open 1, silent 1, end 1, answer 1", "idle"),
+            ("open 1, silent 1, open 2, answer 1", "up 2"),
+            ("open 1, silent 1, open 2, break 2, answer 1", "idle"),
+            (
+                "open 1, silent 1, open 2, silent 2, answer 1",
+                "idle, recalls on 2",
+            ),
+            (
+                "open 1, silent 1, open 2, silent 2, break 1, answer 2",
+                "up 2",
+            ),
+            ("open 1, refuse 1, answer 1", "idle"),
+            ("open 1, refuse 1, open 2, wait 249, refuse 2", "up 2"),
+            (
+                "open 1, refuse 1, open 2, refuse 2, wait 250, refuse 2",
+                "idle",
+            ),
+            (
+                "open 1, refuse 1, open 2, wait 250, refuse 2, open 3, wait 499, refuse 3",
+                "up 3",
+            ),
+            (
+                "open 1, refuse 1, open 2, wait 30000, refuse 2, open 3, wait 250, refuse 3",
+                "idle",
+            ),
+            ("dial, fail", "down for 20ms"),
+            ("dial, fail, dial, fail", "down for 40ms"),
+            (&"dial, fail, ".repeat(40), "down for 500ms"),
+            (
+                "dial, fail, dial, open 1, break 1, dial, fail",
+                "down for 20ms",
+            ),
+            ("dial, fail, wait 2019, dial", "connecting after a fault"),
+            ("dial, fail, wait 2020, dial", "connecting"),
+            (&"open 1, break 1, ".repeat(31), "idle"),
+            (&"open 1, break 1, ".repeat(33), "down for 100ms"),
+            (&"open 1, wait 100, break 1, ".repeat(40), "idle"),
+            (&"open 1, end 1, ".repeat(40), "idle"),
+        ];
+        for (events, expected) in table {
+            assert_eq!(state_after(events), expected, "{events}");
+        }
+    }
+
+    /// The number of an event is that of a connection, or a time in milliseconds.
+    fn state_after(events: &str) -> String {
+        let all = [0, 1, 2, 3].map(Arc::new);
+        let mut connections = Connections::new();
+        let mut now = Instant::now();
+        let mut opened_at = now;
+        let fault = || NodeFault::unreachable("down");
+
+        for event in events.split_terminator(", ") {
+            let (verb, number) = event.split_once(' ').unwrap_or((event, "0"));
+            let number: usize = number.parse().unwrap();
+            let mut give_up = |reason| _ = connections.give_up(&all[number], reason, fault, now);
+            match verb {
+                "silent" => give_up(Reason::Silent),
+                "break" => give_up(Reason::Broken),
+                "refuse" => give_up(Reason::RefusedWrite(now - opened_at)),
+                "end" => give_up(Reason::RuntimeEnded),
+                "answer" => _ = connections.answered(&all[number]),
+                "dial" => _ = connections.begin((), now),
+                "fail" => connections.failed(fault(), 1.0, now),
+                "open" => {
+                    connections.opened(Arc::clone(&all[number]));
+                    opened_at = now;
+                }
+                "wait" => now += Duration::from_millis(number as u64),
+                _ => panic!("unknown event: {event}"),
+            }
+        }
+
+        let state = match connections.state() {
+            State::Idle => "idle".to_owned(),
+            State::Connecting { failed: None, .. } => "connecting".to_owned(),
+            State::Connecting { .. } => "connecting after a fault".to_owned(),
+            State::Up(number) => format!("up {number}"),
+            State::Down { retry_at, .. } => format!("down for {:?}", *retry_at - now),
+        };
+        match connections.used_within(Duration::from_secs(1), now) {
+            Some(number) => format!("{state}, recalls on {number}"),
+            None => state,
+        }
+    }
+}
