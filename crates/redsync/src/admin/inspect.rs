@@ -84,7 +84,8 @@ impl Redsync {
     /// evicts keys forgets leases.
     ///
     /// The event `node is unfit to hold locks` reports the same each time a connection is made.
-    /// Nodes that do not answer within a second are left out.
+    /// A Redis node reports what it saw when it connected, so a setting that has changed since shows
+    /// only on a new client. Nodes that do not answer within a second are left out.
     ///
     /// # Errors
     ///

@@ -143,6 +143,7 @@ pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, NodeFault>> + Sen
 /// | [`may_fail_over`](Node::may_fail_over) | **A failover can give a lock two holders.** |
 /// | `server_run`, which is hidden: `self.inner.server_run()` | **On a single server, a waiter does not notice a restart,** and may get a lock that is held. |
 /// | [`connecting`](Node::connecting) | Connecting counts against the timeout of a request. |
+/// | `recall`, which is hidden: `self.inner.recall(name, token, succession, age)` | An attempt that fails on a hung server can leave its lock taken for one expiry. |
 /// | [`offer`](Node::offer), [`holders`](Node::holders) | Semaphores are slower. |
 ///
 /// Put `#[deny(clippy::missing_trait_methods)]` on the wrapper's `impl Node`, so that Clippy reports

@@ -23,7 +23,7 @@ mod wire;
 use std::fmt;
 use std::future::ready;
 use std::sync::Weak;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use self::config::address;
 use self::config::credentials::CredentialsFn;
@@ -225,7 +225,7 @@ impl Node for RedisNode {
     }
 
     fn server_run(&self) -> Option<ServerRun> {
-        self.route.known_info()?.generation(Instant::now())
+        self.route.single()?.server_run()
     }
 
     fn health_warnings(&self) -> Answer<'_, Vec<String>> {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize};
 
+use super::handshake::HandshakeMode;
 use crate::node::redis::dialect::info::{DeleteIf, ServerInfo};
 use crate::node::redis::dialect::slots::field_value;
 use crate::node::redis::wire::Value;
@@ -39,6 +40,10 @@ pub(crate) struct Capabilities {
     pub(crate) checks_each_grant: bool,
     /// The server's own command to delete a key that has a certain value, if it has one.
     pub(crate) delete_if: Option<DeleteIf>,
+    pub(super) handshake: HandshakeMode,
+    /// How many things it lacks for a reason that may pass: each step by which the handshake was
+    /// reduced, the pushes, and the proof that the server is genuine.
+    pub(super) flaws: u8,
 
     // Probes, which run when their capability is needed.
     /// Whether `SET` with both `NX` and `GET` returns the value of a key that exists. Redis 6
@@ -102,6 +107,8 @@ impl Capabilities {
             is_genuine,
             is_cluster: server_info.map_or(says_cluster, |server_info| server_info.is_cluster),
             has_pushes: hello.is_some(),
+            handshake: HandshakeMode::Full,
+            flaws: 0,
             needs_sources: false,
             has_left_database: false,
             has_lax_scripts: lax.is_some(),
@@ -114,6 +121,18 @@ impl Capabilities {
             unsharded: DeferredProbe::untested_if(is_genuine && !says_cluster),
             keeps_hash_tags: DeferredProbe::untested_if(is_genuine),
         }
+    }
+
+    /// Records the reply to the probe of `counts_receivers`, which has followed a subscription.
+    pub(super) fn record_echo(&self, echo: &Value) {
+        if let Value::Error(error) = echo
+            && error.code() == "NOPERM"
+            && error.details().contains("key")
+        {
+            self.is_echo_denied.store(true, Relaxed);
+        }
+        self.counts_receivers
+            .settle(matches!(echo, Value::Int(1..)));
     }
 
     /// True if one script may serve several locks, and a release may do without a script.

@@ -17,6 +17,7 @@ use super::capabilities::{Capabilities, Probe};
 use super::databases::follow_scripts;
 use super::epoch::{EpochSource, PrimaryEpoch};
 use super::handshake::{Established, Handshake, HandshakeMode, RawConnection};
+use super::membership::Membership;
 use super::open::{Connection, ConnectionDriver};
 use super::predecessor::Predecessors;
 use crate::events;
@@ -29,7 +30,8 @@ use crate::node::redis::config::credentials::Credentials;
 use crate::node::redis::config::lookups::{LOOKUP_TIMEOUT, Lookups};
 use crate::node::redis::dialect::client::{Command, Reply};
 use crate::node::redis::dialect::faults::{
-    UNDER_SENTINEL, disconnect_before_use, is_denial, no_scripts, scripts_denied,
+    UNDER_SENTINEL, disconnect_before_use, is_denial, is_for_subscriptions_only, no_scripts,
+    scripts_denied,
 };
 use crate::node::redis::dialect::info::{self, ServerInfo};
 use crate::node::redis::dialect::keys::Key;
@@ -66,6 +68,11 @@ pub(crate) struct Dialler {
     /// How many subscriptions in a row have broken their connection. Once this reaches
     /// [`MAX_FAILED_SUBSCRIPTIONS`], waiters poll the server.
     pub(crate) failed_subscriptions: AtomicU32,
+    pub(super) last_subscription: Mutex<Option<Command>>,
+    /// True once a connection has led to a genuine Redis or Valkey.
+    pub(super) expects_genuine: AtomicBool,
+    /// Present for a member of a cluster.
+    pub(super) membership: Option<Arc<Membership>>,
     pub(crate) lookups: Lookups,
     pub(crate) predecessors: Arc<Predecessors>,
 }
@@ -90,6 +97,9 @@ impl Dialler {
             is_connected: AtomicBool::new(false),
             named_primary: Mutex::default(),
             failed_subscriptions: AtomicU32::new(0),
+            last_subscription: Mutex::default(),
+            expects_genuine: AtomicBool::new(false),
+            membership: None,
             lookups: Lookups::default(),
             predecessors,
         }
@@ -161,7 +171,7 @@ impl Dialler {
                 // every connection.
                 let dial = LatencyEstimate::scope(
                     LatencyEstimate::current().filter(|_| attempts.is_empty()),
-                    Arc::clone(self).dial(),
+                    Arc::clone(self).dial(None),
                 );
                 let dial: Cold<'static, _> = Box::pin(self.lookups.scope(dial));
                 attempts.push_back(dialling.spawn(dial));
@@ -216,8 +226,20 @@ impl Dialler {
         Err(NodeFault::unreachable(message))
     }
 
-    /// Makes one attempt to connect.
-    async fn dial(self: Arc<Self>) -> Result<Dialled, NodeFault> {
+    /// Makes one attempt to connect. With `better_than`, it has to improve on a connection with that
+    /// handshake, and tests whether subscriptions work again.
+    #[inline(never)]
+    pub(super) fn dial(
+        self: Arc<Self>,
+        better_than: Option<HandshakeMode>,
+    ) -> Cold<'static, Result<Dialled, NodeFault>> {
+        Box::pin(self.open(better_than))
+    }
+
+    async fn open(
+        self: Arc<Self>,
+        better_than: Option<HandshakeMode>,
+    ) -> Result<Dialled, NodeFault> {
         let Address {
             target,
             login,
@@ -249,6 +271,7 @@ impl Dialler {
             account,
             commands: &commands,
             fallback: Some(&probe),
+            better_than,
             on_connected,
         };
         let established = handshake.perform().await.map_err(|fault| {
@@ -290,8 +313,19 @@ impl Dialler {
         let product = server_info.as_ref().map(|server_info| server_info.product);
         capabilities.has_left_database = follow_scripts(&mut open, product, account).await?;
 
-        capabilities.has_pushes &=
-            self.failed_subscriptions.load(Ordering::Relaxed) < MAX_FAILED_SUBSCRIPTIONS;
+        capabilities.handshake = mode;
+        let was_better = !capabilities.is_genuine && self.expects_genuine.load(Ordering::Relaxed);
+        capabilities.flaws = mode as u8 - u8::from(login.is_resp2) + u8::from(was_better);
+        if capabilities.has_pushes
+            && self.failed_subscriptions.load(Ordering::Relaxed) >= MAX_FAILED_SUBSCRIPTIONS
+        {
+            if better_than.is_some() {
+                self.test_subscription(&mut open, &probe).await?;
+            } else {
+                capabilities.has_pushes = false;
+                capabilities.flaws += 1;
+            }
+        }
         if !endpoint.is_verified() {
             server_info.get_or_insert_default().warn_unverified();
         }
@@ -353,6 +387,7 @@ impl Dialler {
                     first_info: server_info.clone(),
                     endpoint,
                     predecessors,
+                    membership: self.membership.clone(),
                     sentinels,
                     is_cluster,
                     is_genuine,
@@ -368,6 +403,27 @@ impl Dialler {
             is_gone,
             server_info,
         })
+    }
+
+    /// Repeats the last subscription on a connection that carries no requests yet. Fails if that breaks
+    /// it, or if it then refuses `probe`.
+    async fn test_subscription(
+        &self,
+        open: &mut RawConnection,
+        probe: &Command,
+    ) -> Result<(), NodeFault> {
+        let subscribe = self.last_subscription.lock().clone();
+        for command in subscribe.iter().chain([probe]) {
+            let reply = open.request(command).await;
+            let reply = reply.map_err(|error| disconnect_before_use(&error))?;
+            if matches!(reply, Value::Error(error) if is_for_subscriptions_only(&error)) {
+                return Err(NodeFault::unreachable(
+                    "a subscription blocks its connection",
+                ));
+            }
+        }
+        self.failed_subscriptions.store(0, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Returns the handler for the server's pushes. Waiters must confirm a pushed grant unless the
@@ -439,7 +495,7 @@ async fn check_scripts(
 }
 
 /// A key that never exists.
-const PROBE_KEY: Key<'_> = ["{}:redsync:none", "", ""];
+pub(super) const PROBE_KEY: Key<'_> = ["{}:redsync:none", "", ""];
 
 /// Returns the commands of the handshake. They fit into the ten segments that TCP sends before it
 /// waits for a reply.

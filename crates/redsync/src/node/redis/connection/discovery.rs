@@ -59,6 +59,7 @@ fn plain_handshake<'a>(
         account,
         commands,
         fallback: None,
+        better_than: None,
         on_connected: &|| (),
     }
 }

@@ -20,6 +20,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::membership::Membership;
 use super::predecessor::{Predecessor, Predecessors, parse_incarnation};
 use super::sentinel::{LEFT_WITHIN, Sentinels};
 use crate::clock::{Clock, SystemClock};
@@ -58,6 +59,8 @@ pub(crate) struct PrimaryEpoch {
     pub(super) first_info: Option<ServerInfo>,
     /// True if the server has redirected the first request for the marker.
     pub(super) began_without_marker: bool,
+    /// True if the server knew no slots at the handshake, so that its cluster is unknown.
+    pub(super) began_outside_cluster: bool,
     predecessors: Arc<Predecessors>,
     /// The start of the epoch. `None` if the server did not report it.
     known: Mutex<Option<EpochStart>>,
@@ -119,6 +122,7 @@ impl EpochStart {
 pub(crate) struct EpochSource {
     pub(crate) endpoint: Endpoint,
     pub(crate) predecessors: Arc<Predecessors>,
+    pub(crate) membership: Option<Arc<Membership>>,
     pub(crate) sentinels: Option<Sentinels>,
     pub(crate) first_info: Option<ServerInfo>,
     pub(crate) is_cluster: bool,
@@ -189,6 +193,7 @@ impl PrimaryEpoch {
             predecessors,
             sentinels,
             first_info,
+            membership,
             mut is_cluster,
             cut_off,
             ..
@@ -200,7 +205,7 @@ impl PrimaryEpoch {
             ..Self::new(MARKER.to_owned(), Duration::ZERO, endpoint, predecessors)
         };
 
-        let mut slot_fault = None;
+        let (mut slot_fault, mut knows_no_slots) = (None, false);
         loop {
             // `Ok` is the user's override. `Err` is no failure: it holds a future that reads the
             // server's setting. Its `CONFIG GET` is sent now, to share a round trip with the
@@ -209,7 +214,12 @@ impl PrimaryEpoch {
             if is_cluster {
                 let id = send(Command::new("CLUSTER").arg("MYID"));
                 let map = send(Command::new("CLUSTER").arg("SLOTS"));
-                let slot = match epoch.home_slot(&id.await?, &map.await?, account) {
+                let (id, map) = (id.await?, map.await?);
+                if let Some(membership) = &membership {
+                    membership.refuse_stranger(&map, &epoch.endpoint).await?;
+                    knows_no_slots = matches!(&map, Value::Array(ranges) if ranges.is_empty());
+                }
+                let slot = match epoch.home_slot(&id, &map, account) {
                     Ok(slot) => slot,
                     // A member that does not say which slots it serves may serve all of them.
                     Err(fault) => {
@@ -249,6 +259,7 @@ impl PrimaryEpoch {
                 // said so. Retry with a key in one of its slots.
                 _ if has_moved(&reply) && !is_cluster => is_cluster = true,
                 Value::Error(error) if !has_moved(&reply) => {
+                    epoch.began_outside_cluster = knows_no_slots;
                     let fault = refused(error.code(), error.details(), account);
                     match fault.remedy() {
                         // The user may have access only to the marker key, or the server may keep
@@ -280,6 +291,7 @@ impl PrimaryEpoch {
             key,
             has_counters: true,
             began_without_marker: false,
+            began_outside_cluster: false,
             sentinels: None,
             first_info: None,
             cut_off,
@@ -449,6 +461,22 @@ impl PrimaryEpoch {
                 .is_some_and(|epoch_start| epoch_start.text == *text),
             _ => false,
         }
+    }
+
+    /// Returns true if `other`, from another connection, has found a later epoch under the same key, or
+    /// has lost track of it.
+    pub(super) fn is_outdated_by(&self, other: &Self) -> bool {
+        let start = |epoch: &Self| {
+            epoch
+                .known
+                .lock()
+                .as_ref()
+                .map(|it| (it.at, it.text.clone()))
+        };
+        let Some((at, text)) = start(self).filter(|_| self.key == other.key) else {
+            return false;
+        };
+        start(other).is_none_or(|(other_at, other_text)| at < other_at && text != other_text)
     }
 
     /// Returns how long the server has certainly remembered every lease.

@@ -36,6 +36,8 @@ pub(crate) struct Handshake<'a> {
     /// A command with a key, which replaces `commands` if a proxy closes the connection at those.
     /// `None` if the caller needs their replies.
     pub(crate) fallback: Option<&'a Command>,
+    /// The mode of a connection that this one has to improve on. The handshake does not fall back to it.
+    pub(crate) better_than: Option<HandshakeMode>,
     /// Called when the server has accepted a connection, before any TLS handshake.
     pub(crate) on_connected: &'a (dyn Fn() + Sync),
 }
@@ -51,9 +53,10 @@ pub(crate) struct Established {
     pub(crate) mode: HandshakeMode,
 }
 
-/// Which commands the handshake sends.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// Which commands the handshake sends, from most to fewest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum HandshakeMode {
+    #[default]
     Full,
     WithoutHello,
     /// Only the login, and commands with a key. twemproxy closes the connection at any other
@@ -108,7 +111,9 @@ impl Handshake<'_> {
                     NodeFault::refused_with(fault.code().unwrap_or_default(), &fault.message()),
                 ),
                 // Redis closes a plain connection to its TLS port.
-                Err(Failure::Closed(_)) if speaks_tls(self.endpoint).await => {
+                Err(Failure::Closed(_))
+                    if self.better_than.is_none() && speaks_tls(self.endpoint).await =>
+                {
                     Err(speaks_tls_fault())
                 }
                 Err(
@@ -133,7 +138,8 @@ impl Handshake<'_> {
 
         let without_hello = (best == HandshakeMode::Full).then_some(HandshakeMode::WithoutHello);
         let keys_only = self.fallback.map(|_| HandshakeMode::KeysOnly);
-        for mode in without_hello.into_iter().chain(keys_only) {
+        let is_useful = |mode: &_| self.better_than.is_none_or(|known| *mode < known);
+        for mode in without_hello.into_iter().chain(keys_only).filter(is_useful) {
             match self.try_mode(mode, credentials).await {
                 // A load balancer also closes connections while its server is down. The server may
                 // be back by now, so the full handshake gets a second try.

@@ -6,7 +6,7 @@
 //! `predecessor` and `promotion` for failovers, `replicas` for replication, and `lax_servers` for
 //! servers that accept writes which they should refuse. `exchange` is the future of one request.
 //! `uptime` shares readings of the uptime. `databases` handles a server whose scripts ignore
-//! `SELECT`.
+//! `SELECT`. `membership` keeps a client in its own cluster.
 
 pub(crate) mod capabilities;
 mod databases;
@@ -16,6 +16,7 @@ pub(crate) mod epoch;
 pub(crate) mod exchange;
 pub(crate) mod handshake;
 pub(crate) mod lax_servers;
+pub(crate) mod membership;
 pub(crate) mod open;
 pub(crate) mod predecessor;
 pub(crate) mod promotion;

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use super::capabilities::Capabilities;
@@ -19,11 +20,17 @@ use crate::node::redis::dialect::pushes::Channels;
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::wire::{Multiplexer, Value};
 use crate::runtime::cold;
+use crate::sync::Mutex;
 
 /// A connection that works as far as the client knows.
 pub(crate) struct Connection {
     pub(crate) wire: Arc<Multiplexer>,
     pub(super) silence: Silence,
+    /// The longest wait of a request that has timed out, since the client last looked for a better
+    /// connection.
+    pub(super) longest_timeout: watch::Sender<Duration>,
+    /// When the client last asked whether its server has been promoted.
+    pub(super) role_asked_at: Mutex<Option<Instant>>,
     pub(crate) capabilities: Capabilities,
     pub(crate) channels: Arc<Channels>,
     /// For each [`Preloaded`] script, whether it has been sent.
@@ -62,6 +69,8 @@ impl Connection {
         Self {
             wire,
             silence: Silence::new(clock::coarse_now()),
+            longest_timeout: watch::Sender::default(),
+            role_asked_at: Mutex::default(),
             capabilities,
             channels,
             preloaded: Default::default(),

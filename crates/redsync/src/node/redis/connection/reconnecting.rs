@@ -1,11 +1,13 @@
 //! Keeps one connection to a server open, and opens a new one when it is gone. `connections` has
-//! the rules, `replacement` reports a connection's faults to them, and `requests` sends the requests.
+//! the rules, `replacement` reports a connection's faults to them, and `upgrade` looks for a better
+//! connection. `requests` sends the requests.
 //!
 //! All requests share one multiplexed connection. One task connects at a time. Callers wait for it
 //! before their deadlines begin, and fail fast while the server is known to be down.
 
 mod connections;
 mod replacement;
+mod upgrade;
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,6 +24,7 @@ pub(crate) use self::replacement::{DEMOTED, LOGGED_OUT, SUBSCRIBED};
 use super::capabilities::Capabilities;
 use super::dial::{DIAL_AGAIN, Dialled, Dialler};
 use super::epoch::PrimaryEpoch;
+use super::membership::Membership;
 use super::open::Connection;
 use super::predecessor::Predecessors;
 use super::replicas::Replicas;
@@ -40,6 +43,7 @@ use crate::node::redis::dialect::pushes::Pushes;
 use crate::node::redis::dialect::replies;
 use crate::node::redis::wire::Value;
 use crate::node::{CONNECT_TIMEOUT, NodeFault, Uptime};
+use crate::protocol::ServerRun;
 use crate::runtime::cold::{self, Cold};
 use crate::runtime::connection_owners;
 use crate::sync::Mutex;
@@ -85,13 +89,16 @@ impl ReconnectingConnection {
     }
 
     /// Creates the connection to a cluster member. All members of one node share their
-    /// `predecessors`.
+    /// `predecessors` and `membership`.
     pub(crate) fn member(
         address: Address,
         pushes: Arc<Pushes>,
         predecessors: Arc<Predecessors>,
+        membership: Arc<Membership>,
     ) -> Self {
-        Self::from_dialler(Dialler::new(address, pushes, predecessors), true)
+        let mut dialler = Dialler::new(address, pushes, predecessors);
+        dialler.membership = Some(membership);
+        Self::from_dialler(dialler, true)
     }
 
     /// Creates the connection to a server that is expected to be unfit or gone. It emits no events.
@@ -270,7 +277,7 @@ impl ReconnectingConnection {
     /// Returns the connection on which a hung server may still hold a request of the last `time`.
     pub(crate) fn silent_connection(&self, time: Duration) -> Option<Arc<Connection>> {
         let connections = self.shared.connections.lock();
-        connections.used_within(time, Instant::now()).cloned()
+        connections.used_within(time, Instant::now())
     }
 
     /// True if requests time out although the server answers them.
@@ -327,37 +334,52 @@ impl ReconnectingConnection {
 
             // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the
             // server. So the client sends INFO each time.
-            let [server, replication, memory] = ServerInfo::commands();
-            let [pending @ .., stats] = connection.wire.send_all([
-                &server,
-                &replication,
-                &memory,
-                &ServerInfo::command_stats(),
-            ]);
-            let mut answers = [const { String::new() }; 3];
-            for (answer, reply) in answers.iter_mut().zip(pending) {
-                let value = self
-                    .shared
-                    .on_reply(&connection, clock::coarse_now(), reply.await)?;
-                match Reply::read(value, self.account()) {
-                    Err(fault) if !is_lasting_refusal(&fault) => return Err(fault),
-                    reply => *answer = replies::text(reply)?,
-                }
-            }
-
-            // The statistics are optional, so a proxy may refuse them in any words.
-            let stats = self
-                .shared
-                .on_reply(&connection, clock::coarse_now(), stats.await)?;
-            let stats = replies::text(Reply::read(stats, self.account())).unwrap_or_default();
-
-            let Some(server_info) = ServerInfo::read(&answers, Instant::now()) else {
+            let Some(server_info) = self.shared.read_info(&connection).await? else {
                 return Ok(Uptime::Unknown);
             };
-            let server_info = server_info.with_command_stats(&stats);
             let recorded = self.shared.history.record_again(server_info);
             Ok(recorded.uptime(Instant::now()))
         })
+    }
+
+    /// Returns the server's generation and uptime, without waiting for a reply.
+    #[inline]
+    pub(crate) fn server_run(&self) -> Option<ServerRun> {
+        let known = self.known_info()?;
+        if known.is_replica() {
+            self.look_for_promotion();
+        }
+        known.generation(Instant::now())
+    }
+
+    /// Reads INFO again in the background, if the server was a replica and may grant leases now. A
+    /// replica's uptime is zero, so a caller that waits for it would otherwise wait forever.
+    #[cold]
+    fn look_for_promotion(&self) {
+        let may_grant = |it: &Arc<Connection>| !it.capabilities.was_replica.load(Ordering::Relaxed);
+        let Some(connection) = self.current().filter(may_grant) else {
+            return;
+        };
+        let mut asked_at = connection.role_asked_at.lock();
+        if asked_at.is_some_and(|at| at.elapsed() < ROLE_INTERVAL) {
+            return;
+        }
+        *asked_at = Some(Instant::now());
+
+        let (shared, asked) = (Arc::clone(&self.shared), Arc::clone(&connection));
+        cold::spawn_in(&connection.runtime, async move {
+            let reading = tokio::time::timeout(CONNECT_TIMEOUT, shared.read_info(&asked)).await;
+            let connections = shared.connections.lock();
+            if let Ok(Ok(Some(server_info))) = reading
+                && !server_info.is_replica()
+                && connections.uses(&asked)
+            {
+                shared.history.record_again(server_info);
+                drop(connections);
+                // A waiter that sees the same holder again need not distrust the new generation.
+                shared.dialler.interrupt_waiters();
+            }
+        });
     }
 
     /// Returns the latest INFO, without a round trip.
@@ -418,19 +440,9 @@ impl Shared {
         drop(connections);
 
         drop(finished);
-        if self.is_reported {
-            self.report(&connected, failures);
-        }
-
-        if let Ok(Dialled {
-            connection,
-            is_gone,
-            ..
-        }) = connected
-        {
-            // Waiters that could not reach the server may retry now.
-            self.dialler.interrupt_waiters();
-            self.replace_at_end(&connection, is_gone);
+        self.report(connected.as_ref(), failures);
+        if let Ok(dialled) = connected {
+            self.supervise(dialled);
         }
     }
 
@@ -440,16 +452,52 @@ impl Shared {
         self.history.record(dialled.server_info.clone());
         let is_genuine = dialled.connection.capabilities.is_genuine;
         self.was_genuine.store(is_genuine, Ordering::Relaxed);
+        self.dialler
+            .expects_genuine
+            .fetch_or(is_genuine, Ordering::Relaxed);
         if let Some(latency) = &*self.latency.lock() {
             latency.record_connection();
         }
     }
 
+    /// Sends INFO. Returns `None` if the server refuses it.
+    #[inline(never)]
+    fn read_info<'a>(
+        &'a self,
+        connection: &'a Arc<Connection>,
+    ) -> Cold<'a, Result<Option<ServerInfo>, NodeFault>> {
+        Box::pin(async move {
+            let account = &self.dialler.address.account;
+            let [server, replication, memory] = ServerInfo::commands();
+            let [pending @ .., stats] = connection.wire.send_all([
+                &server,
+                &replication,
+                &memory,
+                &ServerInfo::command_stats(),
+            ]);
+            let mut answers = [const { String::new() }; 3];
+            for (answer, reply) in answers.iter_mut().zip(pending) {
+                let value = self.on_reply(connection, clock::coarse_now(), reply.await)?;
+                match Reply::read(value, account) {
+                    Err(fault) if !is_lasting_refusal(&fault) => return Err(fault),
+                    reply => *answer = replies::text(reply)?,
+                }
+            }
+
+            // The statistics are optional, so a proxy may refuse them in any words.
+            let stats = self.on_reply(connection, clock::coarse_now(), stats.await)?;
+            let stats = replies::text(Reply::read(stats, account)).unwrap_or_default();
+
+            Ok(ServerInfo::read(&answers, Instant::now()).map(|it| it.with_command_stats(&stats)))
+        })
+    }
+
     /// Reports that a server is lost, and that it is back. Further failures in between are not
     /// reported, nor is a health warning that the same server had before.
-    fn report(&self, connected: &Result<Dialled, NodeFault>, failures: u32) {
+    fn report(&self, connected: Result<&Dialled, &NodeFault>, failures: u32) {
         let node = &self.dialler.address.label;
         match connected {
+            _ if !self.is_reported => {}
             Ok(Dialled { server_info, .. }) => {
                 events::connected(node, failures);
                 if let Some(present) = server_info {
@@ -486,6 +534,9 @@ impl fmt::Debug for ReconnectingConnection {
 /// How long a caller waits for a new connection to a server that was down: enough to reach a nearby
 /// one.
 const RECONNECT_GRACE: Duration = Duration::from_millis(30);
+
+/// How often the client asks a replica that grants leases whether it has been promoted.
+const ROLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A reconnect may take this many times as long as the last connect, plus [`RECONNECT_GRACE`]. If
 /// it takes longer, the server probably hangs, and the request's deadline starts to run.

@@ -15,7 +15,7 @@ use super::exchange::{Exchange, Executing};
 use super::open::Connection;
 use super::sentinel::Sentinels;
 use crate::clock::{Clock, SystemClock};
-use crate::node::overdue::Overdue;
+use crate::node::overdue::{Cutoff, Overdue};
 use crate::node::redis::dialect::client::{Command, Effect};
 use crate::node::redis::dialect::faults::unless_transient;
 use crate::node::redis::dialect::pushes::echo_command;
@@ -124,9 +124,13 @@ impl ReconnectingConnection {
 
         let (reply, asked) = epoch.send_refresh(&connection.wire);
         let reply = Exchange::sent(&self.shared, Arc::clone(connection), reply).await?;
-        epoch.record_refresh(&reply, asked);
+        // A member that knew no slots has joined a cluster since. A new handshake shows which.
+        let has_joined = epoch.began_outside_cluster && !matches!(reply, Value::Error(_));
+        if !has_joined {
+            epoch.record_refresh(&reply, asked);
+        }
 
-        if has_moved(&reply) {
+        if has_moved(&reply) || has_joined {
             self.relocate_marker(connection, epoch, role, &reply);
             *connection = self.connection().await?;
             return Ok(None);
@@ -229,6 +233,17 @@ impl ReconnectingConnection {
             }
         }
 
+        // SAFETY RULE (protocol §10): a grant is judged by the epoch of the connection that is in use
+        // now. If that has replaced this one, it may have read the marker before a loss of data.
+        if let Some(current) = self.current().filter(|it| !Arc::ptr_eq(it, connection))
+            && current
+                .epoch
+                .as_ref()
+                .is_some_and(|it| it.is_outdated_by(epoch))
+        {
+            return Err(NodeFault::disconnected("the server has just lost its data"));
+        }
+
         if let Some(sentinels) = &epoch.sentinels {
             // The last poll may be much older than this reply.
             self.poll_sentinels(sentinels, connection);
@@ -259,32 +274,18 @@ impl ReconnectingConnection {
         let subscribing = || -> Cold<'_, _> {
             Box::pin(async {
                 let subscribe = Command::new(verb).arg(channel);
+                *self.shared.dialler.last_subscription.lock() = Some(subscribe.clone());
                 let begin =
                     |command| Exchange::begin(&self.shared, Arc::clone(&connection), command);
                 // Tests whether `PUBLISH` in a script counts this subscriber.
                 let proving = async {
-                    let probe = &connection.capabilities.counts_receivers;
-                    if probe.get() != Probe::Untested {
-                        return Ok(());
+                    if connection.capabilities.counts_receivers.get() != Probe::Untested {
+                        return Ok(None);
                     }
-
-                    let echo = unless_transient(
-                        begin(echo_command(name, channel)).await?,
-                        self.account(),
-                    )?;
-                    if let Value::Error(error) = &echo
-                        && error.code() == "NOPERM"
-                        && error.details().contains("key")
-                    {
-                        connection
-                            .capabilities
-                            .is_echo_denied
-                            .store(true, Ordering::Relaxed);
-                    }
-                    probe.settle(matches!(echo, Value::Int(1..)));
-                    Ok(())
+                    let echo = begin(echo_command(name, channel)).await?;
+                    unless_transient(echo, self.account()).map(Some)
                 };
-                let (reply, proved) = tokio::join!(biased; begin(subscribe), proving);
+                let (reply, echo) = tokio::join!(biased; begin(subscribe), proving);
 
                 let failed = &self.shared.dialler.failed_subscriptions;
                 match &reply {
@@ -292,7 +293,8 @@ impl ReconnectingConnection {
                         _ = failed.compare_exchange(1, 0, Ordering::Relaxed, Ordering::Relaxed);
                     }
                     Err(fault) => {
-                        let may_be_cause = fault.applied() == Applied::Unknown;
+                        let may_be_cause =
+                            fault.applied() == Applied::Unknown && Cutoff::of(fault).is_none();
                         failed.fetch_add(may_be_cause.into(), Ordering::Relaxed);
                     }
                 }
@@ -302,7 +304,12 @@ impl ReconnectingConnection {
                         NodeFault::refused("TRYAGAIN", "the channel's slot has moved"),
                     ),
                     Value::Error(_) => Ok(false),
-                    _ => proved.map(|()| true),
+                    _ => {
+                        if let Some(echo) = echo? {
+                            connection.capabilities.record_echo(&echo);
+                        }
+                        Ok(true)
+                    }
                 }
             })
         };

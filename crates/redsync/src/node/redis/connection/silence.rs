@@ -18,7 +18,7 @@ use crate::sync::Mutex;
 #[derive(Clone, Copy)]
 pub(super) struct Timeout {
     pub(super) sent: Instant,
-    now: Instant,
+    pub(super) now: Instant,
     /// How long the reply of a slow server may take.
     pub(super) patience: Duration,
     /// About the expiry of the request's lock.
@@ -82,6 +82,11 @@ impl Silence {
     pub(super) fn record_reply(&self, sent: Instant) -> bool {
         self.used.store(sent.as_nanos(), Relaxed);
         self.timeouts.load(Relaxed) > 0 && self.timeouts.swap(0, Relaxed) > 0
+    }
+
+    /// True if the last request has timed out.
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.timeouts.load(Relaxed) > 0
     }
 
     /// Records a timeout on a connection that has had so many `replies`. Returns true if the

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::faults::refused;
-use super::pushes::Pushes;
+use super::pushes::{Channels, Pushes};
 use crate::node::redis::config::account::Account;
 pub use crate::node::redis::wire::Command;
 pub(crate) use crate::node::redis::wire::Effect;
@@ -46,8 +46,8 @@ pub trait Client: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// `messages`.
     ///
     /// Completes with `true` once the server has confirmed the subscription. Completes with `false`
-    /// if this client cannot subscribe; waiters then poll the node. Call [`Messages::interrupted`]
-    /// after a reconnect, because messages may have been lost.
+    /// if this client cannot subscribe; waiters then poll the node, and ask again after 10 s or more.
+    /// Call [`Messages::interrupted`] after a reconnect, because messages may have been lost.
     ///
     /// # Errors
     ///
@@ -60,13 +60,16 @@ pub trait Client: fmt::Debug + fmt::Display + Send + Sync + 'static {
 pub struct Messages {
     channel: Arc<str>,
     pushes: Arc<Pushes>,
+    #[cfg_attr(not(feature = "redis-rs"), expect(dead_code))]
+    channels: Arc<Channels>,
 }
 
 impl Messages {
-    pub(crate) fn new(channel: &str, pushes: &Arc<Pushes>) -> Self {
+    pub(crate) fn new(channel: &str, pushes: &Arc<Pushes>, channels: &Arc<Channels>) -> Self {
         Self {
             channel: channel.into(),
             pushes: Arc::clone(pushes),
+            channels: Arc::clone(channels),
         }
     }
 
@@ -80,6 +83,12 @@ impl Messages {
     /// Reports that messages may have been lost.
     pub fn interrupted(&self) {
         self.pushes.interrupted();
+    }
+
+    /// Reports that the subscription could not be restored, so that the next waiter asks for it.
+    #[cfg(feature = "redis-rs")]
+    pub(crate) fn ended(&self) {
+        self.channels.forget(&self.channel);
     }
 }
 

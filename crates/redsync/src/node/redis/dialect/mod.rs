@@ -12,6 +12,7 @@ pub(crate) mod keys;
 pub(crate) mod product;
 pub(crate) mod pushes;
 pub(crate) mod replies;
+pub(crate) mod retries;
 pub(crate) mod risky_settings;
 pub(crate) mod scripts;
 pub(crate) mod shards;

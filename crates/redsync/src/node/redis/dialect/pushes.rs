@@ -5,11 +5,14 @@
 use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 use super::client::Command;
 use super::keys;
+use super::retries::next_pause;
 use super::scripts::ECHO;
 use super::slots::slot_of;
 use crate::node::{ClientId, Grant, Listener, NodeFault};
@@ -99,12 +102,21 @@ fn parse(text: &str) -> Option<Notice> {
 
 /// The subscriptions of one connection.
 #[derive(Debug, Default)]
-pub(crate) struct Channels(Mutex<HashMap<Box<str>, Arc<OnceCell<bool>>>>);
+pub(crate) struct Channels(Mutex<HashMap<Box<str>, Arc<Subscription>>>);
+
+/// One try to subscribe to a channel.
+#[derive(Debug, Default)]
+struct Subscription {
+    /// Whether it has worked, and when the answer came.
+    answer: OnceCell<(bool, Instant)>,
+    /// The pause that came before this try.
+    pause: Duration,
+}
 
 impl Channels {
     /// Returns the result of the subscription to `channel`, if there has been one.
     pub(crate) fn is_subscribed(&self, channel: &str) -> Option<bool> {
-        self.0.lock().get(channel)?.get().copied()
+        Some(self.0.lock().get(channel)?.answer.get()?.0)
     }
 
     /// Records that the server has ended the subscription to `channel`.
@@ -113,24 +125,33 @@ impl Channels {
     }
 
     /// Subscribes once. Returns false if the server or the client refuses subscriptions. After a
-    /// transient refusal, the next call tries again.
+    /// transient refusal, the next call tries again. After any other, it does so after a pause,
+    /// because each denial enters the server's ACL log.
     pub(crate) async fn subscribe<F: Future<Output = Result<bool, NodeFault>>>(
         &self,
         channel: &str,
         subscribing: impl FnOnce() -> F,
     ) -> Result<bool, NodeFault> {
-        let subscribed = {
-            let mut channels = self.0.lock();
-            match channels.get(channel) {
-                Some(subscribed) => Arc::clone(subscribed),
-                None => Arc::clone(channels.entry(channel.into()).or_default()),
-            }
-        };
-
-        match subscribed.get_or_try_init(subscribing).await {
+        let subscription = self.next_try(channel);
+        let ask = || async { Ok::<_, NodeFault>((subscribing().await?, Instant::now())) };
+        match subscription.answer.get_or_try_init(ask).await {
             Err(fault) if fault.is_transient() => Ok(false),
-            result => result.copied(),
+            answer => Ok(answer?.0),
         }
+    }
+
+    /// Returns the last try for `channel`, or a new one if that is due.
+    fn next_try(&self, channel: &str) -> Arc<Subscription> {
+        let mut channels = self.0.lock();
+        let Some(last) = channels.get_mut(channel) else {
+            return Arc::clone(channels.entry(channel.into()).or_default());
+        };
+        let pause = next_pause(last.pause);
+        if matches!(last.answer.get(), Some((false, at)) if at.elapsed() >= pause) {
+            let answer = OnceCell::new();
+            *last = Arc::new(Subscription { answer, pause });
+        }
+        Arc::clone(last)
     }
 }
 
@@ -161,6 +182,22 @@ mod tests {
         };
         assert_eq!(grant.fence, Fence::new(12).ok());
         assert!(matches!(parse("freed:x:y"), Some(Notice::Freed(name)) if name.as_str() == "x:y"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refused_subscription_is_tried_again_after_growing_pauses_until_it_works() {
+        let (channels, mut asked) = (Channels::default(), Vec::new());
+
+        for second in 0..3_000 {
+            let subscribing = || {
+                asked.push(second);
+                std::future::ready(Ok(second > 1_500))
+            };
+            channels.subscribe("channel", subscribing).await.unwrap();
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+
+        assert_eq!(asked, [0, 10, 30, 70, 150, 310, 630, 1_230, 1_830]);
     }
 
     #[test]

@@ -6,7 +6,7 @@
 
 use std::sync::LazyLock;
 
-use crate::node::redis::wire::Value;
+use crate::node::redis::wire::{Command, Value};
 
 /// The number of slots.
 pub(crate) const SLOTS: u16 = 16_384;
@@ -82,6 +82,13 @@ pub(crate) struct Member {
     pub(crate) address: HostAndPort,
 }
 
+impl Member {
+    /// No id contains a colon.
+    fn has_id(&self) -> bool {
+        !self.id.contains(':')
+    }
+}
+
 impl SlotMap {
     /// Reads the reply to `CLUSTER SLOTS`, in which the queried server may omit its own host.
     /// `None` if the reply has another form, or if no server has slots.
@@ -119,11 +126,15 @@ impl SlotMap {
         (!map.ranges.is_empty()).then_some(map)
     }
 
-    /// Returns true if the cluster shows the ids of its primaries. No id contains a colon.
+    /// Returns true if the cluster shows the ids of its primaries.
     pub(crate) fn has_ids(&self) -> bool {
-        self.ranges
-            .iter()
-            .all(|(_, _, primary)| !primary.id.contains(':'))
+        self.ranges.iter().all(|(_, _, primary)| primary.has_id())
+    }
+
+    /// Returns true if both this map and `members` show ids, but have none in common.
+    pub(crate) fn is_unrelated_to(&self, members: &[Member]) -> bool {
+        let is_shared = |member: &Member| self.members.iter().any(|own| own.id == member.id);
+        self.has_ids() && members.iter().any(Member::has_id) && !members.iter().any(is_shared)
     }
 
     /// Returns true if the server at `address` keeps any slots.
@@ -154,6 +165,10 @@ impl SlotMap {
         own.flat_map(|&(first, last, _)| first..=last)
             .min_by_key(|slot| marker_rank(*slot))
     }
+}
+
+pub(crate) fn slots_command() -> Command {
+    Command::new("CLUSTER").arg("SLOTS")
 }
 
 /// Returns the place of `slot` in the scrambled order of [`SlotMap::home_slot`].

@@ -20,6 +20,12 @@ pub(crate) async fn list_page(
     search: &Search,
     from: &str,
 ) -> Result<Page, NodeFault> {
+    if let Some(cluster) = route.cluster().filter(|_| from.is_empty()) {
+        // This is a page of its own, so that it does not use up the timeout of the first scan.
+        cluster.check_primaries().await;
+        return Ok(Page::new(Vec::new(), Some(BEGINNING.to_owned())));
+    }
+
     let (next, names) = scan_step(route, search, from).await?;
     let mut page = Page::new(Vec::new(), next);
 

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
+use rand::seq::IteratorRandom;
 use tokio::time::{sleep, timeout};
 
 use self::slot_records::SlotRecords;
@@ -25,13 +26,14 @@ use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::{Address, Members, Target};
 use crate::node::redis::config::endpoint::Endpoint;
-use crate::node::redis::connection::discovery::{Replies, most_useful_fault, query_all};
+use crate::node::redis::connection::discovery::{Replies, most_useful_fault};
+use crate::node::redis::connection::membership::Membership;
 use crate::node::redis::connection::predecessor::Predecessors;
 use crate::node::redis::connection::reconnecting::ReconnectingConnection;
 use crate::node::redis::dialect::client::{Command, Effect, Reply};
 use crate::node::redis::dialect::pushes::Pushes;
 use crate::node::redis::dialect::slots::{
-    HostAndPort, Redirected, SLOTS, SlotMap, has_moved, redirection, slot_of,
+    HostAndPort, Redirected, SLOTS, SlotMap, has_moved, redirection, slot_of, slots_command,
 };
 use crate::node::redis::wire::Value;
 use crate::node::{Answer, Applied, NodeFault, identities};
@@ -41,7 +43,7 @@ use crate::runtime::cold::{self, Cold};
 use crate::sync::Mutex;
 
 pub(crate) struct Cluster {
-    members: Members,
+    membership: Arc<Membership>,
     pushes: Arc<Pushes>,
     pub(crate) predecessors: Arc<Predecessors>,
     topology: Mutex<Topology>,
@@ -59,8 +61,6 @@ struct Topology {
     records: SlotRecords,
     /// For each slot that is half moved, since when it has turned waiters away.
     half_moved: HashMap<u16, Instant>,
-    /// All members in the latest slot map, including replicas.
-    known_members: Vec<HostAndPort>,
     /// Identifies the cluster: the smallest server id. It is the same on all clients, and a
     /// failover does not change it.
     identity: String,
@@ -74,6 +74,26 @@ struct Topology {
 impl Topology {
     fn owner(&self, slot: u16) -> Option<&HostAndPort> {
         self.owners.get(usize::from(slot))?.as_ref()
+    }
+
+    /// True if the slot map was refreshed within [`REFRESH_INTERVAL`].
+    fn is_fresh(&self) -> bool {
+        self.refreshed_at
+            .is_some_and(|at| at.elapsed() < REFRESH_INTERVAL)
+    }
+
+    fn has_other_primaries_than(&self, map: &SlotMap) -> bool {
+        // A server that imports its first slot is in no map, but may have locks.
+        let is_importer = |address| {
+            self.servers[address].current().is_some()
+                && !self.owners.iter().flatten().any(|it| it == address)
+        };
+        let mut primaries = map.ranges.iter().map(|(_, _, primary)| &primary.address);
+        primaries.any(|it| !self.servers.contains_key(it))
+            || self
+                .servers
+                .keys()
+                .any(|it| !map.has_primary(it) && !is_importer(it))
     }
 
     /// Gives `slot` to `owner`, and adds the change to the slot's history. Returns true if it is a
@@ -108,7 +128,10 @@ impl Topology {
 impl Cluster {
     pub(crate) fn new(members: Members, pushes: Arc<Pushes>) -> Self {
         Self {
-            members,
+            membership: Arc::new(Membership {
+                url: members,
+                known: Mutex::default(),
+            }),
             pushes,
             predecessors: Arc::default(),
             topology: Mutex::default(),
@@ -117,15 +140,15 @@ impl Cluster {
     }
 
     pub(crate) fn account(&self) -> &Account {
-        &self.members.account
+        &self.membership.url.account
     }
 
-    pub(crate) const fn needs_replicas(&self) -> bool {
-        self.members.replicas > 0
+    pub(crate) fn needs_replicas(&self) -> bool {
+        self.membership.url.replicas > 0
     }
 
-    pub(crate) const fn may_fail_over(&self) -> bool {
-        self.members.may_fail_over()
+    pub(crate) fn may_fail_over(&self) -> bool {
+        self.membership.url.may_fail_over()
     }
 
     /// Sends `command` to the primary that keeps its key. Follows redirections, including those for
@@ -303,8 +326,7 @@ impl Cluster {
             .get(&silent)
             .is_some_and(|at| at.elapsed() < SEARCH_DURATION)
         {
-            let mut others = self.topology.lock().known_members.clone();
-            others.retain(|address| *address != silent);
+            let mut others = self.membership.all_but(std::slice::from_ref(&silent));
             if others.is_empty() {
                 return;
             }
@@ -313,6 +335,7 @@ impl Cluster {
             // now.
             let other = others.swap_remove(rand::rng().random_range(0..others.len()));
             if let Ok(Ok(map)) = timeout(REFRESH_INTERVAL, self.fetch_slots(&other)).await
+                && let map = self.verified(map, &other).await
                 && !map.has_primary(&silent)
             {
                 self.apply_slots(map);
@@ -387,6 +410,35 @@ impl Cluster {
         Ok(self.topology.lock().servers.iter().map(named).collect())
     }
 
+    /// Updates the slot map if the primaries have changed. A request without a key needs this, because it
+    /// gets no redirection. If no member answers, the cached map stays.
+    pub(crate) async fn check_primaries(&self) {
+        let has_no_map = self.known_server(None).is_none();
+        let is_done = has_no_map
+            || self.topology.lock().is_fresh()
+            || timeout(CHECK_TIMEOUT, self.check_on_open_connection()).await == Ok(Some(()));
+        if !is_done {
+            _ = timeout(CHECK_TIMEOUT, self.refresh_slots()).await;
+        }
+    }
+
+    async fn check_on_open_connection(&self) -> Option<()> {
+        let servers = self.topology.lock().servers.clone();
+        let open = servers
+            .iter()
+            .filter_map(|(at, it)| Some((at, it.current()?)));
+        // At random, because a member that is cut off keeps its old map.
+        let (sender, connection) = open.choose(&mut rand::rng())?;
+        let reply = connection.wire.send(&slots_command()).await.ok()?;
+        let map = self
+            .verified(SlotMap::read(&reply, &sender.0)?, sender)
+            .await;
+        if self.topology.lock().has_other_primaries_than(&map) {
+            self.apply_slots(map);
+        }
+        Some(())
+    }
+
     /// Returns each slot with its primary, by the cached slot map.
     pub(crate) fn slot_owners(&self) -> Vec<(u16, HostAndPort)> {
         let topology = self.topology.lock();
@@ -426,7 +478,10 @@ impl Cluster {
                 }
             }
             // The redirection names no host, but the slot map does.
-            Redirected::Unnamed(_) => self.apply_slots(self.fetch_slots(from).await?),
+            Redirected::Unnamed(_) => {
+                let map = self.fetch_slots(from).await?;
+                self.apply_slots(self.verified(map, from).await);
+            }
         }
         if let Some(sighting) = self.topology.lock().records.sighting(slot) {
             sighting.record_answer(from, run.as_ref(), Departure::NamesOwner);
@@ -458,6 +513,7 @@ impl Cluster {
             self.member_address(address),
             Arc::clone(&self.pushes),
             Arc::clone(&self.predecessors),
+            Arc::clone(&self.membership),
         )
     }
 
@@ -470,9 +526,9 @@ impl Cluster {
             replicas,
             label,
             ..
-        } = &self.members;
+        } = &self.membership.url;
         // A host that no certificate can name fails when the client connects to it.
-        let endpoint = self.endpoint(address).unwrap_or(Endpoint::Tcp {
+        let endpoint = self.membership.endpoint(address).unwrap_or(Endpoint::Tcp {
             host: String::new(),
             port: 0,
         });
@@ -488,17 +544,9 @@ impl Cluster {
         }
     }
 
-    fn endpoint(&self, (host, port): &HostAndPort) -> Option<Endpoint> {
-        self.members.seeds.first()?.at(host.clone(), *port).ok()
-    }
-
     /// Refreshes the slot map after a server's fault, at most once per [`REFRESH_INTERVAL`].
     async fn refresh_after_fault(&self, suspect: &HostAndPort) {
-        let is_recent = self
-            .topology
-            .lock()
-            .refreshed_at
-            .is_some_and(|at| at.elapsed() < REFRESH_INTERVAL);
+        let is_recent = self.topology.lock().is_fresh();
         if !is_recent && matches!(Overdue::ends(self.refresh_slots()).await, Ok(Ok(()))) {
             tracing::debug!(suspect = %suspect.0, port = suspect.1, "asked the cluster for its slots");
         }
@@ -508,22 +556,11 @@ impl Cluster {
     #[inline(never)]
     fn fetch_slots<'a>(&'a self, address: &'a HostAndPort) -> Cold<'a, Result<SlotMap, NodeFault>> {
         Box::pin(async move {
-            let endpoint = self.endpoint(address).into_iter().collect::<Vec<_>>();
-            let answers = query_all(
-                &endpoint,
-                (&self.members.login, &self.members.account),
-                &slots_command(),
-                |_| false,
-            )
-            .await;
-
-            let answer = answers
-                .into_iter()
-                .next()
-                .map(|(_, answer)| answer)
-                .transpose()?;
-            let map = answer.and_then(|answer| SlotMap::read(&answer, &address.0));
-            map.ok_or_else(no_slots)
+            let found = self
+                .membership
+                .first_map(std::slice::from_ref(address), &|_| true)
+                .await;
+            found.map(|(map, _)| map).map_err(no_slots)
         })
     }
 
@@ -535,52 +572,23 @@ impl Cluster {
             let _refreshing = self.refreshing.lock().await;
             {
                 let topology = self.topology.lock();
-                let is_recent = topology
-                    .refreshed_at
-                    .is_some_and(|at| at.elapsed() < REFRESH_INTERVAL);
                 if topology.refreshed_at != before
-                    || (topology.refresh_fault.is_some() && is_recent)
+                    || (topology.refresh_fault.is_some() && topology.is_fresh())
                 {
                     // Another caller has refreshed it meanwhile, or no member answered a moment ago.
                     return topology.refresh_fault.clone().map_or(Ok(()), Err);
                 }
             }
 
-            let mut hosts: Vec<HostAndPort> = self
-                .members
-                .seeds
-                .iter()
-                .filter_map(Endpoint::host_and_port)
-                .collect();
-            let known_members = self.topology.lock().known_members.clone();
-            for address in known_members {
-                if !hosts.contains(&address) {
-                    hosts.push(address);
-                }
-            }
-            let endpoints: Vec<Endpoint> = hosts
-                .iter()
-                .filter_map(|address| self.endpoint(address))
-                .collect();
-
-            let read = |answers: &Replies| {
-                answers.iter().find_map(|(index, answer)| {
-                    SlotMap::read(answer.as_ref().ok()?, &hosts[*index].0)
-                })
-            };
-            let login = (&self.members.login, &self.members.account);
-            let answers = query_all(&endpoints, login, &slots_command(), |answers| {
-                read(answers).is_some()
-            })
-            .await;
-
-            match read(&answers) {
-                Some(map) => {
-                    self.apply_slots(map);
+            let mut hosts = self.membership.seeds();
+            hosts.extend(self.membership.all_but(&hosts));
+            match self.membership.first_map(&hosts, &|_| true).await {
+                Ok((map, sender)) => {
+                    self.apply_slots(self.verified(map, sender).await);
                     Ok(())
                 }
-                None => {
-                    let fault = most_useful_fault(answers).unwrap_or_else(no_slots);
+                Err(answers) => {
+                    let fault = no_slots(answers);
                     let mut topology = self.topology.lock();
                     topology.refreshed_at = Some(Instant::now());
                     topology.refresh_fault = Some(fault.clone());
@@ -588,6 +596,14 @@ impl Cluster {
                 }
             }
         })
+    }
+
+    /// Returns `map`, or this cluster's own if its `sender` is in another one.
+    async fn verified(&self, map: SlotMap, sender: &HostAndPort) -> SlotMap {
+        self.membership
+            .correction(&map, sender)
+            .await
+            .unwrap_or(map)
     }
 
     fn apply_slots(&self, map: SlotMap) {
@@ -612,11 +628,7 @@ impl Cluster {
             .map(|member| member.id.clone())
             .min()
             .unwrap_or_default();
-        topology.known_members = map
-            .members
-            .into_iter()
-            .map(|member| member.address)
-            .collect();
+        *self.membership.known.lock() = map.members;
         topology.owners.resize(owners.len(), None);
         let mut moved = HashSet::new();
         for (slot, owner) in (0..).zip(owners) {
@@ -644,15 +656,15 @@ fn parse_redirect<'a>(reply: &'a Value, from: &HostAndPort) -> Option<(&'a str, 
     Some((error.code(), slot, target))
 }
 
-fn no_slots() -> NodeFault {
+/// Returns the fault of a query that has brought no slot map.
+fn no_slots(answers: Replies) -> NodeFault {
+    if let Some(fault) = most_useful_fault(answers) {
+        return fault;
+    }
     NodeFault::unreachable("the cluster has no slots yet").with_fix(
         "if it is new, create it with `redis-cli --cluster create`, or set cluster-enabled no on a \
          single server",
     )
-}
-
-fn slots_command() -> Command {
-    Command::new("CLUSTER").arg("SLOTS")
 }
 
 /// Returns the key that decides where `command` goes: the lock's name. Scripts without keys pass it
@@ -668,7 +680,7 @@ fn routing_key(command: &Command) -> Option<&[u8]> {
 
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.members.label)
+        f.write_str(&self.membership.url.label)
     }
 }
 
@@ -682,6 +694,9 @@ const MAX_WAITER_PAUSE: Duration = Duration::from_millis(500);
 
 /// The shortest interval between refreshes of the slot map after faults.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The limit for each of the two steps of [`Cluster::check_primaries`]. A query has one second.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(450);
 
 /// How long a request may be unanswered before the client polls other members.
 const SILENCE: Duration = Duration::from_millis(200);

@@ -60,7 +60,7 @@ enum Server {
         history: ServerHistory,
         readings: UptimeReadings,
         /// The client's subscriptions.
-        channels: Channels,
+        channels: Arc<Channels>,
         /// As in `Capabilities::counts_receivers`.
         counts_receivers: ProbedCapability,
         /// Whether scripts run in the database that the client has selected.
@@ -103,7 +103,7 @@ impl Route {
             client: Arc::new(client),
             history: ServerHistory::default(),
             readings: UptimeReadings::default(),
-            channels: Channels::default(),
+            channels: Arc::default(),
             counts_receivers: ProbedCapability::untested_if(true),
             shares_database: ProbedCapability::untested_if(true),
             number: rand::random(),
@@ -201,7 +201,7 @@ impl Route {
     }
 
     /// Returns the server of all locks, if there is just one.
-    fn single(&self) -> Option<&ReconnectingConnection> {
+    pub(crate) fn single(&self) -> Option<&ReconnectingConnection> {
         match &self.server {
             Server::Single(server) => Some(server),
             Server::Cluster(_) | Server::Client { .. } => None,

@@ -4,6 +4,7 @@
 //! Pub/Sub messages and counts disconnections, so that the next command can restore the
 //! subscriptions.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -72,7 +73,7 @@ pub struct RedisRsPushes(Arc<Mutex<Subscribed>>);
 
 #[derive(Default)]
 struct Subscribed {
-    channels: Vec<(String, Messages)>,
+    channels: HashMap<String, Messages>,
     /// How often a connection has broken.
     breaks: u64,
 }
@@ -123,17 +124,16 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
         let Ok(supports_pushes) = self.supports_pushes().await else {
             return;
         };
-        if supports_pushes {
-            for (channel, _) in &channels {
-                let sent = Self::send(
-                    self.connection.clone(),
-                    &Command::new("SUBSCRIBE").arg(channel),
-                )
-                .await;
-                if sent.is_err_and(|fault| !is_lasting(&fault)) {
-                    return;
+        for (channel, messages) in &channels {
+            if supports_pushes {
+                let subscribe = Command::new("SUBSCRIBE").arg(channel);
+                match Self::send(self.connection.clone(), &subscribe).await {
+                    Ok(_) => continue,
+                    Err(fault) if !is_lasting(&fault) => return,
+                    Err(_) => {}
                 }
             }
+            messages.ended();
         }
 
         // Recorded last, because the caller may drop this future before.
@@ -173,9 +173,8 @@ impl RedisRsPushes {
                 self.interrupted();
             }
             (PushKind::Message, [Value::BulkString(channel), Value::BulkString(payload)]) => {
-                let found = self.0.lock().channels.iter().find_map(|(name, messages)| {
-                    (name.as_bytes() == channel).then(|| messages.clone())
-                });
+                let channel = String::from_utf8_lossy(channel);
+                let found = self.0.lock().channels.get(&*channel).cloned();
                 if let Some(messages) = found {
                     messages.message(payload);
                 }
@@ -187,7 +186,7 @@ impl RedisRsPushes {
     /// Makes the waiters poll the server, because pushes may have been lost.
     fn interrupted(&self) {
         let channels = self.0.lock().channels.clone();
-        for (_, messages) in &channels {
+        for messages in channels.values() {
             messages.interrupted();
         }
     }
@@ -216,12 +215,12 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
                 .0
                 .lock()
                 .channels
-                .push((channel.to_owned(), messages));
+                .insert(channel.to_owned(), messages);
 
             match Self::send(self.connection.clone(), &subscribe).await {
                 Ok(_) => Ok(true),
                 Err(fault) => {
-                    pushes.0.lock().channels.retain(|(name, _)| name != channel);
+                    pushes.0.lock().channels.remove(channel);
                     // The user may lack the permission.
                     if is_lasting(&fault) {
                         Ok(false)

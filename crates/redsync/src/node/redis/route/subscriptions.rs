@@ -53,7 +53,7 @@ impl Route {
                 } => {
                     let channel = keys::node_channel(client, *number);
                     let subscribing =
-                        || own.subscribe(&channel, Messages::new(&channel, &self.pushes));
+                        || own.subscribe(&channel, Messages::new(&channel, &self.pushes, channels));
                     let is_subscribed = channels.subscribe(&channel, subscribing).await?;
                     (is_subscribed, 'P', channel)
                 }

@@ -1,11 +1,11 @@
-//! Decides which connection to a server is in use: when one is opened, given up or taken back.
+//! Decides which connection to a server is in use: when one is opened, given up, taken back or upgraded.
 //!
 //! This file does no I/O and reads no clock. Its caller reports each event with the time, and acts on the
 //! result. Only the count of a connection's timeouts is elsewhere, in `silence`, so that a healthy
 //! reply takes no lock.
 
 use std::mem::replace;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crate::node::NodeFault;
@@ -18,6 +18,8 @@ pub(super) struct Connections<C, A> {
     state: State<C, A>,
     /// The last connection that has opened, while it is given up only for its silence, and since when.
     silent: Option<(Arc<C>, Instant)>,
+    /// The last connection that made way for a better one, and when.
+    retired: Option<(Weak<C>, Instant)>,
     /// When the rate limit for reconnects permits a full burst again.
     burst_restored_at: Option<Instant>,
     /// How many connections in a row were given up because their server refused to write.
@@ -61,6 +63,7 @@ impl<C, A> Connections<C, A> {
         Self {
             state: State::Idle,
             silent: None,
+            retired: None,
             burst_restored_at: None,
             demotions: 0,
         }
@@ -84,9 +87,12 @@ impl<C, A> Connections<C, A> {
 
     /// Returns the connection that may still carry a request of the last `time`, although it is no
     /// longer in use. Only a request on the same connection is certain to follow that one.
-    pub(super) fn used_within(&self, time: Duration, now: Instant) -> Option<&Arc<C>> {
-        let (connection, given_up) = self.silent.as_ref()?;
-        (now.duration_since(*given_up) <= time).then_some(connection)
+    pub(super) fn used_within(&self, time: Duration, now: Instant) -> Option<Arc<C>> {
+        let (connection, given_up) = match (&self.silent, &self.retired) {
+            (None, Some((retired, at))) => (retired.upgrade()?, *at),
+            (silent, _) => silent.clone()?,
+        };
+        (now.duration_since(given_up) <= time).then_some(connection)
     }
 
     /// Records that an attempt begins. Returns the fault of the previous one, if that is recent.
@@ -136,6 +142,16 @@ impl<C, A> Connections<C, A> {
     pub(super) fn opened(&mut self, connection: Arc<C>) -> Option<Arc<C>> {
         self.state = State::Up(connection);
         Some(self.silent.take()?.0)
+    }
+
+    /// Uses `better` in place of `old`. Returns false if `old` is no longer in use.
+    pub(super) fn upgrade(&mut self, old: &Arc<C>, better: &Arc<C>, now: Instant) -> bool {
+        let is_in_use = self.uses(old);
+        if is_in_use {
+            self.state = State::Up(Arc::clone(better));
+            self.retired = Some((Arc::downgrade(old), now));
+        }
+        is_in_use
     }
 
     /// Stops using `connection`. Returns false if it was not in use, or if it stays. If too many have
@@ -283,6 +299,9 @@ mod tests {
                 "open 1, refuse 1, open 2, wait 30000, refuse 2, open 3, wait 250, refuse 3",
                 "idle",
             ),
+            ("open 1, upgrade 1, answer 1", "up 0, recalls on 1"),
+            ("open 1, upgrade 1, break 0, answer 1, wait 1001", "idle"),
+            ("open 1, break 1, open 2, upgrade 1", "up 2"),
             ("dial, fail", "down for 20ms"),
             ("dial, fail, dial, fail", "down for 40ms"),
             (&"dial, fail, ".repeat(40), "down for 500ms"),
@@ -302,7 +321,7 @@ mod tests {
         }
     }
 
-    /// The number of an event is that of a connection, or a time in milliseconds.
+    /// The number of an event is that of a connection, or a time in milliseconds. An upgrade leads to 0.
     fn state_after(events: &str) -> String {
         let all = [0, 1, 2, 3].map(Arc::new);
         let mut connections = Connections::new();
@@ -320,6 +339,7 @@ mod tests {
                 "refuse" => give_up(Reason::RefusedWrite(now - opened_at)),
                 "end" => give_up(Reason::RuntimeEnded),
                 "answer" => _ = connections.answered(&all[number]),
+                "upgrade" => _ = connections.upgrade(&all[number], &all[0], now),
                 "dial" => _ = connections.begin((), now),
                 "fail" => connections.failed(fault(), 1.0, now),
                 "open" => {

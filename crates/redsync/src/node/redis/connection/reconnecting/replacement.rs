@@ -6,15 +6,15 @@
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::runtime;
-use tokio::sync::watch;
 
 use super::Shared;
 use super::connections::{Reason, State};
+use super::upgrade::upgrade_when_needed;
 use crate::node::NodeFault;
-use crate::node::redis::connection::dial::MAX_FAILED_SUBSCRIPTIONS;
+use crate::node::redis::connection::dial::{Dialled, MAX_FAILED_SUBSCRIPTIONS};
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::silence::Timeout;
 use crate::node::redis::dialect::faults::{disconnect_fault, is_for_subscriptions_only, lacks_lua};
@@ -84,6 +84,11 @@ impl Shared {
         connection: &Arc<Connection>,
         timeout: Timeout,
     ) {
+        let waited = timeout.now.saturating_since(timeout.sent);
+        connection
+            .longest_timeout
+            .send_modify(|it| *it = waited.max(*it));
+
         let replies = connection.wire.replies();
         if !self.connections.lock().uses(connection)
             || !connection
@@ -138,19 +143,33 @@ impl Shared {
         self.give_up(connection, Reason::RefusedWrite(age), None);
     }
 
-    /// Gives a new connection up when its server closes it, or when the current runtime ends.
-    pub(super) fn replace_at_end(
-        self: &Arc<Self>,
-        connection: &Arc<Connection>,
-        is_gone: watch::Receiver<bool>,
-    ) {
+    /// Starts the task that looks after a new connection.
+    ///
+    /// The task gives the connection up as soon as the server closes it, so that no request fails
+    /// because of that. Servers and load balancers close idle connections.
+    pub(super) fn supervise(self: &Arc<Self>, dialled: Dialled) {
+        let (connection, mut is_gone) = (dialled.connection, dialled.is_gone);
+        // Waiters that could not reach the server may retry now.
+        self.dialler.interrupt_waiters();
+
         // The connection's driver runs in this runtime. If the runtime ends, this task ends
         // too, and gives the connection up.
         let end = ReplaceOnDrop {
             shared: Arc::downgrade(self),
-            connection: Arc::downgrade(connection),
+            connection: Arc::downgrade(&connection),
         };
-        cold::spawn(replace_when_closed(end, is_gone));
+        let upgrade = upgrade_when_needed(self, &connection);
+        cold::spawn(async move {
+            // An error means that the connection's driver was dropped, as it is with its runtime.
+            let is_closed = tokio::select! {
+                biased;
+                gone = is_gone.wait_for(|gone| *gone) => gone.is_ok(),
+                Some(()) = upgrade => false,
+            };
+            if let Some((shared, connection)) = end.upgrade().filter(|_| is_closed) {
+                shared.replace(&connection, None);
+            }
+        });
     }
 
     /// Gives a connection up. `why` is the cause, if it is known. The next caller opens a new one.
@@ -172,11 +191,6 @@ impl Shared {
                 return;
             }
             self.history.record_end();
-            if gone.since.elapsed() >= SUBSCRIBE_RETRY && !gone.capabilities.has_pushes {
-                self.dialler
-                    .failed_subscriptions
-                    .store(0, Ordering::Relaxed);
-            }
         }
         self.dialler.interrupt_waiters();
     }
@@ -194,17 +208,6 @@ impl ConnectionOwner for Shared {
             }
             _ => {}
         }
-    }
-}
-
-/// Gives a connection up as soon as the server closes it, so that no request fails because of that.
-/// Servers and load balancers close idle connections.
-async fn replace_when_closed(end: ReplaceOnDrop, mut is_gone: watch::Receiver<bool>) {
-    // An error means that the connection's driver was dropped, as it is with its runtime.
-    if is_gone.wait_for(|gone| *gone).await.is_ok()
-        && let Some((shared, connection)) = end.upgrade()
-    {
-        shared.replace(&connection, None);
     }
 }
 
@@ -244,8 +247,5 @@ pub(crate) const SUBSCRIBED: &str = "SUBSCRIBED";
 /// The code of a request that the server has refused because the login has ended, as that of an
 /// expired token does.
 pub(crate) const LOGGED_OUT: &str = "NOAUTH";
-
-/// If a connection without pushes has lasted this long, the next one tries a subscription again.
-const SUBSCRIBE_RETRY: Duration = Duration::from_secs(60);
 
 const KEEPS_BREAKING: &str = "the connection keeps breaking soon after it is made";

@@ -241,8 +241,8 @@ impl Cluster {
             let commands = [Command::new("INFO").arg("server"), slots_command()];
             let server = self.topology.lock().servers.get(member).cloned();
             let Some(connection) = server.and_then(|server| server.current()) else {
-                let login = (&self.members.login, &self.members.account);
-                return query_one(&self.endpoint(member)?, login, &commands).await;
+                let login = (&self.membership.url.login, &self.membership.url.account);
+                return query_one(&self.membership.endpoint(member)?, login, &commands).await;
             };
             let [info, map] = connection.wire.send_all(commands.each_ref());
             Some([info.await.ok()?, map.await.ok()?])
