@@ -34,6 +34,7 @@ use relay::{NewConnections, Relay};
 /// | [`black_hole`](Self::black_hole) | both directions dropped | the same |
 /// | [`reset`](Self::reset) | reset once | unchanged |
 /// | [`reset_each_new`](Self::reset_each_new) | unchanged | reset when accepted |
+/// | [`reset_most_new`](Self::reset_most_new) | unchanged | most are reset at their first request |
 /// | [`reset_on_request`](Self::reset_on_request) | reset at the next request | the same |
 /// | [`slow_close`](Self::slow_close) | ends delayed | the same |
 /// | [`refuse`](Self::refuse) | closed | refused |
@@ -170,6 +171,12 @@ impl Proxy {
     /// Resets each new connection after accepting it. The server never sees it.
     pub fn reset_each_new(&self) {
         self.change(|relay| relay.set_new(NewConnections::Reset));
+    }
+
+    /// Forwards every `period`th new connection, and resets the others at their first request, like a
+    /// load balancer with one healthy backend.
+    pub fn reset_most_new(&self, period: usize) {
+        self.change(|relay| relay.set_new(NewConnections::ResetMost { period, seen: 0 }));
     }
 
     /// Resets a connection on both sides when the client sends data. The server does not get the

@@ -85,7 +85,7 @@ impl RedisServer {
     }
 
     /// True if the process runs and is not paused.
-    pub(crate) fn is_awake(&self) -> bool {
+    pub fn is_awake(&self) -> bool {
         self.process()
             .as_mut()
             .is_some_and(|process| process.exit_status().is_none() && !process.is_paused())

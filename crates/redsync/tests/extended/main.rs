@@ -8,15 +8,18 @@ mod connection {
     mod broken_connections;
     mod certificate_names;
     mod connect_timeouts;
+    mod recovery;
     mod secrets;
     mod slow_networks;
     mod slow_servers;
+    mod upgrades;
 }
 
 mod failover {
     mod clusters;
     mod first_replica;
     mod missing_server_features;
+    mod other_clusters;
     mod planned;
     mod resharding;
     mod sentinels;

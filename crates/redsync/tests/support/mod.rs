@@ -127,6 +127,11 @@ pub(crate) fn cluster() -> RedisServer {
     let server = RedisServer::builder()
         .config("cluster-enabled", "yes")
         .start();
+    assign_all_slots(&server);
+    server
+}
+
+pub(crate) fn assign_all_slots(server: &RedisServer) {
     let slots: Vec<String> = (0..16384).map(|slot| slot.to_string()).collect();
     let words = ["CLUSTER", "ADDSLOTS"]
         .into_iter()
@@ -138,7 +143,6 @@ pub(crate) fn cluster() -> RedisServer {
             .text()
             .contains("cluster_state:ok")
     });
-    server
 }
 
 /// Returns all keys of all servers, each with the index of its server.

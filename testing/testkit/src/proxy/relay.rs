@@ -143,8 +143,8 @@ impl Relay {
             match listener.accept() {
                 Ok((client, _)) => {
                     self.accepted += 1;
-                    match self.new_connections {
-                        NewConnections::Accept(mode) => {
+                    match self.new_connections.next() {
+                        Some(mode) => {
                             let connection = Connection::open(
                                 client,
                                 self.upstream,
@@ -154,7 +154,7 @@ impl Relay {
                             );
                             self.connections.push(connection);
                         }
-                        NewConnections::Reset => reset(&client),
+                        None => reset(&client),
                     }
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
@@ -174,4 +174,25 @@ pub(super) enum NewConnections {
     Accept(Mode),
     /// The proxy resets them, and the server never sees them.
     Reset,
+    /// The proxy forwards only every `period`th, and resets the others at their first request.
+    ResetMost { period: usize, seen: usize },
+}
+
+impl NewConnections {
+    /// Returns the mode of the next connection, or `None` to reset it.
+    fn next(&mut self) -> Option<Mode> {
+        match self {
+            Self::Accept(mode) => Some(*mode),
+            Self::Reset => None,
+            Self::ResetMost { period, seen } => {
+                *seen += 1;
+                let is_spared = seen.is_multiple_of(*period);
+                Some(if is_spared {
+                    Mode::Pass
+                } else {
+                    Mode::ResetOnRequest
+                })
+            }
+        }
+    }
 }
