@@ -59,6 +59,23 @@ async fn a_holder_stays_with_its_server_if_the_better_connection_leads_to_anothe
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_client_does_not_move_to_a_much_slower_connection() {
+    let server = RedisServer::start();
+    let proxy = Proxy::before(&server);
+    proxy.reset_most_new(2);
+    let _guard = hold(&client_for([proxy.url()]), "held").await;
+    let before = proxy.connections();
+    proxy.delay_new(secs(2));
+
+    await_look(&proxy, before);
+
+    // Only the old connection has sent no HELLO.
+    let clients = server.command(&["CLIENT", "LIST"]);
+    let mut lines = clients.text().lines();
+    assert!(lines.any(|it| it.contains("addr=127.0.0.1") && !it.contains("resp=3")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_look_at_a_proxy_that_closes_at_hello_costs_one_connection_and_no_lock() {
     let server = RedisServer::start();
     let front = Front::before(&server, &[Quirk::ClosesAt("HELLO")]);

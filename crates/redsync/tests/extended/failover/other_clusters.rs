@@ -23,6 +23,35 @@ async fn a_client_does_not_follow_a_reused_address_into_another_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_client_does_not_follow_a_reused_address_to_a_standalone_server() {
+    let (own, stranger) = (cluster(), RedisServer::start());
+    let (locks, _seed, member) = client_of(&own).await;
+
+    announce(&own, own.port());
+    redirect(&member, &stranger);
+
+    assert_locks_on(&own, &locks, "name").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_member_does_not_lead_a_client_into_its_next_cluster() {
+    let own = Cluster::with_node_timeout(secs(60));
+    let (locks, _seed, member) = client_of(own.server(2)).await;
+    let (removed, id) = (own.server(3), own.id(3));
+    // It keeps its id.
+    removed.command(&["CLUSTER", "RESET", "SOFT"]);
+    for other in [0, 1, 2, 4, 5] {
+        own.server(other).command(&["CLUSTER", "FORGET", &id]);
+    }
+    assign_all_slots(removed);
+
+    announce(own.server(2), own.server(2).port());
+    redirect(&member, removed);
+
+    assert_locks_on(own.server(2), &locks, "{a}").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_other_members_expose_a_stranger_while_the_host_of_the_url_is_down() {
     let (own, stranger) = (Cluster::with_node_timeout(secs(60)), cluster());
     let (locks, seed, member) = client_of(own.server(2)).await;

@@ -68,7 +68,8 @@ pub(crate) struct Dialler {
     /// How many subscriptions in a row have broken their connection. Once this reaches
     /// [`MAX_FAILED_SUBSCRIPTIONS`], waiters poll the server.
     pub(crate) failed_subscriptions: AtomicU32,
-    pub(super) last_subscription: Mutex<Option<Command>>,
+    /// The last subscription, and the test of its pushes if there was one.
+    pub(super) last_subscription: Mutex<Vec<Command>>,
     /// True once a connection has led to a genuine Redis or Valkey.
     pub(super) expects_genuine: AtomicBool,
     /// Present for a member of a cluster.
@@ -307,6 +308,9 @@ impl Dialler {
         let mut server_info =
             ServerInfo::read(&info, Instant::now()).map(|info| info.with_command_stats(&stats));
         let mut capabilities = Capabilities::from_replies(hello.as_ref(), server_info.as_ref());
+        if let (Some(membership), Some(server_info)) = (&self.membership, &server_info) {
+            membership.refuse_standalone(server_info, endpoint)?;
+        }
 
         capabilities.needs_sources =
             check_scripts(&mut open, mode, answers.next(), account).await?;

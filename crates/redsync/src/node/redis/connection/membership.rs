@@ -1,9 +1,11 @@
 //! Recognises a server of another cluster at the address of a former member (protocol §10).
 //!
-//! Kubernetes gives a dead pod's address to any other pod. Its slot map then shares no node id with the
-//! known one. But neither does that of a cluster which was rebuilt behind the URL. So the client asks the
+//! Kubernetes gives a dead pod's address to any other pod. Its slot map then lacks the known
+//! node ids. But so does that of a cluster which was rebuilt behind the URL. So the client asks the
 //! URL's hosts and the other members, and believes the server unless they contradict it.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -12,6 +14,7 @@ use super::discovery::{Replies, query_all};
 use crate::node::NodeFault;
 use crate::node::redis::config::address::Members;
 use crate::node::redis::config::endpoint::Endpoint;
+use crate::node::redis::dialect::info::ServerInfo;
 use crate::node::redis::dialect::slots::{HostAndPort, Member, SlotMap, slots_command};
 use crate::node::redis::wire::Value;
 use crate::runtime::cold::Cold;
@@ -22,9 +25,19 @@ pub(crate) struct Membership {
     pub(crate) url: Members,
     /// All members in the latest slot map, including replicas.
     pub(crate) known: Mutex<Vec<Member>>,
+    /// True once a member has said that it runs in cluster mode. Those of an imitated cluster do not.
+    has_cluster_mode: AtomicBool,
 }
 
 impl Membership {
+    pub(crate) fn new(url: Members) -> Self {
+        Self {
+            url,
+            known: Mutex::default(),
+            has_cluster_mode: AtomicBool::new(false),
+        }
+    }
+
     /// Returns the URL's hosts.
     pub(crate) fn seeds(&self) -> Vec<HostAndPort> {
         self.url
@@ -85,6 +98,24 @@ impl Membership {
         }
     }
 
+    /// Fails if `server` is in no cluster at all, unlike the other members. It would grant every lock.
+    pub(super) fn refuse_standalone(
+        &self,
+        shown: &ServerInfo,
+        server: &Endpoint,
+    ) -> Result<(), NodeFault> {
+        let expects_cluster = self.has_cluster_mode.fetch_or(shown.is_cluster, Relaxed);
+        let is_seed = self
+            .seeds()
+            .contains(&server.host_and_port().unwrap_or_default());
+        if expects_cluster && shown.is_complete() && !shown.is_cluster && !is_seed {
+            return Err(NodeFault::unreachable(
+                "that address belongs to a standalone server now",
+            ));
+        }
+        Ok(())
+    }
+
     /// If `map` is that of another cluster, returns this cluster's.
     #[inline(never)]
     pub(crate) fn correction<'a>(
@@ -93,7 +124,12 @@ impl Membership {
         sender: &'a HostAndPort,
     ) -> Cold<'a, Option<SlotMap>> {
         Box::pin(async move {
-            let is_familiar = |map: &SlotMap| !map.is_unrelated_to(&self.known.lock());
+            // A few ids prove nothing: a member that is removed keeps its id in its next cluster.
+            let known = self.known.lock().clone();
+            let is_familiar = |map: &SlotMap| {
+                map.shared_ids(&known)
+                    .is_none_or(|ids| 2 * ids > known.len())
+            };
             let seeds = self.seeds();
             if is_familiar(map) || seeds.contains(sender) {
                 return None;
@@ -112,7 +148,7 @@ impl Membership {
                 }
             };
             let own = timeout(QUERY_TIMEOUT, own).await.ok()??;
-            map.is_unrelated_to(&own.members).then_some(own)
+            (map.shared_ids(&own.members) == Some(0)).then_some(own)
         })
     }
 }

@@ -274,7 +274,7 @@ impl ReconnectingConnection {
         let subscribing = || -> Cold<'_, _> {
             Box::pin(async {
                 let subscribe = Command::new(verb).arg(channel);
-                *self.shared.dialler.last_subscription.lock() = Some(subscribe.clone());
+                *self.shared.dialler.last_subscription.lock() = vec![subscribe.clone()];
                 let begin =
                     |command| Exchange::begin(&self.shared, Arc::clone(&connection), command);
                 // Tests whether `PUBLISH` in a script counts this subscriber.
@@ -282,7 +282,13 @@ impl ReconnectingConnection {
                     if connection.capabilities.counts_receivers.get() != Probe::Untested {
                         return Ok(None);
                     }
-                    let echo = begin(echo_command(name, channel)).await?;
+                    let echo = echo_command(name, channel);
+                    self.shared
+                        .dialler
+                        .last_subscription
+                        .lock()
+                        .push(echo.clone());
+                    let echo = begin(echo).await?;
                     unless_transient(echo, self.account()).map(Some)
                 };
                 let (reply, echo) = tokio::join!(biased; begin(subscribe), proving);

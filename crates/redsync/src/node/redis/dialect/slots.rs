@@ -131,10 +131,11 @@ impl SlotMap {
         self.ranges.iter().all(|(_, _, primary)| primary.has_id())
     }
 
-    /// Returns true if both this map and `members` show ids, but have none in common.
-    pub(crate) fn is_unrelated_to(&self, members: &[Member]) -> bool {
-        let is_shared = |member: &Member| self.members.iter().any(|own| own.id == member.id);
-        self.has_ids() && members.iter().any(Member::has_id) && !members.iter().any(is_shared)
+    /// Counts those of `members` that are in this map. `None` if either side shows no ids.
+    pub(crate) fn shared_ids(&self, members: &[Member]) -> Option<usize> {
+        let is_shared = |member: &&Member| self.members.iter().any(|own| own.id == member.id);
+        let has_ids = self.has_ids() && members.iter().any(Member::has_id);
+        has_ids.then(|| members.iter().filter(is_shared).count())
     }
 
     /// Returns true if the server at `address` keeps any slots.

@@ -128,10 +128,7 @@ impl Topology {
 impl Cluster {
     pub(crate) fn new(members: Members, pushes: Arc<Pushes>) -> Self {
         Self {
-            membership: Arc::new(Membership {
-                url: members,
-                known: Mutex::default(),
-            }),
+            membership: Arc::new(Membership::new(members)),
             pushes,
             predecessors: Arc::default(),
             topology: Mutex::default(),

@@ -12,13 +12,10 @@ use tokio::time::{sleep, timeout};
 use super::Shared;
 use crate::clock;
 use crate::node::CONNECT_TIMEOUT;
-use crate::node::latency::LatencyEstimate;
 use crate::node::redis::config::lookups::Lookups;
-use crate::node::redis::connection::capabilities::Capabilities;
 use crate::node::redis::connection::dial::{Dialled, PROBE_KEY};
-use crate::node::redis::connection::handshake::HandshakeMode;
 use crate::node::redis::connection::open::Connection;
-use crate::node::redis::dialect::info::ServerInfo;
+use crate::node::redis::dialect::info::field;
 use crate::node::redis::dialect::retries::{FIRST_PAUSE, next_pause};
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::wire::{Command, Value};
@@ -71,28 +68,16 @@ async fn search(
         sleep(pause).await;
         pause = next_pause(pause);
         let (shared, old) = (shared.upgrade()?, old.upgrade()?);
-        let Capabilities {
-            handshake, flaws, ..
-        } = old.capabilities;
 
-        let better = if goal == Goal::Faster {
-            let waited = old.longest_timeout.send_replace(Duration::ZERO);
-            let is_slow =
-                old.silence.has_timed_out() || shared.late_mark.is_marked(clock::coarse_now());
-            if waited.is_zero() || !is_slow {
+        let mut limit = Duration::MAX;
+        if goal == Goal::Faster {
+            limit = old.longest_timeout.send_replace(Duration::ZERO);
+            let is_late = shared.late_mark.is_marked(clock::coarse_now());
+            if limit.is_zero() || !(is_late || old.silence.has_timed_out()) {
                 return None;
             }
-            let new = shared.dial_beside(&old, None, waited).await;
-            new.filter(|new| new.connection.capabilities.flaws <= flaws)
-        } else {
-            let new = shared
-                .dial_beside(&old, Some(handshake), Duration::MAX)
-                .await;
-            new.filter(|new| new.connection.capabilities.flaws < flaws)
-        };
-
-        if let Some(new) = better
-            && !shared.is_another_server(&old, &new).await
+        }
+        if let Some(new) = shared.dial_better(&old, goal, limit).await
             && shared.switch(&old, new)
         {
             return Some(old);
@@ -101,40 +86,31 @@ async fn search(
 }
 
 impl Shared {
-    /// Opens a second connection while `old` is in use. Each round trip must take less than `limit`.
-    async fn dial_beside(
+    /// Opens a second connection, and returns it if it meets the `goal` and is no worse than `old`
+    /// otherwise. Its round trip must be shorter than `limit`.
+    async fn dial_better(
         &self,
         old: &Arc<Connection>,
-        better_than: Option<HandshakeMode>,
+        goal: Goal,
         limit: Duration,
     ) -> Option<Dialled> {
         self.connections.lock().uses(old).then_some(())?;
-        let (latency, lookups) = (Arc::<LatencyEstimate>::default(), Lookups::default());
+        let better_than = (goal == Goal::FewerFlaws).then_some(old.capabilities.handshake);
+        let most_flaws = old.capabilities.flaws - u8::from(goal == Goal::FewerFlaws);
+        let lookups = Lookups::default();
         let dial = lookups.scope(Arc::clone(&self.dialler).dial(better_than));
-        let dial = LatencyEstimate::scope(Some(Arc::clone(&latency)), dial);
         let new = lookups.timeout(CONNECT_TIMEOUT, dial).await?.ok()?;
-        (latency.round_trip() < limit).then_some(new)
-    }
+        (new.connection.capabilities.flaws <= most_flaws).then_some(())?;
 
-    /// SAFETY RULE (protocol §5): the address may lead to another server by now, which lacks the
-    /// client's leases. The old server still answers, so the client stays with it.
-    async fn is_another_server(&self, old: &Connection, new: &Dialled) -> bool {
-        let new = new.server_info.as_ref().map_or("", ServerInfo::run_id);
-        let known = self.history.last().filter(|it| !it.run_id().is_empty());
-        if known.as_ref().is_some_and(|known| known.run_id() == new) {
-            return false;
-        }
+        let ((old_time, old_id), (new_time, new_id)) =
+            tokio::join!(identify(old), identify(&new.connection));
+        let is_fast = new_time < limit && new_time < old_time + old_time / 2 + NOISE;
 
-        // The handshake has shown no id, or a proxy's connection has outlasted its server.
-        let command = match old.capabilities.handshake {
-            HandshakeMode::KeysOnly => scripts::RUN_ID.by_source(&[PROBE_KEY]),
-            _ => Command::new("INFO").arg("server"),
-        };
-        match timeout(CONNECT_TIMEOUT, old.wire.send(&command)).await {
-            Ok(Ok(Value::Text(shown))) => !String::from_utf8_lossy(&shown).contains(new),
-            Ok(Ok(_)) => known.is_some(),
-            _ => true,
-        }
+        // SAFETY RULE (protocol §5): the address may lead to another server by now, which lacks the
+        // client's leases. The handshake's id comes second, because a proxy can outlast its server.
+        let old_id = old_id.or_else(|| Some(self.history.last()?.run_id().to_owned()));
+        let is_same_server = old_id.as_ref().is_none_or(String::is_empty) || old_id == new_id;
+        (is_fast && is_same_server).then_some(new)
     }
 
     /// Returns false if `old` is no longer in use. Nothing is recorded of `new` then.
@@ -152,6 +128,30 @@ impl Shared {
         true
     }
 }
+
+/// Asks for the server's run id. Returns how long a round trip took, and the id if the server shows it.
+#[inline(never)]
+fn identify(connection: &Connection) -> Cold<'_, (Duration, Option<String>)> {
+    let ask = async |command| match timeout(CONNECT_TIMEOUT, connection.wire.send(&command)).await {
+        Ok(Ok(Value::Text(text))) => String::from_utf8(text).ok(),
+        _ => None,
+    };
+    Box::pin(async move {
+        let began = Instant::now();
+        let info = ask(Command::new("INFO").arg("server")).await;
+        if let Some(id) = field(&info.unwrap_or_default(), "run_id") {
+            return (began.elapsed(), Some(id.to_owned()));
+        }
+
+        // A proxy may pass on only commands with a key.
+        let began = Instant::now();
+        let id = ask(scripts::RUN_ID.by_source(&[PROBE_KEY])).await;
+        (began.elapsed(), id)
+    })
+}
+
+/// A smaller difference between two round trips means nothing.
+const NOISE: Duration = Duration::from_millis(20);
 
 /// The old connection stays open for this long. Its last requests arrive meanwhile, and it delivers
 /// pushes until the waiters have subscribed again.
