@@ -738,6 +738,16 @@ mod tests {
     }
 
     #[test]
+    fn the_predecessor_is_the_last_primary_that_was_seen() {
+        let epoch = epoch(Duration::ZERO);
+        for (marker, age) in [("aa:bb:0 1", 60), ("cc:dd:0 2", 30)] {
+            epoch.record_refresh(&reply(marker, Duration::from_secs(age)), SystemClock.now());
+            epoch.record_sight(SystemClock.now());
+            assert_eq!(epoch.predecessor().unwrap().marker, marker.as_bytes());
+        }
+    }
+
+    #[test]
     fn a_reply_that_is_handled_late_brings_no_older_marker_back() {
         let epoch = epoch(Duration::ZERO);
         epoch.record_refresh(&reply("b 2", Duration::ZERO), SystemClock.now());
@@ -745,6 +755,7 @@ mod tests {
         assert!(
             matches!(epoch.uptime(), Uptime::AtLeast(uptime) if uptime < Duration::from_secs(1))
         );
+        assert!(epoch.is_confirmed_by(&get("b 2")));
         epoch.record_refresh(&Value::Nil, SystemClock.now());
         assert_eq!((epoch.uptime(), epoch.is_stale()), (Uptime::Unknown, true));
     }

@@ -158,6 +158,13 @@ struct Status {
     is_replaced: bool,
 }
 
+impl Status {
+    fn delays_requests(&self, now: Instant) -> bool {
+        let is_awaited = self.is_awaited || now.saturating_since(self.polled_at) >= FRESH;
+        is_awaited && now.saturating_since(self.named_at) >= FRESH
+    }
+}
+
 impl Sentinels {
     /// Starts a poll in `runtime`, if [`POLL_INTERVAL`] has passed since the last. Calls `leave` if
     /// the sentinels name another server.
@@ -284,11 +291,7 @@ impl Sentinels {
     /// Returns true if [`poll_if_due`](Self::poll_if_due) and [`prepare`](Self::prepare) would wait
     /// for the sentinels.
     pub(crate) fn is_awaited(&self) -> bool {
-        let now = SystemClock.now();
-        let status = *self.status.borrow();
-
-        let is_awaited = status.is_awaited || now.saturating_since(status.polled_at) >= FRESH;
-        is_awaited && now.saturating_since(status.named_at) >= FRESH
+        self.status.borrow().delays_requests(SystemClock.now())
     }
 
     /// Returns an instant at which the server was certainly not replaced yet.
@@ -418,6 +421,24 @@ fn no_answer_fault(answers: Replies) -> NodeFault {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn requests_wait_neither_after_a_fresh_answer_nor_for_silent_sentinels() {
+        let at = |seconds| Instant::default() + Duration::from_secs(seconds);
+        let table = [(9, 9, true), (9, 0, false), (9, 0, true), (0, 0, false)];
+        let waits = table.map(|(polled, named, is_awaited)| {
+            let status = Status {
+                polled_at: at(polled),
+                named_at: at(named),
+                majority_at: at(named),
+                expected_votes: 3,
+                is_awaited,
+                is_replaced: false,
+            };
+            status.delays_requests(at(10))
+        });
+        assert_eq!(waits, [false, false, true, true]);
+    }
 
     fn winner(ports: &[Option<u16>]) -> Option<(Option<u16>, usize)> {
         let answer = |port: &Option<u16>| match port {

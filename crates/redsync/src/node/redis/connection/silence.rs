@@ -153,6 +153,20 @@ mod tests {
     }
 
     #[test]
+    fn a_reply_between_two_short_timeouts_keeps_the_connection() {
+        let (server, silence) = (LateMark::default(), Silence::new(at(0)));
+        let seems_dead = |sent| {
+            let timeout = Timeout::new(at(sent), at(sent + 50), None).unwrap();
+            silence.record_timeout(timeout, 0, &server)
+        };
+
+        assert!(!seems_dead(0));
+        assert!(silence.record_reply(at(100)));
+        assert!(!seems_dead(200));
+        assert!(seems_dead(300));
+    }
+
+    #[test]
     fn a_slow_connection_stays_while_replies_arrive() {
         let timeouts = [(1_000, 1), (2_000, 1), (8_000, 3), (15_000, 4)];
         assert_eq!(verdicts_on_slow_server(timeouts), [false; 4]);
