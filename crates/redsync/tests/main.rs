@@ -11,6 +11,7 @@ mod connection {
     mod credentials;
     mod faults;
     mod hung_server;
+    mod one_connection;
     mod own_client;
     mod redis_rs;
     mod sent_once;
@@ -68,6 +69,7 @@ mod lock {
     mod shutdown;
     mod simulated_time;
     mod slow_nodes;
+    mod stalls;
 }
 
 mod primitives {

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, HashSet};
 use tokio::task::JoinSet;
 
 use crate::admin::inspect::{LockState, agreed_fence};
-use crate::clock::timeout_at;
 use crate::engine::Engine;
 use crate::error::{Error, NodeError};
 use crate::node::{Holder, Listed, Node, NodeFault, Remedy, Search};
@@ -205,7 +204,8 @@ async fn scan(
 
     for _ in 0..MAX_PAGES {
         let deadline = clock.now() + timeout;
-        let page = timeout_at(clock, Some(deadline), node.list(search, &cursor))
+        let page = engine
+            .reply_by(deadline, node.list(search, &cursor))
             .await
             .ok_or_else(|| NodeError::timeout(node.to_string(), timeout))?
             .map_err(|source| NodeError::failed(node.to_string(), source))?;

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use crate::clock::Sleep;
 use crate::engine::Engine;
 use crate::engine::patience::{Patience, TimedOut};
+use crate::engine::request_timer::RequestTimer;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
 use crate::node::{Answer, Look, Node, NodeFault, Remedy, Uptime};
@@ -45,7 +45,7 @@ impl Engine {
             kind,
             started,
             timeout,
-            timer: None,
+            timer: RequestTimer::default(),
             may_be_denied: false,
             may_reuse_handshake: false,
             at_timeout: AtTimeout::Drop,
@@ -101,7 +101,7 @@ pub(crate) struct Answers<T> {
     kind: RequestKind,
     started: Instant,
     timeout: Duration,
-    timer: Option<Sleep>,
+    timer: RequestTimer,
     may_be_denied: bool,
     may_reuse_handshake: bool,
     at_timeout: AtTimeout<T>,
@@ -231,9 +231,8 @@ impl<T> Answers<T> {
             return Poll::Pending;
         }
 
-        // The timer is created lazily, so that it does not delay the requests.
-        let sleep = || self.engine.clock.sleep_until(self.started + self.timeout);
-        ready!(self.timer.get_or_insert_with(sleep).as_mut().poll(context));
+        let deadline = self.started + self.timeout;
+        ready!(self.timer.poll(&*self.engine.clock, deadline, context));
         self.time_out();
         self.poll_next(context)
     }

@@ -39,6 +39,7 @@ mod lock_order;
 pub(crate) mod patience;
 pub(crate) mod queue;
 mod record_lease;
+mod request_timer;
 pub(crate) mod role;
 pub(crate) mod settings;
 pub(crate) mod state;

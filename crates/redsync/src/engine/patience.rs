@@ -126,12 +126,11 @@ impl Engine {
             round_trip: patience.round_trip.min(longest + longest / 4),
             ..patience
         };
-        // A process that was stopped sees its timers before the replies that have arrived.
-        let deadline = (sent + expected.limit()).max(self.clock.now() + RequestTimeout::LEAST);
+        let deadline = sent + expected.limit();
         let engine = Arc::clone(self);
         Some(Box::pin(async move {
             let reply = poll_fn(|context| request.poll(expected, true, context));
-            let reply = engine.timeout_at(Some(deadline), reply).await;
+            let reply = engine.reply_by(deadline, reply).await;
             let (node, now) = (engine.node_name(index), engine.clock.now());
             if reply.is_none() {
                 engine.lateness[index].late_mark.record_silence(sent);
@@ -223,14 +222,25 @@ pub(crate) struct Lateness {
     is_failing: AtomicBool,
     /// When a task last began to watch for a reply.
     last_watch: AtomicU64,
+    /// When an overdue request last showed that no hung request holds it up.
+    last_progress: AtomicU64,
 }
 
 impl Lateness {
     pub(super) fn record_late_reply(&self, sent: Instant, now: Instant, patience: Patience) {
         self.late_mark.record_late(sent, now, patience.round_trip());
+        self.record_progress(now);
         self.last_late_request.fetch_max(sent.as_nanos(), Relaxed);
         self.last_reply
             .store(now.saturating_since(sent).as_nanos() as u64, Relaxed);
+    }
+
+    pub(super) fn record_progress(&self, now: Instant) {
+        self.last_progress.fetch_max(now.as_nanos(), Relaxed);
+    }
+
+    pub(super) fn last_progress(&self) -> Instant {
+        Instant::from_nanos(self.last_progress.load(Relaxed))
     }
 
     pub(super) fn last_late_request(&self) -> Instant {

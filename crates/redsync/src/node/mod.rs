@@ -86,6 +86,9 @@ use crate::protocol::{LockName, ServerRun, Token};
 #[cfg(any(feature = "redis", feature = "sqlite"))]
 pub(crate) const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
+/// If a timer fires later than this, the process has stalled.
+pub(crate) const STALL: Duration = Duration::from_millis(50);
+
 /// True if `url` names a Redis or Valkey server.
 #[cfg(feature = "redis")]
 pub(crate) fn names_a_server(url: &str) -> bool {
@@ -109,7 +112,12 @@ pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, NodeFault>> + Sen
 ///
 /// * A node applies a request at most once. It never repeats one. After an error, the [`NodeFault`]
 ///   says whether the node may have applied the request.
-/// * Requests have no deadline. The caller drops the answer when its time is up.
+/// * Requests have no deadline, because the caller drops the answer in the end. That may be well after
+///   the request's timeout: a slow reply to a renewal or a waiting call still counts. If the node
+///   answers nothing, a renewal is dropped after 3/8 of the expiry, in time for its retry. A request of
+///   a waiting call is dropped after about a third of that call's expiry. On a node that has been slow
+///   lately, or that [may fail over](Node::may_fail_over), it can take most of the expiry. So give each
+///   request a timeout of your own if it holds up the next.
 /// * If a task awaits or drops each answer before its next request, the node applies these requests
 ///   in order, as long as the connection stays the same.
 /// * If the caller drops an answer before its first poll, the node never gets the request.

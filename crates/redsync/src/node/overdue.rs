@@ -6,6 +6,7 @@
 //!
 //! Each path that sends a renewal must call `Overdue::check_send` first. Nothing enforces that.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use super::NodeFault;
@@ -21,12 +22,38 @@ pub(crate) struct Overdue {
 
 tokio::task_local! {
     static CURRENT: Overdue;
+    static HAS_PROGRESS: Cell<bool>;
 }
 
 impl Overdue {
     /// Runs `poll`, which polls an overdue request.
     pub(crate) fn scope<T>(self, poll: impl FnOnce() -> T) -> T {
         CURRENT.sync_scope(self, poll)
+    }
+
+    /// Runs `poll`, and also returns whether the node has reported progress in it.
+    pub(crate) fn watch_progress<T>(poll: impl FnOnce() -> T) -> (T, bool) {
+        HAS_PROGRESS.sync_scope(Cell::new(false), || (poll(), HAS_PROGRESS.with(Cell::get)))
+    }
+}
+
+#[cfg(any(feature = "redis", feature = "sqlite"))]
+impl Overdue {
+    /// Reports that dropping the current request would not help the next one: it has just got a reply,
+    /// or the node deals with dead connections itself.
+    pub(crate) fn report_progress() {
+        _ = HAS_PROGRESS.try_with(|it| it.set(true));
+    }
+
+    /// Waits for a `reply`, and reports progress for as long as that takes.
+    #[cfg(any(feature = "redis-rs", feature = "sqlite"))]
+    pub(crate) async fn keep_waiting<T>(reply: impl Future<Output = T>) -> T {
+        let mut reply = std::pin::pin!(reply);
+        std::future::poll_fn(|context| {
+            Self::report_progress();
+            reply.as_mut().poll(context)
+        })
+        .await
     }
 }
 

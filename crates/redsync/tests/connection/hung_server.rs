@@ -10,9 +10,19 @@ use redsync_testkit::{ChildTest, RedisServer, child_test, secs, wait_until};
 /// short.
 #[test]
 fn many_attempts_leave_no_lease() {
+    attempts_leave_no_lease_after(&["PING"]);
+}
+
+#[test]
+fn they_leave_none_on_a_server_that_has_lost_its_scripts() {
+    attempts_leave_no_lease_after(&["SCRIPT", "FLUSH"]);
+}
+
+fn attempts_leave_no_lease_after(command: &[&str]) {
     let server = RedisServer::start();
     let mut child = ChildTest::start(child_test(module_path!(), "child").env(URL, server.url()));
     child.await_line("connected");
+    server.command(command);
     server.pause();
     child.tell("paused");
     child.passes();
@@ -23,10 +33,12 @@ fn many_attempts_leave_no_lease() {
         server.command_count("set") >= ATTEMPTS
     });
     wait_until("they are undone", DEADLINE, || server.keys().is_empty());
+    // On a real network, only the first packets may arrive. So each recall begins with a short call.
+    assert!(server.command_count("evalsha") >= ATTEMPTS);
 }
 
 #[tokio::test]
-#[ignore = "a child process of the test above"]
+#[ignore = "a child process of the tests above"]
 async fn child() {
     let Ok(url) = env::var(URL) else { return };
     let redsync = connect_urls([url]).await.unwrap();

@@ -12,6 +12,7 @@ use crate::engine::holding::extend::ExtensionRequest;
 use crate::engine::patience::{Patience, TimedOut};
 use crate::engine::state::TokenState;
 use crate::error::NodeError;
+use crate::node::overdue::Overdue;
 use crate::node::{Extended, IfFree, NodeFault};
 use crate::protocol::Instant;
 
@@ -93,31 +94,48 @@ struct LateReply {
 
 impl LateReply {
     async fn run(mut self) {
-        if let Some(reply) = self.wait().await {
-            self.record(reply);
+        loop {
+            let deadline = self.deadline();
+            match self.wait(deadline).await {
+                Some(Some(reply)) => return self.record(reply),
+                None if self.deadline() > deadline => {}
+                _ => return,
+            }
         }
     }
 
+    /// A program's own client or node may send one request at a time, and reconnect only when that is
+    /// dropped. So without any progress, the request ends while its retry can still save the lock.
+    fn deadline(&self) -> Instant {
+        let (engine, TimedOut { index, sent, .. }) = (&self.state.engine, &self.request);
+        let limit = *sent + self.patience.limit();
+        if engine.nodes[*index].may_fail_over() {
+            return limit;
+        }
+        let silent_since = engine.lateness[*index].last_progress().max(*sent);
+        limit.min(silent_since + self.patience.round_trip() * 3 / 2)
+    }
+
+    /// Returns `None` at the deadline, and no reply if the guard needs none any more.
+    ///
     /// SAFETY RULE (protocol §8): the request may have commands left to send. It is never polled after
     /// the guard or its renewals have ended, and it sends nothing that a new renewal would not.
-    async fn wait(&mut self) -> Option<Result<Extended, NodeFault>> {
+    async fn wait(&mut self, deadline: Instant) -> Option<Option<Result<Extended, NodeFault>>> {
         let state = &self.state;
-        let deadline = self.request.sent + self.patience.limit();
         let reply = poll_fn(|context| {
             self.waker_key = Some(state.listen(self.waker_key, context.waker()));
             if !state.is_valid() || state.has_ended_renewals() {
                 return Poll::Ready(None);
             }
             let may_send = state.would_renew_with(self.extension.config.timing.expiry);
-            self.request
-                .poll(self.patience, may_send, context)
-                .map(Some)
+            let poll = || self.request.poll(self.patience, may_send, context);
+            let (reply, has_progress) = Overdue::watch_progress(poll);
+            if has_progress {
+                state.engine.lateness[self.request.index].record_progress(state.engine.clock.now());
+            }
+            reply.map(Some)
         });
-        state
-            .engine
-            .timeout_at(Some(deadline), reply)
-            .await
-            .flatten()
+        state.engine.timeout_at(Some(deadline), reply).await
     }
 
     fn record(&self, reply: Result<Extended, NodeFault>) {

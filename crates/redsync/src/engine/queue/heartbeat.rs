@@ -7,11 +7,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use super::{Queue, WaiterHandle};
-use crate::clock::{Clock, Sleep};
+use crate::clock::Clock;
 use crate::engine::Engine;
 use crate::engine::acquire::Vote;
 use crate::engine::broadcast::uptime_if;
 use crate::engine::patience::{Patience, TimedOut};
+use crate::engine::request_timer::RequestTimer;
 use crate::engine::witness::SharedWitness;
 use crate::error::NodeError;
 use crate::events::RequestKind;
@@ -189,8 +190,8 @@ pub(super) struct Request {
 }
 
 enum Stage {
-    /// Within its timeout. The timer is created after the request is sent.
-    Open(Answer<'static, Vote<Entered>>, Option<Sleep>),
+    /// Within its timeout.
+    Open(Answer<'static, Vote<Entered>>, RequestTimer),
     /// After its timeout, on a node that answers late.
     Overdue(Cold<'static, Reply>),
     Answered,
@@ -251,7 +252,7 @@ impl Request {
             sent: engine.clock.now(),
             timeout,
             patience,
-            stage: Stage::Open(answer, None),
+            stage: Stage::Open(answer, RequestTimer::default()),
         }
     }
 
@@ -264,8 +265,7 @@ impl Request {
             Stage::Open(answer, timer) => match answer.as_mut().poll(context) {
                 Poll::Ready(reply) => self.record_timely(reply),
                 Poll::Pending => {
-                    let sleep = || self.engine.clock.sleep_until(self.sent + self.timeout);
-                    ready!(timer.get_or_insert_with(sleep).as_mut().poll(context));
+                    ready!(timer.poll(&*self.engine.clock, self.sent + self.timeout, context));
                     if self.wait_longer() {
                         return self.poll(context);
                     }

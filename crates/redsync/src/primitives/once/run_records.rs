@@ -209,7 +209,10 @@ impl RunRecords {
     /// Runs `query`, unless the limit comes first.
     pub(super) async fn within_limit<T>(&self, query: impl Future<Output = T>) -> Option<T> {
         match self.limit.end() {
-            Some(_) => self.engine.timeout(self.query_timeout(), query).await,
+            Some(_) => {
+                let deadline = self.engine.clock.now() + self.query_timeout();
+                self.engine.reply_by(deadline, query).await
+            }
             None => Some(query.await),
         }
     }

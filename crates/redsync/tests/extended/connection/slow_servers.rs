@@ -89,6 +89,25 @@ async fn a_holder_survives_a_dead_connection_to_a_server_that_has_proved_slow() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_renewal_on_the_client_s_own_connection_may_take_nearly_half_of_the_expiry() {
+    let deployment = Deployment::start(Kind::One).await;
+    let guard = deployment
+        .locks
+        .mutex("name")
+        .expiry(secs(12))
+        .lock()
+        .await
+        .unwrap();
+    let before = guard.valid_until();
+
+    deployment.proxies[0].delay(secs(5));
+
+    wait_until("a renewal counts", 2 * DEADLINE, || {
+        guard.valid_until() > before
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_overdue_renewal_sends_no_script_after_the_caller_has_changed_the_expiry() {
     let Deployment {
         locks,

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
+use crate::node::STALL;
+
 /// Tracks the lookups of all attempts to connect to one server. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Lookups(Arc<State>);
@@ -44,7 +46,7 @@ impl Lookups {
     }
 
     /// Waits up to `limit` for `connecting`. A pending lookup restarts that time, for
-    /// [`LOOKUP_TIMEOUT`] at most.
+    /// [`LOOKUP_TIMEOUT`] at most. One stall of this process does not count against it.
     pub(crate) async fn timeout<F: Future>(
         &self,
         limit: Duration,
@@ -52,14 +54,19 @@ impl Lookups {
     ) -> Option<F::Output> {
         let mut connecting = pin!(connecting);
         let began = Instant::now();
-        let mut since = began;
+        let (mut since, mut has_stalled) = (began, false);
 
         while let Some(left) = limit
             .checked_sub(since.elapsed())
             .filter(|left| !left.is_zero())
         {
-            if let Ok(connected) = timeout(left.min(CHECK_INTERVAL), connecting.as_mut()).await {
+            let (step, before) = (left.min(CHECK_INTERVAL), Instant::now());
+            if let Ok(connected) = timeout(step, connecting.as_mut()).await {
                 return Some(connected);
+            }
+            if !has_stalled && before.elapsed() > step + STALL && since.elapsed() >= limit {
+                has_stalled = true;
+                since += before.elapsed();
             }
             if self.is_pending() && began.elapsed() < LOOKUP_TIMEOUT {
                 self.0.were_slow.store(true, Relaxed);

@@ -100,6 +100,7 @@ impl<'a> Exchange<'a> {
 
     #[cold]
     fn become_overdue(&mut self, patience: Duration) {
+        Overdue::report_progress();
         self.stage = match std::mem::replace(&mut self.stage, Stage::Answered) {
             Stage::Sent(reply) if self.report_timeout(Some(patience)) => {
                 Stage::Overdue(reply, patience)

@@ -2,6 +2,7 @@
 //! first bytes, so that a fault can say what answered if it is not Redis, or if only one side uses
 //! TLS.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::Pin;
@@ -12,12 +13,13 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use crate::node::latency::LatencyEstimate;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::config::lookups::Lookups;
 use crate::node::redis::wire::Transport;
+use crate::runtime::cold::Cold;
 use crate::runtime::fallback::spawn_blocking;
 use crate::sync::Mutex;
 use crate::sys;
@@ -128,17 +130,12 @@ async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
         .await?
         .take(MAX_ADDRESSES);
 
-    let (first, second) = (addresses.next(), addresses.next());
-    let stream = match (first, second) {
-        (None, _) => return Err(io::Error::other("no address found for host")),
-        (Some(only), None) => LatencyEstimate::step(TcpStream::connect(only)).await?,
-        (Some(first), Some(second)) => {
-            LatencyEstimate::step(first_to_answer(
-                [first, second].into_iter().chain(addresses),
-            ))
-            .await?
-        }
-    };
+    let first = addresses
+        .next()
+        .ok_or_else(|| io::Error::other("no address found for host"))?;
+    let connect = |address| -> Cold<'_, _> { Box::pin(TcpStream::connect(address)) };
+    let stream =
+        LatencyEstimate::step(first_to_answer(connect(first), addresses.map(connect))).await?;
 
     set_socket_options(&stream);
     Ok(stream)
@@ -148,24 +145,52 @@ async fn resolve(host: &str, port: u16) -> io::Result<std::vec::IntoIter<SocketA
     if let Ok(address) = host.parse() {
         return Ok(vec![SocketAddr::new(address, port)].into_iter());
     }
-    let name = (host.to_owned(), port);
-    Lookups::wait_for(spawn_blocking(move || name.to_socket_addrs())).await?
+    let look_up = async || {
+        let name = (host.to_owned(), port);
+        spawn_blocking(move || name.to_socket_addrs()).await?
+    };
+    Lookups::wait_for(repeat_while_silent(look_up)).await
 }
 
-async fn first_to_answer(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
-    let mut connecting = JoinSet::new();
-    for address in addresses {
-        connecting.spawn(TcpStream::connect(address));
+/// Starts up to two more lookups while the first has no answer. After a lost packet, glibc asks again
+/// only after 5 s, which is too late for a renewal. Only the first lookup's failure counts.
+async fn repeat_while_silent<T, F: Future<Output = io::Result<T>>>(
+    look_up: impl Fn() -> F,
+) -> io::Result<T> {
+    tokio::select! {
+        biased;
+        found = look_up() => found,
+        Ok(found) = async { sleep(LOOK_UP_AGAIN).await; look_up().await } => Ok(found),
+        Ok(found) = async { sleep(3 * LOOK_UP_AGAIN).await; look_up().await } => Ok(found),
     }
+}
 
-    let mut failure = io::Error::other("no address found for host");
-    while let Some(connected) = connecting.join_next().await {
-        match connected.map_err(io::Error::other) {
-            Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) | Err(error) => failure = error,
-        }
+/// SAFETY RULE (protocol §5): the first address has a head start. Two addresses, such as those of
+/// `localhost`, may lead to two servers, and all clients should choose the same.
+async fn first_to_answer<T>(
+    mut first: Cold<'static, io::Result<T>>,
+    others: impl Iterator<Item = Cold<'static, io::Result<T>>>,
+) -> io::Result<T> {
+    let (mut connecting, mut outcome) = match timeout(HEAD_START, &mut first).await {
+        Ok(Ok(stream)) => return Ok(stream),
+        Ok(failed) => (Vec::new(), failed),
+        Err(elapsed) => (vec![first], Err(elapsed.into())),
+    };
+    connecting.extend(others);
+
+    while outcome.is_err() && !connecting.is_empty() {
+        outcome = poll_fn(|context| {
+            for at in 0..connecting.len() {
+                if let Poll::Ready(outcome) = connecting[at].as_mut().poll(context) {
+                    drop(connecting.remove(at));
+                    return Poll::Ready(outcome);
+                }
+            }
+            Poll::Pending
+        })
+        .await;
     }
-    Err(failure)
+    outcome
 }
 
 /// Disables Nagle's algorithm, and enables TCP keepalive. Lets the kernel notice a vanished server
@@ -280,9 +305,63 @@ const TLS_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many of a name's addresses are tried.
 const MAX_ADDRESSES: usize = 8;
 
+/// Short enough for a wait of 50 ms to get its lock beside a dead first address.
+const HEAD_START: Duration = Duration::from_millis(20);
+
+const LOOK_UP_AGAIN: Duration = Duration::from_millis(500);
+
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
+
+    /// Succeeds with `number`, or fails, after so many milliseconds.
+    fn answer(number: usize, (millis, succeeds): (u64, bool)) -> Cold<'static, io::Result<usize>> {
+        Box::pin(async move {
+            sleep(Duration::from_millis(millis)).await;
+            succeeds
+                .then_some(number)
+                .ok_or(io::ErrorKind::Other.into())
+        })
+    }
+
+    async fn timed(race: impl Future<Output = io::Result<usize>>) -> (Option<usize>, u128) {
+        let began = tokio::time::Instant::now();
+        (race.await.ok(), began.elapsed().as_millis())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_first_address_wins_unless_it_is_much_slower() {
+        for (first, second, expected) in [
+            ((15, true), (1, true), (Some(0), 15)),
+            ((100, true), (90, true), (Some(0), 100)),
+            ((9_000, true), (1, true), (Some(1), 21)),
+            ((1, false), (1, true), (Some(1), 2)),
+            ((100, true), (1, false), (Some(0), 100)),
+            ((100, false), (1, false), (None, 100)),
+        ] {
+            let race = first_to_answer(answer(0, first), [answer(1, second)].into_iter());
+            assert_eq!(timed(race).await, expected, "{first:?}, {second:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lookup_without_an_answer_is_repeated_at_most_twice() {
+        let (lost, quick, failing) = ((5_000, true), (1, true), (1, false));
+        for (lookups, expected) in [
+            (&[quick][..], (Some(0), 1)),
+            (&[failing], (None, 1)),
+            (&[lost, quick], (Some(1), 501)),
+            (&[lost, lost, quick], (Some(2), 1_501)),
+            (&[lost, failing, lost], (Some(0), 5_000)),
+        ] {
+            let started = std::cell::Cell::new(0);
+            let look_up = || {
+                let number = started.replace(started.get() + 1);
+                answer(number, lookups[number])
+            };
+            assert_eq!(timed(repeat_while_silent(look_up)).await, expected);
+        }
+    }
 
     async fn connected() -> TcpStream {
         let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

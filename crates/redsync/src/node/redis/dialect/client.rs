@@ -27,8 +27,13 @@ pub trait Client: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// Sends `command` once and returns its reply.
     ///
     /// Never send a command twice, not even after a reconnect: the second would report the lease of
-    /// the first as taken. Send commands in the order of the calls. The client needs no deadline,
-    /// because the caller drops the future when its time is up.
+    /// the first as taken. Send commands in the order of the calls.
+    ///
+    /// The client needs no deadline, because the caller drops the future in the end. But a slow reply
+    /// may still count, so that can take a third of the expiry or more; see
+    /// [`Node`](crate::node::Node). If the client sends one command at a time, close its connection when
+    /// the future is dropped. A holder then keeps its lock if that connection dies silently, unless a
+    /// call with a longer expiry is using it. A timeout of your own covers that case too.
     ///
     /// If the server answers `READONLY`, it may have been demoted. Resolve its name again and
     /// reconnect. Otherwise the client never notices a failover behind a stable address.

@@ -181,7 +181,8 @@ async fn set_cautiously(
 }
 
 /// The client's database is the program's to choose. Until a `SET` has granted a lease, a script
-/// follows it in the same round trip, and tests whether it sees that lease.
+/// follows it in the same round trip, and tests whether it sees that lease. It also reads the holder,
+/// because a client that sends one command at a time may have no time for a third.
 async fn set_on_own_client(
     route: &Route,
     claim: &Claim,
@@ -194,10 +195,28 @@ async fn set_on_own_client(
     }
 
     let read = scripts::HOLDERS.by_source(&[Keys::new(&claim.name).lease()]);
-    let (found, seen) =
-        tokio::join!(biased; set_and_read(route, claim, false), route.execute(read));
-    if !matches!(found, Ok(SetOutcome::Free)) {
-        return found;
+    let (set, seen) = tokio::join!(biased; route.execute(set_command(claim)), route.execute(read));
+    match set? {
+        Reply::Text(done) if done == b"OK" => {}
+        Reply::Nil => {
+            if let Ok(Reply::Array(holders)) = &seen
+                && let [Reply::Text(holder)] = holders.as_slice()
+            {
+                return Ok(SetOutcome::Value(holder.clone()));
+            }
+            // The script has failed, or has not seen the key. Only a plain read names the holder.
+            return Ok(
+                match route
+                    .execute(Command::new("GET").arg(claim.name.as_str()))
+                    .await
+                {
+                    Ok(Reply::Text(holder)) => SetOutcome::Value(holder),
+                    Err(fault) if fault.code().is_none() => return Err(fault),
+                    _ => SetOutcome::Unclear,
+                },
+            );
+        }
+        reply => return Err(unexpected("SET", &reply)),
     }
 
     let is_seen = match seen {
@@ -208,7 +227,7 @@ async fn set_on_own_client(
     };
     shares_database.settle(is_seen);
     if is_seen {
-        found
+        Ok(SetOutcome::Free)
     } else {
         Ok(SetOutcome::Unclear)
     }

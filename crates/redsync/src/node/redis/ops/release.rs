@@ -123,18 +123,24 @@ pub(crate) fn recall(
         return;
     };
 
-    // The first call carries the source, because nobody would follow NOSCRIPT up. The others must be
-    // short: Redis reads only about 40 kB from a client that has exited. This script also releases
-    // readers.
+    // Few packets arrive from a client that has exited, so the short call by hash comes first. The
+    // handshake has loaded this script, which also releases readers. But the server may have lost it,
+    // and nobody would follow NOSCRIPT up. So the source follows, once for each connection.
     let keys = Keys::new(name).all();
-    let is_first = !connection.has_recalled.swap(true, Relaxed);
-    let call = if is_first || connection.capabilities.needs_sources {
-        scripts::RELEASE.by_source(&keys)
-    } else {
-        scripts::RELEASE.by_hash(&keys)
+    let send = |call| {
+        drop(
+            connection
+                .wire
+                .send(&with_arguments(call, token, succession)),
+        )
     };
-    let call = with_arguments(call, token, succession);
-    drop(connection.wire.send(&call));
+    let needs_source = connection.capabilities.needs_sources;
+    if !needs_source {
+        send(scripts::RELEASE.by_hash(&keys));
+    }
+    if needs_source || !connection.has_recalled.swap(true, Relaxed) {
+        send(scripts::RELEASE.by_source(&keys));
+    }
 }
 
 #[inline]

@@ -168,7 +168,11 @@ impl Route {
             Server::Single(server) => server.execute(command),
             Server::Cluster(cluster) => Executing::Boxed(cluster.execute(command)),
             Server::Client { client, .. } => Executing::Boxed(match Overdue::check_send() {
-                Ok(()) => client.execute(command),
+                Ok(()) => {
+                    // If the request is overdue, this command follows a reply.
+                    Overdue::report_progress();
+                    client.execute(command)
+                }
                 Err(fault) => Box::pin(std::future::ready(Err(fault))),
             }),
         }
