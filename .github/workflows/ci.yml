@@ -41,6 +41,18 @@ jobs:
       # Some tests need root: they use a second user, PID namespaces and small file systems.
       - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run tests extended
 
+  previous-release:
+    name: the previous release beside this one
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: Swatinem/rust-cache@v2
+      - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run previous-release
+
   interop:
     name: the manual's code, mixed fleets and other servers
     runs-on: ubuntu-24.04

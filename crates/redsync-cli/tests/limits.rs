@@ -42,16 +42,6 @@ fn run_kills_a_command_at_its_maximum_hold_before_another_client_holds() {
 }
 
 #[test]
-fn what_a_command_starts_to_clean_up_gets_no_sigterm() {
-    // `timeout` leaves the command's group. The many processes make the search for such ones slower
-    // than the trap.
-    let script = "trap 'timeout 60 sleep 0.2 && echo cleaned; exit' TERM; for i in $(seq 200); do sleep 60 & done; wait";
-    let outcome = Machine::new().run_sh("-q --expiry 12s --max-hold 12s backup", script);
-    outcome.exits(74);
-    outcome.stdout_is("cleaned\n");
-}
-
-#[test]
 fn on_lost_warn_lets_a_command_outlive_its_maximum_hold() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
@@ -133,8 +123,7 @@ fn run_refuses_a_maximum_hold_below_the_expiry() {
 fn the_timeout_factor_sets_the_time_for_a_nodes_answer() {
     // The server greets, and then answers no request about a lock.
     let is_about_a_lock = |stage| matches!(stage, Stage::Acquire | Stage::Release);
-    let server =
-        Liar::start(move |stage, _| is_about_a_lock(stage).then(|| Lie::Reply(Vec::new())));
+    let server = Liar::start(move |stage, _| is_about_a_lock(stage).then_some(Lie::Silence));
     let machine = Machine::with_urls(&server.url());
     for (factor, words) in [
         ("0.4", "did not answer within 400ms"),

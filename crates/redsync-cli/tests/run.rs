@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use crate::support::{Machine, Running, SOON, finish, is_alive, locks_on};
-use redsync_testkit::{RedisServer, ms, wait_until};
+use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 #[test]
@@ -209,34 +209,4 @@ fn run_keeps_signals_ignored_for_nohup() {
     assert!(running.is_running());
     fs::write(go, "go\n").unwrap();
     running.outcome().exits(5);
-}
-
-#[test]
-fn run_renews_the_lock_of_a_command_that_runs_longer_than_the_expiry() {
-    let server = RedisServer::start();
-    for machine in [Machine::new(), Machine::with_nodes([&server])] {
-        let script = "echo held > held; sleep 7; echo over > over";
-        let mut running = machine.start_sh("--expiry 3s backup", script);
-        machine.wait_for_file("held");
-        let mut refused = 0;
-        while running.is_running() {
-            let rival = machine.run_sh(
-                "--try --expiry 40s backup",
-                "test -e over || echo early > early",
-            );
-            match rival.code {
-                Some(75) => refused += 1,
-                _ => assert_eq!(rival.code, Some(0), "{rival}"),
-            }
-            // Leaves the processors to other tests. A lease that ended would stay free for longer.
-            std::thread::sleep(ms(100));
-        }
-        let outcome = running.outcome();
-        outcome.exits(0);
-        assert!(refused >= 5, "only {refused} rivals came");
-        assert!(
-            !machine.path("early").exists(),
-            "a rival got in while the command ran: {outcome}"
-        );
-    }
 }

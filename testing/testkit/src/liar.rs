@@ -43,6 +43,8 @@ pub enum Lie {
     Reply(Vec<u8>),
     /// The first bytes once, and then the second ones forever.
     Endless(Vec<u8>, Vec<u8>),
+    /// No reply, nor any later one on this connection. The client would take that for this one.
+    Silence,
 }
 
 #[derive(Debug, Default)]
@@ -136,6 +138,9 @@ fn serve(
         match lie(stage, &command) {
             None => replies.write_all(&honest(stage, &command, port)).ok()?,
             Some(Lie::Reply(reply)) => replies.write_all(&reply).ok()?,
+            Some(Lie::Silence) => loop {
+                resp::read_command(&mut requests).ok()?;
+            },
             Some(Lie::Endless(first, then)) => {
                 replies.write_all(&first).ok()?;
                 let then = then.repeat((64 * 1024 / then.len().max(1)).max(1));
