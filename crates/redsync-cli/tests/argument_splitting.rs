@@ -56,7 +56,7 @@ fn run_accepts_a_shell_text_before_or_after_the_name() {
 fn a_wait_of_zero_means_try() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let held = machine.lock("--owner web-2 job");
+    let held = machine.lock("--expiry 10m --owner web-2 job");
     // `-n` and `-w` as with flock(1).
     for wait in ["--wait=0s", "--wait=0ms", "-w0m0s", "-n"] {
         let outcome = machine.redsync(["run", wait, "job", "true"]);
@@ -73,7 +73,7 @@ fn a_wait_of_zero_means_try() {
 fn conflict_exit_code_sets_the_code_of_a_taken_lock() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    machine.lock("--owner web-2 job");
+    machine.lock("--expiry 10m --owner web-2 job");
     for (arguments, code) in [
         ("run --try -E 9 job true", 9),
         ("run -E 255 --wait 1s job true", 255),
@@ -95,7 +95,7 @@ fn conflict_exit_code_sets_the_code_of_a_taken_lock() {
 fn quiet_reports_a_taken_lock_only_by_the_exit_code() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    machine.lock("job");
+    machine.lock("--expiry 10m job");
     for (arguments, code) in [
         ("run -q --try job true", 75),
         ("run -q --wait 1s -E 9 job true", 9),

@@ -68,7 +68,7 @@ fn ask_and_unlock_refuse_a_semaphore_and_reach_the_holder_of_one_slot() {
 #[test]
 fn ask_says_that_the_holder_was_asked_already() {
     let machine = Machine::new();
-    let _lease = machine.lock("index");
+    let _lease = machine.lock("--expiry 10m index");
     assert!(
         machine
             .redsync(["ask", "index", "a deploy"])

@@ -312,7 +312,7 @@ fn a_node_keeps_a_counter_as_long_as_its_lock() {
     outcome.exits(0);
     assert!(server.pttl(COUNTER) > days(83), "a lock of 83 days");
     machine.redsync(["unlock", outcome.stdout.trim()]).exits(0);
-    machine.lock("other");
+    machine.lock("--expiry 10m other");
     assert!((days(29)..=days(30)).contains(&server.pttl("{other}:redsync:fence")));
 }
 

@@ -106,6 +106,9 @@ fn steps(page: &str) -> Vec<(&str, &str)> {
 fn stable_words(output: &str) -> Vec<&str> {
     // Each shell has its own way to report a killed job.
     let lines = output.lines().filter(|line| !line.contains(" Killed"));
+    // redsync never waits for its stderr, so the output of its command may overtake a notice.
+    let (notices, rest): (Vec<_>, Vec<_>) = lines.partition(|line| line.starts_with("redsync: "));
+    let lines = notices.into_iter().chain(rest);
 
     let mut words = Vec::new();
     for word in lines.flat_map(str::split_whitespace) {

@@ -99,9 +99,10 @@ fn lock_and_extend_print_the_lease_and_its_facts_as_json() {
 #[test]
 fn a_lock_without_an_extension_expires() {
     let machine = Machine::new();
-    // The store has a quarter of this time for each answer, also to `extend` and `unlock`.
-    let lease = machine.lock("--expiry 1500ms backup");
-    machine.run_sh("--wait 10s backup", "true").exits(0);
+    let lease = machine.lock("--expiry 1500ms --wait 1m backup");
+    // The expiry in a lease also sets the timeout of `extend` and `unlock`.
+    let lease = lease.replace("redsync:1500:", "redsync:600000:");
+    machine.run_sh("--wait 1m backup", "true").exits(0);
     for command in ["extend", "unlock"] {
         let late = machine.redsync([command, &lease]);
         late.exits(1);
@@ -112,7 +113,7 @@ fn a_lock_without_an_extension_expires() {
 #[test]
 fn a_second_unlock_reports_that_the_lease_is_not_there() {
     let machine = Machine::new();
-    let lease = machine.lock("backup");
+    let lease = machine.lock("--expiry 10m backup");
     machine.redsync(["unlock", &lease]).exits(0);
     let again = machine.redsync(["unlock", "--quiet", &lease]);
     again.exits(1);
@@ -123,7 +124,7 @@ fn a_second_unlock_reports_that_the_lease_is_not_there() {
 fn extend_and_unlock_leave_another_clients_lock_alone() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let lease = machine.lock("backup");
+    let lease = machine.lock("--expiry 10m backup");
     server.set("backup", "stranger", Some(60_000));
     for command in ["extend", "unlock"] {
         let outcome = machine.redsync([command, &lease]);
@@ -204,17 +205,15 @@ fn lock_accepts_dev_null_for_its_lease() {
     let machine = Machine::new();
     for output in ["> /dev/null", "> /dev/null 2>&1 < /dev/null", "1<> lease"] {
         let outcome =
-            finish(&mut machine.shell(&format!("exec $redsync lock --expiry 1s backup {output}")));
+            finish(&mut machine.shell(&format!("exec $redsync lock --expiry 10m backup {output}")));
         outcome.exits(0);
         let rival = machine.run_sh("--try backup", "true");
         assert_eq!(rival.code, Some(75), "{output}: {rival}");
-        assert_eq!(
-            machine.run_sh("--wait 20s backup", "true").code,
-            Some(0),
-            "{output}"
-        );
+        machine
+            .redsync(["unlock", "--force", "--yes", "backup"])
+            .exits(0);
     }
-    assert!(machine.read("lease").starts_with("redsync:1000:backup:"));
+    assert!(machine.read("lease").starts_with("redsync:600000:backup:"));
 }
 
 #[test]
@@ -414,7 +413,7 @@ fn a_lease_outlives_the_process_that_took_it() {
 fn json_applies_to_errors_too() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    machine.lock("--owner web-2 backup");
+    machine.lock("--expiry 10m --owner web-2 backup");
     let taken = error(&machine.redsync(["--json", "lock", "--try", "--expiry", "40s", "backup"]));
     assert_eq!(taken["error"], "taken");
     assert_eq!(taken["nodes"][0]["node"], server.url());

@@ -271,7 +271,7 @@ fn a_lock_that_has_lost_its_prefix_says_so_once() {
 #[test]
 fn unlock_with_another_prefix_does_not_claim_that_the_lease_has_ended() {
     let machine = Machine::new();
-    let outcome = machine.redsync(["unlock", &machine.lock("--prefix prod: job")]);
+    let outcome = machine.redsync(["unlock", &machine.lock("--expiry 10m --prefix prod: job")]);
     outcome.exits(1);
     outcome.stderr_has("with another --prefix");
 }

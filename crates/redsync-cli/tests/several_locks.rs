@@ -90,7 +90,10 @@ fn run_refuses_a_lock_of_any_enclosing_run() {
 fn run_ends_the_command_if_one_of_its_locks_is_lost() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    let arguments = run_arguments("-q --expiry 1s a --and b", "echo > started; exec sleep 60");
+    let arguments = run_arguments(
+        "-q --timeout-factor 0.25 a --and b",
+        "echo > started; exec sleep 60",
+    );
     let running = machine.start(arguments);
     wait_until("the command runs", SOON, || {
         machine.path("started").exists()

@@ -36,8 +36,8 @@ fn commands_that_read_run_together_and_one_that_writes_runs_alone() {
 fn a_shared_lease_is_extended_and_released_by_its_line() {
     let machine = Machine::new();
     let (one, other) = (
-        machine.lock("-q --shared prices"),
-        machine.lock("-q --shared prices"),
+        machine.lock("--expiry 10m -q --shared prices"),
+        machine.lock("--expiry 10m -q --shared prices"),
     );
     machine
         .redsync(["extend", "-q", &one, "--expiry", "1m"])
@@ -60,8 +60,8 @@ fn a_shared_lease_is_extended_and_released_by_its_line() {
 fn an_operator_takes_a_lock_from_all_readers() {
     let machine = Machine::new();
     let leases = [
-        machine.lock("-q --shared prices"),
-        machine.lock("-q --shared prices"),
+        machine.lock("--expiry 10m -q --shared prices"),
+        machine.lock("--expiry 10m -q --shared prices"),
     ];
     let forced = machine.redsync(["unlock", "--force", "--yes", "prices"]);
     forced.exits(0);

@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex};
 
 use redsync::redis::Credentials;
 use redsync::{Guard, Redsync, Remedy};
-use redsync_testkit::{Front, Liar, Lie, RedisServer, Stage, ms, wait_until};
+use redsync_testkit::{Front, Liar, Lie, RedisServer, Stage, ms, secs, wait_until};
 
-use crate::support::{DEADLINE, Held, assert_contains, client_for, patient_builder, with_causes};
+use crate::support::{
+    DEADLINE, Held, assert_contains, client_for, patient_builder, soon, with_causes,
+};
 
 fn server() -> RedisServer {
     RedisServer::builder()
@@ -18,10 +20,13 @@ fn server() -> RedisServer {
 /// Ends the user's connections, and extends the lock on a new one.
 async fn survives_a_new_connection(server: &RedisServer, guard: &Guard) {
     server.command(&["CLIENT", "KILL", "USER", "app"]);
-    // The first request may still go to the closed connection.
-    if guard.extend().await.is_err() {
-        guard.extend().await.unwrap();
-    }
+    // A request may still go to the closed connection, or end before the new one is open.
+    let extended = async {
+        while guard.extend().await.is_err() {
+            tokio::time::sleep(ms(5)).await;
+        }
+    };
+    soon(extended).await;
 }
 
 /// A client whose function returns the password in the cell, or fails if there is none.
@@ -51,7 +56,7 @@ async fn a_holder_keeps_its_lock_while_the_password_in_a_file_changes() {
         server.address(),
         file.display()
     )]);
-    let guard = redsync.mutex("name").held().await;
+    let guard = redsync.mutex("name").expiry(secs(600)).held().await;
 
     for half_done in ["", "token-two\r\n"] {
         // The file is being written, or is ahead of the server.
@@ -205,7 +210,7 @@ async fn a_holder_keeps_its_lock_while_the_function_panics() {
         .build()
         .unwrap()
         .mutex("name")
-        .timeout_factor(0.25)
+        .expiry(secs(600))
         .held()
         .await;
 

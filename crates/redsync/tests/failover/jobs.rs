@@ -38,8 +38,7 @@ fn age(server: &RedisServer) {
     server.set(&key, &format!("{incarnation} {long_ago}"), None);
 }
 
-async fn old_cluster() -> Cluster {
-    let cluster = Cluster::start();
+async fn aged(cluster: Cluster) -> Cluster {
     let redsync = connect(&cluster.url()).await;
     for number in 0..30 {
         let _ = redsync
@@ -82,7 +81,7 @@ async fn is_refused(job: &Once) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_a_cluster_the_server_of_the_run_record_says_whether_it_may_have_forgotten_a_run() {
-    let cluster = old_cluster().await;
+    let cluster = aged(Cluster::start()).await;
     let redsync = connect(&cluster.url()).await;
     let time = job(&redsync, "any")
         .scheduled()
@@ -108,12 +107,16 @@ async fn on_a_cluster_the_server_of_the_run_record_says_whether_it_may_have_forg
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_a_cluster_many_callers_do_each_job_once() {
-    let cluster = old_cluster().await;
+    const LONG: Duration = secs(600);
+    let cluster = aged(Cluster::with_node_timeout(secs(60))).await;
     let mut callers = tokio::task::JoinSet::new();
     for _ in 0..3 {
-        let redsync = connect(&cluster.url()).await;
+        let builder = patient_builder().urls([cluster.url()]).max_expiry(LONG);
+        let redsync = builder.connect().await.unwrap();
         for name in ["a", "b", "c", "{tagged} d"] {
-            let job = job(&redsync, name);
+            let job = redsync
+                .once(name, PERIOD)
+                .with(LockOptions::new().expiry(LONG));
             callers.spawn(async move { runs(&job).await.then_some(name) });
         }
     }
@@ -154,7 +157,7 @@ async fn under_sentinel_a_new_primary_skips_a_job_by_its_run_record_and_only_gue
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scheduled_time_runs_once_on_a_cluster_and_under_sentinel() {
-    let (cluster, sentinels) = (old_cluster().await, old_sentinels().await);
+    let (cluster, sentinels) = (aged(Cluster::start()).await, old_sentinels().await);
     for url in [cluster.url(), sentinels.url("mymaster")] {
         let redsync = connect(&url).await;
         for name in ["a", "b", "c", "{d}e"] {

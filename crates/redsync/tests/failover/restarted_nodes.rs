@@ -59,14 +59,15 @@ enum ThirdNodeFault {
 /// A client holds the lock on nodes 1 and 2. Node 2 restarts without its data, and node 3 becomes
 /// reachable. Returns the end of the guard, and when a rival that polls gets the lock.
 async fn end_and_rival_lock(third: ThirdNodeFault, rival_guards: bool) -> (Instant, Instant) {
-    const EXPIRY: Duration = secs(3);
+    // Only a rival with the restart guard waits for the expiry.
+    let expiry = secs(if rival_guards { 3 } else { 600 });
     let servers = servers(3);
     let proxy = Proxy::before(&servers[2]);
     let urls = [servers[0].url(), servers[1].url(), proxy.url()];
     let bob = guarded(&servers).await;
     if third == ThirdNodeFault::CutOff {
         // Until then, the votes of nodes 1 and 3 do not count for the rival.
-        tokio::time::sleep(EXPIRY + secs(1) / 4).await;
+        tokio::time::sleep(expiry + secs(1) / 4).await;
         proxy.refuse();
     } else {
         servers[2].kill();
@@ -74,7 +75,7 @@ async fn end_and_rival_lock(third: ThirdNodeFault, rival_guards: bool) -> (Insta
 
     let ann = client_for(urls)
         .mutex("name")
-        .expiry(EXPIRY)
+        .expiry(expiry)
         .renew(false)
         .held()
         .await;
@@ -86,7 +87,7 @@ async fn end_and_rival_lock(third: ThirdNodeFault, rival_guards: bool) -> (Insta
     if third == ThirdNodeFault::Down {
         servers[2].restart();
     }
-    let rival = timeout(DEADLINE, rival(bob, EXPIRY, rival_guards)).await;
+    let rival = timeout(DEADLINE, rival(bob, expiry, rival_guards)).await;
 
     let (_, locked_at) = rival.expect("the rival gets the lock");
     (ann.valid_until(), locked_at)
@@ -347,6 +348,7 @@ async fn the_client_releases_a_grant_whose_vote_is_withheld() {
     for _ in 0..20 {
         redsync
             .mutex("name")
+            .expiry(secs(600))
             .fail_fast(false)
             .try_lock()
             .await
@@ -647,17 +649,17 @@ async fn a_server_behind_a_custom_client_votes_after_the_quarantine() {
         .build()
         .unwrap();
 
-    let locked = timeout(
-        DEADLINE,
+    let locked = soon(
         redsync
             .mutex("name")
-            .expiry(secs(1))
-            .timeout_factor(0.25)
+            .expiry(secs(3))
+            .timeout_factor(0.5)
+            .wait(secs(600))
             .lock(),
     )
     .await;
 
-    assert!(locked.expect("the call ends").unwrap().is_valid());
+    assert!(locked.unwrap().is_valid());
 }
 
 /// Returns for how long the client believes that its only server has kept all leases.

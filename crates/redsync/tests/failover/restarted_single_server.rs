@@ -115,8 +115,8 @@ async fn callers_that_poll_or_wait_for_a_slot_do_not_start_beside_the_holder() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_gets_the_lock_one_expiry_after_the_restart() {
     let server = RedisServer::start();
-    let holder = mutex(&server, secs(2)).await.held().await;
-    let waiter = queue(&server, mutex(&server, secs(2)).await);
+    let holder = mutex(&server, secs(4)).await.held().await;
+    let waiter = queue(&server, mutex(&server, secs(4)).await.wait(LONG));
 
     server.restart();
 

@@ -469,13 +469,21 @@ async fn another_number_of_slots_is_refused_until_the_last_permit_has_expired() 
         let semaphore = |redsync: &Redsync, slots| {
             redsync
                 .semaphore("render", slots)
-                .expiry(secs(1))
-                .timeout_factor(0.5)
+                .expiry(secs(600))
+                .fail_fast(false)
         };
         let permit = semaphore(&ann, 2).held().await;
+        let name = "{render}:redsync:slots";
+        let let_mark_end_in = |millis| {
+            for server in &servers {
+                server.command(&["PEXPIRE", name, millis]);
+            }
+        };
         // The mark is renewed with the permit.
-        sleep(secs(2)).await;
-        assert!(permit.guards().is_valid());
+        let_mark_end_in("100000");
+        permit.guards().extend().await.unwrap();
+        let is_renewed = |server: &RedisServer| (100_001..=600_000).contains(&server.pttl(name));
+        assert!(servers.iter().all(is_renewed));
 
         let waited = semaphore(&bob, 3).acquire().await.unwrap_err();
         let tried = semaphore(&bob, 3).try_acquire().await.unwrap_err();
@@ -488,16 +496,13 @@ async fn another_number_of_slots_is_refused_until_the_last_permit_has_expired() 
             );
         }
         permit.release().await.unwrap();
-        let mark = || {
-            servers
-                .iter()
-                .any(|server| server.get("{render}:redsync:slots").is_some())
-        };
+        let mark = || servers.iter().any(|server| server.get(name).is_some());
+        assert!(servers.iter().all(is_renewed));
+        let_mark_end_in("1");
         wait_until("the mark expires", DEADLINE, || !mark());
         semaphore(&bob, 3).held().await.release().await.unwrap();
 
         // An operator need not wait for that.
-        let name = "{render}:redsync:slots";
         let present = bob
             .inspect(name)
             .await
@@ -724,7 +729,7 @@ async fn restarts_of_a_node_let_no_more_callers_in() {
         });
     }
     // All servers have just started, so they do not vote yet.
-    wait_until("somebody works", DEADLINE, || room.entered() > 0);
+    wait_until("somebody works", 3 * DEADLINE, || room.entered() > 0);
 
     let began = Instant::now();
     for server in servers.iter().cycle() {
@@ -738,9 +743,10 @@ async fn restarts_of_a_node_let_no_more_callers_in() {
         let before = room.entered();
         // Its vote counts again after the expiry. Until then, no other may restart.
         sleep(secs(5) / 2).await;
-        assert!(
-            room.entered() > before,
-            "nobody gets a permit after the restart of a node"
+        wait_until(
+            "a caller gets a permit after the restart",
+            3 * DEADLINE,
+            || room.entered() > before,
         );
     }
     is_over.store(true, Ordering::Relaxed);

@@ -5,10 +5,10 @@
 
 use std::fmt::Debug;
 use std::panic::Location;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use redsync::{Guard, Guards, LockAll, MaybeFence, Mutex, Permit, Semaphore};
-use redsync_testkit::wait_until;
+use redsync_testkit::{Stopwatch, wait_until};
 use tokio::time::timeout;
 
 use super::{DEADLINE, RELEASE_DEADLINE};
@@ -59,11 +59,22 @@ pub(crate) fn assert_taken<F: MaybeFence>(mutex: &Mutex<F>) -> impl Future<Outpu
     async move { assert!(attempt.await.is_none(), "{caller}: the lock is free") }
 }
 
-/// Awaits `event` for at most [`DEADLINE`]. A lease expires in that time, so a wait for a release
-/// needs [`before_expiry`].
+/// Awaits `event` for at most [`DEADLINE`], not counting the machine's stalls. A lease expires in that
+/// time, so a wait for a release needs [`before_expiry`].
 #[track_caller]
 pub(crate) fn soon<T>(event: impl Future<Output = T>) -> impl Future<Output = T> {
-    succeeds(timeout(DEADLINE, event))
+    let mut event = Box::pin(event);
+    succeeds(async move {
+        let (began, mut limit, mut excused) = (Stopwatch::start(), DEADLINE, Duration::ZERO);
+        loop {
+            let result = timeout(limit, &mut event).await;
+            limit = began.stalled().saturating_sub(excused);
+            excused += limit;
+            if result.is_ok() || limit < DEADLINE / 100 {
+                return result;
+            }
+        }
+    })
 }
 
 /// Awaits an `event` that follows a release, for at most [`RELEASE_DEADLINE`].
