@@ -86,6 +86,8 @@ fn status_uses_little_memory_beside_a_liar() {
 }
 
 fn first_of(lie: &Lie) -> String {
-    let (Lie::Endless(first, _) | Lie::Reply(first)) = lie;
+    let (Lie::Endless(first, _) | Lie::Reply(first)) = lie else {
+        return String::new();
+    };
     String::from_utf8_lossy(first).trim().to_owned()
 }

@@ -66,6 +66,8 @@ impl TokenState {
         };
         let votes = in_flight.votes.insert(
             answers
+                // A repeated try is better than a guard that is about to end.
+                .too_late_at(sent + config.trusted() * 3 / 4)
                 .with_patience(patience)
                 .quorum_call(Operation::Lock, on_reply),
         );

@@ -141,6 +141,12 @@ impl<T> Answers<T> {
         self
     }
 
+    /// Gives up at once after a stall that lasts until `end`.
+    pub(super) const fn too_late_at(mut self, end: Instant) -> Self {
+        self.timer.too_late_at = Some(end);
+        self
+    }
+
     /// With a `patience`, lets the request outlast its timeout on late nodes.
     #[inline]
     pub(crate) fn with_patience(mut self, patience: Option<Patience>) -> Self

@@ -18,7 +18,8 @@ use crate::protocol::Instant;
 #[derive(Default)]
 pub(super) struct RequestTimer {
     sleep: Option<Sleep>,
-    is_extended: bool,
+    /// When it becomes pointless to wait for the replies after a stall.
+    pub(super) too_late_at: Option<Instant>,
 }
 
 impl RequestTimer {
@@ -44,10 +45,10 @@ impl RequestTimer {
         context: &mut Context<'_>,
     ) -> Poll<()> {
         let now = clock.now();
-        if self.is_extended || now <= deadline + STALL {
+        if self.too_late_at.is_some_and(|at| at <= now) || now <= deadline + STALL {
             return Poll::Ready(());
         }
-        self.is_extended = true;
+        self.too_late_at = Some(now);
         let sleep = self
             .sleep
             .insert(Box::pin(clock.sleep_at_most(now + GRACE, GRACE)));

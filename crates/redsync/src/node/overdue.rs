@@ -44,17 +44,6 @@ impl Overdue {
     pub(crate) fn report_progress() {
         _ = HAS_PROGRESS.try_with(|it| it.set(true));
     }
-
-    /// Waits for a `reply`, and reports progress for as long as that takes.
-    #[cfg(any(feature = "redis-rs", feature = "sqlite"))]
-    pub(crate) async fn keep_waiting<T>(reply: impl Future<Output = T>) -> T {
-        let mut reply = std::pin::pin!(reply);
-        std::future::poll_fn(|context| {
-            Self::report_progress();
-            reply.as_mut().poll(context)
-        })
-        .await
-    }
 }
 
 #[cfg(feature = "redis")]

@@ -20,13 +20,18 @@ fn server() -> RedisServer {
 /// Ends the user's connections, and extends the lock on a new one.
 async fn survives_a_new_connection(server: &RedisServer, guard: &Guard) {
     server.command(&["CLIENT", "KILL", "USER", "app"]);
-    // A request may still go to the closed connection, or end before the new one is open.
-    let extended = async {
-        while guard.extend().await.is_err() {
-            tokio::time::sleep(ms(5)).await;
+    // The first request may still go to the closed connection. On a busy machine, further ones may time
+    // out before the new one is open.
+    let mut extended = guard.extend().await;
+    soon(async {
+        while extended.is_err() {
+            extended = guard.extend().await;
+            if let Err(error) = &extended {
+                assert_contains(error, &[" within "]);
+            }
         }
-    };
-    soon(extended).await;
+    })
+    .await;
 }
 
 /// A client whose function returns the password in the cell, or fails if there is none.

@@ -52,6 +52,8 @@ async fn a_holder_keeps_its_lock_on_a_slow_server() {
     for round_trip in [ms(600), ms(1_300)] {
         let (locks, client) = connect();
         let guard = locks.mutex("name").held().await;
+        // This loads the script. Behind its own retries, a renewal may have no time for that.
+        guard.extend().await.unwrap();
 
         client.0.lock().await.round_trip = round_trip;
 
@@ -83,6 +85,22 @@ async fn a_holder_keeps_its_lock_if_one_request_blocks_the_program_s_own_node() 
     });
 
     assert!(timeout(secs(30), guard.lost()).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_keeps_its_lock_on_a_very_slow_node_whose_requests_overlap() {
+    let node = Scripted::with_clock(TokioClock::new());
+    let guard = client_on(&TokioClock::new(), node.clone())
+        .mutex("name")
+        .held()
+        .await;
+
+    node.on(&[Kind::Extend], |_, apply| async {
+        sleep(ms(3_500)).await;
+        apply.await
+    });
+
+    assert!(timeout(secs(60), guard.lost()).await.is_err());
 }
 
 fn connect() -> (Redsync, OneConnection) {

@@ -34,6 +34,22 @@ async fn a_stall_fails_no_try_extension_query_or_release() {
 }
 
 #[tokio::test]
+async fn a_try_does_not_wait_for_a_grant_that_a_stall_has_nearly_used_up() {
+    for (stall, waits) in [(secs(5), true), (secs(7), false)] {
+        let clock = DrivenClock::new();
+        let node = Scripted::with_clock(clock.clone());
+        let mutex = client_on(&Unhurried(clock.clone()), node.clone()).mutex("name");
+        node.hangs(&[Kind::Acquire]);
+        let mut tried = pin!(mutex.try_lock());
+        assert!(tried.as_mut().poll(&mut context()).is_pending());
+
+        clock.advance(stall);
+
+        assert_eq!(tried.poll(&mut context()).is_pending(), waits);
+    }
+}
+
+#[tokio::test]
 async fn a_stall_fails_no_listing() {
     let (server, clock) = (RedisServer::start(), DrivenClock::new());
     let builder = Redsync::builder().clock(Unhurried(clock.clone()));

@@ -514,6 +514,21 @@ async fn another_number_of_slots_is_refused_until_the_last_permit_has_expired() 
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn renewals_keep_the_number_of_slots_for_as_long_as_a_permit_is_held() {
+    let redsync = default_client(["memory:"]);
+    let _permit = redsync.semaphore("render", 2).held().await;
+
+    sleep(secs(60)).await;
+
+    let error = redsync
+        .semaphore("render", 3)
+        .try_acquire()
+        .await
+        .unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Invalid);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_without_a_majority_learns_of_the_other_number_from_a_single_node() {
     let servers = servers(3);

@@ -74,6 +74,7 @@ impl TokenState {
             extension: Arc::clone(extension),
             request,
             patience,
+            is_retry: self.lock().renewal.is_failing,
             waker_key: None,
         };
         if is_kept {
@@ -88,6 +89,7 @@ struct LateReply {
     extension: Arc<ExtensionRequest>,
     request: TimedOut<Extended>,
     patience: Patience,
+    is_retry: bool,
     /// Its registration for the end of the guard.
     waker_key: Option<u64>,
 }
@@ -113,7 +115,13 @@ impl LateReply {
             return limit;
         }
         let silent_since = engine.lateness[*index].last_progress().max(*sent);
-        limit.min(silent_since + self.patience.round_trip() * 3 / 2)
+        let mut end = silent_since + self.patience.round_trip() * 3 / 2;
+        if self.is_retry {
+            // The node may only be very slow, so a retry stays until the last moment.
+            let valid_until = self.state.valid_until().unwrap_or_default();
+            end = end.max(valid_until - self.patience.round_trip() / 4);
+        }
+        limit.min(end)
     }
 
     /// Returns `None` at the deadline, and no reply if the guard needs none any more.

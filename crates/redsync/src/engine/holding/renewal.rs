@@ -361,7 +361,7 @@ pub(in crate::engine) struct RenewalState {
     in_flight: Option<(u32, Instant)>,
     pub(super) last_number: u32,
     /// True if the last renewal failed.
-    is_failing: bool,
+    pub(super) is_failing: bool,
     /// True if the last renewal succeeded after its timeout.
     was_late: bool,
     pub(in crate::engine) overdue: OverdueRequests,

@@ -181,25 +181,25 @@ impl Dialler {
                 let mut again = pin!(again);
                 loop {
                     tokio::select! {
-                                            biased;
-                                            Some(dialled) = dialling.join_next() => match dialled {
-                                                Ok(dialled) => return dialled,
-                                                Err(error)
-                                                    if error.is_cancelled()
-                                                        && attempts.len() == MAX_PARALLEL_DIALS => {}
-                                                Err(_) => {
-                                                    return Err(NodeFault::unreachable("the runtime is shutting down"));
-                                                }
-                                            },
-                                            () = &mut again => {
-                                                if !self.lookups.is_pending() {
-                                                    break;
-                                                }
-                                                // A lookup of the address repeats itself, and the program's function for
-                    // credentials must not be called again.
-                                                again.set(tokio::time::sleep(DIAL_AGAIN));
-                                            }
-                                        }
+                        biased;
+                        Some(dialled) = dialling.join_next() => match dialled {
+                            Ok(dialled) => return dialled,
+                            Err(error)
+                                if error.is_cancelled()
+                                    && attempts.len() == MAX_PARALLEL_DIALS => {}
+                            Err(_) => {
+                                return Err(NodeFault::unreachable("the runtime is shutting down"));
+                            }
+                        },
+                        () = &mut again => {
+                            if !self.lookups.is_pending() {
+                                break;
+                            }
+                            // A lookup of the address repeats itself, and the program's function
+                            // for credentials must not be called again.
+                            again.set(tokio::time::sleep(DIAL_AGAIN));
+                        }
+                    }
                 }
             }
         };

@@ -13,7 +13,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use redis::aio::ConnectionLike;
 use redis::{PushInfo, PushKind, RedisError, Value};
 
-use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::dialect::client::{Client, Command, Messages, Reply};
 use crate::node::redis::dialect::faults::refused;
@@ -106,7 +105,8 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
             request.arg(part);
         }
 
-        let value = Overdue::keep_waiting(connection.req_packed_command(&request))
+        let value = connection
+            .req_packed_command(&request)
             .await
             .map_err(|error| to_fault(&error))?;
         to_reply(value)
