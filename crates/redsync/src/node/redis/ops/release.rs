@@ -128,11 +128,8 @@ pub(crate) fn recall(
     // and nobody would follow NOSCRIPT up. So the source follows, once for each connection.
     let keys = Keys::new(name).all();
     let send = |call| {
-        drop(
-            connection
-                .wire
-                .send(&with_arguments(call, token, succession)),
-        )
+        let release = with_arguments(call, token, succession);
+        drop(connection.wire.send(&release));
     };
     let needs_source = connection.capabilities.needs_sources;
     if !needs_source {
