@@ -23,6 +23,7 @@ mod failover {
     mod planned;
     mod resharding;
     mod sentinels;
+    mod unguarded;
 }
 
 mod fencing {

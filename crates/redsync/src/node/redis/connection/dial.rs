@@ -250,7 +250,7 @@ impl Dialler {
         } = &self.address;
 
         let found;
-        let (endpoint, sentinels) = match target {
+        let (endpoint, mut sentinels) = match target {
             Target::SentinelPrimary(watched) => {
                 let sentinels;
                 (found, sentinels) = watched
@@ -363,6 +363,7 @@ impl Dialler {
         } = capabilities;
         let is_replica = server_info.as_ref().is_some_and(ServerInfo::is_replica);
         *capabilities.was_replica.get_mut() = is_replica && self.address.failover != Failover::Off;
+        let unguarded_sentinels = sentinels.take_if(|_| self.address.failover == Failover::Off);
         let epoch = match self.address.failover {
             Failover::Never | Failover::Off => None,
             Failover::Possible(_) if is_replica => {
@@ -402,7 +403,8 @@ impl Dialler {
             }
         };
 
-        let connection = Connection::new(wire, driver, epoch, capabilities, channels);
+        let mut connection = Connection::new(wire, driver, epoch, capabilities, channels);
+        connection.unguarded_sentinels = unguarded_sentinels.map(Arc::new);
         Ok(Dialled {
             connection: Arc::new(connection),
             is_gone,

@@ -13,6 +13,7 @@ use super::capabilities::Capabilities;
 use super::epoch::PrimaryEpoch;
 use super::promotion::OldestMarker;
 use super::replicas::Rounds;
+use super::sentinel::Sentinels;
 use super::silence::Silence;
 use crate::clock;
 use crate::node::fault::is_transient;
@@ -39,6 +40,8 @@ pub(crate) struct Connection {
     pub(crate) has_recalled: AtomicBool,
     /// Present if the server may fail over.
     pub(crate) epoch: Option<PrimaryEpoch>,
+    /// Present if sentinels name the server, and the URL has `failover=off`.
+    pub(super) unguarded_sentinels: Option<Arc<Sentinels>>,
     pub(super) oldest_marker: OldestMarker,
     /// Used only on a connection for `WAIT`.
     pub(super) rounds: Rounds,
@@ -76,6 +79,7 @@ impl Connection {
             preloaded: Default::default(),
             has_recalled: AtomicBool::new(false),
             epoch,
+            unguarded_sentinels: None,
             oldest_marker: OldestMarker::new(),
             rounds: Rounds::default(),
             since: Instant::now(),

@@ -34,6 +34,9 @@ impl Shared {
     ) -> Result<Value, NodeFault> {
         match reply {
             Ok(value) => {
+                if let Some(sentinels) = &connection.unguarded_sentinels {
+                    sentinels.requests.notify_one();
+                }
                 if connection.silence.record_reply(since) {
                     self.take_back(connection);
                 }
@@ -159,14 +162,20 @@ impl Shared {
             connection: Arc::downgrade(&connection),
         };
         let upgrade = upgrade_when_needed(self, &connection);
+        let sentinels = connection.unguarded_sentinels.clone();
         cold::spawn(async move {
+            let replaced = async {
+                sentinels?.until_replaced().await;
+                Some(())
+            };
             // An error means that the connection's driver was dropped, as it is with its runtime.
-            let is_closed = tokio::select! {
+            let must_go = tokio::select! {
                 biased;
                 gone = is_gone.wait_for(|gone| *gone) => gone.is_ok(),
+                Some(()) = replaced => true,
                 Some(()) = upgrade => false,
             };
-            if let Some((shared, connection)) = end.upgrade().filter(|_| is_closed) {
+            if let Some((shared, connection)) = end.upgrade().filter(|_| must_go) {
                 shared.replace(&connection, None);
             }
         });
