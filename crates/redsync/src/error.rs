@@ -10,6 +10,7 @@ use std::time::Duration;
 
 pub(crate) use self::debug::debug_error;
 use crate::events::LossReason;
+use crate::node::overdue::Report;
 use crate::node::{Applied, FaultKind, Holder, InvalidUrl, NodeFault, Remedy};
 use crate::protocol::{InvalidOption, LockName, Quorum};
 
@@ -228,6 +229,9 @@ pub enum NodeError {
         node: String,
         /// The request's timeout.
         after: Duration,
+        /// True if the primary had answered, and only its replicas had not.
+        #[doc(hidden)]
+        awaits_replicas: bool,
     },
     /// The node failed or refused. Go's redsync: `RedisError`.
     #[non_exhaustive]
@@ -444,7 +448,22 @@ impl NodeError {
     }
 
     pub(crate) const fn timeout(node: String, after: Duration) -> Self {
-        Self::Timeout { node, after }
+        Self::Timeout {
+            node,
+            after,
+            awaits_replicas: false,
+        }
+    }
+
+    /// Adds to a timeout what the node has reported of the request.
+    pub(crate) const fn explained_by(mut self, report: Report) -> Self {
+        if let Self::Timeout {
+            awaits_replicas, ..
+        } = &mut self
+        {
+            *awaits_replicas = report.awaits_replicas;
+        }
+        self
     }
 
     pub(crate) const fn failed(node: String, source: NodeFault) -> Self {

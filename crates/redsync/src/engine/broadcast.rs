@@ -15,6 +15,7 @@ use crate::engine::patience::{Patience, TimedOut};
 use crate::engine::request_timer::RequestTimer;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, RequestKind};
+use crate::node::overdue::Overdue;
 use crate::node::{Answer, Look, Node, NodeFault, Remedy, Uptime};
 use crate::protocol::{Instant, LockName, Quorum, Tally, Verdict};
 use crate::runtime::cold::Cold;
@@ -281,17 +282,23 @@ impl<T> Answers<T> {
                 sent: self.started,
                 reply,
             };
-            match &self.at_timeout {
-                AtTimeout::Drop => drop(timed_out),
-                AtTimeout::PassOn(take) => take(timed_out),
-                AtTimeout::WaitLonger(patience, wait_longer) => {
-                    if let Some(rest) = wait_longer(&self.engine, timed_out, self.kind, *patience) {
-                        *request = Request::Overdue(rest);
-                        continue;
-                    }
+            let (rest, report) = Overdue::with_report(|| match &self.at_timeout {
+                AtTimeout::Drop => {
+                    drop(timed_out);
+                    None
                 }
+                AtTimeout::PassOn(take) => {
+                    take(timed_out);
+                    None
+                }
+                AtTimeout::WaitLonger(patience, wait_longer) => {
+                    wait_longer(&self.engine, timed_out, self.kind, *patience)
+                }
+            });
+            match rest {
+                Some(rest) => *request = Request::Overdue(rest),
+                None => self.record(at, Err(error.explained_by(report))),
             }
-            self.record(at, Err(error));
         }
     }
 

@@ -94,7 +94,7 @@ impl Debug for NodeError {
             }
             Self::NotHeld { node, .. } => show("NotHeld", fields![node]),
             Self::Withheld { node, wait, .. } => show("Withheld", fields![node, wait]),
-            Self::Timeout { node, after } => show("Timeout", fields![node, after]),
+            Self::Timeout { node, after, .. } => show("Timeout", fields![node, after]),
             Self::Failed { node, source } => show("Failed", fields![node, source]),
         }
     }

@@ -366,6 +366,12 @@ impl NodeError {
                      a second holder after a server has restarted",
             )
             .with_fix("if the user lacks that permission, add +info to it with ACL SETUSER"),
+            Self::Timeout {
+                after,
+                awaits_replicas: true,
+                ..
+            } => format!(" has the lease, but too few replicas confirmed it within {after:.0?}")
+                .into(),
             Self::Timeout { after, .. } if self.node().starts_with("sqlite://") => {
                 format!(" did not answer within {after:.0?} (its disk may be busy)").into()
             }
@@ -493,10 +499,7 @@ mod tests {
             wait: Some(Duration::from_secs(seconds)),
             prolonged_by: None,
         };
-        let late = |node: &str| NodeError::Timeout {
-            node: node.into(),
-            after: Duration::from_secs(1),
-        };
+        let late = |node: &str| NodeError::timeout(node.into(), Duration::from_secs(1));
         let nodes = [
             restarted("a", 7),
             late("b"),

@@ -6,7 +6,7 @@
 //!
 //! Each path that sends a renewal must call `Overdue::check_send` first. Nothing enforces that.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::time::Duration;
 
 use super::NodeFault;
@@ -20,9 +20,16 @@ pub(crate) struct Overdue {
     pub(crate) may_send: bool,
 }
 
+/// What a node tells the engine of a request that has timed out.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Report {
+    pub(crate) has_progress: bool,
+    pub(crate) awaits_replicas: bool,
+}
+
 tokio::task_local! {
     static CURRENT: Overdue;
-    static HAS_PROGRESS: Cell<bool>;
+    static REPORT: RefCell<Report>;
 }
 
 impl Overdue {
@@ -31,9 +38,9 @@ impl Overdue {
         CURRENT.sync_scope(self, poll)
     }
 
-    /// Runs `poll`, and also returns whether the node has reported progress in it.
-    pub(crate) fn watch_progress<T>(poll: impl FnOnce() -> T) -> (T, bool) {
-        HAS_PROGRESS.sync_scope(Cell::new(false), || (poll(), HAS_PROGRESS.with(Cell::get)))
+    /// Runs `step`, which polls or drops a request, and also returns what the node has reported.
+    pub(crate) fn with_report<T>(step: impl FnOnce() -> T) -> (T, Report) {
+        REPORT.sync_scope(RefCell::default(), || (step(), REPORT.with(RefCell::take)))
     }
 }
 
@@ -42,7 +49,7 @@ impl Overdue {
     /// Reports that dropping the current request would not help the next one: it has just got a reply,
     /// or the node deals with dead connections itself.
     pub(crate) fn report_progress() {
-        _ = HAS_PROGRESS.try_with(|it| it.set(true));
+        _ = REPORT.try_with(|report| report.borrow_mut().has_progress = true);
     }
 }
 
@@ -52,6 +59,25 @@ impl Overdue {
     #[inline]
     pub(crate) fn current() -> Option<Self> {
         CURRENT.try_with(|overdue| *overdue).ok()
+    }
+
+    /// Waits for the replicas' `confirmation`. If the request times out meanwhile, it is polled or
+    /// dropped, and either reports that the primary is not at fault.
+    pub(crate) async fn blame_replicas<T>(confirmation: impl Future<Output = T>) -> T {
+        struct ReportOnDrop;
+
+        impl Drop for ReportOnDrop {
+            fn drop(&mut self) {
+                _ = REPORT.try_with(|report| report.borrow_mut().awaits_replicas = true);
+            }
+        }
+
+        let (mut confirmation, _if_dropped) = (std::pin::pin!(confirmation), ReportOnDrop);
+        std::future::poll_fn(|context| {
+            let _if_polled = ReportOnDrop;
+            confirmation.as_mut().poll(context)
+        })
+        .await
     }
 
     /// Fails if the current request must send no further command.

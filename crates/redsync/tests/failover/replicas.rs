@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::support::{
     DEADLINE, Held, assert_contains, client_for, patient_builder, soon, wait_for_release,
 };
+use redsync::clock::DrivenClock;
 use redsync::{ErrorKind, Mutex, Redsync};
 use redsync_testkit::{Client, Proxy, RedisServer, Stopwatch, secs, wait_until};
 
@@ -129,4 +130,32 @@ async fn both_connections_follow_an_address_to_the_new_primary() {
         next.replica.get("name").as_deref(),
         Some(guard.token().as_str())
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_timeout_while_a_replica_is_awaited_blames_the_replica() {
+    let pair = Pair::start().await;
+    let clock = DrivenClock::new();
+    let url = format!("{}?replicas=1", pair.primary.url());
+    let locks = patient_builder()
+        .urls([url])
+        .clock(clock.clone())
+        .build()
+        .unwrap();
+    pair.replica.pause();
+    let asked = pair.primary.command_count("wait");
+    let mut tried = std::pin::pin!(locks.mutex("name").try_lock());
+    while pair.primary.command_count("wait") == asked
+        && !pair.primary.info("clients").contains("blocked_clients:1")
+    {
+        let step = tokio::time::timeout(Duration::from_millis(1), &mut tried).await;
+        // On a busy machine, the WAIT may end first. Its error names the replicas too.
+        if let Ok(result) = step {
+            return assert_contains(&result.unwrap_err(), &["replicas"]);
+        }
+    }
+
+    clock.advance(secs(2));
+
+    assert_contains(&soon(tried).await.unwrap_err(), &["replicas"]);
 }

@@ -137,8 +137,8 @@ impl LateReply {
             }
             let may_send = state.would_renew_with(self.extension.config.timing.expiry);
             let poll = || self.request.poll(self.patience, may_send, context);
-            let (reply, has_progress) = Overdue::watch_progress(poll);
-            if has_progress {
+            let (reply, report) = Overdue::with_report(poll);
+            if report.has_progress {
                 state.engine.lateness[self.request.index].record_progress(state.engine.clock.now());
             }
             reply.map(Some)

@@ -16,6 +16,7 @@ use crate::engine::request_timer::RequestTimer;
 use crate::engine::witness::SharedWitness;
 use crate::error::NodeError;
 use crate::events::RequestKind;
+use crate::node::overdue::Overdue;
 use crate::node::{Answer, Entered, NodeFault, Place, Placed};
 use crate::protocol::Instant;
 use crate::protocol::leases::RequestNumber;
@@ -266,11 +267,12 @@ impl Request {
                 Poll::Ready(reply) => self.record_timely(reply),
                 Poll::Pending => {
                     ready!(timer.poll(&*self.engine.clock, self.sent + self.timeout, context));
-                    if self.wait_longer() {
+                    let (goes_on, report) = Overdue::with_report(|| self.wait_longer());
+                    if goes_on {
                         return self.poll(context);
                     }
                     let node = self.engine.node_name(self.index);
-                    Err(NodeError::timeout(node, self.timeout))
+                    Err(NodeError::timeout(node, self.timeout).explained_by(report))
                 }
             },
             Stage::Overdue(rest) => ready!(rest.as_mut().poll(context)),

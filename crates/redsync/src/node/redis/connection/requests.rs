@@ -334,7 +334,7 @@ impl ReconnectingConnection {
             let Some(replicas) = &self.replicas else {
                 return Ok(());
             };
-            replicas.confirm(self, importing).await
+            Overdue::blame_replicas(replicas.confirm(self, importing)).await
         })
     }
 }
