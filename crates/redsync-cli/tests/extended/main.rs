@@ -11,6 +11,7 @@ mod container;
 mod counter;
 mod diagnoses;
 mod examples;
+mod failover_costs;
 mod full_stderr;
 mod help;
 mod hung_nodes;

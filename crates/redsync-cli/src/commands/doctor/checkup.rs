@@ -194,6 +194,8 @@ pub(crate) struct Checkup {
     pub(crate) clock_ahead_micros: Option<i64>,
     /// How long the node's votes do not count yet, because it restarted.
     pub(crate) withheld_for: Option<Duration>,
+    failover_pause: Option<Duration>,
+    shorter_pause: Option<String>,
     /// The worst first.
     findings: Vec<Finding>,
     /// For the text output: version, uptime, and so on.
@@ -228,6 +230,8 @@ impl Checkup {
             is_store: false,
             clock_ahead_micros,
             withheld_for: examination.withheld_for,
+            failover_pause: examination.failover_pause,
+            shorter_pause: examination.shorter_pause,
             findings: examination.findings,
             facts: facts.into_iter().flatten().collect(),
             json_facts,
@@ -265,6 +269,8 @@ impl Checkup {
             is_store: true,
             clock_ahead_micros: None,
             withheld_for: None,
+            failover_pause: None,
+            shorter_pause: None,
             findings: full.into_iter().chain(shared).collect(),
             facts: facts.into_iter().flatten().collect(),
             json_facts: json!({ "mode": mode, "free_bytes": free }),
@@ -278,6 +284,8 @@ impl Checkup {
             is_store: false,
             clock_ahead_micros: None,
             withheld_for: None,
+            failover_pause: None,
+            shorter_pause: None,
             findings: vec![finding],
             facts: Vec::new(),
             json_facts: json!({}),
@@ -310,11 +318,26 @@ impl Checkup {
         self.findings.iter().any(|it| it.kind == "forgets_locks")
     }
 
+    /// Returns the line on what a failover of this node would cost, if it can have one.
+    pub(crate) fn failover_cost(&self, is_only_node: bool) -> Option<String> {
+        let pause = in_words(self.failover_pause.filter(|_| self.keeps_locks())?);
+        let place = if is_only_node { "" } else { " on this node" };
+        Some(match &self.shorter_pause {
+            Some(advice) => {
+                format!("  a failover would pause new locks{place} for {pause}; {advice}")
+            }
+            None => {
+                "  a failover would not pause new locks, so a lock could get two holders".into()
+            }
+        })
+    }
+
     pub(crate) fn to_json(&self) -> Value {
         let mut object = self.json_facts.clone();
         object["node"] = json!(self.node);
         object["keeps_locks"] = json!(self.keeps_locks());
         object["withheld_for_ms"] = json!(self.withheld_for.map(millis));
+        object["failover_pause_ms"] = json!(self.failover_pause.map(millis));
         object["findings"] = self.findings.iter().map(finding_to_json).collect();
         object
     }

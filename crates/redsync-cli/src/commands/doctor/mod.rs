@@ -131,11 +131,11 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
 /// Formats the results. With `quiet`, shows only warnings and errors.
 fn to_text(nodes: &[Checkup], this_machine: &[Finding], verdict: &str, quiet: bool) -> String {
     let is_shown = |node: &&Checkup| !quiet || node.severity() >= Some(Severity::Warning);
-    let mut blocks: Vec<String> = nodes
-        .iter()
-        .filter(is_shown)
-        .map(ToString::to_string)
-        .collect();
+    let mut blocks = Vec::new();
+    for node in nodes.iter().filter(is_shown) {
+        blocks.push(node.to_string());
+        blocks.extend(node.failover_cost(nodes.len() == 1).filter(|_| !quiet));
+    }
 
     let mut findings = this_machine
         .iter()

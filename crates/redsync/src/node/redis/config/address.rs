@@ -193,10 +193,6 @@ impl Members {
             replicas,
         })
     }
-
-    pub(crate) const fn may_fail_over(&self) -> bool {
-        self.failover.is_possible()
-    }
 }
 
 /// Parses `redis+cluster://[USER:PASSWORD@]HOST[:PORT],…`. `None` for a URL of another kind.

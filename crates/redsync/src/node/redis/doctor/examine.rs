@@ -7,7 +7,8 @@ use std::cmp::Reverse;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use super::failover_time::slow_failover;
+use super::confirmations::{check_replicas, check_shards};
+use super::failover_time::{failover_pause, slow_failover};
 use super::finding::{Finding, Severity};
 use super::markers::marker_notes;
 use crate::clock::{Clock, SystemClock};
@@ -51,6 +52,12 @@ pub struct Examination {
     /// How far the server's clock is ahead of this machine's, in microseconds. Negative if it is
     /// behind. It may be wrong by half the round trip.
     pub clock_ahead_micros: Option<i64>,
+    /// How long the node would grant no new lock after a failover, from the moment when a replica has
+    /// taken over. Zero if the failover guard is off. `None` if the URL does not allow for a failover.
+    pub failover_pause: Option<Duration>,
+    /// What would shorten that pause, for `redsync doctor`.
+    #[doc(hidden)]
+    pub shorter_pause: Option<String>,
     /// The findings, the worst first. Empty if all is well.
     pub findings: Vec<Finding>,
     /// Notes that `redsync doctor` shows only with `--verbose`.
@@ -68,6 +75,10 @@ pub(crate) async fn examine(
     let name = LockName::new("redsync-doctor")
         .map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
     connect(route, Some(&name)).await?;
+
+    let cut_off = route
+        .open_connection(&name)
+        .and_then(|it| Some(it.epoch.as_ref()?.cut_off));
 
     // If the server refuses the marker script, a later check reports why.
     let uptime = match route.known_uptime(&name) {
@@ -112,7 +123,7 @@ pub(crate) async fn examine(
                 is_under_sentinel(route),
             )),
         }
-        findings.extend(too_few_replicas(
+        findings.extend(check_replicas(
             &info,
             route.address().map_or(0, |it| it.replicas),
         ));
@@ -159,7 +170,17 @@ pub(crate) async fn examine(
     } else {
         Vec::new()
     };
+    let shows_settings = !replicas_needed.is_empty();
+    let pause = failover_pause(
+        route,
+        cut_off,
+        max_expiry.unwrap_or(expiry),
+        restart_guard,
+        shows_settings,
+    );
     Ok(Examination {
+        failover_pause: pause.as_ref().map(|(pause, _)| *pause),
+        shorter_pause: pause.and_then(|(_, advice)| advice),
         details,
         server: Product::from_info(&info).with_version(&info),
         run_id: info::field(&info, "run_id").map(|id| clean(id, info::SHOWN)),
@@ -470,14 +491,18 @@ async fn read_report<F: Future<Output = Result<Reply, NodeFault>>>(
 
 /// Examines each primary of a cluster, because each keeps a part of the locks.
 async fn examine_primaries(shards: Vec<Shard>) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    let (mut findings, mut of_replicas) = (Vec::new(), Vec::new());
     for (address, server) in shards {
         let found = match read_report(|command| server.execute(command)).await {
             Ok(ServerReport {
                 info,
                 replicas_needed,
                 ..
-            }) => lock_loss_risks(&info, &replicas_needed, false),
+            }) => {
+                let needed = server.shared.dialler.address.replicas;
+                of_replicas.push((address.clone(), check_replicas(&info, needed)));
+                lock_loss_risks(&info, &replicas_needed, false)
+            }
             // The fault names the server.
             Err(fault) => {
                 findings.push(fault.into());
@@ -489,6 +514,7 @@ async fn examine_primaries(shards: Vec<Shard>) -> Vec<Finding> {
             ..finding
         }));
     }
+    findings.extend(check_shards(of_replicas));
     findings
 }
 
@@ -610,7 +636,11 @@ async fn unguarded_failover(route: &Route, name: &LockName, info: &str) -> Optio
 
     let message =
         "it has replicas: if one takes over this address, it may grant a lock that is still held";
-    let fix = if can_be_guarded {
+    let fix = if can_be_guarded && route.follows_primary() {
+        "to prevent that, remove failover=off from the URL; new locks then pause after a failover"
+    } else if can_be_guarded && route.failover() == Failover::Off {
+        "if a provider or a proxy moves this address, replace failover=off with failover=on"
+    } else if can_be_guarded {
         "if a provider or a proxy moves this address, add ?failover=on to the URL; under Sentinel, write redis+sentinel://"
     } else {
         "use fencing tokens, or independent servers; the failover guard cannot work on this server"
@@ -698,22 +728,6 @@ fn replicas(info: &str, needed: &str) -> Vec<Finding> {
     findings
 }
 
-/// Returns a finding if too few replicas can confirm leases.
-fn too_few_replicas(info: &str, needed: u32) -> Option<Finding> {
-    let count: u32 = info::field(info, "connected_slaves")?.parse().ok()?;
-    if count >= needed {
-        return None;
-    }
-
-    let message = format!(
-        "only {count} of {needed} replicas follow it, so no lease counts (replicas={needed})"
-    );
-    Some(
-        Finding::new(Severity::Error, "too_few_replicas", message)
-            .with_fix("start the other replicas"),
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -745,11 +759,6 @@ mod tests {
             Some("set min-replicas-to-write 1 and min-replicas-max-lag 1")
         );
         assert_eq!(replicas(&info("online", 0), "1")[0].kind, "one_replica");
-        assert_eq!(too_few_replicas("connected_slaves:1\r\n", 1), None);
-        assert_eq!(
-            too_few_replicas("connected_slaves:1\r\n", 2).map(|finding| finding.severity),
-            Some(Severity::Error)
-        );
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Checks whether the expiry outlasts a failover, whose duration `route::failover` estimates.
+//! Says how long a failover would pause new locks, and whether the expiry outlasts one.
+//! `route::failover` estimates its duration.
 //!
 //! After a crash, a holder keeps its lock if it extends its lease on the new primary in time. It
 //! has half of the expiry for that: at worst, a third is over when the primary fails, and
@@ -8,9 +9,46 @@
 use std::time::Duration;
 
 use super::finding::{Finding, Severity};
+use crate::node::redis::config::address::Failover;
 use crate::node::redis::route::Route;
 use crate::node::redis::route::failover::Detector;
 use crate::protocol::Expiry;
+use crate::protocol::words::in_words;
+
+/// Returns the pause after a failover, and what would shorten it. `cut_off` is how long a former primary
+/// may go on granting, if the server has the failover guard.
+pub(super) fn failover_pause(
+    route: &Route,
+    cut_off: Option<Duration>,
+    max_expiry: Expiry,
+    restart_guard: bool,
+    shows_settings: bool,
+) -> Option<(Duration, Option<String>)> {
+    if !route.may_fail_over() || !restart_guard {
+        return (route.may_fail_over() || route.follows_primary())
+            .then_some((Duration::ZERO, None));
+    }
+
+    let (cut_off, max_expiry) = (cut_off?, max_expiry.as_duration());
+    let (tuned, setting) = match route.has_shards() {
+        true => (TUNED_CLUSTER, "cluster-node-timeout 1000"),
+        false => (TUNED_PRIMARY, "min-replicas-max-lag 1"),
+    };
+    let shorter = in_words(pause(tuned, max_expiry));
+    let advice = if cut_off <= tuned {
+        "a lower --max-expiry and --expiry on every client would shorten that".to_owned()
+    } else if shows_settings && route.failover() == Failover::Possible(None) {
+        format!("{setting} would make it {shorter}")
+    } else {
+        format!("{setting}, with failover={tuned:?} in the URL, would make it {shorter}")
+    };
+    Some((pause(cut_off, max_expiry), Some(advice)))
+}
+
+/// Includes the default allowance for drift.
+fn pause(cut_off: Duration, max_expiry: Duration) -> Duration {
+    cut_off + max_expiry + max_expiry / 100
+}
 
 /// Returns a finding if a failover may take longer than a lease lasts. `None` also if the servers
 /// do not show their settings.
@@ -49,20 +87,27 @@ fn check_expiry(
             format!("--expiry {expiry:?}")
         }
     };
+    let note = |message, mut fix: String| {
+        if least > max_expiry {
+            let pause = in_words(pause(cut_off, least));
+            fix += &format!(" (with {least:?}, each failover pauses new locks for {pause})");
+        }
+        Some(Finding::new(Severity::Note, "slow_failover", message).with_fix(fix))
+    };
     let setting = detector.setting();
     let message = format!(
         "if a primary crashes, holders may lose locks with an expiry of less than {least:?}"
     );
     let (usual, more) = match detector {
-        Detector::Sentinels => (Duration::from_secs(3), " and min-replicas-max-lag 1"),
-        Detector::Cluster => (Duration::from_secs(2), ""),
+        Detector::Sentinels => (TUNED_PRIMARY, " and min-replicas-max-lag 1"),
+        Detector::Cluster => (TUNED_CLUSTER, ""),
         Detector::Provider => {
             let message = format!("{message} plus twice the duration of the failover");
             let fix = format!(
                 "use at least {}, or state when a cut-off primary stops: ?failover=3s",
                 option(least)
             );
-            return Some(Finding::new(Severity::Note, "slow_failover", message).with_fix(fix));
+            return note(message, fix);
         }
     };
 
@@ -76,8 +121,12 @@ fn check_expiry(
     } else {
         format!("use {}", option(least))
     };
-    Some(Finding::new(Severity::Note, "slow_failover", message).with_fix(fix))
+    note(message, fix)
 }
+
+/// How long a former primary may go on granting, with the settings that the manual advises.
+const TUNED_PRIMARY: Duration = Duration::from_secs(3);
+const TUNED_CLUSTER: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
@@ -104,12 +153,15 @@ mod tests {
         assert_eq!(
             found(Detector::Cluster, 5, 6, 8).as_deref(),
             Some(
-                "set cluster-node-timeout 1000, and use --expiry 10s; or use --expiry 30s and --max-expiry 30s"
+                "set cluster-node-timeout 1000, and use --expiry 10s; or use --expiry 30s and --max-expiry 30s \
+                 (with 30s, each failover pauses new locks for 36 s)"
             )
         );
         assert_eq!(
             found(Detector::Sentinels, 1, 3, 8).as_deref(),
-            Some("use --expiry 13s and --max-expiry 13s")
+            Some(
+                "use --expiry 13s and --max-expiry 13s (with 13s, each failover pauses new locks for 16 s)"
+            )
         );
     }
 }

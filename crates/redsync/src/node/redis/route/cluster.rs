@@ -24,7 +24,7 @@ use self::slot_records::SlotRecords;
 use crate::clock::{Clock, SystemClock};
 use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
-use crate::node::redis::config::address::{Address, Members, Target};
+use crate::node::redis::config::address::{Address, Failover, Members, Target};
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::connection::discovery::{Replies, most_useful_fault};
 use crate::node::redis::connection::membership::Membership;
@@ -144,8 +144,8 @@ impl Cluster {
         self.membership.url.replicas > 0
     }
 
-    pub(crate) fn may_fail_over(&self) -> bool {
-        self.membership.url.may_fail_over()
+    pub(crate) fn failover(&self) -> Failover {
+        self.membership.url.failover
     }
 
     /// Sends `command` to the primary that keeps its key. Follows redirections, including those for

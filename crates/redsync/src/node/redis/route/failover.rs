@@ -17,11 +17,21 @@ use crate::runtime::cold;
 
 impl Route {
     pub(crate) fn may_fail_over(&self) -> bool {
+        self.failover().is_possible()
+    }
+
+    /// Returns what the URL says about failovers.
+    pub(crate) fn failover(&self) -> Failover {
         match &self.server {
-            Server::Single(server) => server.may_fail_over(),
-            Server::Cluster(cluster) => cluster.may_fail_over(),
-            Server::Client { .. } => false,
+            Server::Single(server) => server.shared.dialler.address.failover,
+            Server::Cluster(cluster) => cluster.failover(),
+            Server::Client { .. } => Failover::Never,
         }
+    }
+
+    /// True if sentinels or a cluster name the primary.
+    pub(crate) fn follows_primary(&self) -> bool {
+        self.has_shards() || self.sentinel_server().is_some()
     }
 
     /// Returns the server, if sentinels name it.
