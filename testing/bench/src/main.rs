@@ -6,6 +6,7 @@ mod contend;
 mod contestant;
 mod cost;
 mod driver;
+mod failovers;
 mod faulty;
 mod floor;
 mod growth;
@@ -67,6 +68,8 @@ enum Measurement {
     Fenced(rounds::Rounds),
     /// Pairs with hung, slow and dead nodes, beside pairs on healthy nodes.
     Faulty(faulty::Options),
+    /// What a failover costs with each setup: the pause, lost locks and second holders.
+    Failovers(failovers::Options),
     /// Pairs with many names and many tasks.
     Scale(scale::Options),
     /// The processor time for ten times the names, waiters or permits.
@@ -177,6 +180,7 @@ async fn measure(measurement: &Measurement, report: &mut Report) -> Result<(), B
         Measurement::Counted(counted) => counted.run().await,
         Measurement::Relay(options) => relay::serve(options),
         Measurement::Faulty(options) => faulty::measure(options, report).await,
+        Measurement::Failovers(options) => failovers::measure(options, report),
         Measurement::Scale(options) => scale::measure(options, report).await,
         Measurement::Growth(options) => growth::measure(options, report).await,
         Measurement::Peers(options) => peers::measure(options, report).await,

@@ -50,6 +50,7 @@ impl Sentinels {
             .config("appendfsync", "no");
         SentinelsBuilder {
             replicas: 2,
+            down_after: None,
             server,
         }
     }
@@ -213,6 +214,7 @@ impl Sentinels {
 pub struct SentinelsBuilder {
     replicas: usize,
     server: ServerBuilder,
+    down_after: Option<Duration>,
 }
 
 impl SentinelsBuilder {
@@ -245,6 +247,15 @@ impl SentinelsBuilder {
         }
     }
 
+    /// Leaves the sentinels their usual periods, as in production. They call a server down after this
+    /// much silence.
+    pub fn unhurried(self, down_after: Duration) -> Self {
+        Self {
+            down_after: Some(down_after),
+            ..self
+        }
+    }
+
     /// Starts the servers and three sentinels. Returns when a failover is possible.
     #[track_caller]
     pub fn start(&self) -> Sentinels {
@@ -267,7 +278,21 @@ impl SentinelsBuilder {
         );
 
         let sentinels = sentinel.start_many(3);
-        sentinels.iter().for_each(hurry);
+        for sentinel in &sentinels {
+            match self.down_after.map(|time| time.as_millis().to_string()) {
+                None => hurry(sentinel),
+                Some(millis) => {
+                    sentinel.command(&[
+                        "SENTINEL",
+                        "SET",
+                        NAME,
+                        "down-after-milliseconds",
+                        &millis,
+                    ]);
+                    sentinel.command(&["SENTINEL", "SET", NAME, "failover-timeout", "10000"]);
+                }
+            }
+        }
         let started = Sentinels { sentinels, servers };
         started.await_replicas();
         started
