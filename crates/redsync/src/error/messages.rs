@@ -370,8 +370,11 @@ impl NodeError {
                 after,
                 awaits_replicas: true,
                 ..
-            } => format!(" has the lease, but too few replicas confirmed it within {after:.0?}")
-                .into(),
+            } => format!(
+                " has the lease, but no confirmation of its replicas came within {after:.0?} \
+                 (a replica may be down, or the network slow)"
+            )
+            .into(),
             Self::Timeout { after, .. } if self.node().starts_with("sqlite://") => {
                 format!(" did not answer within {after:.0?} (its disk may be busy)").into()
             }

@@ -326,6 +326,7 @@ impl Checkup {
             Some(advice) => {
                 format!("  a failover would pause new locks{place} for {pause}; {advice}")
             }
+            None if !is_only_node => "  a failover would not pause new locks on this node".into(),
             None => {
                 "  a failover would not pause new locks, so a lock could get two holders".into()
             }

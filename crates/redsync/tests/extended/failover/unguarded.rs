@@ -40,6 +40,23 @@ async fn a_client_stays_with_its_server_while_most_sentinels_are_dead_or_hung() 
     guard.unlock().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_client_closes_its_connections_to_the_sentinels() {
+    let (locks, _servers, sentinels) = start();
+    let is_polled = || {
+        let clients = sentinels[0].command(&["CLIENT", "LIST"]);
+        clients.text().lines().any(|it| {
+            it.contains("cmd=sentinel") && !it.contains("name=sentinel-") && !it.contains("age=0")
+        })
+    };
+    let guard = locks.mutex("name").held().await;
+    wait_until("it polls", DEADLINE, is_polled);
+
+    guard.unlock().await.unwrap();
+
+    wait_until("it has disconnected", secs(30), || !is_polled());
+}
+
 fn start() -> (Redsync, Vec<RedisServer>, [RedisServer; 3]) {
     let servers = servers(2);
     let sentinel = RedisServer::builder().sentinel_of("127.0.0.1", servers[0].port());

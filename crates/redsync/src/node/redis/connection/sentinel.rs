@@ -251,16 +251,25 @@ impl Sentinels {
     /// waits for them.
     ///
     /// The polls go on for a few seconds after each request, because the sentinels need that long to
-    /// agree. Otherwise a holder could send two renewals to the former primary.
+    /// agree. Otherwise a holder could send two renewals to the former primary. An idle client keeps no
+    /// connection to them.
     #[inline(never)]
     pub(super) fn until_replaced(&self) -> Cold<'_, ()> {
         Box::pin(async move {
             let (watched, command) = (&self.watched, self.watched.command());
             let login = (&watched.login, &watched.account);
             let named = |answers: &Replies| watched.majority_answer(answers).flatten();
+            let disconnect = || self.connections.iter().for_each(IdleConnections::close);
+            disconnect();
             sleep(POLL_INTERVAL).await;
             loop {
-                self.requests.notified().await;
+                if timeout(Duration::ZERO, self.requests.notified())
+                    .await
+                    .is_err()
+                {
+                    disconnect();
+                    self.requests.notified().await;
+                }
                 for _ in 0..POLLS_AFTER_REQUEST {
                     let mut query =
                         Query::new(&self.connections, &watched.sentinels, login, &command);

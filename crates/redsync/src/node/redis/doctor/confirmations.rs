@@ -15,11 +15,11 @@ pub(super) fn check_replicas(info: &str, needed: u32) -> Option<Finding> {
 
     (count == needed && needed > 0).then(|| {
         let message = format!(
-            "replicas={needed} needs every replica, so all holders can lose their locks if one \
-             is down, or in a failover"
+            "replicas={needed} needs every replica, so it can neither grant nor renew a lock while one \
+             is missing, as after a failover"
         );
         Finding::new(Severity::Note, "no_spare_replica", message).with_fix(
-            "to keep the locks, add a replica or ask for fewer; a failover may then lose a lease",
+            "add a replica, if you accept that one without the latest leases may then take over",
         )
     })
 }

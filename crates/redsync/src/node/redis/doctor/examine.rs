@@ -129,7 +129,9 @@ pub(crate) async fn examine(
         ));
 
         if route.may_fail_over() {
-            findings.extend(slow_failover(route, expiry, max_expiry.unwrap_or(expiry)).await);
+            findings.extend(
+                slow_failover(route, expiry, max_expiry.unwrap_or(expiry), restart_guard).await,
+            );
         }
 
         if restart_guard {
@@ -639,7 +641,7 @@ async fn unguarded_failover(route: &Route, name: &LockName, info: &str) -> Optio
     let fix = if can_be_guarded && route.follows_primary() {
         "to prevent that, remove failover=off from the URL; new locks then pause after a failover"
     } else if can_be_guarded && route.failover() == Failover::Off {
-        "if a provider or a proxy moves this address, replace failover=off with failover=on"
+        "if a provider or a proxy moves this address, replace failover=off with failover=on; under Sentinel, write redis+sentinel:// without it"
     } else if can_be_guarded {
         "if a provider or a proxy moves this address, add ?failover=on to the URL; under Sentinel, write redis+sentinel://"
     } else {

@@ -56,6 +56,7 @@ pub(crate) async fn slow_failover(
     route: &Route,
     expiry: Expiry,
     max_expiry: Expiry,
+    has_pause: bool,
 ) -> Option<Finding> {
     let (detector, silence, cut_off) = route.failover_settings().await?;
     check_expiry(
@@ -64,6 +65,7 @@ pub(crate) async fn slow_failover(
         cut_off,
         expiry.as_duration(),
         max_expiry.as_duration(),
+        has_pause,
     )
 }
 
@@ -73,6 +75,7 @@ fn check_expiry(
     cut_off: Duration,
     expiry: Duration,
     max_expiry: Duration,
+    has_pause: bool,
 ) -> Option<Finding> {
     const SILENCE: Duration = Duration::from_secs(1);
     let least = detector.least_expiry(silence, cut_off);
@@ -80,18 +83,20 @@ fn check_expiry(
         return None;
     }
 
-    let option = |expiry: Duration| {
+    let option = |expiry: Duration, cut_off| {
+        let mut text = format!("--expiry {expiry:?}");
         if expiry > max_expiry {
-            format!("--expiry {expiry:?} and --max-expiry {expiry:?}")
-        } else {
-            format!("--expiry {expiry:?}")
+            text += &format!(" and --max-expiry {expiry:?}");
+            if has_pause {
+                text += &format!(
+                    " (a failover then pauses new locks for {})",
+                    in_words(pause(cut_off, expiry))
+                );
+            }
         }
+        text
     };
-    let note = |message, mut fix: String| {
-        if least > max_expiry {
-            let pause = in_words(pause(cut_off, least));
-            fix += &format!(" (with {least:?}, each failover pauses new locks for {pause})");
-        }
+    let note = |message, fix: String| {
         Some(Finding::new(Severity::Note, "slow_failover", message).with_fix(fix))
     };
     let setting = detector.setting();
@@ -105,7 +110,7 @@ fn check_expiry(
             let message = format!("{message} plus twice the duration of the failover");
             let fix = format!(
                 "use at least {}, or state when a cut-off primary stops: ?failover=3s",
-                option(least)
+                option(least, cut_off)
             );
             return note(message, fix);
         }
@@ -115,11 +120,11 @@ fn check_expiry(
     let fix = if silence > SILENCE || cut_off > usual {
         format!(
             "set {setting} 1000{more}, and use {}; or use {}",
-            option(detector.least_expiry(SILENCE, usual)),
-            option(least)
+            option(detector.least_expiry(SILENCE, usual), usual),
+            option(least, cut_off)
         )
     } else {
-        format!("use {}", option(least))
+        format!("use {}", option(least, cut_off))
     };
     note(message, fix)
 }
@@ -142,6 +147,7 @@ mod tests {
                 seconds(cut_off),
                 seconds(expiry),
                 seconds(10),
+                true,
             )?;
             found.fix
         };
@@ -154,13 +160,13 @@ mod tests {
             found(Detector::Cluster, 5, 6, 8).as_deref(),
             Some(
                 "set cluster-node-timeout 1000, and use --expiry 10s; or use --expiry 30s and --max-expiry 30s \
-                 (with 30s, each failover pauses new locks for 36 s)"
+                 (a failover then pauses new locks for 36 s)"
             )
         );
         assert_eq!(
             found(Detector::Sentinels, 1, 3, 8).as_deref(),
             Some(
-                "use --expiry 13s and --max-expiry 13s (with 13s, each failover pauses new locks for 16 s)"
+                "use --expiry 13s and --max-expiry 13s (a failover then pauses new locks for 16 s)"
             )
         );
     }
