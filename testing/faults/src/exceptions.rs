@@ -26,15 +26,15 @@ exceptions! {
         "does not cover a longer lease on a node that restarts";
     OLDER_REQUESTS_ARRIVE_LATE: "crates/redsync/src/lock/guard.rs",
         "If an older request with a shorter expiry is unanswered";
-    FENCES_NEED_RIGHT_CLOCKS: "docs/safety.md", "The first tokens after the loss can be too low if a clock is wrong";
-    CALLS_IN_FLIGHT_HAVE_OLD_FENCES: "docs/safety.md", "a call that was acquiring the lock at that moment";
+    FENCES_NEED_RIGHT_CLOCKS: "docs/safety.md", "The first new tokens can be too low if a clock is wrong";
+    CALLS_IN_FLIGHT_HAVE_OLD_FENCES: "docs/safety.md", "a call that was acquiring the lock when the data was lost";
     HOLDS_NEED_THE_NODES: "crates/redsync/src/options.rs", "If the nodes cannot be reached";
     OLDER_REQUESTS_CUT_HOLDS: "crates/redsync/src/options.rs", "or if they apply an older request";
     JOBS_REREAD_THEIR_RECORDS: "crates/redsync/src/primitives/once.rs", "retries that for up to one expiry";
     SOME_WAITERS_GET_NO_OFFERS: "crates/redsync/src/primitives/semaphore.rs", "waiters are admitted one at a time";
     JOBS_HAVE_NO_MINIMUM_HOLD: "crates/redsync/src/primitives/once.rs", "does nothing here";
     A_BARE_MAJORITY_HAS_NO_RESERVE: "docs/safety.md", "A contended lock may be granted by a bare majority";
-    LEFTOVER_LEASES_EXPIRE_FIRST: "docs/safety.md", "that nobody gives up, such as a crashed waiter's, must expire first";
+    LEFTOVER_LEASES_EXPIRE_FIRST: "docs/safety.md", "the holder must first wait for that key to expire";
     LATE_CALLS_GET_LESS_TIME: "crates/redsync/src/lock/mutex.rs", "If the call is polled late, the guard has less time left";
     FIRST_TRIES_OUTLAST_THE_LIMIT: "crates/redsync/src/wait.rs", "There are two exceptions, so that a short wait still gets a free lock";
     IGNORED_CALLS_DELAY_OTHERS: "docs/safety.md", "a frozen waiter delays other callers by one";
