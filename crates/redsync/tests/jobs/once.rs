@@ -6,8 +6,9 @@ use std::time::{Duration, Instant as StdInstant};
 
 use crate::support::calendar::Calendar;
 use crate::support::stores::Stores;
+use crate::support::wrong_clock::WrongClock;
 use crate::support::{DEADLINE, Held, assert_contains, connect, guarded_client, patient_builder};
-use redsync::clock::{Clock, Instant, Sleep, SystemClock};
+use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, ErrorKind, Guess, LockOptions, NodeError, Redsync};
 use redsync_testkit::{Front, Quirk, RedisServer, ms, secs, servers, wait_until};
 
@@ -494,28 +495,6 @@ async fn a_run_record_of_the_first_release_counts_until_its_period_ends() {
     );
 }
 
-/// The system's clock, with another date.
-#[derive(Debug)]
-struct WrongClock {
-    ahead_micros: i64,
-}
-
-impl Clock for WrongClock {
-    fn now(&self) -> Instant {
-        SystemClock.now()
-    }
-
-    fn sleep_until(&self, deadline: Instant) -> Sleep {
-        SystemClock.sleep_until(deadline)
-    }
-
-    fn wall_micros(&self) -> u64 {
-        SystemClock
-            .wall_micros()
-            .saturating_add_signed(self.ahead_micros)
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_clock_does_not_repeat_a_job() {
     const DAY: i64 = 24 * 3_600 * 1_000_000;
@@ -524,7 +503,7 @@ async fn a_wrong_clock_does_not_repeat_a_job() {
         let urls = servers.iter().map(RedisServer::url);
         let builder = patient_builder()
             .restart_guard(false)
-            .clock(WrongClock { ahead_micros })
+            .clock(WrongClock::new(SystemClock, ahead_micros))
             .urls(urls);
         let (right, wrong) = (connect(&servers).await, builder.connect().await.unwrap());
         let hourly = |redsync: &Redsync, name: &str| redsync.once(name, secs(3_600));

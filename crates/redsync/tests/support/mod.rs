@@ -19,6 +19,7 @@ pub(crate) mod stores;
 pub(crate) mod timing;
 pub(crate) mod warnings;
 pub(crate) mod workers;
+pub(crate) mod wrong_clock;
 
 use std::error::Error;
 use std::fmt::Display;

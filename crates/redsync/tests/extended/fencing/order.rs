@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
-use redsync::clock::{Clock, Instant, Sleep, SystemClock};
+use redsync::clock::{Clock, SystemClock};
 use redsync::{Fence, Guard, Lease, Redsync};
 use redsync_testkit::{RedisServer, ms, secs, servers};
 use tokio::time::{sleep, timeout};
 
 use crate::support::runtimes::current_thread;
+use crate::support::wrong_clock::WrongClock;
 use crate::support::{
     DEADLINE, Held, assert_contains, before_expiry, client_for, connect, soon, wait_for_release,
 };
@@ -166,33 +167,11 @@ async fn fences_stay_in_order_when_nodes_lose_their_counters_and_clocks_are_righ
     }
 }
 
-/// The system clock with an offset on its wall clock.
-#[derive(Debug)]
-struct WrongClock {
-    by_micros: i64,
-}
-
-impl Clock for WrongClock {
-    fn now(&self) -> Instant {
-        SystemClock.now()
-    }
-
-    fn wall_micros(&self) -> u64 {
-        SystemClock
-            .wall_micros()
-            .saturating_add_signed(self.by_micros)
-    }
-
-    fn sleep_until(&self, end: Instant) -> Sleep {
-        SystemClock.sleep_until(end)
-    }
-}
-
 /// A client whose wall clock is off by `by_micros`.
 fn with_wrong_clock(servers: &[RedisServer], by_micros: i64) -> Redsync {
     let builder = Redsync::builder()
         .restart_guard(false)
-        .clock(WrongClock { by_micros });
+        .clock(WrongClock::new(SystemClock, by_micros));
     builder
         .urls(servers.iter().map(RedisServer::url))
         .build()

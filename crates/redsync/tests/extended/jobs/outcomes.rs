@@ -3,11 +3,8 @@
 
 use std::cell::RefCell;
 use std::future::{pending, ready};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use redsync::clock::{Clock, Instant, Sleep};
 use redsync::inspect::{Job, JobOutcome, JobState, Search};
 use redsync::node::NodeFault;
 use redsync::{ErrorKind, LockOptions, Once, Redsync};
@@ -17,6 +14,7 @@ use tokio::time::sleep;
 use crate::support::calendar::{Calendar, START, remove};
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::stores::Stores;
+use crate::support::wrong_clock::{WrongClock, YEAR_MICROS};
 use crate::support::{assert_contains, client_for, client_on, connect};
 
 const HOUR: f64 = 3_600.0;
@@ -643,34 +641,10 @@ async fn a_loop_that_stops_during_a_lost_run_returns_only_after_its_note_is_stor
     );
 }
 
-/// A calendar whose wall clock a test can set ahead.
-#[derive(Clone, Debug)]
-struct SettableClock {
-    calendar: Calendar,
-    ahead_seconds: Arc<AtomicU64>,
-}
-
-impl Clock for SettableClock {
-    fn now(&self) -> Instant {
-        self.calendar.now()
-    }
-
-    fn wall_micros(&self) -> u64 {
-        self.calendar.wall_micros() + self.ahead_seconds.load(Ordering::Relaxed) * 1_000_000
-    }
-
-    fn sleep_until(&self, deadline: Instant) -> Sleep {
-        self.calendar.sleep_until(deadline)
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn the_loop_makes_up_for_the_latest_time_after_a_wrong_clock_is_corrected() {
     let site = Site::new();
-    let clock = SettableClock {
-        calendar: site.calendar.clone(),
-        ahead_seconds: Arc::default(),
-    };
+    let clock = WrongClock::new(site.calendar.clone(), 0);
     let client = client_on(&clock, site.nodes.clone());
     let job = client.once_at("job", "TZ=UTC @hourly");
     let hours = RefCell::new(Vec::new());
@@ -680,7 +654,7 @@ async fn the_loop_makes_up_for_the_latest_time_after_a_wrong_clock_is_corrected(
     };
     let operator = async {
         site.at(1.5).await;
-        clock.ahead_seconds.store(365 * 86_400, Ordering::Relaxed);
+        clock.set_ahead(YEAR_MICROS);
         let error = job.begin().await.unwrap_err().to_string();
         assert!(
             error.starts_with("a wrong clock keeps job \"job\" from running"),
@@ -688,7 +662,7 @@ async fn the_loop_makes_up_for_the_latest_time_after_a_wrong_clock_is_corrected(
         );
 
         site.at(2.5).await;
-        clock.ahead_seconds.store(0, Ordering::Relaxed);
+        clock.set_ahead(0);
         site.at(3.5).await;
     };
 

@@ -13,10 +13,11 @@ use crate::support::seed::seed;
 use crate::support::workers::{
     Entry, EventKind, Fleet, assert_exclusive, events_of_kind, list_of, when,
 };
+use crate::support::wrong_clock::WrongClock;
 use crate::support::{DEADLINE, Held, connect, connect_to, soon, wait_until_empty};
 use rand::RngExt;
 use redsync::Redsync;
-use redsync::clock::{Clock, Sleep, SystemClock};
+use redsync::clock::SystemClock;
 use redsync::node::{MemoryNode, Node};
 use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers, wait_until};
 use tokio::sync::oneshot;
@@ -208,35 +209,13 @@ async fn on_memory_nodes_tasks_get_a_lock_in_order_of_arrival() {
     }
 }
 
-/// The system clock with an offset on its wall clock.
-#[derive(Debug)]
-struct WrongClock {
-    by_micros: i64,
-}
-
-impl Clock for WrongClock {
-    fn now(&self) -> redsync::clock::Instant {
-        SystemClock.now()
-    }
-
-    fn wall_micros(&self) -> u64 {
-        SystemClock
-            .wall_micros()
-            .saturating_add_signed(self.by_micros)
-    }
-
-    fn sleep_until(&self, deadline: redsync::clock::Instant) -> Sleep {
-        SystemClock.sleep_until(deadline)
-    }
-}
-
 /// Connects one client for each offset of the wall clock, in microseconds.
 async fn with_clocks(nodes: &[RedisServer], wrong_by: &[i64]) -> Vec<Redsync> {
     let mut clients = Vec::new();
     for &by_micros in wrong_by {
         let builder = Redsync::builder()
             .restart_guard(false)
-            .clock(WrongClock { by_micros });
+            .clock(WrongClock::new(SystemClock, by_micros));
         let builder = builder.urls(nodes.iter().map(RedisServer::url));
         let client = builder.build().unwrap();
         client.check_nodes().await.unwrap();

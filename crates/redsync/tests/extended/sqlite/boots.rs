@@ -9,9 +9,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::support::runtimes::current_thread;
+use crate::support::wrong_clock::{WrongClock, YEAR_MICROS};
 use crate::support::{Held, assert_contains};
 use redsync::Redsync;
-use redsync::clock::{Clock, Instant, Sleep, SystemClock};
+use redsync::clock::{Clock, SystemClock};
 use redsync::node::SqliteNode;
 use redsync_testkit::{ChildTest, child_test_under, secs, wait_until};
 use rusqlite::Connection;
@@ -276,36 +277,16 @@ fn a_reboot_that_the_clock_hides_ends_no_new_lease_of_a_container() {
     assert!(!machine.takes("unrelated"), "two holders");
 }
 
-/// A clock that somebody sets ahead by ten years.
-#[derive(Clone, Debug)]
-struct AdjustableClock(std::sync::Arc<std::sync::atomic::AtomicBool>);
-
-impl Clock for AdjustableClock {
-    fn now(&self) -> Instant {
-        SystemClock.now()
-    }
-
-    fn wall_micros(&self) -> u64 {
-        const TEN_YEARS: u64 = 3_650 * 86_400 * 1_000_000;
-        let is_set = self.0.load(std::sync::atomic::Ordering::SeqCst);
-        SystemClock.wall_micros() - if is_set { 0 } else { TEN_YEARS }
-    }
-
-    fn sleep_until(&self, deadline: Instant) -> Sleep {
-        SystemClock.sleep_until(deadline)
-    }
-}
-
 /// A machine without a battery for its clock starts in the past, and learns the time from the
 /// network.
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
 async fn a_holder_that_renews_after_the_clock_was_set_keeps_its_lock() {
     let machine = Machine::new();
-    let clock = AdjustableClock(std::sync::Arc::default());
+    let clock = WrongClock::new(SystemClock, -10 * YEAR_MICROS);
     let redsync = Redsync::new(SqliteNode::with_clock(machine.path(), clock.clone())).unwrap();
     let guard = redsync.mutex("job").held().await;
-    clock.0.store(true, std::sync::atomic::Ordering::SeqCst);
+    clock.set_ahead(0);
 
     guard.extend().await.unwrap();
 
