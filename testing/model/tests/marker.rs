@@ -33,49 +33,65 @@ const EVENTS: [Event; 6] = [
     Event::Restart,
 ];
 
+/// The events before the script's first run. They give it different counts of elections to record.
+const PRELUDES: [Event; 3] = [
+    Event::Nothing,
+    Event::Elect("SLAVEOF"),
+    Event::Elect("REPLICAOF"),
+];
+
 #[test]
 fn the_script_starts_a_new_epoch_exactly_if_the_rule_says_so() {
+    let is_redis_6 = RedisServer::start()
+        .info("server")
+        .contains("redis_version:6.");
+    let is_reset = |event: &Event| matches!(event, Event::ResetCounters | Event::DemoteUnnoticed);
+    let pairs = EVENTS
+        .into_iter()
+        .flat_map(|first| EVENTS.map(|second| [first, second]));
+    let (mut continued, mut ended) = (0, 0);
+
+    for pair in pairs {
+        // Redis 6 does not count resets, so a later event can hide one.
+        if is_redis_6 && pair.iter().any(is_reset) && pair[1] != Event::Nothing {
+            continue;
+        }
+        for prelude in PRELUDES {
+            if check_epoch(prelude, pair) {
+                continued += 1;
+            } else {
+                ended += 1;
+            }
+        }
+    }
+
+    assert!(continued >= 6 && ended >= 6, "{continued}, {ended}");
+}
+
+/// Runs the script on a new server before and after `events`, and compares it with the rule. Returns
+/// true if the epoch has continued.
+fn check_epoch(prelude: Event, events: [Event; 2]) -> bool {
     let server = RedisServer::builder().persistent().start();
-    let names_resets = !server.info("server").contains("redis_version:6.");
     let mut present = Incarnation {
         run: 0,
         history: 0,
         elections: 0,
         resets: 0,
     };
-    let mut outcomes = [0; 2];
-    // The script runs after the first event, and after the last.
-    for first in &EVENTS[..3] {
-        for later in EVENTS
-            .into_iter()
-            .flat_map(|second| EVENTS.map(|third| [second, third]))
-        {
-            let is_reset =
-                |event: &Event| matches!(event, Event::ResetCounters | Event::DemoteUnnoticed);
-            // The script tells two resets apart only by their durations, and on Redis 6 not at all.
-            if later.iter().any(is_reset) && !names_resets && later[1] != Event::Nothing {
-                continue;
-            }
-            if later.iter().any(is_reset) && present.resets > 0 {
-                apply(Event::Restart, &server, &mut present);
-            }
-            apply(*first, &server, &mut present);
-            let (marked, stamp) = (present, stamp_of(&server));
-            later
-                .into_iter()
-                .for_each(|event| apply(event, &server, &mut present));
+    apply(prelude, &server, &mut present);
+    let (marked, stamp) = (present, stamp_of(&server));
 
-            let continues = stamp_of(&server) == stamp;
-
-            assert_eq!(
-                continues,
-                marked.continues_in(&present),
-                "{first:?}, the script, {later:?}"
-            );
-            outcomes[usize::from(continues)] += 1;
-        }
+    for event in events {
+        apply(event, &server, &mut present);
     }
-    assert!(outcomes.iter().all(|count| *count >= 6), "{outcomes:?}");
+
+    let continues = stamp_of(&server) == stamp;
+    assert_eq!(
+        continues,
+        marked.continues_in(&present),
+        "{prelude:?}, the script, {events:?}"
+    );
+    continues
 }
 
 #[test]

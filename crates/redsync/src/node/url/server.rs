@@ -28,11 +28,19 @@ pub(crate) struct ServerUrl<'a> {
     pub(crate) encoded_password: Option<&'a str>,
     /// True for `WORD@HOST`. The word counts as a password, but its author may have meant a user.
     pub(crate) has_lone_word: bool,
-    /// False if the hosts may be a part of a password, because an `@` follows them.
-    is_safe_to_show: bool,
-    /// True if an `@` follows the hosts. They may then be a user and the start of a password with
-    /// a `/` or a `?`.
-    may_have_cut_password: bool,
+    hosts_may_be: HostsMayBe,
+}
+
+/// What the text that was parsed as the hosts may really be. A `/` or a `?` in a password ends that
+/// text too early, and the real hosts then follow a later `@`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HostsMayBe {
+    /// No `@` follows.
+    OnlyHosts,
+    /// As `user:pa` in `redis://user:pa/ss@host`. An error then advises percent-encoding.
+    StartOfLogin,
+    /// As `ss` in `redis://user:pa@ss?word@host`. It gets the same advice, and is never shown.
+    MiddleOfPassword,
 }
 
 impl<'a> ServerUrl<'a> {
@@ -53,7 +61,13 @@ impl<'a> ServerUrl<'a> {
             return Err(several_urls());
         }
 
-        let is_safe_to_show = !(login.contains(':') && query.contains('@'));
+        let hosts_may_be = if login.contains(':') && query.contains('@') {
+            HostsMayBe::MiddleOfPassword
+        } else if path.contains('@') || query.contains('@') {
+            HostsMayBe::StartOfLogin
+        } else {
+            HostsMayBe::OnlyHosts
+        };
         let settings = Parameters::default();
         let mut url = Self {
             scheme,
@@ -62,8 +76,7 @@ impl<'a> ServerUrl<'a> {
             settings,
             encoded_password: None,
             has_lone_word: false,
-            is_safe_to_show,
-            may_have_cut_password: rest[authority.len()..].contains('@'),
+            hosts_may_be,
         };
 
         url.read_hosts(hosts)?;
@@ -95,7 +108,7 @@ impl<'a> ServerUrl<'a> {
         let is_safe_to_show = match self.scheme.kind {
             Kind::Socket => !has_password(self.path),
             _ => {
-                self.is_safe_to_show
+                self.hosts_may_be != HostsMayBe::MiddleOfPassword
                     && self
                         .settings
                         .value(Setting::Primary)
@@ -133,7 +146,7 @@ impl<'a> ServerUrl<'a> {
     }
 
     fn read_hosts(&mut self, hosts: &str) -> Result<(), Message> {
-        let (scheme, may_be_login) = (self.scheme, self.may_have_cut_password);
+        let (scheme, may_be_login) = (self.scheme, self.hosts_may_be != HostsMayBe::OnlyHosts);
         match scheme.kind {
             Kind::Socket if hosts.is_empty() && self.socket()?.len() > 1 => return Ok(()),
             Kind::Socket => {
@@ -270,7 +283,10 @@ impl<'a> ServerUrl<'a> {
                 "the value of {name} seems to include another parameter"
             ))
             .with_fix("write & between parameters"))
-        } else if is_tuning && encoded.contains('@') && !self.is_safe_to_show {
+        } else if is_tuning
+            && encoded.contains('@')
+            && self.hosts_may_be == HostsMayBe::MiddleOfPassword
+        {
             Err(Message::new("an @ follows its host")
                 .with_fix("percent-encode a password that contains : / # ? or @"))
         } else {
@@ -299,7 +315,7 @@ impl<'a> ServerUrl<'a> {
         match path.parse::<u32>() {
             _ if path.is_empty() => Ok(()),
             Ok(_) => self.settings.set(Setting::Database, "its path", path),
-            Err(_) if self.may_have_cut_password => Err(
+            Err(_) if self.hosts_may_be != HostsMayBe::OnlyHosts => Err(
                 "what follows the host is not a database number (percent-encode a password)".into(),
             ),
             Err(_) if path.ends_with(".sock") => Err(Message::new(

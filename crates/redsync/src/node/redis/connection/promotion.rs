@@ -1,5 +1,9 @@
 //! Reads what a primary with a young marker shows of past promotions (protocol §10). The protocol's
 //! `Sighting` decides what that proves. Whatever a server hides counts against it.
+//!
+//! A promoted replica shows its former replication id as `master_replid2`. It forgets that id when it
+//! frees its replication backlog. So the absence of the id only rules out a promotion within the
+//! backlog's lifetime.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +21,8 @@ use crate::protocol::resharding::{Owner, Primary};
 /// Reads a primary's `INFO`. For a member of a cluster, [`add_hidden_promotions`] completes it.
 pub(crate) fn parse_owner(info: &str) -> Option<Owner<Arc<str>>> {
     field(info, "role").filter(|role| *role == "master")?;
-    // The server subtracts whole seconds, so it has started before the end of its first one.
+    // The server reports its uptime as a difference of whole seconds on its clock. For a lower bound,
+    // assume that it started at the very end of the first of them.
     let fraction = field(info, "server_time_usec").and_then(|micros| micros.parse::<u64>().ok());
     let fraction = Duration::from_micros(fraction.unwrap_or(0) % 1_000_000);
     Some(Owner {
@@ -27,7 +32,7 @@ pub(crate) fn parse_owner(info: &str) -> Option<Owner<Arc<str>>> {
         },
         shows_promotion: field(info, "master_replid2") != Some(&"0".repeat(40)),
         uptime: (parse_uptime(info).unwrap_or_default() + fraction).saturating_sub(SECOND),
-        backlog_ttl: Duration::MAX,
+        backlog_ttl: NEVER_FREED,
     })
 }
 
@@ -46,10 +51,11 @@ pub(crate) async fn add_hidden_promotions(
         .send_all([&setting, &ServerInfo::command_stats()]);
 
     owner.backlog_ttl = match parse_setting(&setting.await.ok()?) {
-        Some(0) => Duration::MAX,
+        Some(0) => NEVER_FREED,
         Some(seconds) => SECOND * seconds,
-        None if may_have_forgotten_promotion(info) => Duration::ZERO,
-        None => Duration::MAX,
+        // The server hides the setting.
+        None if would_show_any_promotion(info) => NEVER_FREED,
+        None => PERHAPS_JUST_FREED,
     };
     if let Value::Text(stats) = stats.await.ok()? {
         owner.shows_promotion |= has_accepted_failover(&String::from_utf8_lossy(&stats));
@@ -117,12 +123,12 @@ async fn read_markers(
     Some(oldest)
 }
 
-/// For a server that hides its settings. Returns false if its process has never been a replica,
-/// has never had a backlog, or still has its first.
-fn may_have_forgotten_promotion(info: &str) -> bool {
-    field(info, "total_net_repl_input_bytes") != Some("0")
-        && field(info, "master_repl_offset") != Some("0")
-        && field(info, "repl_backlog_first_byte_offset") != Some("1")
+/// Returns true if the server cannot have lost the trace of a promotion.
+fn would_show_any_promotion(info: &str) -> bool {
+    let was_never_a_replica = field(info, "total_net_repl_input_bytes") == Some("0");
+    let never_had_a_backlog = field(info, "master_repl_offset") == Some("0");
+    let has_its_first_backlog = field(info, "repl_backlog_first_byte_offset") == Some("1");
+    was_never_a_replica || never_had_a_backlog || has_its_first_backlog
 }
 
 /// Returns true if the command statistics show a `CLUSTER FAILOVER` that has not failed.
@@ -135,6 +141,11 @@ fn has_accepted_failover(stats: &str) -> bool {
 fn parse_number(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
+
+/// Lifetimes of a backlog. With the first, `INFO` shows a promotion of any age. With the second, it
+/// rules out none.
+const NEVER_FREED: Duration = Duration::MAX;
+const PERHAPS_JUST_FREED: Duration = Duration::ZERO;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -152,7 +163,7 @@ mod tests {
             (90, 90, 1),
         ];
         let may_have = shown.map(|(received, offset, first)| {
-            may_have_forgotten_promotion(&format!(
+            !would_show_any_promotion(&format!(
                 "total_net_repl_input_bytes:{received}\r\nmaster_repl_offset:{offset}\r\n\
                  repl_backlog_first_byte_offset:{first}\r\n"
             ))
