@@ -35,8 +35,9 @@ spec:
             timeoutSeconds: 5
           # Only the leader has a program to check. Put your check in place of `test -e healthy`, and allow it
           # the time to start. While the servers are down, no pod leads, and none is restarted.
+          # `timeout` keeps a silent name server from failing the probe of a healthy leader.
           livenessProbe:
             exec:
-              command: ["sh", "-c", '[ "$(redsync leader scheduler)" != "$POD" ] || test -e healthy']
+              command: ["sh", "-c", '[ "$(timeout 4 redsync leader scheduler)" != "$POD" ] || test -e healthy']
             timeoutSeconds: 5
             failureThreshold: 6
