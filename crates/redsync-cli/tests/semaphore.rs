@@ -3,7 +3,7 @@
 use std::thread;
 
 use crate::support::{Machine, SOON, finish};
-use redsync_testkit::{servers, wait_until};
+use redsync_testkit::{RedisServer, servers, wait_until};
 use rustix::process::Signal;
 
 #[test]
@@ -183,4 +183,22 @@ fn a_waiter_knows_its_position_and_never_waits_behind_itself() {
     // With a slow server, the first line comes before the queue entry.
     second.wait_for_stderr("\"place\":1");
     assert!(!first.stderr().contains("behind"), "{}", first.stderr());
+}
+
+#[test]
+fn ls_lists_the_slots_of_a_semaphore_whose_name_matches() {
+    let server = RedisServer::start();
+    for (prefix, name) in [("", "render"), ("prod:", "render"), ("", "{gpu}render")] {
+        let machine = Machine::with_nodes([&server]);
+        let options = format!("--prefix={prefix} --slots 2 {name}");
+        let _holder = machine.start_sh(&options, "echo > held; exec sleep 60");
+        machine.wait_for_file("held");
+
+        let slots = |pattern: &str| {
+            let ls = machine.redsync(["ls", "--prefix", prefix, pattern]);
+            ls.stdout.matches(":slot:").count()
+        };
+        let patterns = [name, &format!("{name}*"), "*render", "*end*", "other*"];
+        assert_eq!(patterns.map(slots), [1, 1, 1, 1, 0], "{prefix}{name}");
+    }
 }

@@ -609,3 +609,12 @@ fn options_and_variables_override_the_file() {
     let outcome = finish(machine.shell(script).env("REDSYNC_NODES_FILE", "nodes"));
     outcome.exits(0);
 }
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: mounts /proc")]
+fn the_local_store_names_the_mount_option_that_hides_the_boot_id() {
+    let script = "exec unshare --pid --fork --mount sh -c 'mount -t proc -o subset=pid proc /proc && $redsync run backup true'";
+    let outcome = finish(&mut Machine::new().shell(script));
+    outcome.exits(73);
+    outcome.stderr_has("ProcSubset=pid");
+}

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::{Machine, Outcome, finish};
+use crate::support::{Machine, Outcome, finish, locks_on};
 use redsync_testkit::RedisServer;
 
 /// What editors, shells and mail programs make of a file with this line.
@@ -197,4 +197,16 @@ fn a_command_that_cannot_start_says_what_is_missing() {
         outcome.exits(127);
         outcome.stderr_has(cause);
     }
+}
+
+#[test]
+fn a_lease_after_many_other_lines_is_found() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+
+    let script = "{ yes | head -n 30000; $redsync lock name; } | $redsync unlock -";
+    let outcome = finish(&mut machine.shell(script));
+
+    outcome.exits(0);
+    assert_eq!(locks_on(&server), Vec::<String>::new());
 }

@@ -2,16 +2,16 @@
 //! holder.
 
 mod left_over;
+mod watchdog;
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::process::CommandExt;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::{
-    Machine, Running, SOON, finish, is_alive, is_stopped, kill_outright, locks_on, run_arguments,
+    Machine, Running, SOON, finish, is_alive, is_stopped, kill_outright, locks_on,
 };
 use crate::terminal::Terminal;
 use redsync_testkit::{RedisServer, children_of, ms, process_state, secs, wait_until};
@@ -274,99 +274,6 @@ fn sigterm_reaches_an_orphan_that_has_left_the_group_and_the_environment() {
     assert!(!is_alive(&worker), "{outcome}");
 }
 
-#[test]
-#[cfg_attr(
-    any(as_mac, not(target_os = "linux")),
-    ignore = "needs Linux: reads the environment of sh"
-)]
-fn the_watchdog_ends_an_orphan_of_a_redsync_that_stays_stopped() {
-    let machine = Machine::new();
-    machine.fifo("done");
-    let script = format!("kill -STOP $PPID; ({UNTIL_DONE} &); sleep 60");
-    let running = machine.start_sh("--expiry 2s backup", &script);
-    let worker = machine.wait_for_file("worker");
-
-    wait_until("the worker is gone", SOON, || !is_alive(&worker));
-
-    running.signal(Signal::CONT);
-    let outcome = running.outcome();
-    outcome.stderr_lacks("except for any processes that this system hides");
-}
-
-#[test]
-fn the_watchdog_continues_a_command_if_a_later_deadline_arrives() {
-    use std::io::Write;
-    use std::process::{Command, Stdio};
-
-    let machine = Machine::new();
-    let done = machine.fifo("done");
-    let command = Running::start(
-        machine
-            .shell(&format!("{UNTIL_DONE}; exit 3"))
-            .process_group(0),
-    );
-    let processes = [command.pid().to_string(), machine.wait_for_file("worker")];
-    let mut watchdog = Command::new(env!("CARGO_BIN_EXE_redsync"));
-    let mut watchdog = watchdog
-        .args(["__watch", "0", "3600000"])
-        .stdin(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut pipe = watchdog.stdin.take().unwrap();
-    pipe.write_all(&[0; 40]).unwrap();
-    let mut write = |word: u64| pipe.write_all(&word.to_le_bytes()).unwrap();
-    let (never, dismissed) = (u64::MAX / 2, u64::MAX);
-    write(never);
-    write(processes[0].parse().unwrap());
-
-    for later in [never, dismissed] {
-        write(redsync::clock::Clock::now(&redsync::clock::SystemClock).as_nanos());
-        wait_until("both are stopped", SOON, || {
-            processes.iter().all(|pid| is_stopped(pid))
-        });
-        write(later);
-        wait_until("both go on", SOON, || {
-            !processes.iter().any(|pid| is_stopped(pid))
-        });
-    }
-
-    fs::write(done, "done\n").unwrap();
-    command.outcome().exits(3);
-    assert!(watchdog.wait().unwrap().success());
-}
-
-#[test]
-fn the_watchdog_kills_the_command_of_a_redsync_that_stays_stopped() {
-    let machine = Machine::new();
-    machine.fifo("done");
-    let running = machine.start_sh(
-        "--expiry 2s backup",
-        &format!("kill -STOP $PPID; {UNTIL_DONE}; :"),
-    );
-    let worker = machine.wait_for_file("worker");
-
-    wait_until("the worker is gone", SOON, || !is_alive(&worker));
-
-    running.signal(Signal::CONT);
-    let outcome = running.outcome();
-    outcome.exits(74);
-    outcome.stderr_has("was lost, so redsync ended the command");
-}
-
-#[test]
-fn a_short_stop_of_redsync_does_not_disturb_the_command() {
-    let machine = Machine::new();
-    let script = "kill -STOP $PPID; sleep 0.5; kill -CONT $PPID; exit 3";
-    let outcome = Running::start(
-        machine
-            .command(run_arguments("-q backup", script))
-            .process_group(0),
-    )
-    .outcome();
-    outcome.exits(3);
-    outcome.stderr_is("");
-}
-
 /// Starts a command with a child, and a clean-up that begins with `start` and records whether it
 /// finished. Returns the child's pid, too.
 fn start_with_clean_up(machine: &Machine, start: &str) -> (Running, String) {
@@ -465,15 +372,6 @@ fn the_interrupt_key_at_the_prompt_of_a_shell_spares_its_jobs() {
     let job = machine.read("job");
     assert!(is_alive(job.trim()));
     send(job.trim(), Signal::KILL);
-}
-
-#[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: mounts /proc")]
-fn the_local_store_names_the_mount_option_that_hides_the_boot_id() {
-    let script = "exec unshare --pid --fork --mount sh -c 'mount -t proc -o subset=pid proc /proc && $redsync run backup true'";
-    let outcome = Running::start(&mut Machine::new().shell(script)).outcome();
-    outcome.exits(73);
-    outcome.stderr_has("ProcSubset=pid");
 }
 
 #[test]
