@@ -71,6 +71,8 @@ pub(super) struct Inner {
     pub(super) queue_visit: Option<Box<QueueVisit>>,
     /// See [`must_yield`](TokenState::must_yield).
     pub(super) must_yield: bool,
+    /// True from the event `elected as leader` until `term ended`.
+    pub(super) is_leading: bool,
     /// The server generation in which the token got its last reply or push.
     generation: u64,
     /// A successful extension clears it.
@@ -95,6 +97,7 @@ impl TokenState {
             waiters: None,
             queue_visit: None,
             must_yield: false,
+            is_leading: false,
             generation: 0,
             failed_extensions: None,
         });

@@ -94,9 +94,11 @@ impl Election {
     /// Runs `work` while this candidate leads, and returns its result.
     ///
     /// If the leadership is lost, `work` is dropped and the candidate campaigns again. `work` then
-    /// starts again, in a new term. So the start and the end of `work` serve as the "elected" and
-    /// "deposed" callbacks, and always come in pairs. When `work` returns, the next candidate
-    /// leads.
+    /// starts again, in a new term. When `work` returns, the next candidate leads.
+    ///
+    /// **Dropped work does not reach its last line,** so it cannot clear an `is_leader` flag there. To
+    /// let other tasks ask whether this process leads, give them `leadership.guard().lost()`, and have
+    /// them call its [`check`](crate::LostSignal::check).
     ///
     /// **Another candidate leads only after `work` has ended.** The lock is released after `work`
     /// has returned or was dropped. If the lock is lost, the nodes keep the lease a little longer

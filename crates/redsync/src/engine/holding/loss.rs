@@ -62,6 +62,26 @@ impl TokenState {
     #[cold]
     fn log_loss(&self, lost: &Lost) {
         events::lost(lost.name(), lost.reason, lost.cause(), self.held_for());
+        self.end_term(None);
+    }
+
+    /// Marks the guard as a leader's, so that its loss also logs the end of the term.
+    pub(crate) fn begin_term(&self) {
+        self.lock().is_leading = true;
+    }
+
+    /// Logs the end of a leader's term, unless that is done. `reason` is `None` after a loss.
+    #[cold]
+    pub(crate) fn end_term(&self, reason: Option<&str>) {
+        let term = {
+            let mut inner = self.lock();
+            let was_leading = std::mem::take(&mut inner.is_leading);
+            inner.fence.filter(|_| was_leading)
+        };
+        if let Some(term) = term {
+            let reason = reason.unwrap_or("the lock was lost");
+            events::term_ended(&self.config.claim.name, term, reason, self.held_for());
+        }
     }
 
     /// Returns why the guard was lost.

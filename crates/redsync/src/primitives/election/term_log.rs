@@ -8,12 +8,11 @@ use crate::lock::guard::Guard;
 use crate::primitives::stop::Stop;
 use crate::protocol::Fence;
 
-/// Logs the end of a term when it is dropped. Drop it before the guard, so that the next leader's
-/// event is the later one.
+/// Logs the end of a term when it is dropped, unless the loss of the lock has done so. Drop it before
+/// the guard, so that the next leader's event is the later one.
 #[derive(Debug)]
 pub(crate) struct TermLog {
     lock: Arc<TokenState>,
-    term: Fence,
     /// Why the term ends, unless its lock is lost.
     reason: &'static str,
 }
@@ -21,9 +20,10 @@ pub(crate) struct TermLog {
 impl TermLog {
     pub(super) fn begin(guard: &Guard<Fence>) -> Self {
         events::elected(guard.name(), guard.fence());
+        let lock = guard.state();
+        lock.begin_term();
         Self {
-            lock: guard.state(),
-            term: guard.fence(),
+            lock,
             reason: "the leadership was dropped",
         }
     }
@@ -43,15 +43,7 @@ impl TermLog {
 
 impl Drop for TermLog {
     fn drop(&mut self) {
-        let reason = match self.lock.is_valid() {
-            true => self.reason,
-            false => "the lock was lost",
-        };
-        events::term_ended(
-            &self.lock.config.claim.name,
-            self.term,
-            reason,
-            self.lock.held_for(),
-        );
+        self.lock
+            .end_term(self.lock.is_valid().then_some(self.reason));
     }
 }
