@@ -170,8 +170,10 @@ fn restarted_servers_exit_with_69_until_they_vote() {
     let (code, text) = doctor(&machine);
     assert_eq!(code, Some(69), "{text}");
     assert_eq!(
-        text.matches("\n  note: it restarted or took over, and its vote counts again in ")
-            .count(),
+        text.matches(
+            "\n  note: it is new, or recently restarted or failed over, so it grants no lock for "
+        )
+        .count(),
         3,
         "{text}"
     );

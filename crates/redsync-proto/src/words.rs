@@ -87,12 +87,9 @@ const fn is_shown(letter: char) -> bool {
         | '\u{feff}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
 }
 
-/// Follows each statement that a server has restarted or taken over. The client cannot tell that
-/// from a server's first start, or from the first use of the failover guard on it.
-pub const PERHAPS_NEW: &str = "(it may just be new, or new to redsync)";
-
-/// The same for several servers.
-pub const PERHAPS_ALL_NEW: &str = "(they may just be new, or new to redsync)";
+/// Says why a server does not vote yet, after "is" or "are". The client cannot tell a restart from a
+/// server's first start, or from the first use of the failover guard on it.
+pub const NEW_OR_RESTARTED: &str = "new to redsync, or recently restarted or failed over";
 
 /// Formats a duration for messages: `0.4 s`, `6.2 s`, `45 s`, `2 min 5 s`, `3 h 10 min`, `12 days`.
 pub fn in_words(duration: Duration) -> String {

@@ -147,7 +147,9 @@ impl Wait {
     /// between tries. Go's redsync makes 32 tries.
     ///
     /// The wait for servers that have just started does not use up tries, so the call may take one
-    /// expiry longer. With `lock_all`, each name has this many tries of its own.
+    /// expiry longer. `tries(1)` does not wait for them, and fails instead.
+    ///
+    /// With `lock_all`, each name has this many tries of its own.
     ///
     /// Go's redsync: `WithTries`, `SetTries`.
     pub const fn tries(tries: u32) -> Self {

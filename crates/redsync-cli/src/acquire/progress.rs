@@ -212,7 +212,7 @@ impl Waiting<'_> {
                 }
                 (Err(_), _) => silent.push(node),
                 (Ok(_), Some(refusal)) => faults.push(format!("{node}: {refusal}")),
-                (Ok(_), None) => voters += usize::from(withheld.vote(report).is_none()),
+                (Ok(_), None) => voters += usize::from(withheld.abstention(report).is_none()),
             }
         }
 

@@ -49,7 +49,10 @@ pub(crate) async fn jobs(
             EVERYTHING => "there is no scheduled job".to_owned(),
             pattern => format!("no scheduled job matches {pattern:?}"),
         };
-        let message = format!("{problem}; redsync asked {}", client.location());
+        let message = format!(
+            "{problem} (only jobs with --schedule are listed); redsync asked {}",
+            client.location()
+        );
         // A check that fails always says why.
         if args.check {
             report.warning("no_job", &message);

@@ -266,7 +266,7 @@ async fn wait_limit_reached(client: &Client, args: &OnceArgs, limit: Duration) {
         let voters = inspection
             .nodes()
             .iter()
-            .filter(|node| node.answer.is_ok() && withheld.vote(node).is_none());
+            .filter(|node| node.answer.is_ok() && withheld.abstention(node).is_none());
         if voters.count() >= client.majority() && !matches!(inspection.state(), LockState::Free) {
             return;
         }
@@ -353,7 +353,7 @@ fn explain_refusal(error: Error, client: &Client, args: &OnceArgs) -> Failure {
     };
     failure
         .with_message(format!(
-            "{name:?} does not run {when}: {nodes} are new, or recently restarted or took over, so \
+            "{name:?} does not run {when}: {nodes} are new, or recently restarted or failed over, so \
              they may have forgotten that the command has run"
         ))
         .with_next_step("pass --unknown run to run it now, or --unknown skip to skip it")

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use redsync::LockOptions;
-use redsync::inspect::{Inspection, JobState, LockState, NodeReport};
-use redsync_proto::words::{PERHAPS_NEW, in_words};
+use redsync::inspect::{Inspection, Job, JobState, LockState, NodeReport};
+use redsync_proto::words::{NEW_OR_RESTARTED, in_words};
 use serde_json::{Value, json};
 
 use crate::cli::StatusArgs;
@@ -15,7 +15,7 @@ use crate::show::fence::FenceState;
 use crate::show::queue::Queue;
 use crate::show::run_records::{self, ScheduledRun};
 use crate::show::slots::Slots;
-use crate::show::withheld::{Vote, Withheld};
+use crate::show::withheld::{Abstention, Withheld};
 use crate::show::{holder, jobs};
 use crate::store::local_store::LocalStore;
 use crate::store::nodes::Client;
@@ -89,43 +89,46 @@ async fn job_history(
     report: &Report,
 ) -> (Option<ScheduledRun>, String) {
     // Scripts that poll do not need the notes of a job, or a scan for the records of --every.
-    let is_for_script = report.json || args.exit_code;
-    let job = async {
-        if is_for_script {
-            None
-        } else {
-            client.redsync.job(&args.name).await.ok()
-        }
-    };
-    let (mut records, job) = tokio::join!(ScheduledRun::all(client, &args.name), job);
-    let last_run = records.pop();
+    if report.json || args.exit_code {
+        let last_run = ScheduledRun::all(client, &args.name).await.pop();
+        let text = last_run.as_ref().map(as_recorded).unwrap_or_default();
+        return (last_run, text);
+    }
 
-    let text = match (&last_run, job) {
-        (Some(run), Some(Some(job))) => {
-            // The schedule may have been edited since that run.
-            let is_healthy = matches!(job.state(Duration::MAX), JobState::Ok);
-            let next = if is_healthy {
-                job.next.as_secs()
-            } else {
-                run.scheduled.until
-            };
-            run.to_text(next) + &jobs::status_lines(&job)
-        }
-        (None, Some(Some(job))) => jobs::status_lines(&job),
-        (Some(run), None) => run.to_text(run.scheduled.until),
-        (None, _) if is_for_script => String::new(),
-        (None, _) => run_records::last_runs(client, &args.name).await,
-        // The job was taken off the list, perhaps because it has moved to --every.
-        (Some(run), Some(None)) => {
-            let runs = run_records::last_runs(client, &args.name).await;
-            if runs.is_empty() {
-                run.to_text(run.scheduled.until)
-            } else {
-                runs
+    let (mut records, listed) = tokio::join!(
+        ScheduledRun::all(client, &args.name),
+        client.redsync.job(&args.name)
+    );
+    let last_run = records.pop();
+    let text = match (listed, &last_run) {
+        (Ok(Some(job)), run) => describe_job(&job, run.as_ref()),
+        (Err(_), Some(run)) => as_recorded(run),
+        // A job that is not on the list may use --every, even if it once had a schedule.
+        (_, run) => {
+            let runs_of_every = run_records::last_runs(client, &args.name).await;
+            match run {
+                Some(run) if runs_of_every.is_empty() => as_recorded(run),
+                _ => runs_of_every,
             }
         }
     };
     (last_run, text)
+}
+
+fn describe_job(job: &Job, last_run: Option<&ScheduledRun>) -> String {
+    let is_healthy = matches!(job.state(Duration::MAX), JobState::Ok);
+    let run = match last_run {
+        // The schedule may have been edited since that run.
+        Some(run) if is_healthy => run.to_text(job.next.as_secs()),
+        Some(run) => as_recorded(run),
+        None => String::new(),
+    };
+    run + &jobs::status_lines(job)
+}
+
+/// Describes a run, with the next scheduled time that its own record names.
+fn as_recorded(run: &ScheduledRun) -> String {
+    run.to_text(run.scheduled.until)
 }
 
 /// The state of the lock, for the text, the JSON and the exit code.
@@ -184,7 +187,7 @@ fn to_text(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Stri
     let is_withheld = inspection
         .nodes()
         .iter()
-        .any(|node| withheld.vote(node).is_some());
+        .any(|node| withheld.abstention(node).is_some());
     let fence = FenceState::from_inspection(inspection);
 
     let name = names::shown(name);
@@ -221,24 +224,26 @@ fn to_text(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Stri
             if node.answer.is_ok() && queue_there != queue {
                 text.push_str(&format!("; {queue_there}"));
             }
-            text.push_str(&vote_to_text(withheld.vote(node)));
+            text.push_str(&abstention_to_text(withheld.abstention(node)));
         }
+    }
+    let has_restarted = |node| matches!(withheld.abstention(node), Some(Abstention::Restarted(_)));
+    if inspection.nodes().iter().any(has_restarted) {
+        text.push_str(&format!(
+            "\n  a node must wait before it votes if it is {NEW_OR_RESTARTED}"
+        ));
     }
     text
 }
 
-fn vote_to_text(vote: Option<Vote>) -> String {
-    match vote {
+fn abstention_to_text(abstention: Option<Abstention>) -> String {
+    match abstention {
         None => String::new(),
-        // `For` means that the vote is withheld for this much longer. It is not a vote in favour.
-        Some(Vote::For(time)) => {
-            format!(
-                "; restarted, does not vote for another {} {PERHAPS_NEW}",
-                in_words(time)
-            )
+        Some(Abstention::Restarted(time)) => {
+            format!("; does not vote for another {}", in_words(time))
         }
-        Some(Vote::Replica(_)) => "; does not vote, because it is a replica".to_owned(),
-        Some(Vote::UnknownUptime) => {
+        Some(Abstention::Replica(_)) => "; does not vote, because it is a replica".to_owned(),
+        Some(Abstention::UnknownUptime) => {
             "; does not vote, because it refuses writes or hides its uptime; the user may lack the \
              permission +info, which `redsync doctor` checks"
                 .to_owned()
@@ -256,7 +261,7 @@ fn node_to_text(report: &NodeReport) -> String {
 }
 
 fn to_json(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Value {
-    let node = |report| node_to_json(report, inspection, withheld.vote(report));
+    let node = |report| node_to_json(report, inspection, withheld.abstention(report));
     let nodes: Vec<Value> = inspection.nodes().iter().map(node).collect();
     let mut object = json!({ "name": name, "nodes": nodes });
     holder::add_json_fields(&mut object, inspection.holder().as_ref());
@@ -285,7 +290,11 @@ fn to_json(name: &str, inspection: &Inspection, withheld: &Withheld<'_>) -> Valu
 ///
 /// `withheld` is true if the node's vote does not count. `withheld_for_ms` says for how much
 /// longer, if that is known.
-fn node_to_json(report: &NodeReport, inspection: &Inspection, vote: Option<Vote>) -> Value {
+fn node_to_json(
+    report: &NodeReport,
+    inspection: &Inspection,
+    abstention: Option<Abstention>,
+) -> Value {
     let (state, holder, error) = match &report.answer {
         Ok(None) => ("free", None, None),
         Ok(Some(holder)) => ("held", Some(holder), None),
@@ -293,10 +302,10 @@ fn node_to_json(report: &NodeReport, inspection: &Inspection, vote: Option<Vote>
     };
 
     let mut object = json!({ "node": report.node, "state": state, "error": error });
-    object["withheld"] = json!(vote.is_some());
-    object["withheld_for_ms"] = match vote {
-        Some(Vote::For(time) | Vote::Replica(time)) => millis(time),
-        Some(Vote::UnknownUptime) | None => Value::Null,
+    object["withheld"] = json!(abstention.is_some());
+    object["withheld_for_ms"] = match abstention {
+        Some(Abstention::Restarted(time) | Abstention::Replica(time)) => millis(time),
+        Some(Abstention::UnknownUptime) | None => Value::Null,
     };
 
     holder::add_json_fields(&mut object, holder);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use redsync::inspect::{Inspection, NodeReport};
 use redsync::node::Uptime;
 use redsync_proto::Quorum;
-use redsync_proto::words::{PERHAPS_ALL_NEW, in_words};
+use redsync_proto::words::{NEW_OR_RESTARTED, in_words};
 
 use crate::store::nodes::Client;
 
@@ -24,11 +24,11 @@ pub(crate) struct Withheld<'a> {
     token: Option<&'a str>,
 }
 
-/// A withheld vote.
+/// Why a node does not vote.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Vote {
-    /// The vote is withheld for this much longer. This is not a vote in favour.
-    For(Duration),
+pub(crate) enum Abstention {
+    /// The node is new, or has restarted or failed over. It votes after this much more time.
+    Restarted(Duration),
     /// The node is a replica. It would vote this long after its promotion.
     Replica(Duration),
     /// The vote is withheld as long as the node does not report its uptime, or refuses the write
@@ -60,15 +60,15 @@ impl<'a> Withheld<'a> {
     }
 
     /// Returns why a node's vote does not count. `None` if it counts.
-    pub(crate) fn vote(&self, report: &NodeReport) -> Option<Vote> {
+    pub(crate) fn abstention(&self, report: &NodeReport) -> Option<Abstention> {
         let expiry = self.expiry?;
         match report.uptime {
             _ if report.answer.is_err() => None,
-            Uptime::Unknown => Some(Vote::UnknownUptime),
+            Uptime::Unknown => Some(Abstention::UnknownUptime),
             _ if self.client.is_replica(&report.node) => {
-                report.withheld_for(expiry).map(Vote::Replica)
+                report.withheld_for(expiry).map(Abstention::Replica)
             }
-            _ => report.withheld_for(expiry).map(Vote::For),
+            _ => report.withheld_for(expiry).map(Abstention::Restarted),
         }
     }
 
@@ -85,17 +85,20 @@ impl<'a> Withheld<'a> {
         });
 
         let (withheld, counted): (Vec<_>, Vec<_>) =
-            free.partition(|report| self.vote(report).is_some());
+            free.partition(|report| self.abstention(report).is_some());
         counted.len() < majority && counted.len() + withheld.len() >= majority
     }
 
-    fn votes(&self) -> impl Iterator<Item = (&str, Vote)> {
-        let votes = self.inspection.nodes().iter();
-        votes.filter_map(|report| self.vote(report).map(|vote| (report.node.as_str(), vote)))
+    fn abstentions(&self) -> impl Iterator<Item = (&str, Abstention)> {
+        let nodes = self.inspection.nodes().iter();
+        nodes.filter_map(|report| {
+            self.abstention(report)
+                .map(|why| (report.node.as_str(), why))
+        })
     }
 }
 
-/// `restarted nodes do not vote for another 7 s: NODE, NODE; for another 3 s:
+/// `these nodes do not vote for another 7 s: NODE, NODE; for another 3 s:
 /// NODE`. Empty if all votes count.
 ///
 /// The time comes first, because a terminal may cut off the rest.
@@ -104,10 +107,10 @@ impl fmt::Display for Withheld<'_> {
         let mut by_seconds: BTreeMap<Reverse<u64>, Vec<&str>> = BTreeMap::new();
         let mut replicas = Vec::new();
         let mut silent = Vec::new();
-        for (node, vote) in self.votes() {
-            match vote {
+        for (node, why) in self.abstentions() {
+            match why {
                 // Rounds to seconds, so that nodes that started together form one group.
-                Vote::For(time) => {
+                Abstention::Restarted(time) => {
                     let seconds = time
                         .as_millis()
                         .div_ceil(1000)
@@ -115,20 +118,20 @@ impl fmt::Display for Withheld<'_> {
                         .unwrap_or(u64::MAX);
                     by_seconds.entry(Reverse(seconds)).or_default().push(node);
                 }
-                Vote::Replica(_) => replicas.push(node),
-                Vote::UnknownUptime => silent.push(node),
+                Abstention::Replica(_) => replicas.push(node),
+                Abstention::UnknownUptime => silent.push(node),
             }
         }
 
         let mut parts = Vec::new();
-        let mut intro = "restarted nodes do not vote ";
+        let mut intro = "these nodes do not vote ";
         for (Reverse(seconds), nodes) in by_seconds {
             let time = in_words(Duration::from_secs(seconds));
             parts.push(format!("{intro}for another {time}: {}", nodes.join(", ")));
             intro = "";
         }
         if let Some(last) = parts.last_mut() {
-            last.extend([" ", PERHAPS_ALL_NEW]);
+            last.extend([" (they are ", NEW_OR_RESTARTED, ")"]);
         }
 
         let others = [

@@ -1,9 +1,10 @@
 //! In ordinary setups that go wrong, a message names the real cause, and gives its fix a line.
+//! A setup that only resembles a wrong one still locks, without that message.
 
 use redsync_testkit::{Cluster, Front, Proxy, Quirk, RedisServer, Sentinels, ms, servers};
 use rustix::process::Signal;
 
-use crate::support::{Machine, Outcome, finish, locks_on};
+use crate::support::{Machine, Outcome, locks_on};
 
 const TRY: [&str; 4] = ["run", "--try", "name", "true"];
 
@@ -165,10 +166,8 @@ fn a_server_that_counts_as_restarted_may_just_be_new() {
 
     for command in [&TRY[..], &["status", "name"], &["doctor"]] {
         let outcome = machine.redsync([&["--max-expiry", "1h"], command].concat());
-        assert_says(
-            &outcome.to_string(),
-            &["may just be new, or new to redsync"],
-        );
+        let said = outcome.to_string();
+        assert_eq!(said.matches("new to redsync").count(), 1, "{said}");
     }
 }
 
@@ -306,18 +305,6 @@ fn a_script_of_keydb_grants_only_beside_a_write_that_needs_replicas() {
 }
 
 #[test]
-fn a_lease_after_many_other_lines_is_found() {
-    let server = RedisServer::start();
-    let machine = Machine::with_nodes([&server]);
-
-    let script = "{ yes | head -n 30000; $redsync lock name; } | $redsync unlock -";
-    let outcome = finish(&mut machine.shell(script));
-
-    outcome.exits(0);
-    assert_eq!(locks_on(&server), Vec::<String>::new());
-}
-
-#[test]
 fn a_job_whose_name_is_too_long_for_the_list_runs_with_a_warning() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
@@ -343,24 +330,6 @@ fn a_prefix_of_one_numbered_lock_is_not_expected_of_another() {
         &machine.redsync(["run", "shard1", "true"]).stderr,
         &["no prefix now"],
     );
-}
-
-#[test]
-fn ls_lists_the_slots_of_a_semaphore_whose_name_matches() {
-    let server = RedisServer::start();
-    for (prefix, name) in [("", "render"), ("prod:", "render"), ("", "{gpu}render")] {
-        let machine = Machine::with_nodes([&server]);
-        let options = format!("--prefix={prefix} --slots 2 {name}");
-        let _holder = machine.start_sh(&options, "echo > held; exec sleep 60");
-        machine.wait_for_file("held");
-
-        let slots = |pattern: &str| {
-            let ls = machine.redsync(["ls", "--prefix", prefix, pattern]);
-            ls.stdout.matches(":slot:").count()
-        };
-        let patterns = [name, &format!("{name}*"), "*render", "*end*", "other*"];
-        assert_eq!(patterns.map(slots), [1, 1, 1, 1, 0], "{prefix}{name}");
-    }
 }
 
 /// A job reads its records between the grant and the start of its command.

@@ -32,7 +32,8 @@ fn a_refusal_by_young_servers_names_the_option_that_prolongs_it() {
             "{outcome}"
         );
         assert!(
-            outcome.stderr.matches("took over").count() == 1 && !outcome.stderr.contains("doctor"),
+            outcome.stderr.matches("failed over").count() == 1
+                && !outcome.stderr.contains("doctor"),
             "{outcome}"
         );
     }
@@ -45,8 +46,12 @@ fn a_refusal_says_that_a_server_may_only_be_new_to_redsync() {
         Machine::with_urls(&format!("{}?failover=1s", server.url())).with_default_restart_guard();
     let outcome = machine.run_sh("--try job", "true");
     outcome.exits(69);
-    assert_eq!(outcome.stderr.matches("redsync)").count(), 1, "{outcome}");
-    outcome.stderr_has("(it may just be new, or new to redsync)\n");
+    assert_eq!(
+        outcome.stderr.matches("new to redsync").count(),
+        1,
+        "{outcome}"
+    );
+    outcome.stderr_has("is new to redsync, or recently restarted or failed over, so it grants");
 }
 
 #[test]
@@ -253,4 +258,30 @@ fn a_usage_error_hides_a_password_that_it_would_quote_or_cut() {
             outcome.stderr_lacks("hunter");
         }
     }
+}
+
+#[test]
+fn nodes_that_fail_for_one_reason_share_one_sentence() {
+    let servers = servers(3);
+    servers[1..].iter().for_each(RedisServer::kill);
+
+    let outcome = Machine::with_nodes(&servers).run_sh("--try job", "true");
+
+    outcome.stderr_has(&format!(
+        "but 2 must answer; {} and {} have the same error (cannot connect: connection refused)\n",
+        servers[1].url(),
+        servers[2].url()
+    ));
+}
+
+#[test]
+fn jobs_says_why_it_does_not_list_a_job_without_a_schedule() {
+    let machine = Machine::new();
+    machine
+        .redsync(["once", "--every", "1h", "cleanup", "true"])
+        .exits(0);
+
+    machine
+        .redsync(["jobs"])
+        .stderr_has("only jobs with --schedule are listed");
 }

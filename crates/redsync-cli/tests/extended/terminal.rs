@@ -277,8 +277,7 @@ fn a_waiter_sees_which_nodes_restarted_and_when_they_vote_again() {
         "stty rows 24 cols 200; exec $redsync lock --expiry 1h backup",
     );
     let nodes: Vec<String> = servers.iter().map(RedisServer::url).collect();
-    terminal
-        .wait_for(" s): because of --expiry, restarted nodes do not vote for another 1 h 0 min: ");
+    terminal.wait_for(" s): because of --expiry, these nodes do not vote for another 1 h 0 min: ");
     terminal.wait_for(&nodes.join(", "));
     terminal.press("\u{3}");
     assert_eq!(terminal.exit_code(), Some(130));

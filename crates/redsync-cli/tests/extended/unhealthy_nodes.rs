@@ -23,7 +23,8 @@ fn try_exits_with_69_after_a_restart_and_names_the_nodes() {
         .filter(|server| outcome.stderr.contains(&server.url()))
         .count();
     assert!(named >= 2, "{outcome}");
-    outcome.stderr_has(") recently restarted or took over, and cannot vote for up to ");
+    outcome
+        .stderr_has(") are new to redsync, or recently restarted or failed over, so they grant no");
     let short = machine.run_sh("--try --expiry 10s backup", "echo in");
     short.stderr_has("\n  try again after that time, or omit --try to wait");
 
@@ -77,7 +78,7 @@ fn run_waits_for_restarted_nodes_and_says_so() {
         began.elapsed() > secs(2),
         "they were up for less: {outcome}"
     );
-    let note = "redsync: waiting for lock \"backup\": restarted nodes do not vote for another ";
+    let note = "redsync: waiting for lock \"backup\": these nodes do not vote for another ";
     outcome.stderr_starts_with(note);
     assert!(
         servers
@@ -94,7 +95,7 @@ fn restarted_nodes_do_not_vote_for_as_long_as_the_lock_may_stay_closed() {
     let machine = Machine::with_nodes(&servers).with_default_restart_guard();
     let outcome = machine.run_sh("--wait 1s --expiry 2s --at-least 1h report", "true");
     outcome.exits(69);
-    let note = "redsync: waiting for lock \"report\": restarted nodes do not vote for another ";
+    let note = "redsync: waiting for lock \"report\": these nodes do not vote for another ";
     let time = outcome.stderr.strip_prefix(note).expect(&outcome.stderr);
     assert!(
         time.starts_with("1 h") || time.starts_with("59 min") || time.starts_with("60 min"),
@@ -120,10 +121,7 @@ fn status_names_restarted_nodes_and_when_they_vote_again() {
     text.exits(0);
     text.stdout_starts_with("backup is free, but cannot be taken yet: too few nodes vote\n");
     for server in &servers {
-        let line = format!(
-            "\n  {}: free; restarted, does not vote for another ",
-            server.url()
-        );
+        let line = format!("\n  {}: free; does not vote for another ", server.url());
         text.stdout_has(&line);
     }
     let json = machine.redsync(["status", "--json", "backup"]).json();
@@ -294,7 +292,7 @@ fn turning_the_restart_guard_off_removes_the_pause_after_a_failover() {
     let unguarded = machine.run_sh(&format!("--restart-guard off {options}"), "true");
 
     guarded.exits(69);
-    guarded.stderr_has("took over");
+    guarded.stderr_has("failed over");
     unguarded.exits(0);
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Error, Lost, NodeError, Operation};
 use crate::node::Holder;
-use crate::protocol::words::{self, Message, PERHAPS_ALL_NEW, PERHAPS_NEW};
+use crate::protocol::words::{self, Message, NEW_OR_RESTARTED};
 use crate::protocol::{LockName, Quorum, Token};
 
 impl fmt::Display for Error {
@@ -144,8 +144,8 @@ impl Error {
                             let names: Vec<_> = nodes.iter().map(NodeError::node).collect();
                             return write!(
                                 f,
-                                ": {failed} of {total} nodes ({}) recently restarted or took over, \
-                                 and cannot vote for up to {} {PERHAPS_ALL_NEW}",
+                                ": {failed} of {total} nodes ({}) are {NEW_OR_RESTARTED}, \
+                                 so they grant no lock for up to {}",
                                 names.join(", "),
                                 words::in_words(wait)
                             );
@@ -171,7 +171,7 @@ impl Error {
                     }
                 }
 
-                write_nodes(f, nodes)
+                write_nodes_after(f, if *total == 1 { ": " } else { "; " }, nodes)
             }
             Self::ValidityExhausted { name, took } => {
                 write!(
@@ -304,6 +304,10 @@ impl fmt::Display for HolderName<'_> {
 
 /// Writes the nodes' errors after a colon, grouped by cause. Writes nothing if there are none.
 fn write_nodes(f: &mut Message, nodes: &[NodeError]) -> fmt::Result {
+    write_nodes_after(f, ": ", nodes)
+}
+
+fn write_nodes_after(f: &mut Message, separator: &str, nodes: &[NodeError]) -> fmt::Result {
     let mut groups: Vec<Vec<&NodeError>> = Vec::new();
     for node in nodes {
         match groups
@@ -316,7 +320,7 @@ fn write_nodes(f: &mut Message, nodes: &[NodeError]) -> fmt::Result {
     }
 
     for (index, group) in groups.iter().enumerate() {
-        f.write_str(if index == 0 { ": " } else { "; " })?;
+        f.write_str(if index == 0 { separator } else { "; " })?;
 
         // For a group of restarted nodes, the message shows the longest wait.
         let wait = |node: &&&NodeError| match node {
@@ -327,10 +331,15 @@ fn write_nodes(f: &mut Message, nodes: &[NodeError]) -> fmt::Result {
             continue;
         };
 
-        let names: Vec<&str> = group.iter().map(|node| node.node()).collect();
-        let each = if group.len() > 1 { "each of " } else { "" };
-        write!(f, "{each}{}", names.join(", "))?;
-        f.append(&last.message_after_name());
+        for (place, node) in group.iter().enumerate() {
+            f.write_str(match place {
+                0 => "",
+                _ if place + 1 == group.len() => " and ",
+                _ => ", ",
+            })?;
+            f.write_str(node.node())?;
+        }
+        f.append(&last.message_after_names(group.len()));
     }
 
     Ok(())
@@ -340,27 +349,37 @@ impl NodeError {
     /// Returns what [`Display`](fmt::Display) prints, with the cause and the fix apart.
     #[doc(hidden)]
     pub fn message(&self) -> Message {
-        self.message_after_name().preceded_by(self.node())
+        self.message_after_names(1).preceded_by(self.node())
     }
 
-    /// Returns the part of the message that follows the node's name.
-    fn message_after_name(&self) -> Message {
+    /// Returns the part of the message that follows the names of `count` nodes with this error.
+    fn message_after_names(&self, count: usize) -> Message {
+        let by_count = |one: &'static str, several| if count == 1 { one } else { several };
+        let (is, has, its) = (
+            by_count("is", "are"),
+            by_count("has", "have"),
+            by_count("its", "their"),
+        );
         match self {
-            Self::Taken { holder, .. } => format!(" is held by {}", HolderName(holder)).into(),
+            Self::Taken { holder, .. } => format!(" {is} held by {}", HolderName(holder)).into(),
             Self::NotHeld {
                 was_asked: true, ..
-            } => " has no such lease".into(),
-            Self::NotHeld { .. } => " was not asked, as it is not known to have the lease".into(),
+            } => format!(" {has} no such lease").into(),
+            Self::NotHeld { .. } => Message::new(by_count(
+                " was not asked, as it is not known to have the lease",
+                " were not asked, as they are not known to have the lease",
+            )),
             Self::Withheld {
                 wait: Some(wait), ..
             } => Message::new(format!(
-                " restarted or took over, and may have forgotten the holder; it votes again in {} \
-                 {PERHAPS_NEW}",
+                " {is} {NEW_OR_RESTARTED}, so {} no lock for {}",
+                by_count("it grants", "they grant"),
                 words::in_words(*wait)
             )),
-            Self::Withheld { wait: None, .. } => Message::new(
+            Self::Withheld { wait: None, .. } => Message::new(by_count(
                 " does not report its uptime, so it does not vote",
-            )
+                " do not report their uptime, so they do not vote",
+            ))
             .with_fix(
                 "permit INFO, or pass --restart-guard off (restart_guard(false)), which risks \
                      a second holder after a server has restarted",
@@ -371,22 +390,30 @@ impl NodeError {
                 awaits_replicas: true,
                 ..
             } => format!(
-                " has the lease, but no confirmation of its replicas came within {after:.0?} \
+                " {has} the lease, but no confirmation of {its} replicas came within {after:.0?} \
                  (a replica may be down, or the network slow)"
             )
             .into(),
             Self::Timeout { after, .. } if self.node().starts_with("sqlite://") => {
-                format!(" did not answer within {after:.0?} (its disk may be busy)").into()
+                format!(" did not answer within {after:.0?} ({its} disk may be busy)").into()
             }
             Self::Timeout { after, .. } => format!(" did not answer within {after:.0?}").into(),
-            Self::Failed { source, .. } => source.message().preceded_by(": "),
+            Self::Failed { source, .. } if count == 1 => source.message().preceded_by(": "),
+            Self::Failed { source, .. } => {
+                let fault = source.message();
+                let shared = Message::new(format!(" have the same error ({})", fault.cause()));
+                match fault.fix() {
+                    Some(fix) => shared.with_fix(fix),
+                    None => shared,
+                }
+            }
         }
     }
 
     fn has_same_cause(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Withheld { wait: Some(_), .. }, Self::Withheld { wait: Some(_), .. }) => true,
-            _ => self.message_after_name() == other.message_after_name(),
+            _ => self.message_after_names(1) == other.message_after_names(1),
         }
     }
 }
@@ -514,9 +541,8 @@ mod tests {
         write_nodes(&mut message, &nodes).unwrap();
         assert_eq!(
             message.to_string(),
-            ": each of a, c restarted or took over, and may have forgotten the holder; it votes again in 8 s \
-             (it may just be new, or new to redsync); \
-             each of b, d did not answer within 1s; e has no such lease"
+            ": a and c are new to redsync, or recently restarted or failed over, so they grant no lock for 8 s; \
+             b and d did not answer within 1s; e has no such lease"
         );
     }
 
@@ -531,7 +557,7 @@ mod tests {
             }
             .to_string();
             assert!(
-                message.ends_with(&format!("it votes again in {said} {PERHAPS_NEW}")),
+                message.ends_with(&format!("it grants no lock for {said}")),
                 "{message}"
             );
         }

@@ -166,7 +166,7 @@ async fn try_lock_on_newly_started_servers_fails_and_names_them_and_the_wait() {
         assert!(*wait > secs(4) && *wait <= ms(8_082), "{wait:?}");
         assert_contains(
             &error,
-            &[&server.url(), "restarted", "cannot vote for up to"],
+            &[&server.url(), "restarted", "grant no lock for up to"],
         );
     }
 }
@@ -268,7 +268,7 @@ async fn restart_guard_withholds_the_vote_of_a_newly_started_single_node() {
         &[
             "no quorum to take lock \"name\"",
             &server.url(),
-            "votes again in",
+            "grants no lock for",
         ],
     );
 }

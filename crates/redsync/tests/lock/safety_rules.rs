@@ -652,7 +652,7 @@ async fn a_node_without_an_uptime_does_not_vote() {
     let error = redsync.mutex("name").try_lock().await.unwrap_err();
 
     assert_eq!(withheld(&error), [None; 2], "{error}");
-    assert_contains(&error, &["does not report its uptime"]);
+    assert_contains(&error, &["do not report their uptime"]);
     assert_free(&redsync.mutex("name").restart_guard(false)).await;
 }
 

@@ -13,7 +13,7 @@ use redsync::node::Expiry;
 use redsync::redis::{Finding, Severity};
 use redsync::{Builder, Error, LockOptions, Remedy};
 use redsync_proto::Quorum;
-use redsync_proto::words::{PERHAPS_ALL_NEW, in_words};
+use redsync_proto::words::{NEW_OR_RESTARTED, in_words};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -202,11 +202,14 @@ fn verdict(nodes: &[Checkup]) -> (Exit, String) {
         }
         Some(wait) => {
             let wait = in_words(wait);
+            let nodes_are = if total == 1 {
+                "the node is"
+            } else {
+                "too many nodes are"
+            };
             (
                 Exit::NoQuorum,
-                format!(
-                    "no lock can be taken for another {wait}: nodes have restarted {PERHAPS_ALL_NEW}"
-                ),
+                format!("no lock can be taken for another {wait}: {nodes_are} {NEW_OR_RESTARTED}"),
             )
         }
     }

@@ -446,7 +446,7 @@ async fn a_primary_s_locks_wait_after_its_failover_and_those_of_others_do_not() 
     take_and_release(&redsync.mutex(&kept)).await;
     cluster.await_failover(victim);
     let error = redsync.mutex(&lost).wait(secs(3)).lock().await.unwrap_err();
-    assert_contains(&error, &["restarted or took over"]);
+    assert_contains(&error, &["restarted or failed over"]);
     take_and_release(&redsync.mutex(&kept)).await;
 }
 
@@ -569,7 +569,7 @@ async fn locks_go_on_after_a_pause_if_the_slot_with_a_server_s_marker_moves() {
         .unwrap();
     cluster.move_slot(cluster.slot_of(marker), another(first));
     let error = mutex.try_lock().await.unwrap_err().to_string();
-    assert_contains(&error, &["restarted or took over"]);
+    assert_contains(&error, &["restarted or failed over"]);
     settle(&cluster).await;
     let redsync = connect(&cluster).await;
     take_and_release(&redsync.mutex(&name).expiry(EXPIRY)).await;

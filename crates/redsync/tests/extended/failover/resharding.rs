@@ -231,7 +231,7 @@ async fn a_grant_does_not_count_if_the_importer_has_lost_its_data() {
     cluster.server(1).flushall();
 
     let error = locks.mutex(NAME).try_lock().await.unwrap_err();
-    assert_contains(&error, &["restarted or took over"]);
+    assert_contains(&error, &["restarted or failed over"]);
     // The owner's other slots do not pause.
     assert_free(&locks.mutex("f")).await;
     moving.finish();

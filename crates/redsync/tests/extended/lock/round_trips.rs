@@ -33,8 +33,8 @@ const DEPLOYMENTS: [(&str, usize, &str); 11] = [
     ("user without channels", 1, "redis://polls:secret@HOST"),
     ("cluster", 1, "redis+cluster://HOST"),
     ("`failover=on`", 1, "redis://HOST?failover=on"),
-    ("cautious path, one node", 1, "redis://HOST?protocol=2"),
-    ("cautious path, three nodes", 3, "redis://HOST?protocol=2"),
+    ("RESP2, one node", 1, "redis://HOST?protocol=2"),
+    ("RESP2, three nodes", 3, "redis://HOST?protocol=2"),
     ("redis-rs, three nodes", 3, "redis://HOST"),
 ];
 

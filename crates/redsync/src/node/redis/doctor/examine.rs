@@ -28,7 +28,7 @@ use crate::node::redis::ops::release::release_by_script;
 use crate::node::redis::route::{Route, Shard};
 use crate::node::redis::wire::Command;
 use crate::node::{Claim, ClientId, FaultKind, IfFree, NodeFault, Remedy, Succession};
-use crate::protocol::words::{PERHAPS_NEW, clean, in_words};
+use crate::protocol::words::{clean, in_words};
 use crate::protocol::{
     Drift, DriftFactor, Expiry, LockName, Quarantine, RequestTimeout, TimeoutFactor, Token, Uptime,
     Withheld,
@@ -601,7 +601,7 @@ fn restart_finding(withheld: Withheld, permit_info: Option<&str>) -> Finding {
     match withheld.wait {
         Some(wait) => {
             let message = format!(
-                "it restarted or took over, and its vote counts again in {} {PERHAPS_NEW}",
+                "it is new, or recently restarted or failed over, so it grants no lock for {}",
                 in_words(wait)
             );
             Finding::new(Severity::Note, "restarted", message)

@@ -25,7 +25,7 @@ use crate::node::{Claim, Extended, NodeFault};
 use crate::protocol::Instant;
 use crate::protocol::failover::{Epoch, FormerPrimary, Incarnation, ProbedLease, Progress};
 use crate::protocol::resharding::Primary;
-use crate::protocol::words::{PERHAPS_NEW, in_words};
+use crate::protocol::words::in_words;
 use crate::protocol::young_marker::{Role, Sighting};
 use crate::runtime::cold::Cold;
 
@@ -78,7 +78,7 @@ impl FailoverGuard<'_> {
 
             let message = format!(
                 "it took over from another server, which may still grant this lock for {} \
-                 {PERHAPS_NEW}",
+                 (or it is just new to redsync)",
                 in_words(rivals_for)
             );
             let fault = NodeFault::refused(FAILOVER, message)
