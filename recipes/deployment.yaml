@@ -15,7 +15,7 @@ spec:
     spec:
       containers:
         - name: scheduler
-          # Your image, with `sh` and `grep` for the probes. Add redsync to it with this line, as the
+          # Your image, with `sh`, `grep` and `timeout` for the probes. Add redsync to it with this line, as the
           # Dockerfile beside this file does:
           #   COPY --from=redsync:0.1.10 /usr/local/bin/redsync /usr/local/bin/
           image: scheduler:1
