@@ -65,7 +65,7 @@ pub(crate) mod codes {
     );
     pub(crate) const WRONG_NODES: Row = (
         "78",
-        "The nodes cannot store locks: not Redis, or wrong scheme, TLS or database.",
+        "The nodes cannot store locks: wrong service, scheme, TLS or database.",
     );
     pub(crate) const NOT_EXECUTABLE: Row =
         ("126", "The command was found, but could not be executed.");

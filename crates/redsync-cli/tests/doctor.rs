@@ -171,7 +171,7 @@ fn restarted_servers_exit_with_69_until_they_vote() {
     assert_eq!(code, Some(69), "{text}");
     assert_eq!(
         text.matches(
-            "\n  note: it is new, or recently restarted or failed over, so it grants no lock for "
+            "\n  note: it counts as new, restarted or failed over, so it grants no lock for "
         )
         .count(),
         3,

@@ -124,14 +124,17 @@ impl fmt::Display for Withheld<'_> {
         }
 
         let mut parts = Vec::new();
-        let mut intro = "these nodes do not vote ";
+        let (mut intro, subject) = match by_seconds.values().flatten().count() {
+            1 => ("this node does not vote ", " (it is "),
+            _ => ("these nodes do not vote ", " (they are "),
+        };
         for (Reverse(seconds), nodes) in by_seconds {
             let time = in_words(Duration::from_secs(seconds));
             parts.push(format!("{intro}for another {time}: {}", nodes.join(", ")));
             intro = "";
         }
         if let Some(last) = parts.last_mut() {
-            last.extend([" (they are ", NEW_OR_RESTARTED, ")"]);
+            last.extend([subject, NEW_OR_RESTARTED, ")"]);
         }
 
         let others = [

@@ -268,7 +268,7 @@ fn nodes_that_fail_for_one_reason_share_one_sentence() {
     let outcome = Machine::with_nodes(&servers).run_sh("--try job", "true");
 
     outcome.stderr_has(&format!(
-        "but 2 must answer; {} and {} have the same error (cannot connect: connection refused)\n",
+        "but 2 must answer; {} and {} have the same error \"cannot connect: connection refused\"\n",
         servers[1].url(),
         servers[2].url()
     ));

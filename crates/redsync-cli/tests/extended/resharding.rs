@@ -141,7 +141,7 @@ async fn connect(cluster: &Cluster) -> Redsync {
 
 #[track_caller]
 fn assert_all_valid<F>(guards: &[Guard<F>]) {
-    let lost = guards.iter().filter(|guard| !guard.is_valid());
-    let lost: Vec<_> = lost.map(|guard| guard.name().as_str()).collect();
-    assert!(lost.is_empty(), "lost: {lost:?}");
+    let lost = guards.iter().filter_map(|guard| guard.lost().check().err());
+    let lost: Vec<_> = lost.map(|lost| lost.to_string()).collect();
+    assert!(lost.is_empty(), "lost: {lost:#?}");
 }

@@ -140,7 +140,7 @@ impl Error {
                     }
                     (1, _) => f.write_str(": the only node failed")?,
                     (_, Operation::Lock) if is_withheld && self.remedy().is_none() => {
-                        if let Some(wait) = wait_if_all_restarted(nodes) {
+                        if let Some(wait) = wait_if_all_restarted(nodes).filter(|_| failed > 1) {
                             let names: Vec<_> = nodes.iter().map(NodeError::node).collect();
                             return write!(
                                 f,
@@ -401,7 +401,7 @@ impl NodeError {
             Self::Failed { source, .. } if count == 1 => source.message().preceded_by(": "),
             Self::Failed { source, .. } => {
                 let fault = source.message();
-                let shared = Message::new(format!(" have the same error ({})", fault.cause()));
+                let shared = Message::new(format!(" have the same error \"{}\"", fault.cause()));
                 match fault.fix() {
                     Some(fix) => shared.with_fix(fix),
                     None => shared,

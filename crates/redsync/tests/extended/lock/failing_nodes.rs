@@ -90,7 +90,7 @@ async fn the_error_names_three_of_five_killed_nodes_with_their_causes() {
     for server in &servers[..3] {
         assert_contains(
             &message,
-            &[&server.url(), ": cannot connect: connection refused"],
+            &[&server.url(), "cannot connect: connection refused"],
         );
     }
 }

@@ -601,7 +601,7 @@ fn restart_finding(withheld: Withheld, permit_info: Option<&str>) -> Finding {
     match withheld.wait {
         Some(wait) => {
             let message = format!(
-                "it is new, or recently restarted or failed over, so it grants no lock for {}",
+                "it counts as new, restarted or failed over, so it grants no lock for {}",
                 in_words(wait)
             );
             Finding::new(Severity::Note, "restarted", message)
