@@ -806,28 +806,22 @@ fn a_term_is_logged_at_its_start_and_with_the_reason_for_its_end() {
 
 #[test]
 fn a_term_ends_with_its_lock_although_the_program_keeps_the_leadership() {
-    for shuts_down in [false, true] {
-        let clock = redsync::clock::DrivenClock::new();
-        let redsync = client_on(&clock, redsync::node::MemoryNode::with_clock(clock.clone()));
-        let reported = Arc::new(tokio::sync::Notify::new());
-        let report = Arc::clone(&reported);
-        let election = redsync.election("a").on_lost(move |_| report.notify_one());
+    let clock = redsync::clock::DrivenClock::new();
+    let redsync = client_on(&clock, redsync::node::MemoryNode::with_clock(clock.clone()));
+    let reported = Arc::new(tokio::sync::Notify::new());
+    let report = Arc::clone(&reported);
+    let election = redsync.election("a").on_lost(move |_| report.notify_one());
 
-        let log = log_of(|| async {
-            let _kept = election.campaign().await.unwrap();
-            if shuts_down {
-                redsync.shutdown().await;
-            } else {
-                clock.advance(secs(9));
-                support::soon(reported.notified()).await;
-            }
-            clock.advance(secs(60));
-        });
+    let log = log_of(|| async {
+        let _kept = election.campaign().await.unwrap();
+        clock.advance(secs(9));
+        support::soon(reported.notified()).await;
+        clock.advance(secs(60));
+    });
 
-        let ended = log.named("term ended");
-        let lengths = Vec::from_iter(ended.iter().map(|it| &it.fields["held_ms"]));
-        assert_eq!(lengths, [if shuts_down { "0" } else { "9000" }]);
-    }
+    let ended = log.named("term ended");
+    let lengths = Vec::from_iter(ended.iter().map(|it| &it.fields["held_ms"]));
+    assert_eq!(lengths, ["9000"]);
 }
 
 #[test]

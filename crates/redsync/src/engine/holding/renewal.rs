@@ -66,13 +66,13 @@ impl TokenState {
     /// Stops renewing the guard, and reports its end. Call this after it is released or detached.
     pub(in crate::engine) fn stop_renewing(self: &Arc<Self>) {
         let was_scheduled = self.engine.renewer.remove(self);
-        let (is_lost, is_leading, wakers) = {
+        let (is_lost, wakers) = {
             let inner = &mut *self.lock();
             let is_lost = inner.leases.is_lost();
             if was_scheduled && !is_lost {
                 inner.expected_until = inner.leases.valid_until();
             }
-            (is_lost, inner.is_leading, inner.loss_wakers.take())
+            (is_lost, inner.loss_wakers.take())
         };
         wake(wakers);
 
@@ -80,10 +80,6 @@ impl TokenState {
             return;
         }
         if !is_lost {
-            if is_leading {
-                // A shutdown has taken the lock from the leader.
-                self.end_term(None);
-            }
             return events::held(|| self.held_for());
         }
 
