@@ -1,7 +1,8 @@
 //! Implements what `redsync doctor` checks on a server.
 //!
-//! `examine` runs the checks, and reports each problem as a `Finding`. `failover_time` checks
-//! whether a lease outlasts a failover. `markers` guides the resharding of a cluster.
+//! `examine` runs the checks, and reports each problem as a `Finding`. `failover_time` says what a
+//! failover would cost, and `confirmations` counts the replicas that `?replicas=N` needs. `markers`
+//! guides the resharding of a cluster.
 
 mod confirmations;
 pub(crate) mod examine;
