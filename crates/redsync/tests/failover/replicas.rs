@@ -136,26 +136,30 @@ async fn both_connections_follow_an_address_to_the_new_primary() {
 async fn a_timeout_while_a_replica_is_awaited_blames_the_replica() {
     let pair = Pair::start().await;
     let clock = DrivenClock::new();
-    let url = format!("{}?replicas=1", pair.primary.url());
+    let proxy = Proxy::before(&pair.primary);
+    let url = format!("{}?replicas=1", proxy.url());
     let locks = patient_builder()
         .urls([url])
         .clock(clock.clone())
         .build()
         .unwrap();
-    pair.replica.pause();
-    let asked = pair.primary.command_count("wait");
-    let mut tried = std::pin::pin!(locks.mutex("name").try_lock());
-    while pair.primary.command_count("wait") == asked
-        && !pair.primary.info("clients").contains("blocked_clients:1")
-    {
-        let step = tokio::time::timeout(Duration::from_millis(1), &mut tried).await;
-        // On a busy machine, the WAIT may end first. Its error names the replicas too.
-        if let Ok(result) = step {
-            return assert_contains(&result.unwrap_err(), &["replicas"]);
-        }
-    }
+    locks.inspect("name").await.unwrap();
+    // A try is repeated if its connection is younger than its timeout.
+    let timeout = Duration::from_millis(80);
+    tokio::time::sleep(timeout * 2).await;
+    // `WAIT` needs a second connection, which gets no answer.
+    proxy.delay_new(secs(600));
+    let opened = proxy.connections();
+    let tried = tokio::spawn(locks.mutex("name").timeout_factor(0.01).try_lock());
+    wait_until("it asks for the replicas", DEADLINE, || {
+        proxy.connections() > opened
+    });
 
-    clock.advance(secs(2));
+    clock.advance(timeout);
 
-    assert_contains(&soon(tried).await.unwrap_err(), &["replicas"]);
+    let error = soon(tried).await.unwrap().unwrap_err();
+    assert_contains(
+        &error,
+        &["has the lease, but no confirmation of its replicas"],
+    );
 }
