@@ -33,11 +33,16 @@ const EVENTS: [Event; 6] = [
     Event::Restart,
 ];
 
-/// The events before the script's first run. They give it different counts of elections to record.
-const PRELUDES: [Event; 3] = [
-    Event::Nothing,
-    Event::Elect("SLAVEOF"),
-    Event::Elect("REPLICAOF"),
+/// The events before the script's first run. They give it different counters to record.
+const PRELUDES: [&[Event]; 4] = [
+    &[],
+    &[Event::Elect("SLAVEOF")],
+    &[Event::Elect("REPLICAOF")],
+    &[
+        Event::ResetCounters,
+        Event::Elect("SLAVEOF"),
+        Event::Elect("REPLICAOF"),
+    ],
 ];
 
 #[test]
@@ -57,6 +62,10 @@ fn the_script_starts_a_new_epoch_exactly_if_the_rule_says_so() {
             continue;
         }
         for prelude in PRELUDES {
+            // The script tells two resets apart only by their durations, which may be equal.
+            if prelude.iter().any(is_reset) && pair.iter().any(is_reset) {
+                continue;
+            }
             if check_epoch(prelude, pair) {
                 continued += 1;
             } else {
@@ -70,7 +79,7 @@ fn the_script_starts_a_new_epoch_exactly_if_the_rule_says_so() {
 
 /// Runs the script on a new server before and after `events`, and compares it with the rule. Returns
 /// true if the epoch has continued.
-fn check_epoch(prelude: Event, events: [Event; 2]) -> bool {
+fn check_epoch(prelude: &[Event], events: [Event; 2]) -> bool {
     let server = RedisServer::builder().persistent().start();
     let mut present = Incarnation {
         run: 0,
@@ -78,7 +87,9 @@ fn check_epoch(prelude: Event, events: [Event; 2]) -> bool {
         elections: 0,
         resets: 0,
     };
-    apply(prelude, &server, &mut present);
+    for event in prelude {
+        apply(*event, &server, &mut present);
+    }
     let (marked, stamp) = (present, stamp_of(&server));
 
     for event in events {

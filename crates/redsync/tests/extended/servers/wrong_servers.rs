@@ -352,7 +352,9 @@ async fn the_error_names_a_cluster_member_and_the_remedy() {
         &error,
         &["member of a cluster", "MOVED", "redis+cluster://"],
     );
-    assert!(!error.to_string().contains("cannot vote"), "{error}");
+    for summary in ["cannot vote", "grant no lock for up to"] {
+        assert!(!error.to_string().contains(summary), "{error}");
+    }
     assert_eq!(error.remedy(), Some(Remedy::Node));
 }
 
