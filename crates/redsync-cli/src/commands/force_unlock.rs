@@ -5,7 +5,6 @@ use std::io::{self, BufRead, IsTerminal};
 
 use redsync::inspect::{Holder, Inspection, LockState};
 use redsync::{Lease, Token};
-use redsync_proto::words::Message;
 use redsync_proto::{LockName, Period, ScheduledTime};
 use serde_json::json;
 
@@ -143,15 +142,9 @@ pub(crate) fn require_holder(
             Err(client.with_location(Failure::new(Exit::Failure, "not_held", message)))
         }
         LockState::Unknown => {
-            let errors = inspection
-                .nodes()
-                .iter()
-                .filter_map(|node| node.answer.as_ref().err());
-            let mut message = Message::new(format!("cannot tell who holds lock {name:?}"));
-            for (index, error) in errors.enumerate() {
-                let separator = if index == 0 { ": " } else { "; " };
-                message.append(&error.message().preceded_by(separator));
-            }
+            let message = inspection
+                .describe_failures()
+                .preceded_by(format!("cannot tell who holds lock {name:?}: "));
             Err(Failure::new(
                 Exit::from_remedy(inspection.remedy()),
                 "no_quorum",

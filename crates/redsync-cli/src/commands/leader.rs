@@ -41,15 +41,11 @@ pub(crate) async fn leader(
             }
             _ => {
                 let inspection = client.redsync.inspect(name).await?;
-                let failures = inspection
-                    .nodes()
-                    .iter()
-                    .filter_map(|node| node.answer.as_ref().err());
-                let reasons: Vec<String> = failures.map(ToString::to_string).collect();
+                let reasons = inspection.describe_failures().to_string();
                 let why = if reasons.is_empty() {
-                    "`redsync status` shows each node's answer".to_owned()
+                    "`redsync status` shows each node's answer"
                 } else {
-                    reasons.join("; ")
+                    &reasons
                 };
                 report.note(
                     "unknown",

@@ -91,3 +91,19 @@ fn first_of(lie: &Lie) -> String {
     };
     String::from_utf8_lossy(first).trim().to_owned()
 }
+
+#[test]
+fn a_long_cause_that_several_nodes_share_is_not_cut_like_long_input() {
+    let denied = format!(
+        "-DENIED Redis is running in protected mode {}\r\n",
+        "and so on ".repeat(30)
+    );
+    let sentinel = Liar::start(move |_, _| Some(Lie::Reply(denied.clone().into_bytes())));
+    let url = sentinel.url().replace("redis:", "redis+sentinel:");
+
+    let outcome =
+        Machine::with_urls(&format!("{url}/a {url}/b {url}/c")).run_sh("--try job", "true");
+
+    outcome.stderr_has("have the same error");
+    outcome.stderr_has("DENIED Redis is running in protected mode");
+}

@@ -264,14 +264,23 @@ fn a_usage_error_hides_a_password_that_it_would_quote_or_cut() {
 fn nodes_that_fail_for_one_reason_share_one_sentence() {
     let servers = servers(3);
     servers[1..].iter().for_each(RedisServer::kill);
+    let machine = Machine::with_nodes(&servers);
 
-    let outcome = Machine::with_nodes(&servers).run_sh("--try job", "true");
+    for command in [
+        "run --try job true",
+        "leader job",
+        "ask job",
+        "unlock --force job",
+    ] {
+        let outcome = machine.redsync(command.split(' '));
 
-    outcome.stderr_has(&format!(
-        "but 2 must answer; {} and {} have the same error \"cannot connect: connection refused\"\n",
-        servers[1].url(),
-        servers[2].url()
-    ));
+        outcome.exits(69);
+        outcome.stderr_has(&format!(
+            " {} and {} have the same error (cannot connect: connection refused)\n",
+            servers[1].url(),
+            servers[2].url()
+        ));
+    }
 }
 
 #[test]

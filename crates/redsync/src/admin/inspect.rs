@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::error::{Error, NodeError};
 use crate::node::{Holder, Look, QueueEntry, Remedy, TimeLeft, Uptime};
+use crate::protocol::words::Message;
 use crate::protocol::{Drift, DriftFactor, Expiry, Fence, LockName, Quarantine, Quorum, Ticket};
 use crate::redsync::Redsync;
 
@@ -243,6 +244,13 @@ impl Inspection {
     /// Returns each node's report, in the order of the nodes.
     pub fn nodes(&self) -> &[NodeReport] {
         &self.nodes
+    }
+
+    /// Says why nodes have failed, for the command. Empty if none has.
+    #[doc(hidden)]
+    pub fn describe_failures(&self) -> Message {
+        let errors = self.nodes.iter().filter_map(|it| it.answer.as_ref().err());
+        NodeError::grouped(&Vec::from_iter(errors.cloned()))
     }
 
     /// Returns whether the lock is held, by majority.

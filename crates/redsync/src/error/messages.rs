@@ -352,6 +352,13 @@ impl NodeError {
         self.message_after_names(1).preceded_by(self.node())
     }
 
+    /// Describes the `errors` of several nodes, and gives each cause once.
+    pub(crate) fn grouped(errors: &[Self]) -> Message {
+        let mut message = Message::default();
+        _ = write_nodes_after(&mut message, "", errors);
+        message
+    }
+
     /// Returns the part of the message that follows the names of `count` nodes with this error.
     fn message_after_names(&self, count: usize) -> Message {
         let by_count = |one: &'static str, several| if count == 1 { one } else { several };
@@ -401,7 +408,7 @@ impl NodeError {
             Self::Failed { source, .. } if count == 1 => source.message().preceded_by(": "),
             Self::Failed { source, .. } => {
                 let fault = source.message();
-                let shared = Message::new(format!(" have the same error \"{}\"", fault.cause()));
+                let shared = Message::new(format!(" have the same error ({})", fault.cause()));
                 match fault.fix() {
                     Some(fix) => shared.with_fix(fix),
                     None => shared,
