@@ -2,8 +2,8 @@
 //!
 //! [`Redsync::connect`](crate::Redsync::connect) opens them by URL. Use [`RedisNode`] to give a
 //! node its own settings, or pass a Redis client that your program already uses to
-//! [`RedisNode::with_client`]. For a connection from the redis crate, use `RedisRs` (feature
-//! `redis-rs`). For any other client, implement [`Client`]; see `examples/own_client.rs` in the
+//! [`RedisNode::with_client`]. For a connection or a pool of the redis crate, use `RedisRs`
+//! (feature `redis-rs`). For any other client, implement [`Client`]; see `examples/own_client.rs` in the
 //! repository for a complete example.
 
 pub use crate::node::redis::RedisNode;

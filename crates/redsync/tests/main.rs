@@ -10,6 +10,7 @@ mod connection {
     mod connecting;
     mod credentials;
     mod faults;
+    mod from_fn;
     mod hung_server;
     mod one_connection;
     mod own_client;

@@ -16,12 +16,14 @@ use super::Node;
 /// Nothing else needs to implement this trait.
 ///
 /// A pool or client of deadpool, bb8 or fred is not a node. Pass its URL to
-/// [`Redsync::connect`](crate::Redsync::connect).
+/// [`Redsync::connect`](crate::Redsync::connect), or make a node of it with `RedisRs::from_fn`
+/// (feature `redis-rs`), which cannot detect a failover.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a node that redsync can lock on",
     label = "not a node",
     note = "for a pool or client of deadpool, bb8, fred or redis, pass its URL: `Redsync::connect([\"redis://127.0.0.1\"]).await?`",
-    note = "redsync opens its own connection to each server and shares it among all locks, so it needs no pool"
+    note = "redsync opens its own connection to each server and shares it among all locks, so it needs no pool",
+    note = "to take connections from a pool of deadpool or bb8, pass `RedisNode::with_client(RedisRs::from_fn(name, get_connection))` (feature `redis-rs`); it cannot detect a failover"
 )]
 pub trait IntoNodes {
     /// Returns the nodes, in order.

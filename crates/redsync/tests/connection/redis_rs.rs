@@ -5,7 +5,7 @@ use std::time::Duration;
 use redis::aio::{ConnectionLike, ConnectionManager, ConnectionManagerConfig};
 use redsync::Redsync;
 use redsync::redis::{RedisNode, RedisRs, RedisRsPushes};
-use redsync_testkit::{Front, Quirk, RedisServer, Stopwatch, ms, secs, servers, wait_until};
+use redsync_testkit::{Front, Proxy, Quirk, RedisServer, Stopwatch, ms, secs, servers, wait_until};
 
 use crate::support::{
     DEADLINE, Held, assert_contains, assert_taken, before_expiry, connect, patient_builder, soon,
@@ -117,6 +117,33 @@ async fn a_connection_manager_is_notified_also_after_its_connection_broke() {
         assert!(began.net() < DEADLINE);
         tokio::task::yield_now().await;
     }
+
+    hand_over("after", &servers, &waiting, await_silence).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_from_a_function_is_notified_also_after_its_replacement() {
+    let (servers, pushes) = (servers(1), RedisRsPushes::default());
+    let proxy = Proxy::before(&servers[0]);
+    let client = redis::Client::open(format!("{}?protocol=resp3", proxy.url())).unwrap();
+    let config = redis::AsyncConnectionConfig::new()
+        .set_connection_timeout(None)
+        .set_response_timeout(None)
+        .set_push_sender(pushes.sender());
+    let connect = move || {
+        let (client, config) = (client.clone(), config.clone());
+        async move {
+            client
+                .get_multiplexed_async_connection_with_config(&config)
+                .await
+        }
+    };
+    let waiting = client_for(RedisRs::from_fn("the server", connect).with_pushes(&pushes)).await;
+    hand_over("before", &servers, &waiting, await_silence).await;
+
+    // The redis crate reports no disconnection for this.
+    proxy.half_open();
+    soon(async { while waiting.mutex("name").try_lock().await.is_err() {} }).await;
 
     hand_over("after", &servers, &waiting, await_silence).await;
 }

@@ -21,7 +21,8 @@ use crate::node::{Answer, NodeFault};
 ///
 /// `examples/own_client.rs` shows a client over a plain socket.
 #[diagnostic::on_unimplemented(
-    note = "for a pool or client of deadpool, bb8, fred or redis, pass its URL: `Redsync::connect([\"redis://127.0.0.1\"]).await?`"
+    note = "for a pool or client of deadpool, bb8, fred or redis, pass its URL: `Redsync::connect([\"redis://127.0.0.1\"]).await?`",
+    note = "to take connections from a pool of deadpool or bb8, pass `RedisRs::from_fn(name, get_connection)` (feature `redis-rs`); it cannot detect a failover"
 )]
 pub trait Client: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// Sends `command` once and returns its reply.
@@ -58,6 +59,12 @@ pub trait Client: fmt::Debug + fmt::Display + Send + Sync + 'static {
     ///
     /// The same as for [`execute`](Client::execute). The node then subscribes again later.
     fn subscribe<'a>(&'a self, channel: &'a str, messages: Messages) -> Answer<'a, bool>;
+
+    /// As [`Node::connecting`](crate::node::Node::connecting). Only `RedisRs` implements it.
+    #[doc(hidden)]
+    fn connecting(&self) -> Option<Answer<'_, ()>> {
+        None
+    }
 }
 
 /// Receives the messages of one channel. Cheap to clone.

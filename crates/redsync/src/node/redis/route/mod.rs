@@ -141,7 +141,11 @@ impl Route {
                     .unless_replaced(slot, &address, server.connect())
                     .await?;
             }
-            Server::Client { .. } => {}
+            Server::Client { client, .. } => {
+                if let Some(connecting) = client.connecting() {
+                    connecting.await?;
+                }
+            }
         }
 
         Ok(())
@@ -158,7 +162,7 @@ impl Route {
                     .known_server(slot)
                     .is_some_and(|(_, server)| is_open(&server))
             }
-            Server::Client { .. } => true,
+            Server::Client { client, .. } => client.connecting().is_none(),
         }
     }
 

@@ -2,26 +2,31 @@
 //!
 //! [`RedisRs`] implements [`Client`] by converting commands and replies. [`RedisRsPushes`] forwards
 //! Pub/Sub messages and counts disconnections, so that the next command can restore the
-//! subscriptions.
+//! subscriptions. `from_fn` replaces the connections that come from a pool.
+
+mod from_fn;
 
 use std::collections::HashMap;
+use std::error::Error;
 use std::fmt;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use redis::aio::ConnectionLike;
-use redis::{PushInfo, PushKind, RedisError, Value};
+use redis::aio::{ConnectionLike, MultiplexedConnection};
+use redis::{AsyncConnectionConfig, PushInfo, PushKind, RedisError, RedisResult, Value};
 
+use self::from_fn::FromFn;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::dialect::client::{Client, Command, Messages, Reply};
 use crate::node::redis::dialect::faults::refused;
-use crate::node::{Answer, NodeFault};
+use crate::node::{Answer, CONNECT_TIMEOUT, NodeFault};
 use crate::sync::Mutex;
 
 /// A connection of the [redis crate](https://docs.rs/redis) as a [`Client`]: a
-/// `MultiplexedConnection` or a `ConnectionManager` from version 1 of that crate, not its `Client`
-/// or a pool. The examples need its features `tokio-comp` and `connection-manager`.
+/// `MultiplexedConnection` or a `ConnectionManager` from version 1 of that crate. For a pool, see
+/// [`from_fn`](Self::from_fn). The examples need its features `tokio-comp` and `connection-manager`.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -38,15 +43,23 @@ use crate::sync::Mutex;
 ///
 /// Waiters poll the server, unless it can notify them: see [`with_pushes`](Self::with_pushes).
 ///
-/// **Do not** use a `MultiplexedConnection` for long-lived programs: it does not connect again
-/// after it has broken. The other connections of redsync, which
+/// **Do not** pass a `MultiplexedConnection` to `new` in a long-lived program: it does not connect
+/// again after it has broken. The other connections of redsync, which
 /// [`Redsync::connect`](crate::Redsync::connect) makes, are faster and notice failovers.
 pub struct RedisRs<C> {
     name: String,
-    connection: C,
+    source: Source<C>,
     pushes: Option<RedisRsPushes>,
-    /// The value of `Subscribed::breaks` when the client last subscribed to all channels.
+    /// How many connections had broken or been replaced when the client last subscribed to all
+    /// channels.
     resubscribed_at: AtomicU64,
+}
+
+/// Where the connection comes from.
+enum Source<C> {
+    Fixed(C),
+    /// The function runs only in a task of its own, so it cannot unwind into a caller.
+    Function(AssertUnwindSafe<Arc<FromFn<C>>>),
 }
 
 /// Receives the server's messages from a connection of the redis crate, so that waiters learn of
@@ -82,9 +95,67 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
     /// Creates a client that uses `connection`. Messages call the server `name`, which must not
     /// contain a password.
     pub fn new(name: impl Into<String>, connection: C) -> Self {
+        Self::with_source(name.into(), Source::Fixed(connection))
+    }
+
+    /// Creates a client that gets its connection from the function `connect`, such as one that takes
+    /// it from a pool. Messages call the server `name`, which must not contain a password, and must
+    /// differ for each server.
+    ///
+    /// ```no_run
+    /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use redsync::redis::{RedisNode, RedisRs};
+    ///
+    /// let client = redis::Client::open("redis://10.0.0.1")?;
+    /// let node = RedisNode::with_client(RedisRs::from_fn("10.0.0.1", move || {
+    ///     let client = client.clone();
+    ///     async move { client.get_multiplexed_async_connection().await }
+    /// }));
+    /// let redsync = redsync::Redsync::new([node])?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// redsync keeps one connection for all locks, so take it out of the pool for good:
+    ///
+    /// | pool | the body of the `async` block |
+    /// | --- | --- |
+    /// | deadpool-redis | `pool.get().await.map(deadpool_redis::Connection::take)` |
+    /// | bb8-redis | `pool.dedicated_connection().await` |
+    ///
+    /// It calls `connect` at the first request. It calls it again after the connection has broken, has
+    /// answered `READONLY`, or has had requests and no reply for 2 s. The request that finds this out
+    /// fails, because no command is sent twice.
+    ///
+    /// One call runs at a time, in a task of its own, and at most ten begin in a second. A call that
+    /// takes longer than 10 s is dropped.
+    ///
+    /// **This client cannot detect a failover.** If a replica takes over and lacks a lock's key, two
+    /// clients can hold that lock. For such a server, give redsync a URL with `?failover=on`.
+    #[doc(alias = "pool", alias = "deadpool", alias = "bb8")]
+    pub fn from_fn<F, E>(
+        name: impl Into<String>,
+        connect: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<C, E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>>,
+    {
+        let function = FromFn::new(move || {
+            let connecting = connect();
+            Box::pin(async {
+                connecting
+                    .await
+                    .map_err(|error| no_connection(error.into()))
+            })
+        });
+        let source = Source::Function(AssertUnwindSafe(Arc::new(function)));
+        Self::with_source(name.into(), source)
+    }
+
+    const fn with_source(name: String, source: Source<C>) -> Self {
         Self {
-            name: name.into(),
-            connection,
+            name,
+            source,
             pushes: None,
             resubscribed_at: AtomicU64::new(0),
         }
@@ -99,23 +170,21 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
         }
     }
 
-    async fn send(mut connection: C, command: &Command) -> Result<Reply, NodeFault> {
-        let mut request = redis::Cmd::new();
-        for part in command.parts() {
-            request.arg(part);
+    async fn send(&self, command: Command) -> Result<Reply, NodeFault> {
+        match &self.source {
+            Source::Fixed(connection) => to_answer(request(connection.clone(), &command).await),
+            Source::Function(function) => function.send(command).await,
         }
-
-        let value = connection
-            .req_packed_command(&request)
-            .await
-            .map_err(|error| to_fault(&error))?;
-        to_reply(value)
     }
 
     /// Subscribes to all channels again if the connection has broken since.
     async fn subscribe_again(&self) {
         let Some(pushes) = &self.pushes else { return };
-        let breaks = pushes.0.lock().breaks;
+        let replacements = match &self.source {
+            Source::Fixed(_) => 0,
+            Source::Function(function) => function.replacements(),
+        };
+        let breaks = pushes.0.lock().breaks + replacements;
         if self.resubscribed_at.load(Relaxed) >= breaks {
             return;
         }
@@ -127,7 +196,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
         for (channel, messages) in &channels {
             if supports_pushes {
                 let subscribe = Command::new("SUBSCRIBE").arg(channel);
-                match Self::send(self.connection.clone(), &subscribe).await {
+                match self.send(subscribe).await {
                     Ok(_) => continue,
                     Err(fault) if !is_lasting(&fault) => return,
                     Err(_) => {}
@@ -144,13 +213,37 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
     /// Returns true if the connection uses RESP3. Otherwise a subscription would make it useless
     /// for all other commands.
     async fn supports_pushes(&self) -> Result<bool, NodeFault> {
-        match Self::send(self.connection.clone(), &Command::new("HELLO")).await {
+        match self.send(Command::new("HELLO")).await {
             Ok(Reply::Array(fields)) => Ok(fields
                 .chunks(2)
                 .any(|field| field == [Reply::Text(b"proto".into()), Reply::Int(3)])),
             Err(fault) if !is_lasting(&fault) => Err(fault),
             _ => Ok(false),
         }
+    }
+}
+
+impl RedisRs<MultiplexedConnection> {
+    /// Creates a client that opens its connections with `client`.
+    pub(crate) fn from_client(client: redis::Client) -> Self {
+        let target = client.get_connection_info();
+        let name = match target.redis_settings().db() {
+            0 => target.addr().to_string(),
+            database => format!("{}/{database}", target.addr()),
+        };
+        // The engine times the requests, and the redis crate's defaults are shorter than its limits.
+        let config = AsyncConnectionConfig::new()
+            .set_connection_timeout(Some(CONNECT_TIMEOUT))
+            .set_response_timeout(None);
+
+        Self::from_fn(name, move || {
+            let (client, config) = (client.clone(), config.clone());
+            async move {
+                client
+                    .get_multiplexed_async_connection_with_config(&config)
+                    .await
+            }
+        })
     }
 }
 
@@ -197,7 +290,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
         Box::pin(async move {
             // The command does not wait for the subscriptions, or a later command could overtake
             // it.
-            tokio::join!(biased; self.subscribe_again(), Self::send(self.connection.clone(), &command)).1
+            tokio::join!(biased; self.subscribe_again(), self.send(command)).1
         })
     }
 
@@ -217,7 +310,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
                 .channels
                 .insert(channel.to_owned(), messages);
 
-            match Self::send(self.connection.clone(), &subscribe).await {
+            match self.send(subscribe).await {
                 Ok(_) => Ok(true),
                 Err(fault) => {
                     pushes.0.lock().channels.remove(channel);
@@ -231,6 +324,31 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
             }
         })
     }
+
+    fn connecting(&self) -> Option<Answer<'_, ()>> {
+        match &self.source {
+            Source::Fixed(_) => None,
+            Source::Function(function) => function.connecting(),
+        }
+    }
+}
+
+async fn request(mut connection: impl ConnectionLike, command: &Command) -> RedisResult<Value> {
+    let mut request = redis::Cmd::new();
+    for part in command.parts() {
+        request.arg(part);
+    }
+    connection.req_packed_command(&request).await
+}
+
+fn to_answer(reply: RedisResult<Value>) -> Result<Reply, NodeFault> {
+    to_reply(reply.map_err(|error| to_fault(&error))?)
+}
+
+/// Converts an error of the function for connections.
+fn no_connection(error: Box<dyn Error + Send + Sync>) -> NodeFault {
+    let error: Arc<dyn Error + Send + Sync> = error.into();
+    NodeFault::unreachable(format!("cannot get a connection: {error}")).with_source(error)
 }
 
 /// Returns true if the server has refused, and would refuse again.
