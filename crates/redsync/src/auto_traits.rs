@@ -3,7 +3,7 @@
 
 use crate::{
     Builder, Error, Fence, FenceCheck, Guard, Guards, Lease, LockAll, LockOptions, Lost,
-    LostSignal, LostSignals, Mutex, Once, Redsync, RwMutex, Turn, Wait,
+    LostSignal, LostSignals, Mutex, Once, Redsync, RwMutex, Turn, Wait, go,
 };
 
 const fn is_shared<T: Send + Sync + Unpin + 'static>() {}
@@ -18,6 +18,7 @@ const _: () = {
     is_shared::<(LockOptions, Wait)>();
     is_shared::<(Once, Turn, RwMutex)>();
     is_shared::<(Lost, LostSignal)>();
+    is_shared::<(go::Redsync, go::Mutex, go::MutexOption, go::Error)>();
     is_shared::<(Lease, Error, FenceCheck)>();
     is_shared::<(crate::Election, crate::Leadership, crate::inspect::Observer)>();
     is_shared::<(crate::inspect::Inspection, crate::inspect::Listing)>();
@@ -74,6 +75,10 @@ fn futures_are_send(redsync: &Redsync, guard: Guard<Fence>) {
             .begin(),
     );
     is_send(guard.unlock());
+    let mut ported = go::Redsync::from(redsync.clone()).new_mutex("name", []);
+    is_send(ported.lock());
+    is_send(ported.extend());
+    is_send(ported.unlock());
     let election = redsync.election("name");
     is_send(election.lead(|leadership| async move { leadership.guard().extend().await }));
     is_send(election.observe().next());

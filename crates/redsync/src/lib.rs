@@ -44,6 +44,7 @@
 //! | --- | --- |
 //! | run blocking work under a lock | [`Mutex::run_blocking`] |
 //! | fail at once if the lock is taken | [`Mutex::lock_now`] |
+//! | port a program from Go's redsync, line by line | [`go`] |
 //! | poll for a lock, with delays of your choice | [`Wait`] |
 //! | stop work if the lock is lost | [`Guard::run`], [`Guard::lost`] |
 //! | stop cleanly before the lock is lost | [`Guard::at_risk`] |
@@ -97,7 +98,8 @@
 //!
 //! The crate root exports everything that you need to take locks. [`inspect`] contains the results
 //! of queries about locks, and [`node`] defines the interface for your own stores. `redis` provides
-//! the Redis and Valkey nodes, and [`clock`] provides the clocks.
+//! the Redis and Valkey nodes, and [`clock`] provides the clocks. [`go`] has the interface of Go's
+//! redsync.
 //!
 //! # Features
 //!
@@ -130,6 +132,7 @@ mod events;
 mod fork;
 #[cfg(test)]
 mod fuzz;
+pub mod go;
 pub mod inspect;
 pub mod node;
 mod options;

@@ -34,6 +34,11 @@ mod fencing {
     mod paused_holder;
 }
 
+mod go {
+    mod behaviour;
+    mod results;
+}
+
 mod jobs {
     mod full_server;
     mod once;

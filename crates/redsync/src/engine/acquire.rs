@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::engine::broadcast::{NodeResult, OnReply, QuorumCall, uptime_if};
+use crate::engine::broadcast::{NodeResult, OnReply, QuorumCall, Replies, uptime_if};
 use crate::engine::patience::Patience;
 use crate::engine::state::TokenState;
 use crate::engine::witness::SharedWitness;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
 use crate::node::{Acquired, Uptime};
+use crate::protocol::Instant;
 use crate::protocol::leases::RequestNumber;
 
 /// What a caller does if its attempt finds the lock taken.
@@ -78,7 +79,7 @@ impl TokenState {
         if engine.quorum.tolerated() > 0 && options.fail_fast && may_queue {
             votes.decide_among_fast_nodes().await;
         } else {
-            votes.decide(config.settings.replies()).await;
+            votes.decide(config.settings.replies).await;
         }
         let role = &config.settings.role;
         if role.call().is_some() && if_taken != IfTaken::Fail && votes.is_reached() {
@@ -106,7 +107,11 @@ impl TokenState {
         match reply {
             Acquired::Granted(fence) => {
                 self.observe(index, generation, None);
-                self.granted(index, number, fence, uptime, now)
+                self.granted(index, number, fence, uptime, now)?;
+                match self.config.settings.replies {
+                    Replies::MajorityOrAll => self.check_in_time(index, now),
+                    Replies::Enough | Replies::All => Ok(()),
+                }
             }
             Acquired::Taken(holder) => {
                 self.observe(index, generation, Some(&holder));
@@ -118,6 +123,17 @@ impl TokenState {
                 Err(NodeError::taken(self.engine.node_name(index), holder))
             }
         }
+    }
+
+    /// Fails if the lease that node `index` has just granted is no longer valid. Without this check,
+    /// the attempt fails too, but its error does not name the late nodes.
+    fn check_in_time(&self, index: usize, now: Instant) -> Result<(), NodeError> {
+        let end = self.lock().leases.end_on(index);
+        if end.is_some_and(|end| now < end) {
+            return Ok(());
+        }
+        let node = self.engine.node_name(index);
+        Err(NodeError::timeout(node, self.config.trusted()))
     }
 }
 

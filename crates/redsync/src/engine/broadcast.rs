@@ -329,10 +329,13 @@ pub(crate) trait OnReply<T>:
 impl<T, H: FnMut(usize, NodeResult<T>) -> NodeResult<()> + Send + 'static> OnReply<T> for H {}
 
 /// How many replies a caller waits for.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Replies {
     /// As many as make the result certain.
     Enough,
+    /// Those of a majority that agrees or refuses. Otherwise all, so that the error says of each
+    /// node why it does not count.
+    MajorityOrAll,
     All,
 }
 
@@ -398,7 +401,11 @@ impl<T, H: OnReply<T>> QuorumCall<T, H> {
 
     pub(crate) fn is_decided(&self, wanted: Replies) -> bool {
         !self.is_open()
-            || (wanted == Replies::Enough && self.count.is_decided(self.answers.requests.len()))
+            || match wanted {
+                Replies::Enough => self.count.is_decided(self.answers.requests.len()),
+                Replies::MajorityOrAll => self.is_reached() || self.count.is_refused(),
+                Replies::All => false,
+            }
     }
 
     /// Returns true if some reply is outstanding.
@@ -461,6 +468,12 @@ impl Count {
                     || self.deciding_errors() + outstanding <= tolerated
             }
         }
+    }
+
+    /// Returns true if a majority has answered that it does not agree.
+    fn is_refused(&self) -> bool {
+        let refusals = self.errors.iter().filter(|error| error.is_answer());
+        refusals.count() >= self.tally.quorum().majority()
     }
 
     /// Returns `Ok` if a majority agreed. Otherwise moves the nodes' errors into one error.

@@ -35,6 +35,7 @@ pub(crate) struct Settings {
     pub(crate) outage_limit: Duration,
     pub(crate) limit: WaitLimit,
     pub(crate) wait_mode: WaitMode,
+    pub(crate) replies: Replies,
     pub(crate) confirm_grants: bool,
     pub(crate) restart_policy: RestartPolicy,
     max_expiry: Option<Expiry>,
@@ -73,6 +74,11 @@ impl Settings {
             outage_limit: timing.expiry.as_duration(),
             limit,
             wait_mode,
+            replies: if options.fail_fast {
+                Replies::Enough
+            } else {
+                Replies::All
+            },
             confirm_grants: options.confirm_grants.unwrap_or(defaults.confirm_grants),
             restart_policy: match choice {
                 Some(false) => RestartPolicy::Ignore,
@@ -162,14 +168,6 @@ impl Settings {
             settings: Arc::clone(self),
             claim,
             timing: self.timing,
-        }
-    }
-
-    pub(crate) const fn replies(&self) -> Replies {
-        if self.options.fail_fast {
-            Replies::Enough
-        } else {
-            Replies::All
         }
     }
 

@@ -10,6 +10,7 @@ pub(crate) mod hooked_clock;
 pub(crate) mod in_flight;
 #[path = "../../examples/own_client.rs"]
 pub(crate) mod own_client;
+pub(crate) mod ported;
 pub(crate) mod route;
 pub(crate) mod runtimes;
 pub(crate) mod scripted;

@@ -158,7 +158,7 @@ impl BackgroundRelease {
                 self.await_replies(votes, Replies::Enough, progress).await;
             }
             Some(hold) => {
-                let wanted = state.config.settings.replies();
+                let wanted = state.config.settings.replies;
                 let answers = match self.on_outcome {
                     Some(_) => hold.send(),
                     None => hold.send_again(state.config.timing.timeout),

@@ -32,7 +32,7 @@ impl TokenState {
         let _counted = self.engine.tasks.count_task();
 
         let mut votes = self.prepare_release(Targets::Possible, now);
-        votes.decide(self.config.settings.replies()).await;
+        votes.decide(self.config.settings.replies).await;
         let result = votes.result(&self.config.claim.name);
 
         if self.lock().leases.is_open() {

@@ -52,9 +52,9 @@ impl TokenState {
         let mut votes = self.prepare_extension(&request);
 
         // A caller whose lock is already lost waits only until the reason is certain.
-        let wanted = || match config.settings.replies() {
-            Replies::All if self.standing() != Standing::Lost => Replies::All,
-            _ => Replies::Enough,
+        let wanted = || match config.settings.replies {
+            Replies::All if self.standing() == Standing::Lost => Replies::Enough,
+            wanted => wanted,
         };
         while !votes.is_decided(wanted()) {
             votes.next().await;

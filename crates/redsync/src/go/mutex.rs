@@ -1,0 +1,188 @@
+//! Implements Go's three calls on the engine. The mutex keeps the guard of its last successful
+//! attempt, with renewal turned off.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::options::SharedDelayFunc;
+use super::{Error, Redsync};
+use crate::engine::Engine;
+use crate::engine::acquire::IfTaken;
+use crate::engine::broadcast::Replies;
+use crate::engine::settings::Settings;
+use crate::error::{self, ErrorKind};
+use crate::lock::acquire::{Acquiring, attempt};
+use crate::lock::guard::Guard;
+use crate::options::LockOptions;
+use crate::protocol::{Expiry, InvalidOption, LockName};
+use crate::wait::{TryLimit, Wait};
+
+/// A distributed lock, which holds its token from [`lock`](Self::lock) until
+/// [`unlock`](Self::unlock). Create it with [`Redsync::new_mutex`], and use it as often as you like.
+///
+/// **Dropping it does not unlock.** The keys stay until they expire, as in Go. Rust has no `defer`,
+/// so store the result of your work, call `unlock`, and only then return that result.
+pub struct Mutex {
+    engine: Arc<Engine>,
+    name: Result<LockName, InvalidOption>,
+    restart_guard: Option<bool>,
+    pub(super) expiry: Duration,
+    pub(super) tries: u32,
+    pub(super) delay: Option<SharedDelayFunc>,
+    pub(super) drift_factor: Option<f64>,
+    guard: Option<Guard>,
+}
+
+impl Mutex {
+    pub(super) fn new(redsync: &Redsync, name: &str) -> Self {
+        Self {
+            engine: Arc::clone(&redsync.client.engine),
+            name: LockName::new(name),
+            restart_guard: redsync.restart_guard,
+            expiry: LockOptions::DEFAULT_EXPIRY,
+            tries: DEFAULT_TRIES,
+            delay: None,
+            drift_factor: None,
+            guard: None,
+        }
+    }
+
+    /// Acquires the lock. Makes up to its [number of tries](super::set_tries), with a
+    /// [pause](super::set_retry_delay) between them.
+    ///
+    /// A mutex that holds the lock already competes like any other. If it fails, it keeps its token.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Taken`] or [`Error::NoQuorum`], from the last try. [`Error::Other`] at once, for an
+    /// invalid name or option, or after a shutdown.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. A background task removes the keys that this call has written.
+    #[doc(alias = "Lock")]
+    pub async fn lock(&mut self) -> Result<(), Error> {
+        let locked = self.acquire().await;
+        self.guard = Some(locked.map_err(|error| Error::of(&self.engine, error))?);
+        Ok(())
+    }
+
+    /// Resets the lock's expiry. It does not write a key that is missing.
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::Taken`] if this mutex does not hold the lock: it has not locked, has unlocked, or
+    ///   the lock has expired.
+    /// * [`Error::NoQuorum`] if too few servers confirm. The lock may still last until its old end,
+    ///   and you can try again.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point. Count only on the old end of the lock then.
+    #[doc(alias = "Extend")]
+    pub async fn extend(&mut self) -> Result<(), Error> {
+        let guard = self.guard.as_ref().ok_or(Error::Taken)?;
+        let expiry = Expiry::new(self.expiry).map_err(|invalid| Error::Other(invalid.into()))?;
+
+        // Not `Guard::extend`, which waits for servers that are restarting.
+        guard.state.reconnect().await;
+        let extended = guard.state.extend(expiry).await;
+        extended.map_err(|error| Error::of(&self.engine, error))
+    }
+
+    /// Releases the lock. Whatever the result, this mutex no longer holds it.
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::Taken`] if this mutex did not hold the lock. If the lock had expired, another
+    ///   holder may have worked at the same time.
+    /// * [`Error::NoQuorum`] if too few servers confirm. The client goes on removing the keys in the
+    ///   background, until they expire.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any point after its first poll. The release continues in the background.
+    #[doc(alias = "Unlock")]
+    pub async fn unlock(&mut self) -> Result<(), Error> {
+        let guard = self.guard.take().ok_or(Error::Taken)?;
+        let released = guard.unlock().await;
+        released.map_err(|error| Error::of(&self.engine, error))
+    }
+
+    async fn acquire(&self) -> Result<Guard, error::Error> {
+        let (engine, settings) = (&self.engine, self.settings()?);
+        let mut acquiring = Acquiring::begin(engine, &settings.name, engine.enter_runtime()?);
+        let ticket = || engine.draw_ticket(engine.clock.now());
+
+        let locked = loop {
+            acquiring.tries += 1;
+            let tried = attempt(engine, &settings, ticket, IfTaken::Fail, TryLimit::None).await;
+            if acquiring.tries == self.tries || !tried.as_ref().is_err_and(is_about_servers) {
+                break tried;
+            }
+
+            let delay = match &self.delay {
+                Some(delay) => delay(acquiring.tries),
+                None => DEFAULT_DELAY,
+            };
+            if let Err(shutdown) = engine.pause_until(engine.clock.now() + delay).await {
+                break Err(shutdown);
+            }
+        };
+
+        let guard = acquiring.end(locked)?;
+        guard.state.record_receipt();
+        Ok(guard)
+    }
+
+    fn settings(&self) -> Result<Arc<Settings>, InvalidOption> {
+        let options = LockOptions {
+            expiry: self.expiry,
+            drift_factor: self.drift_factor,
+            timeout_factor: Some(TIMEOUT_FACTOR),
+            wait: Wait::tries(self.tries),
+            renew: false,
+            repair_on_extend: false,
+            restart_guard: self.restart_guard,
+            ..LockOptions::new()
+        };
+        let mut settings = Settings::new(self.name.clone()?, options, &self.engine.defaults)?;
+        settings.replies = Replies::MajorityOrAll;
+        Ok(Arc::new(settings))
+    }
+}
+
+impl Drop for Mutex {
+    fn drop(&mut self) {
+        if let Some(guard) = self.guard.take() {
+            // This ends the guard without a release.
+            guard.into_lease();
+        }
+    }
+}
+
+impl fmt::Debug for Mutex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Mutex")
+            .field("name", &self.name)
+            .field("expiry", &self.expiry)
+            .field("tries", &self.tries)
+            .field("guard", &self.guard)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Returns true for the errors that Go retries: those that the servers' replies have caused.
+fn is_about_servers(error: &error::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::Taken | ErrorKind::NoQuorum | ErrorKind::ValidityExhausted
+    )
+}
+
+const DEFAULT_TRIES: u32 = 32;
+const DEFAULT_DELAY: Duration = Duration::from_millis(500);
+
+/// Go has no timeout, so a server gets five times the usual share of the expiry.
+const TIMEOUT_FACTOR: f64 = 0.25;
