@@ -9,7 +9,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use clap::Args;
-use redsync::{LockOptions, Redsync};
+use redsync::{LockOptions, Redsync, go};
 use redsync_testkit::{RedisServer, servers};
 use serde_json::json;
 
@@ -48,9 +48,9 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         .await?
         .unlock()
         .await?;
-    for nodes in [1, 3] {
+    for (contestant, nodes) in [("redsync", 1), ("redsync", 3), ("go", 1)] {
         let (ours, floor) = (
-            of_a_pair("redsync", &servers[..nodes])?,
+            of_a_pair(contestant, &servers[..nodes])?,
             of_a_pair("floor", &servers[..nodes])?,
         );
         for ((what, ours), floor) in ["instructions", "allocations"]
@@ -60,6 +60,7 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         {
             worst = worst.max(ours / floor);
             report.row(&[
+                ("client", json!(contestant)),
                 ("nodes", json!(nodes)),
                 ("what", json!(what)),
                 ("redsync", json!(ours)),
@@ -143,12 +144,19 @@ impl CountedRun {
             .lock_options(LockOptions::new().fail_fast(false));
         let redsync = builder.connect().await?;
         let bare = Bare::connect(&self.urls).await?;
-        let (is_floor, pairs) = (self.contestant == "floor", self.pairs);
+        let ported = go::Redsync::new(&self.urls)?;
+        let (is_floor, is_go) = (self.contestant == "floor", self.contestant == "go");
+        let pairs = self.pairs;
         let task = tokio::spawn(async move {
             for _ in 0..pairs {
-                match is_floor {
-                    true => bare.pair("orders:42").await?,
-                    false => redsync.mutex("orders:42").lock().await?.unlock().await?,
+                if is_floor {
+                    bare.pair("orders:42").await?;
+                } else if is_go {
+                    let mut mutex = ported.new_mutex("orders:42", []);
+                    mutex.lock().await?;
+                    mutex.unlock().await?;
+                } else {
+                    redsync.mutex("orders:42").lock().await?.unlock().await?;
                 }
             }
             Ok::<(), Box<dyn Error + Send + Sync>>(())

@@ -7,7 +7,7 @@ use redsync_testkit::{RedisServer, servers};
 use tokio::time::sleep;
 
 use crate::agent::{Agent, LockAnswer, Outcome, Peer};
-use crate::contention;
+use crate::contention::{self, Interface};
 use crate::report::Report;
 use crate::verdict::{Claim, EXPIRY, Failure, done, ensure};
 
@@ -94,7 +94,11 @@ impl Fleet {
         );
         report.claim(
             "both sides get their turns on a contended lock, and never two hold it",
-            contention::check(&self.redsync, &mut self.peer).await,
+            contention::check(&self.redsync, Interface::Guards, &mut self.peer).await,
+        );
+        report.claim(
+            "the same holds if we lock through redsync::go",
+            contention::check(&self.redsync, Interface::Go, &mut self.peer).await,
         );
         report.claim("no key is left behind", self.no_key_is_left().await);
         self.peer.end().await;

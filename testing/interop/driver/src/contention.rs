@@ -5,20 +5,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use redsync::{Redsync, Wait};
+use redsync::{Redsync, Wait, go};
 use tokio::time::sleep;
 
 use crate::agent::{Agent, LockAnswer};
 use crate::verdict::{Claim, EXPIRY, Failure, done, ensure};
 
+/// The interface through which our side locks.
+#[derive(Clone, Copy)]
+pub(crate) enum Interface {
+    Guards,
+    Go,
+}
+
 /// Runs both sides at once, and checks the results of their work.
-pub(crate) async fn check(redsync: &Redsync, peer: &mut Agent) -> Claim {
+pub(crate) async fn check(redsync: &Redsync, interface: Interface, peer: &mut Agent) -> Claim {
     let work = Work::default();
     let end = Instant::now() + DEADLINE;
-    let (ours, theirs) = tokio::join!(
-        our_turns(redsync, &work, end),
-        their_turns(peer, &work, end)
-    );
+    let ours = async {
+        match interface {
+            Interface::Guards => our_turns(redsync, &work, end).await,
+            Interface::Go => our_ported_turns(redsync.clone().into(), &work, end).await,
+        }
+    };
+    let (ours, theirs) = tokio::join!(ours, their_turns(peer, &work, end));
     let overlaps = work.overlaps.get();
     ensure(overlaps == 0, || {
         format!("both sides held the lock at once, {overlaps} times")
@@ -75,6 +85,32 @@ async fn our_turns(redsync: &Redsync, work: &Work, end: Instant) -> Result<Turns
         sleep(COURTESY).await;
     }
     turns.refused = refusals.load(Ordering::Relaxed);
+    Ok(turns)
+}
+
+async fn our_ported_turns(
+    redsync: go::Redsync,
+    work: &Work,
+    end: Instant,
+) -> Result<Turns, Failure> {
+    let mut mutex = redsync.new_mutex(NAME, [go::set_expiry(EXPIRY), go::set_tries(1)]);
+    let mut turns = Turns::default();
+    while turns.had < TURNS && Instant::now() < end {
+        match mutex.lock().await {
+            Ok(()) => {}
+            Err(go::Error::Taken) => {
+                turns.refused += 1;
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+            Err(error) => return Err(format!("our lock: {error}").into()),
+        }
+        work.turn().await;
+        let ended = mutex.extend().await.and(mutex.unlock().await);
+        ended.map_err(|error| format!("our extend or unlock: {error}"))?;
+        turns.had += 1;
+        sleep(COURTESY).await;
+    }
     Ok(turns)
 }
 
