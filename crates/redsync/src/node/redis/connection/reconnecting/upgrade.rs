@@ -94,20 +94,34 @@ impl Shared {
         goal: Goal,
         limit: Duration,
     ) -> Option<Dialled> {
-        self.connections.lock().uses(old).then_some(())?;
-        let better_than = (goal == Goal::FewerFlaws).then_some(old.capabilities.handshake);
-        let most_flaws = old.capabilities.flaws - u8::from(goal == Goal::FewerFlaws);
+        if !self.connections.lock().uses(old) {
+            return None;
+        }
+
+        let better_than = match goal {
+            Goal::Faster => None,
+            Goal::FewerFlaws => Some(old.capabilities.handshake),
+        };
         let lookups = Lookups::default();
         let dial = lookups.scope(Arc::clone(&self.dialler).dial(better_than));
         let new = lookups.timeout(CONNECT_TIMEOUT, dial).await?.ok()?;
-        (new.connection.capabilities.flaws <= most_flaws).then_some(())?;
+
+        let (old_flaws, new_flaws) = (old.capabilities.flaws, new.connection.capabilities.flaws);
+        let is_good_enough = match goal {
+            Goal::Faster => new_flaws <= old_flaws,
+            Goal::FewerFlaws => new_flaws < old_flaws,
+        };
+        if !is_good_enough {
+            return None;
+        }
 
         let ((old_time, old_id), (new_time, new_id)) =
             tokio::join!(identify(old), identify(&new.connection));
         let is_fast = new_time < limit && new_time < old_time + old_time / 2 + NOISE;
 
         // SAFETY RULE (protocol §5): the address may lead to another server by now, which lacks the
-        // client's leases. The handshake's id comes second, because a proxy can outlast its server.
+        // client's leases. Prefer the run id that the old connection reports now. The id from its
+        // handshake may be outdated, if a proxy has changed servers since.
         let old_id = old_id.or_else(|| Some(self.history.last()?.run_id().to_owned()));
         let is_same_server = old_id.as_ref().is_none_or(String::is_empty) || old_id == new_id;
         (is_fast && is_same_server).then_some(new)
