@@ -20,6 +20,7 @@ use super::handshake::{Established, Handshake, HandshakeMode, RawConnection};
 use super::membership::Membership;
 use super::open::{Connection, ConnectionDriver};
 use super::predecessor::Predecessors;
+use super::sentinel::Sentinels;
 use crate::events;
 use crate::node::fault::is_transient;
 use crate::node::latency::LatencyEstimate;
@@ -27,6 +28,7 @@ use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::{Address, Failover, Target};
 use crate::node::redis::config::auth::Login;
 use crate::node::redis::config::credentials::Credentials;
+use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::config::lookups::{LOOKUP_TIMEOUT, Lookups};
 use crate::node::redis::dialect::client::{Command, Reply};
 use crate::node::redis::dialect::faults::{
@@ -242,56 +244,92 @@ impl Dialler {
         self: Arc<Self>,
         better_than: Option<HandshakeMode>,
     ) -> Result<Dialled, NodeFault> {
-        let Address {
-            target,
-            login,
-            account,
-            ..
-        } = &self.address;
+        let (endpoint, sentinels) = self.find_server().await?;
+        let mut established = self.greet(&endpoint, better_than).await?;
+        let (mut capabilities, mut server_info) =
+            self.read_greeting(&mut established, &endpoint).await?;
 
-        let found;
-        let (endpoint, mut sentinels) = match target {
+        let subscriptions_fail = capabilities.has_pushes
+            && self.failed_subscriptions.load(Ordering::Relaxed) >= MAX_FAILED_SUBSCRIPTIONS;
+        let gives_up_pushes = subscriptions_fail && better_than.is_none();
+        if gives_up_pushes {
+            capabilities.has_pushes = false;
+        } else if subscriptions_fail {
+            self.test_subscription(&mut established.open).await?;
+        }
+        capabilities.flaws = self.count_flaws(&capabilities, gives_up_pushes);
+
+        let (mut connection, is_gone) = self.start_driver(established, capabilities);
+        match self.address.failover {
+            Failover::Never => {}
+            Failover::Off => connection.unguarded_sentinels = sentinels.map(Arc::new),
+            Failover::Possible(cut_off) => {
+                let opening =
+                    self.open_epoch(&connection, endpoint, &mut server_info, sentinels, cut_off);
+                connection.epoch = Some(opening.await?);
+                connection.restart_timers();
+            }
+        }
+
+        Ok(Dialled {
+            connection: Arc::new(connection),
+            is_gone,
+            server_info,
+        })
+    }
+
+    /// Returns the server to connect to, and the sentinels if they have named it.
+    async fn find_server(&self) -> Result<(Endpoint, Option<Sentinels>), NodeFault> {
+        match &self.address.target {
             Target::SentinelPrimary(watched) => {
-                let sentinels;
-                (found, sentinels) = watched
+                let (endpoint, sentinels) = watched
                     .find()
                     .await
                     .inspect_err(|_| *self.named_primary.lock() = None)?;
-                *self.named_primary.lock() = found.host_and_port();
-                (&found, Some(sentinels))
+                *self.named_primary.lock() = endpoint.host_and_port();
+                Ok((endpoint, Some(sentinels)))
             }
-            Target::Server(endpoint) | Target::Member(endpoint) => (endpoint, None),
-        };
+            Target::Server(endpoint) | Target::Member(endpoint) => Ok((endpoint.clone(), None)),
+        }
+    }
 
-        let commands = greeting();
-        let probe = scripts::PROBE.by_source(&[PROBE_KEY]);
-
-        let on_connected = &|| self.is_connected.store(true, Ordering::Relaxed);
+    /// Connects, logs in, and sends the [`greeting`].
+    async fn greet(
+        &self,
+        endpoint: &Endpoint,
+        better_than: Option<HandshakeMode>,
+    ) -> Result<Established, NodeFault> {
         let handshake = Handshake {
             endpoint,
-            login,
-            account,
-            commands: &commands,
-            fallback: Some(&probe),
+            login: &self.address.login,
+            account: &self.address.account,
+            commands: &greeting(),
+            fallback: Some(&scripts::PROBE.by_source(&[PROBE_KEY])),
             better_than,
-            on_connected,
+            on_connected: &|| self.is_connected.store(true, Ordering::Relaxed),
         };
-        let established = handshake.perform().await.map_err(|fault| {
-            if sentinels.is_some() && fault.remedy().is_none() {
+
+        let has_sentinels = matches!(self.address.target, Target::SentinelPrimary(_));
+        handshake.perform().await.map_err(|fault| {
+            if has_sentinels && fault.remedy().is_none() {
                 NodeFault::unreachable_with(&fault.message())
             } else {
                 fault
             }
-        })?;
-        let Established {
-            mut open,
-            credentials,
-            hello,
-            answers,
-            mode,
-        } = established;
+        })
+    }
 
-        let mut answers = answers.into_iter();
+    /// Reads the replies to the [`greeting`], and tests the server's scripts if those leave a doubt.
+    /// Returns no INFO if the server refuses that command.
+    async fn read_greeting(
+        &self,
+        established: &mut Established,
+        endpoint: &Endpoint,
+    ) -> Result<(Capabilities, Option<ServerInfo>), NodeFault> {
+        let account = &self.address.account;
+        let (open, mode) = (&mut established.open, established.mode);
+
+        let mut answers = established.answers.drain(..);
         let mut info = [const { String::new() }; 3];
         let mut stats = String::new();
         if mode == HandshakeMode::KeysOnly {
@@ -305,47 +343,62 @@ impl Dialler {
             return Err(fault);
         }
 
-        // `None` if the server refuses INFO.
         let mut server_info =
             ServerInfo::read(&info, Instant::now()).map(|info| info.with_command_stats(&stats));
-        let mut capabilities = Capabilities::from_replies(hello.as_ref(), server_info.as_ref());
         if let (Some(membership), Some(server_info)) = (&self.membership, &server_info) {
             membership.refuse_standalone(server_info, endpoint)?;
         }
 
-        capabilities.needs_sources =
-            check_scripts(&mut open, mode, answers.next(), account).await?;
-        let product = server_info.as_ref().map(|server_info| server_info.product);
-        capabilities.has_left_database = follow_scripts(&mut open, product, account).await?;
-
+        let mut capabilities =
+            Capabilities::from_replies(established.hello.as_ref(), server_info.as_ref());
         capabilities.handshake = mode;
-        let was_better = !capabilities.is_genuine && self.expects_genuine.load(Ordering::Relaxed);
-        capabilities.flaws = mode as u8 - u8::from(login.is_resp2) + u8::from(was_better);
-        if capabilities.has_pushes
-            && self.failed_subscriptions.load(Ordering::Relaxed) >= MAX_FAILED_SUBSCRIPTIONS
-        {
-            if better_than.is_some() {
-                self.test_subscription(&mut open, &probe).await?;
-            } else {
-                capabilities.has_pushes = false;
-                capabilities.flaws += 1;
-            }
-        }
+        capabilities.needs_sources = check_scripts(open, mode, answers.next(), account).await?;
+        let product = server_info.as_ref().map(|server_info| server_info.product);
+        capabilities.has_left_database = follow_scripts(open, product, account).await?;
+        let is_replica = server_info.as_ref().is_some_and(ServerInfo::is_replica);
+        *capabilities.was_replica.get_mut() = is_replica && self.address.failover != Failover::Off;
+
         if !endpoint.is_verified() {
             server_info.get_or_insert_default().warn_unverified();
         }
+        Ok((capabilities, server_info))
+    }
 
+    /// Counts the ways in which a later connection to the same address may be better.
+    fn count_flaws(&self, capabilities: &Capabilities, gives_up_pushes: bool) -> u8 {
+        let lacks_hello =
+            capabilities.handshake != HandshakeMode::Full && !self.address.login.is_resp2;
+        let sends_only_keys = capabilities.handshake == HandshakeMode::KeysOnly;
+        let is_no_longer_genuine =
+            !capabilities.is_genuine && self.expects_genuine.load(Ordering::Relaxed);
+
+        let flaws = [
+            lacks_hello,
+            sends_only_keys,
+            is_no_longer_genuine,
+            gives_up_pushes,
+        ];
+        flaws.into_iter().filter(|is_present| *is_present).count() as u8
+    }
+
+    /// Starts the task that moves the connection's bytes. Also returns a signal that it has closed.
+    fn start_driver(
+        &self,
+        established: Established,
+        capabilities: Capabilities,
+    ) -> (Connection, watch::Receiver<bool>) {
         let (gone, is_gone) = watch::channel(false);
-        let RawConnection { wire, driver } = open;
+        let RawConnection { wire, driver } = established.open;
         let channels = Arc::<Channels>::default();
         let driver =
             driver.with_pushes(self.on_push(&capabilities, Arc::clone(&channels), gone.clone()));
         let logging_in = log_in_again(
-            login.clone(),
+            self.address.login.clone(),
             self.address.label.clone(),
             Arc::clone(&wire),
-            credentials,
+            established.credentials,
         );
+
         let driver = cold::spawn(async move {
             // This is a separate task because it calls the program's own function.
             let _logging_in =
@@ -354,73 +407,59 @@ impl Dialler {
             gone.send_replace(true);
         });
         let driver = ConnectionDriver(driver.abort_handle());
-
-        let send = |command: Command| LatencyEstimate::step(wire.send(&command));
-        let Capabilities {
-            is_cluster,
-            is_genuine,
-            ..
-        } = capabilities;
-        let is_replica = server_info.as_ref().is_some_and(ServerInfo::is_replica);
-        *capabilities.was_replica.get_mut() = is_replica && self.address.failover != Failover::Off;
-        let unguarded_sentinels = sentinels.take_if(|_| self.address.failover == Failover::Off);
-        let epoch = match self.address.failover {
-            Failover::Never | Failover::Off => None,
-            Failover::Possible(_) if is_replica => {
-                if let Some(server_info) = &server_info {
-                    self.predecessors.record_replica(server_info.run_id());
-                }
-                let fault = NodeFault::unreachable(
-                    "the server there is a replica now; its primary may have just changed",
-                );
-                return Err(match target {
-                    Target::Server(_) => fault.with_fix(format!(
-                        "if it stays one, name its primary; {UNDER_SENTINEL}"
-                    )),
-                    Target::Member(_) | Target::SentinelPrimary(_) => fault,
-                });
-            }
-            Failover::Possible(cut_off) => {
-                if sentinels.is_some()
-                    && let Some(server_info) = &mut server_info
-                {
-                    server_info.warn_under_sentinel();
-                }
-
-                let endpoint = endpoint.clone();
-                let predecessors = Arc::clone(&self.predecessors);
-                let source = EpochSource {
-                    first_info: server_info.clone(),
-                    endpoint,
-                    predecessors,
-                    membership: self.membership.clone(),
-                    sentinels,
-                    is_cluster,
-                    is_genuine,
-                    cut_off,
-                };
-                Some(PrimaryEpoch::open(send, source, account).await?)
-            }
-        };
-
-        let mut connection = Connection::new(wire, driver, epoch, capabilities, channels);
-        connection.unguarded_sentinels = unguarded_sentinels.map(Arc::new);
-        Ok(Dialled {
-            connection: Arc::new(connection),
+        (
+            Connection::new(wire, driver, capabilities, channels),
             is_gone,
-            server_info,
-        })
+        )
+    }
+
+    /// Reads the epoch of a server that may fail over. Fails if it is a replica.
+    async fn open_epoch(
+        &self,
+        connection: &Connection,
+        endpoint: Endpoint,
+        server_info: &mut Option<ServerInfo>,
+        sentinels: Option<Sentinels>,
+        cut_off: Option<Duration>,
+    ) -> Result<PrimaryEpoch, NodeFault> {
+        if let Some(replica) = server_info.as_ref().filter(|it| it.is_replica()) {
+            self.predecessors.record_replica(replica.run_id());
+            let fault = NodeFault::unreachable(
+                "the server there is a replica now; its primary may have just changed",
+            );
+            return Err(match self.address.target {
+                Target::Server(_) => fault.with_fix(format!(
+                    "if it stays one, name its primary; {UNDER_SENTINEL}"
+                )),
+                Target::Member(_) | Target::SentinelPrimary(_) => fault,
+            });
+        }
+        if sentinels.is_some()
+            && let Some(server_info) = server_info
+        {
+            server_info.warn_under_sentinel();
+        }
+
+        let source = EpochSource {
+            first_info: server_info.clone(),
+            endpoint,
+            predecessors: Arc::clone(&self.predecessors),
+            membership: self.membership.clone(),
+            sentinels,
+            is_cluster: connection.capabilities.is_cluster,
+            is_genuine: connection.capabilities.is_genuine,
+            cut_off,
+        };
+        let send = |command: Command| LatencyEstimate::step(connection.wire.send(&command));
+        PrimaryEpoch::open(send, source, &self.address.account).await
     }
 
     /// Repeats the last subscription on a connection that carries no requests yet. Fails if that breaks
-    /// it, or if it then refuses `probe`.
-    async fn test_subscription(
-        &self,
-        open: &mut RawConnection,
-        probe: &Command,
-    ) -> Result<(), NodeFault> {
+    /// it, or if it then refuses a script.
+    async fn test_subscription(&self, open: &mut RawConnection) -> Result<(), NodeFault> {
+        let probe = scripts::PROBE.by_source(&[PROBE_KEY]);
         let subscribe = self.last_subscription.lock().clone();
-        for command in subscribe.iter().chain([probe]) {
+        for command in subscribe.iter().chain([&probe]) {
             let reply = open.request(command).await;
             let reply = reply.map_err(|error| disconnect_before_use(&error))?;
             if matches!(reply, Value::Error(error) if is_for_subscriptions_only(&error)) {

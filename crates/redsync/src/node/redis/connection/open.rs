@@ -65,7 +65,6 @@ impl Connection {
     pub(crate) fn new(
         wire: Arc<Multiplexer>,
         driver: ConnectionDriver,
-        epoch: Option<PrimaryEpoch>,
         capabilities: Capabilities,
         channels: Arc<Channels>,
     ) -> Self {
@@ -78,7 +77,7 @@ impl Connection {
             channels,
             preloaded: Default::default(),
             has_recalled: AtomicBool::new(false),
-            epoch,
+            epoch: None,
             unguarded_sentinels: None,
             oldest_marker: OldestMarker::new(),
             rounds: Rounds::default(),
@@ -86,6 +85,12 @@ impl Connection {
             runtime: Handle::current(),
             _driver: driver,
         }
+    }
+
+    /// Counts the connection's age and idle time from now, because it has only just become usable.
+    pub(super) fn restart_timers(&mut self) {
+        self.since = Instant::now();
+        self.silence = Silence::new(clock::coarse_now());
     }
 
     /// Loads `script` into the server's cache, once. The caller's next request follows without a
