@@ -30,12 +30,16 @@ impl Timeout {
     /// `patience`. For any other, it is what the default options give for such a timeout.
     pub(super) fn new(sent: Instant, now: Instant, patience: Option<Duration>) -> Option<Self> {
         let waited = now.saturating_since(sent);
-        let by_default = (waited * 5).min(Duration::from_secs(10));
-        (waited >= SILENCE).then(|| Self {
+        if waited < SHORTEST_TIMEOUT {
+            return None;
+        }
+
+        let by_default = (waited * TIMEOUTS_PER_PATIENCE).min(MAX_DEFAULT_PATIENCE);
+        Some(Self {
             sent,
             now,
-            patience: patience.unwrap_or(by_default.max(Duration::from_secs(2))),
-            expiry: patience.unwrap_or(by_default) * 4,
+            patience: patience.unwrap_or(by_default.max(MIN_DEFAULT_PATIENCE)),
+            expiry: patience.unwrap_or(by_default) * PATIENCES_PER_EXPIRY,
         })
     }
 }
@@ -120,7 +124,17 @@ impl Silence {
 }
 
 /// A request that is still unanswered after this long counts against its connection.
-const SILENCE: Duration = Duration::from_millis(40);
+const SHORTEST_TIMEOUT: Duration = Duration::from_millis(40);
+
+/// By default, a request times out after a twentieth of the expiry, and its patience is a quarter.
+const TIMEOUTS_PER_PATIENCE: u32 = 5;
+const PATIENCES_PER_EXPIRY: u32 = 4;
+
+/// The patience of the default expiry. A caller's short limit says nothing about a slow server.
+const MIN_DEFAULT_PATIENCE: Duration = Duration::from_secs(2);
+
+/// A request that was awaited for long must not keep a dead connection in use for longer than this.
+const MAX_DEFAULT_PATIENCE: Duration = Duration::from_secs(10);
 
 /// After this many such requests in a row, the connection is replaced.
 const SILENT_REQUESTS: u32 = 2;
