@@ -44,8 +44,8 @@ pub(crate) async fn release_lease(
             _ = release_by_script(route, name, token, succession).await;
         }
         Remaining::Everything => {
-            // "r" tells `batch.lua` that this request is a release. The script replies 1 if it
-            // deleted the lease, which it does only if the token matches and nobody is waiting.
+            // "r" tells `batch.lua` that this request is a release. The script deletes the
+            // lease only if the token matches and nobody is waiting.
             let add = |keys: Command, arguments: Command| {
                 (
                     keys.arg(name.as_str()).joined(&Keys::new(name).queue()),
@@ -53,7 +53,7 @@ pub(crate) async fn release_lease(
                 )
             };
             let is_done = match add_to_batch(route, name, Effect::None, add) {
-                Some(batch) => batch.await? == Reply::Int(1),
+                Some(batch) => batch.await? == Reply::Int(RELEASED),
                 None => false,
             };
             if !is_done {
@@ -100,12 +100,12 @@ pub(crate) async fn release_by_script(
     }
 
     let reply = first
-        .filter(|first| *first != Reply::Int(0))
+        .filter(|first| *first != Reply::Int(NOT_HELD))
         .unwrap_or(reply);
     match reply {
-        Reply::Int(2) => Ok(Released::Left),
-        Reply::Int(1) => Ok(Released::Released),
-        Reply::Int(0) => Ok(Released::NotHeld),
+        Reply::Int(LEFT_QUEUE) => Ok(Released::Left),
+        Reply::Int(RELEASED) => Ok(Released::Released),
+        Reply::Int(NOT_HELD) => Ok(Released::NotHeld),
         Reply::Array(holder) => Ok(Released::HeldByAnother(holder_with_time(&holder)?)),
         reply => Err(unexpected("the release script", &reply)),
     }
@@ -148,6 +148,11 @@ fn with_arguments(call: Command, token: &Token, succession: Succession) -> Comma
         Succession::Barging => call.arg("barging"),
     }
 }
+
+/// The replies of the release script.
+const NOT_HELD: i64 = 0;
+const RELEASED: i64 = 1;
+const LEFT_QUEUE: i64 = 2;
 
 /// The release script adds this to its reply if more dead waiters are left.
 const UNFINISHED: i64 = 10;
