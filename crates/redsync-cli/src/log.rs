@@ -37,7 +37,7 @@ pub(crate) fn write(text: String) {
     CHANGED.notify_all();
 
     if was_idle {
-        drop(CHANGED.wait_timeout_while(queue, HEAD_START, |queue| !queue.is_idle()));
+        drop(CHANGED.wait_timeout_while(queue, WRITER_HEAD_START, |queue| !queue.is_idle()));
     }
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn flush_unless_full(mut timeout: Duration) {
         if is_idle() || !has_room(Some(Duration::ZERO)) {
             return;
         }
-        timeout = HEAD_START;
+        timeout = WRITER_HEAD_START;
     }
 }
 
@@ -129,7 +129,7 @@ fn has_room(within: Option<Duration>) -> bool {
 
 /// How long a caller lets an idle writer work, so that a line comes before the output that follows
 /// it, such as the command's.
-const HEAD_START: Duration = Duration::from_millis(10);
+const WRITER_HEAD_START: Duration = Duration::from_millis(10);
 
 /// Beyond this many texts, the oldest are dropped. The manual states this value.
 const MAX_QUEUED: usize = 1_000;

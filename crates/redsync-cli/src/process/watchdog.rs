@@ -319,7 +319,7 @@ fn watch() -> Option<()> {
                 // redsync died before it sent the command's pid. The kernel has usually sent
                 // SIGTERM to the command, unless redsync died before the command had requested the
                 // parent-death signal.
-                sleep(deadline.saturating_since(died).min(GRACE));
+                sleep(deadline.saturating_since(died).min(UNKNOWN_PID_KILL_DELAY));
                 return;
             };
 
@@ -571,7 +571,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(1);
 const MAX_KILLS: usize = 20;
 
 /// The time until SIGKILL, at most, for a command whose pid redsync did not send before it died.
-const GRACE: Duration = Duration::from_secs(1);
+const UNKNOWN_PID_KILL_DELAY: Duration = Duration::from_secs(1);
 
 /// The interval to poll the group, because the kernel reports no event for its end.
 const POLL: Duration = Duration::from_millis(5);

@@ -49,9 +49,9 @@ impl RequestTimer {
             return Poll::Ready(());
         }
         self.too_late_at = Some(now);
-        let sleep = self
-            .sleep
-            .insert(Box::pin(clock.sleep_at_most(now + GRACE, GRACE)));
+        let sleep = self.sleep.insert(Box::pin(
+            clock.sleep_at_most(now + READ_TIME_AFTER_STALL, READ_TIME_AFTER_STALL),
+        ));
         sleep.as_mut().poll(context)
     }
 }
@@ -73,4 +73,4 @@ impl Engine {
 }
 
 /// The time for reading the replies after a stall.
-const GRACE: Duration = Duration::from_millis(50);
+const READ_TIME_AFTER_STALL: Duration = Duration::from_millis(50);

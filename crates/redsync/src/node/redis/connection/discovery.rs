@@ -21,7 +21,7 @@ use crate::sync::Mutex;
 pub(crate) type Replies = Vec<(usize, Result<Value, NodeFault>)>;
 
 /// Sends `command` to all `servers` in parallel. Returns as soon as `is_enough` accepts the
-/// replies, or else after [`GRACE`]. If no server has replied by then, waits for the first.
+/// replies, or else after [`SLOW_SERVER_WAIT`]. If no server has replied by then, waits for the first.
 ///
 /// Cancel safe: the command changes nothing.
 pub(crate) async fn query_all(
@@ -86,7 +86,7 @@ impl<'a> Query<'a> {
     /// Collects replies for as long as [`query_all`] does.
     pub(crate) async fn until(&mut self, is_enough: impl Fn(&Replies) -> bool) -> Replies {
         let mut answers = Replies::new();
-        let mut grace = Box::pin(tokio::time::sleep(GRACE));
+        let mut grace = Box::pin(tokio::time::sleep(SLOW_SERVER_WAIT));
         let mut is_late = false;
         poll_fn(|context| {
             self.0
@@ -172,7 +172,7 @@ impl IdleConnections {
             };
 
             let mut idle = self.0.lock();
-            if began.elapsed() < GRACE {
+            if began.elapsed() < SLOW_SERVER_WAIT {
                 idle.clear();
             }
             idle.push(open);
@@ -185,4 +185,4 @@ impl IdleConnections {
 }
 
 /// How long a query waits for slow servers, unless none has replied yet.
-const GRACE: Duration = Duration::from_millis(500);
+const SLOW_SERVER_WAIT: Duration = Duration::from_millis(500);

@@ -137,8 +137,13 @@ impl Membership {
 
             // The addresses of other members may be reused too, so only a familiar map counts there.
             let others = self.all_but(&seeds);
-            let of_others =
-                async { tokio::join!(self.first_map(&others, &is_familiar), sleep(HEAD_START)).0 };
+            let of_others = async {
+                tokio::join!(
+                    self.first_map(&others, &is_familiar),
+                    sleep(URL_HOSTS_HEAD_START)
+                )
+                .0
+            };
             let own = async {
                 tokio::select! {
                     biased;
@@ -154,7 +159,7 @@ impl Membership {
 }
 
 /// The URL's hosts decide if they answer within this time.
-const HEAD_START: Duration = Duration::from_millis(200);
+const URL_HOSTS_HEAD_START: Duration = Duration::from_millis(200);
 
 /// Leaves a third of the timeout for connecting to the rest of a handshake.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);

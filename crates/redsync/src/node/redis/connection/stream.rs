@@ -171,7 +171,7 @@ async fn first_to_answer<T>(
     mut first: Cold<'static, io::Result<T>>,
     others: impl Iterator<Item = Cold<'static, io::Result<T>>>,
 ) -> io::Result<T> {
-    let (mut connecting, mut outcome) = match timeout(HEAD_START, &mut first).await {
+    let (mut connecting, mut outcome) = match timeout(FIRST_ADDRESS_HEAD_START, &mut first).await {
         Ok(Ok(stream)) => return Ok(stream),
         Ok(failed) => (Vec::new(), failed),
         Err(elapsed) => (vec![first], Err(elapsed.into())),
@@ -306,7 +306,7 @@ const TLS_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_ADDRESSES: usize = 8;
 
 /// Short enough for a wait of 50 ms to get its lock beside a dead first address.
-const HEAD_START: Duration = Duration::from_millis(20);
+const FIRST_ADDRESS_HEAD_START: Duration = Duration::from_millis(20);
 
 const LOOK_UP_AGAIN: Duration = Duration::from_millis(500);
 

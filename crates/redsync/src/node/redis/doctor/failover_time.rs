@@ -77,7 +77,7 @@ fn check_expiry(
     max_expiry: Duration,
     has_pause: bool,
 ) -> Option<Finding> {
-    const SILENCE: Duration = Duration::from_secs(1);
+    const ADVISED_DETECTION_TIME: Duration = Duration::from_secs(1);
     let least = detector.least_expiry(silence, cut_off);
     if least <= expiry {
         return None;
@@ -117,10 +117,10 @@ fn check_expiry(
     };
 
     let message = format!("{message} ({setting} {})", silence.as_millis());
-    let fix = if silence > SILENCE || cut_off > usual {
+    let fix = if silence > ADVISED_DETECTION_TIME || cut_off > usual {
         format!(
             "set {setting} 1000{more}, and use {}; or use {}",
-            option(detector.least_expiry(SILENCE, usual), usual),
+            option(detector.least_expiry(ADVISED_DETECTION_TIME, usual), usual),
             option(least, cut_off)
         )
     } else {

@@ -64,7 +64,7 @@ struct Topology {
     /// Identifies the cluster: the smallest server id. It is the same on all clients, and a
     /// failover does not change it.
     identity: String,
-    /// For each unresponsive primary, when a request last waited for it for [`SILENCE`].
+    /// For each unresponsive primary, when a request last waited for it for [`SEARCH_DELAY`].
     silent: HashMap<HostAndPort, Instant>,
     /// When the slot map was last refreshed, and the fault if that failed.
     refreshed_at: Option<Instant>,
@@ -283,7 +283,7 @@ impl Cluster {
     ) -> Result<T, NodeFault> {
         let mut answer = pin!(answer);
         loop {
-            if let Ok(answer) = timeout(SILENCE, answer.as_mut()).await {
+            if let Ok(answer) = timeout(SEARCH_DELAY, answer.as_mut()).await {
                 if answer.is_err() {
                     self.refresh_after_fault(address).await;
                 }
@@ -696,7 +696,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 const CHECK_TIMEOUT: Duration = Duration::from_millis(450);
 
 /// How long a request may be unanswered before the client polls other members.
-const SILENCE: Duration = Duration::from_millis(200);
+const SEARCH_DELAY: Duration = Duration::from_millis(200);
 
 /// How long that polling continues after the last unanswered request. Longer than the pause between
 /// two attempts to renew.
