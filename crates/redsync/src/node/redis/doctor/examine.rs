@@ -75,6 +75,7 @@ pub(crate) async fn examine(
     let name = LockName::new("redsync-doctor")
         .map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
     connect(route, Some(&name)).await?;
+    let max_expiry = max_expiry.unwrap_or(expiry);
 
     let cut_off = route
         .open_connection(&name)
@@ -129,57 +130,30 @@ pub(crate) async fn examine(
         ));
 
         if route.may_fail_over() {
-            findings.extend(
-                slow_failover(route, expiry, max_expiry.unwrap_or(expiry), restart_guard).await,
-            );
+            findings.extend(slow_failover(route, expiry, max_expiry, restart_guard).await);
         }
 
-        if restart_guard {
-            if let Some(withheld) = withheld(
-                uptime.unwrap_or(Uptime::Unknown),
-                max_expiry.unwrap_or(expiry),
-            ) {
-                withheld_for = withheld.wait;
-                // If the server refuses the marker script, an earlier finding explains the unknown
-                // uptime.
-                let is_explained = findings
-                    .iter()
-                    .any(|finding| finding.severity == Severity::Error);
-                if withheld.wait.is_some() || !is_explained {
-                    findings.push(restart_finding(withheld, permit_info.as_deref()));
-                }
+        if !restart_guard {
+            findings.extend(unguarded_restart(route, &info, &fsync));
+        } else if let Some(withheld) = withheld(uptime.unwrap_or(Uptime::Unknown), max_expiry) {
+            withheld_for = withheld.wait;
+            // If the server refuses the marker script, an earlier finding explains the unknown
+            // uptime.
+            let is_explained = findings.iter().any(|it| it.severity == Severity::Error);
+            if withheld.wait.is_some() || !is_explained {
+                findings.push(restart_finding(withheld, permit_info.as_deref()));
             }
-        } else if let Some(mut risk) = persistence_risk(&info, &fsync) {
-            // Persistence is no cure here, because a replica may never have received the lock.
-            if route.may_fail_over() {
-                risk = risk.with_fix(
-                    "turn the restart guard on; without it, redsync does not wait after a \
-                     failover either",
-                );
-            }
-            findings.push(risk);
-        } else if route.may_fail_over() {
-            let message = "it can fail over, and with the restart guard off, redsync does not \
-                           wait for the locks that a failover loses";
-            let note = Finding::new(Severity::Note, "forgets_locks", message);
-            findings.push(note.with_fix("turn the restart guard on"));
         }
     }
     findings.sort_by_key(|finding| Reverse(finding.severity));
 
     let details = if route.may_fail_over() && restart_guard {
-        marker_notes(route, max_expiry.unwrap_or(expiry))
+        marker_notes(route, max_expiry)
     } else {
         Vec::new()
     };
     let shows_settings = !replicas_needed.is_empty();
-    let pause = failover_pause(
-        route,
-        cut_off,
-        max_expiry.unwrap_or(expiry),
-        restart_guard,
-        shows_settings,
-    );
+    let pause = failover_pause(route, cut_off, max_expiry, restart_guard, shows_settings);
     Ok(Examination {
         failover_pause: pause.as_ref().map(|(pause, _)| *pause),
         shorter_pause: pause.and_then(|(_, advice)| advice),
@@ -648,6 +622,27 @@ async fn unguarded_failover(route: &Route, name: &LockName, info: &str) -> Optio
         "use fencing tokens, or independent servers; the failover guard cannot work on this server"
     };
     Some(Finding::new(Severity::Note, "unguarded_failover", message).with_fix(fix))
+}
+
+/// Finds what a restart or a failover costs while the restart guard is off.
+fn unguarded_restart(route: &Route, info: &str, fsync: &str) -> Option<Finding> {
+    let risk = persistence_risk(info, fsync);
+    if !route.may_fail_over() {
+        return risk;
+    }
+
+    Some(match risk {
+        // Persistence is no cure here, because a replica may never have received the lock.
+        Some(risk) => risk.with_fix(
+            "turn the restart guard on; without it, redsync does not wait after a failover either",
+        ),
+        None => {
+            let message = "it can fail over, and with the restart guard off, redsync does not \
+                           wait for the locks that a failover loses";
+            Finding::new(Severity::Note, "forgets_locks", message)
+                .with_fix("turn the restart guard on")
+        }
+    })
 }
 
 /// Finds what a restart makes the server forget. `fsync` is empty if it is unknown.
