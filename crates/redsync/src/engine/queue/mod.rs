@@ -165,27 +165,14 @@ impl Waiter {
         }
 
         let outage = state.config.settings.outage_limit;
-        let quorum = state.engine.quorum;
         let (remedy, outage_began) = {
             let views = self.queue.views.lock();
-            let failing = views.iter().filter_map(|view| view.failing.as_ref());
-            let remedies = failing.filter_map(|(error, _)| error.remedy());
-            let remedy = Remedy::of_too_many(remedies, quorum);
-
-            // A late reply ends a node's outage. It may come from another shard, so it puts the
-            // failure off by one expiry at most.
-            let failing =
-                views
-                    .iter()
-                    .zip(&state.engine.lateness)
-                    .filter_map(|(view, lateness)| {
-                        let (_, since) = *view.failing.as_ref()?;
-                        Some(lateness.last_late_request().clamp(since, since + outage))
-                    });
-            // The outage began when one more node failed than the quorum tolerates.
-            let mut failing: Vec<Instant> = failing.collect();
-            failing.sort_unstable();
-            (remedy, failing.get(quorum.tolerated()).copied())
+            let failures = views.iter().filter_map(|view| view.failing.as_ref());
+            let remedies = failures.filter_map(|(error, _)| error.remedy());
+            (
+                Remedy::of_too_many(remedies, state.engine.quorum),
+                outage_began(&views, &state.engine, outage),
+            )
         };
         if remedy.is_some() {
             return Err(self.error(began, now));
@@ -300,6 +287,21 @@ impl Drop for Waiter {
             state.record_queue_visit(&self.queue, self.arrived, outcome);
         }
     }
+}
+
+/// Returns when one more node began to fail than the quorum tolerates, if so many fail.
+fn outage_began(views: &[NodeView], engine: &Engine, outage_limit: Duration) -> Option<Instant> {
+    let mut failing_since = Vec::new();
+    for (view, lateness) in views.iter().zip(&engine.lateness) {
+        if let Some((_, since)) = view.failing {
+            // A late reply ends a node's outage. It may come from another shard, so it puts the
+            // failure off by one expiry at most.
+            let last_late = lateness.last_late_request();
+            failing_since.push(last_late.clamp(since, since + outage_limit));
+        }
+    }
+    failing_since.sort_unstable();
+    failing_since.get(engine.quorum.tolerated()).copied()
 }
 
 /// The caller's requests to enter the queue, one to each node that has not granted the lease. When
