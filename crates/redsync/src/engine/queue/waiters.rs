@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use crate::clock::timeout_at;
 use crate::engine::Engine;
-use crate::engine::queue::{Queue, Waiter};
+use crate::engine::queue::Queue;
+use crate::engine::queue::waiter::Waiter;
 use crate::engine::state::TokenState;
 
 use crate::engine::lock_order::{Ordered, QUEUES};
