@@ -1,12 +1,13 @@
 //! Keeps one connection to a server open, and opens a new one when it is gone. `connections` has
 //! the rules, `replacement` reports a connection's faults to them, and `upgrade` looks for a better
-//! connection. `requests` sends the requests.
+//! connection. `server_info` says what is known of the server, and `requests` sends the requests.
 //!
 //! All requests share one multiplexed connection. One task connects at a time. Callers wait for it
 //! before their deadlines begin, and fail fast while the server is known to be down.
 
 mod connections;
 mod replacement;
+mod server_info;
 mod upgrade;
 
 use std::fmt;
@@ -23,7 +24,6 @@ use self::connections::{Connections, State};
 pub(crate) use self::replacement::{DEMOTED, LOGGED_OUT, SUBSCRIBED};
 use super::capabilities::Capabilities;
 use super::dial::{DIAL_AGAIN, Dialled, Dialler};
-use super::epoch::PrimaryEpoch;
 use super::membership::Membership;
 use super::open::Connection;
 use super::predecessor::Predecessors;
@@ -37,13 +37,10 @@ use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::{Address, Failover, Target};
 use crate::node::redis::dialect::client::Reply;
-use crate::node::redis::dialect::faults::is_lasting_refusal;
 use crate::node::redis::dialect::info::{ServerHistory, ServerInfo};
 use crate::node::redis::dialect::pushes::Pushes;
-use crate::node::redis::dialect::replies;
 use crate::node::redis::wire::Value;
-use crate::node::{CONNECT_TIMEOUT, NodeFault, Uptime};
-use crate::protocol::ServerRun;
+use crate::node::{CONNECT_TIMEOUT, NodeFault};
 use crate::runtime::cold::{self, Cold};
 use crate::runtime::connection_owners;
 use crate::sync::Mutex;
@@ -260,12 +257,6 @@ impl ReconnectingConnection {
         &self.shared.dialler.address.account
     }
 
-    /// Returns the server's INFO, after connecting if necessary. `None` if the server refuses INFO.
-    pub(crate) async fn server_info(&self) -> Result<Option<Arc<ServerInfo>>, NodeFault> {
-        self.connection().await?;
-        Ok(self.known_info())
-    }
-
     /// Closes the connection, so that the next request reconnects and reads INFO again. A replica
     /// may have been promoted meanwhile.
     pub(crate) fn disconnect(&self) {
@@ -288,103 +279,6 @@ impl ReconnectingConnection {
     /// True if the server may fail over.
     pub(crate) fn may_fail_over(&self) -> bool {
         self.shared.dialler.address.failover.is_possible()
-    }
-
-    /// Returns how long the current server has certainly remembered every lease. `None` if that
-    /// takes a round trip.
-    pub(crate) fn known_uptime(&self) -> Option<Uptime> {
-        if self.may_fail_over() {
-            return self
-                .current()?
-                .epoch
-                .as_ref()
-                .map(PrimaryEpoch::uptime)
-                .filter(|uptime| *uptime != Uptime::Unknown);
-        }
-
-        // The last INFO is available even if the connection has just broken.
-        let known = self.known_info()?;
-        if known.is_replica() {
-            self.disconnect();
-        }
-        self.shared
-            .was_genuine
-            .load(Ordering::Relaxed)
-            .then(|| known.uptime(Instant::now()))
-    }
-
-    /// As [`known_uptime`](Self::known_uptime), but connects or sends INFO if necessary.
-    pub(crate) async fn uptime(&self) -> Result<Uptime, NodeFault> {
-        self.shared.readings.share(|| self.read_uptime()).await
-    }
-
-    #[inline(never)]
-    fn read_uptime(&self) -> Cold<'_, Result<Uptime, NodeFault>> {
-        Box::pin(async move {
-            let connection = self.connection().await?;
-            if let Some(uptime) = self.known_uptime() {
-                return Ok(uptime);
-            }
-
-            if self.may_fail_over() {
-                return Err(NodeFault::disconnected(
-                    "it has not reported how long it has been the primary",
-                ));
-            }
-
-            // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the
-            // server. So the client sends INFO each time.
-            let Some(server_info) = self.shared.read_info(&connection).await? else {
-                return Ok(Uptime::Unknown);
-            };
-            let recorded = self.shared.history.record_again(server_info);
-            Ok(recorded.uptime(Instant::now()))
-        })
-    }
-
-    /// Returns the server's generation and uptime, without waiting for a reply.
-    #[inline]
-    pub(crate) fn server_run(&self) -> Option<ServerRun> {
-        let known = self.known_info()?;
-        if known.is_replica() {
-            self.look_for_promotion();
-        }
-        known.generation(Instant::now())
-    }
-
-    /// Reads INFO again in the background, if the server was a replica and may grant leases now. A
-    /// replica's uptime is zero, so a caller that waits for it would otherwise wait forever.
-    #[cold]
-    fn look_for_promotion(&self) {
-        let may_grant = |it: &Arc<Connection>| !it.capabilities.was_replica.load(Ordering::Relaxed);
-        let Some(connection) = self.current().filter(may_grant) else {
-            return;
-        };
-        let mut asked_at = connection.role_asked_at.lock();
-        if asked_at.is_some_and(|at| at.elapsed() < ROLE_INTERVAL) {
-            return;
-        }
-        *asked_at = Some(Instant::now());
-
-        let (shared, asked) = (Arc::clone(&self.shared), Arc::clone(&connection));
-        cold::spawn_in(&connection.runtime, async move {
-            let reading = tokio::time::timeout(CONNECT_TIMEOUT, shared.read_info(&asked)).await;
-            let connections = shared.connections.lock();
-            if let Ok(Ok(Some(server_info))) = reading
-                && !server_info.is_replica()
-                && connections.uses(&asked)
-            {
-                shared.history.record_again(server_info);
-                drop(connections);
-                // A waiter that sees the same holder again need not distrust the new generation.
-                shared.dialler.interrupt_waiters();
-            }
-        });
-    }
-
-    /// Returns the latest INFO, without a round trip.
-    pub(crate) fn known_info(&self) -> Option<Arc<ServerInfo>> {
-        self.shared.history.last()
     }
 }
 
@@ -460,38 +354,6 @@ impl Shared {
         }
     }
 
-    /// Sends INFO. Returns `None` if the server refuses it.
-    #[inline(never)]
-    fn read_info<'a>(
-        &'a self,
-        connection: &'a Arc<Connection>,
-    ) -> Cold<'a, Result<Option<ServerInfo>, NodeFault>> {
-        Box::pin(async move {
-            let account = &self.dialler.address.account;
-            let [server, replication, memory] = ServerInfo::commands();
-            let [pending @ .., stats] = connection.wire.send_all([
-                &server,
-                &replication,
-                &memory,
-                &ServerInfo::command_stats(),
-            ]);
-            let mut answers = [const { String::new() }; 3];
-            for (answer, reply) in answers.iter_mut().zip(pending) {
-                let value = self.on_reply(connection, clock::coarse_now(), reply.await)?;
-                match Reply::read(value, account) {
-                    Err(fault) if !is_lasting_refusal(&fault) => return Err(fault),
-                    reply => *answer = replies::text(reply)?,
-                }
-            }
-
-            // The statistics are optional, so a proxy may refuse them in any words.
-            let stats = self.on_reply(connection, clock::coarse_now(), stats.await)?;
-            let stats = replies::text(Reply::read(stats, account)).unwrap_or_default();
-
-            Ok(ServerInfo::read(&answers, Instant::now()).map(|it| it.with_command_stats(&stats)))
-        })
-    }
-
     /// Reports that a server is lost, and that it is back. Further failures in between are not
     /// reported, nor is a health warning that the same server had before.
     fn report(&self, connected: Result<&Dialled, &NodeFault>, failures: u32) {
@@ -534,9 +396,6 @@ impl fmt::Debug for ReconnectingConnection {
 /// How long a caller waits for a new connection to a server that was down: enough to reach a nearby
 /// one.
 const RECONNECT_GRACE: Duration = Duration::from_millis(30);
-
-/// How often the client asks a replica that grants leases whether it has been promoted.
-const ROLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A reconnect may take this many times as long as the last connect, plus [`RECONNECT_GRACE`]. If
 /// it takes longer, the server probably hangs, and the request's deadline starts to run.

@@ -1,0 +1,162 @@
+//! Says what is known of the connected server from its INFO: its uptime, and whether it has restarted.
+//!
+//! The handshake reads INFO. The client reads it again only if the server may be a proxy, or was a
+//! replica.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use super::{ReconnectingConnection, Shared};
+use crate::clock;
+use crate::node::redis::connection::epoch::PrimaryEpoch;
+use crate::node::redis::connection::open::Connection;
+use crate::node::redis::dialect::client::Reply;
+use crate::node::redis::dialect::faults::is_lasting_refusal;
+use crate::node::redis::dialect::info::ServerInfo;
+use crate::node::redis::dialect::replies;
+use crate::node::{CONNECT_TIMEOUT, NodeFault, Uptime};
+use crate::protocol::ServerRun;
+use crate::runtime::cold::{self, Cold};
+
+impl ReconnectingConnection {
+    /// Returns the server's INFO, after connecting if necessary. `None` if the server refuses INFO.
+    pub(crate) async fn server_info(&self) -> Result<Option<Arc<ServerInfo>>, NodeFault> {
+        self.connection().await?;
+        Ok(self.known_info())
+    }
+
+    /// Returns how long the current server has certainly remembered every lease. `None` if that
+    /// takes a round trip.
+    pub(crate) fn known_uptime(&self) -> Option<Uptime> {
+        if self.may_fail_over() {
+            return self
+                .current()?
+                .epoch
+                .as_ref()
+                .map(PrimaryEpoch::uptime)
+                .filter(|uptime| *uptime != Uptime::Unknown);
+        }
+
+        // The last INFO is available even if the connection has just broken.
+        let known = self.known_info()?;
+        if known.is_replica() {
+            self.disconnect();
+        }
+        self.shared
+            .was_genuine
+            .load(Ordering::Relaxed)
+            .then(|| known.uptime(Instant::now()))
+    }
+
+    /// As [`known_uptime`](Self::known_uptime), but connects or sends INFO if necessary.
+    pub(crate) async fn uptime(&self) -> Result<Uptime, NodeFault> {
+        self.shared.readings.share(|| self.read_uptime()).await
+    }
+
+    #[inline(never)]
+    fn read_uptime(&self) -> Cold<'_, Result<Uptime, NodeFault>> {
+        Box::pin(async move {
+            let connection = self.connection().await?;
+            if let Some(uptime) = self.known_uptime() {
+                return Ok(uptime);
+            }
+
+            if self.may_fail_over() {
+                return Err(NodeFault::disconnected(
+                    "it has not reported how long it has been the primary",
+                ));
+            }
+
+            // SAFETY RULE (protocol §10): behind a proxy, the connection outlasts a restart of the
+            // server. So the client sends INFO each time.
+            let Some(server_info) = self.shared.read_info(&connection).await? else {
+                return Ok(Uptime::Unknown);
+            };
+            let recorded = self.shared.history.record_again(server_info);
+            Ok(recorded.uptime(Instant::now()))
+        })
+    }
+
+    /// Returns the server's generation and uptime, without waiting for a reply.
+    #[inline]
+    pub(crate) fn server_run(&self) -> Option<ServerRun> {
+        let known = self.known_info()?;
+        if known.is_replica() {
+            self.look_for_promotion();
+        }
+        known.generation(Instant::now())
+    }
+
+    /// Reads INFO again in the background, if the server was a replica and may grant leases now. A
+    /// replica's uptime is zero, so a caller that waits for it would otherwise wait forever.
+    #[cold]
+    fn look_for_promotion(&self) {
+        let may_grant = |it: &Arc<Connection>| !it.capabilities.was_replica.load(Ordering::Relaxed);
+        let Some(connection) = self.current().filter(may_grant) else {
+            return;
+        };
+        let mut asked_at = connection.role_asked_at.lock();
+        if asked_at.is_some_and(|at| at.elapsed() < ROLE_INTERVAL) {
+            return;
+        }
+        *asked_at = Some(Instant::now());
+
+        let (shared, asked) = (Arc::clone(&self.shared), Arc::clone(&connection));
+        cold::spawn_in(&connection.runtime, async move {
+            let reading = tokio::time::timeout(CONNECT_TIMEOUT, shared.read_info(&asked)).await;
+            let connections = shared.connections.lock();
+            if let Ok(Ok(Some(server_info))) = reading
+                && !server_info.is_replica()
+                && connections.uses(&asked)
+            {
+                shared.history.record_again(server_info);
+                drop(connections);
+                // A waiter that sees the same holder again need not distrust the new generation.
+                shared.dialler.interrupt_waiters();
+            }
+        });
+    }
+
+    /// Returns the latest INFO, without a round trip.
+    pub(crate) fn known_info(&self) -> Option<Arc<ServerInfo>> {
+        self.shared.history.last()
+    }
+}
+
+impl Shared {
+    /// Sends INFO. Returns `None` if the server refuses it.
+    #[inline(never)]
+    fn read_info<'a>(
+        &'a self,
+        connection: &'a Arc<Connection>,
+    ) -> Cold<'a, Result<Option<ServerInfo>, NodeFault>> {
+        Box::pin(async move {
+            let account = &self.dialler.address.account;
+            let [server, replication, memory] = ServerInfo::commands();
+            let [pending @ .., stats] = connection.wire.send_all([
+                &server,
+                &replication,
+                &memory,
+                &ServerInfo::command_stats(),
+            ]);
+            let mut answers = [const { String::new() }; 3];
+            for (answer, reply) in answers.iter_mut().zip(pending) {
+                let value = self.on_reply(connection, clock::coarse_now(), reply.await)?;
+                match Reply::read(value, account) {
+                    Err(fault) if !is_lasting_refusal(&fault) => return Err(fault),
+                    reply => *answer = replies::text(reply)?,
+                }
+            }
+
+            // The statistics are optional, so a proxy may refuse them in any words.
+            let stats = self.on_reply(connection, clock::coarse_now(), stats.await)?;
+            let stats = replies::text(Reply::read(stats, account)).unwrap_or_default();
+
+            Ok(ServerInfo::read(&answers, Instant::now()).map(|it| it.with_command_stats(&stats)))
+        })
+    }
+}
+
+/// How often the client asks a replica that grants leases whether it has been promoted.
+const ROLE_INTERVAL: Duration = Duration::from_secs(1);
