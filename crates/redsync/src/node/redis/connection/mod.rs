@@ -1,17 +1,18 @@
 //! Keeps a connection to one server open, and sends requests on it.
 //!
 //! `dial` opens a connection by way of `stream` and `handshake`, after `sentinel` and `discovery`
-//! have found the primary. `open` holds it with its `capabilities`, and `reconnecting` replaces it
-//! when it breaks, or when `silence` says so. `requests` sends each request with its checks: `epoch`,
-//! `predecessor` and `promotion` for failovers, `replicas` for replication, and `lax_servers` for
-//! servers that accept writes which they should refuse. `exchange` is the future of one request.
-//! `uptime` shares readings of the uptime. `databases` handles a server whose scripts ignore
-//! `SELECT`. `membership` keeps a client in its own cluster.
+//! have found the primary. `open` holds it with its `capabilities`, `driver` serves it, and
+//! `reconnecting` replaces it when it breaks, or when `silence` says so. `requests` sends each
+//! request with its checks: `epoch`, `predecessor` and `promotion` for failovers, `replicas` for
+//! replication, and `lax_servers` for servers that accept writes which they should refuse.
+//! `exchange` is the future of one request. `uptime` shares readings of the uptime. `databases`
+//! handles a server whose scripts ignore `SELECT`. `membership` keeps a client in its own cluster.
 
 pub(crate) mod capabilities;
 mod databases;
 pub(crate) mod dial;
 pub(crate) mod discovery;
+mod driver;
 pub(crate) mod epoch;
 pub(crate) mod exchange;
 pub(crate) mod handshake;
