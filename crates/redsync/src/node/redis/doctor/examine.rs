@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use super::confirmations::{check_replicas, check_shards};
+use super::data_loss::{finding, lock_loss_risks, unguarded_failover, unguarded_restart};
 use super::failover_time::{failover_pause, slow_failover};
 use super::finding::{Finding, Severity};
 use super::markers::marker_notes;
@@ -20,8 +21,7 @@ use crate::node::redis::dialect::faults::is_denied;
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::product::Product;
 use crate::node::redis::dialect::replies::last_text;
-use crate::node::redis::dialect::risky_settings::RiskySetting;
-use crate::node::redis::dialect::{faults, info, keys, risky_settings, scripts};
+use crate::node::redis::dialect::{faults, info, keys, risky_settings};
 use crate::node::redis::ops::extend::extend_lease;
 use crate::node::redis::ops::permissions::{Permission, connect, missing_permissions};
 use crate::node::redis::ops::release::release_by_script;
@@ -494,28 +494,6 @@ async fn examine_primaries(shards: Vec<Shard>) -> Vec<Finding> {
     findings
 }
 
-/// Finds what makes a server lose locks while it runs.
-fn lock_loss_risks(info: &str, replicas_needed: &str, is_under_sentinel: bool) -> Vec<Finding> {
-    let cut_off = risky_settings::cut_off(info).filter(|_| is_under_sentinel);
-    let risks = risky_settings::replica(info)
-        .into_iter()
-        .chain(risky_settings::risks(info))
-        .chain(cut_off);
-
-    // Under Sentinel, the warning replaces the note.
-    let replica_findings = replicas(info, replicas_needed).into_iter();
-    let replica_findings =
-        replica_findings.filter(|it| !is_under_sentinel || it.kind != risky_settings::CUT_OFF.kind);
-    risks
-        .map(|risk| finding(Severity::Warning, risk))
-        .chain(replica_findings)
-        .collect()
-}
-
-fn finding(severity: Severity, risk: RiskySetting) -> Finding {
-    Finding::new(severity, risk.kind, risk.message).with_fix(risk.fix)
-}
-
 /// Reads the reply to `TIME`.
 fn parse_time(reply: &Reply) -> Option<i64> {
     let Reply::Array(parts) = reply else {
@@ -593,182 +571,9 @@ fn restart_finding(withheld: Withheld, permit_info: Option<&str>) -> Finding {
     }
 }
 
-/// Finds replicas that may take over an address whose URL does not allow for that.
-async fn unguarded_failover(route: &Route, name: &LockName, info: &str) -> Option<Finding> {
-    if info::field(info, "connected_slaves")? == "0" {
-        return None;
-    }
-
-    // The failover guard reads both ids in a script. A missing permission can be added.
-    let has_ids = ["run_id", "master_replid"]
-        .iter()
-        .all(|id| info::field(info, id).is_some());
-    let read_run_id = scripts::RUN_ID.by_source(&[Keys::new(name).lease()]);
-    let can_be_guarded = has_ids
-        && match route.execute(read_run_id).await {
-            Ok(run_id) => run_id != Reply::Nil,
-            Err(fault) => is_denied(&fault) || !faults::is_command_refusal(&fault),
-        };
-
-    let message =
-        "it has replicas: if one takes over this address, it may grant a lock that is still held";
-    let fix = if can_be_guarded && route.follows_primary() {
-        "to prevent that, remove failover=off from the URL; new locks then pause after a failover"
-    } else if can_be_guarded && route.failover() == Failover::Off {
-        "if a provider or a proxy moves this address, replace failover=off with failover=on; under Sentinel, write redis+sentinel:// without it"
-    } else if can_be_guarded {
-        "if a provider or a proxy moves this address, add ?failover=on to the URL; under Sentinel, write redis+sentinel://"
-    } else {
-        "use fencing tokens, or independent servers; the failover guard cannot work on this server"
-    };
-    Some(Finding::new(Severity::Note, "unguarded_failover", message).with_fix(fix))
-}
-
-/// Finds what a restart or a failover costs while the restart guard is off.
-fn unguarded_restart(route: &Route, info: &str, fsync: &str) -> Option<Finding> {
-    let risk = persistence_risk(info, fsync);
-    if !route.may_fail_over() {
-        return risk;
-    }
-
-    Some(match risk {
-        // Persistence is no cure here, because a replica may never have received the lock.
-        Some(risk) => risk.with_fix(
-            "turn the restart guard on; without it, redsync does not wait after a failover either",
-        ),
-        None => {
-            let message = "it can fail over, and with the restart guard off, redsync does not \
-                           wait for the locks that a failover loses";
-            Finding::new(Severity::Note, "forgets_locks", message)
-                .with_fix("turn the restart guard on")
-        }
-    })
-}
-
-/// Finds what a restart makes the server forget. `fsync` is empty if it is unknown.
-fn persistence_risk(info: &str, fsync: &str) -> Option<Finding> {
-    let (severity, message, fix) = match (info::field(info, "aof_enabled"), fsync) {
-        _ if Product::from_info(info) == Product::Dragonfly => (
-            Severity::Warning,
-            "a restart makes it forget who holds its locks (Dragonfly has no append-only file)"
-                .to_owned(),
-            "turn the restart guard on",
-        ),
-        (Some("0"), _) => (
-            Severity::Warning,
-            "a restart makes it forget who holds its locks (appendonly no)".to_owned(),
-            "set appendonly yes and appendfsync always, or turn the restart guard on",
-        ),
-        (None, _) | (_, "" | "always") => return None,
-        (_, fsync) => (
-            Severity::Note,
-            format!(
-                "a crash of its machine makes it forget the latest locks (appendfsync {fsync})"
-            ),
-            "set appendfsync always, or turn the restart guard on",
-        ),
-    };
-    Some(Finding::new(severity, "forgets_locks", message).with_fix(fix))
-}
-
-/// Finds replicas to which a failover loses locks. `needed` is how many of them a write needs;
-/// empty if it is unknown.
-fn replicas(info: &str, needed: &str) -> Vec<Finding> {
-    // A replica reports every second.
-    const LAG: u64 = 2;
-    let replicas: Vec<&str> = (0..)
-        .map_while(|n| info::field(info, &format!("slave{n}")))
-        .collect();
-
-    // Other products count the lag in writes or bytes, of which a healthy replica may lack many.
-    let has_lag_in_seconds = Product::from_info(info).has_code_of_redis();
-
-    let mut findings = Vec::new();
-    for replica in &replicas {
-        let part = |name: &str| {
-            let mut parts = replica.split(',').filter_map(|part| part.split_once('='));
-            parts.find_map(|(part, value)| (part == name).then_some(value))
-        };
-        // Kvrocks shows no state, and `stable_sync` is Dragonfly's.
-        let state = part("state").unwrap_or("online");
-        let lag = part("lag").filter(|_| has_lag_in_seconds);
-        let is_late = lag.is_some_and(|lag| lag.parse().is_ok_and(|lag: u64| lag > LAG));
-        if is_late || !["online", "stable_sync"].contains(&state) {
-            let [ip, port] = ["ip", "port"].map(|name| part(name).unwrap_or("?"));
-            let lag = lag.map(|lag| format!(", {lag} s")).unwrap_or_default();
-            let message = format!(
-                "its replica {ip}:{port} is behind ({state}{lag}): a failover to it would lose \
-                 locks"
-            );
-            findings.push(Finding::new(Severity::Warning, "replica_behind", message));
-        }
-    }
-
-    let count = replicas.len();
-    if needed == "0" && count > 0 {
-        let message = "after a failover, it may still grant locks until it notices";
-        findings.push(finding(
-            Severity::Note,
-            RiskySetting {
-                message: message.into(),
-                ..risky_settings::CUT_OFF
-            },
-        ));
-    }
-    if needed == "1" && count == 1 {
-        let message =
-            "after a failover, no lock can be taken until a replica follows the new primary";
-        findings.push(
-            Finding::new(Severity::Note, "one_replica", message).with_fix("add a second replica"),
-        );
-    }
-    findings
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_replica_that_is_behind_is_a_warning() {
-        let info = |state, lag| {
-            format!(
-                "role:master\r\nslave0:ip=10.0.0.9,port=6379,state={state},offset=1,lag={lag}\r\n"
-            )
-        };
-        assert_eq!(replicas(&info("online", 1), "2"), []);
-        assert_eq!(
-            replicas(&info("online", 1), ""),
-            [],
-            "the setting is unknown"
-        );
-        assert_eq!(replicas("role:master\r\n", "0"), []);
-        let behind = &replicas(&info("online", 12), "2")[0];
-        assert_eq!(behind.severity, Severity::Warning);
-        assert_eq!(
-            behind.message,
-            "its replica 10.0.0.9:6379 is behind (online, 12 s): a failover to it would lose locks"
-        );
-        assert_eq!(replicas(&info("wait_bgsave", 0), "2").len(), 1);
-        let fix = replicas(&info("online", 0), "0")[0].fix.clone();
-        assert_eq!(
-            fix.as_deref(),
-            Some("set min-replicas-to-write 1 and min-replicas-max-lag 1")
-        );
-        assert_eq!(replicas(&info("online", 0), "1")[0].kind, "one_replica");
-    }
-
-    #[test]
-    fn only_a_synchronous_log_keeps_every_lock() {
-        let severity = |log, fsync| {
-            persistence_risk(&format!("aof_enabled:{log}\r\n"), fsync)
-                .map(|finding| finding.severity)
-        };
-        assert_eq!(severity(0, "everysec"), Some(Severity::Warning));
-        assert_eq!(severity(1, "everysec"), Some(Severity::Note));
-        assert_eq!(severity(1, "always"), None);
-        assert_eq!(severity(1, ""), None, "the setting is unknown");
-    }
 
     #[test]
     fn a_suggested_rule_for_channels_exists_in_the_server_s_version() {
