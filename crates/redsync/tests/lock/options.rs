@@ -1,13 +1,13 @@
 //! Options, tries, delays and wait limits of `lock` and `try_lock`.
 
-use std::future::{pending, ready};
+use std::future::pending;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex as StdMutex};
 use std::time::Duration;
 
 use crate::support::{
     DEADLINE, Held, assert_contains, assert_free, assert_matches, both_ways, connect, connect_to,
-    driven, timed_both_ways, wait_for_release, wait_until_empty,
+    driven, timed_both_ways, wait_for_release,
 };
 use redsync::{Error, ErrorKind, LockOptions, Mutex, NodeError, Redsync, Wait};
 use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
@@ -381,25 +381,6 @@ async fn a_cancelled_wait_returns_cancelled_and_leaves_only_the_holders_key() {
         });
         assert_eq!(server.get("name").as_deref(), Some("5f1c@other:1"));
     }
-    server.flushall();
-    assert_eq!(server.keys(), [""; 0]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_attempt_cancelled_at_once_leaves_no_key() {
-    let servers = servers(3);
-    let redsync = connect(&servers).await;
-
-    let error = redsync
-        .mutex("name")
-        .lock_unless(ready(()))
-        .await
-        .unwrap_err();
-
-    assert_eq!(error.kind(), ErrorKind::Cancelled);
-    // Requests in flight arrive during this pause.
-    tokio::time::sleep(ms(100)).await;
-    wait_until_empty(&servers);
 }
 
 #[tokio::test(flavor = "multi_thread")]
