@@ -98,7 +98,9 @@ async fn at_each_reading(
     nodes: usize,
     prepare: impl AsyncFn(&redsync::Mutex, &[MemoryNode], &DrivenClock) -> Guard,
 ) {
-    for reading in 1..=12 * i32::try_from(nodes).unwrap() {
+    let readings = 12 * i32::try_from(nodes).unwrap();
+    let mut excused = 0;
+    for reading in 1..=readings {
         let ((start, started), (finish, finished)) = (mpsc::channel(), mpsc::channel::<()>());
         let (countdown, finished) = (Arc::new(AtomicI32::new(0)), Mutex::new(finished));
         let (left, start_early) = (Arc::clone(&countdown), start.clone());
@@ -137,12 +139,13 @@ async fn at_each_reading(
         let (guard, took) = extending.join().unwrap();
         // The client waits only that long for a stalled request. Then its guard promises less.
         let promised = guard.remaining();
-        assert!(
-            promised > secs(30) || took >= ms(250),
-            "at reading {reading}"
-        );
+        if promised <= secs(30) {
+            assert!(took >= ms(250), "at reading {reading}");
+            excused += 1;
+        }
         drop(guard.into_lease());
         clock.advance(promised);
         assert_taken(&mutex).await;
     }
+    assert!(excused < readings, "no extension has lasted");
 }
