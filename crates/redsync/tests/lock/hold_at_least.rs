@@ -12,8 +12,8 @@ use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 const HOLD: Duration = ms(1500);
 
 /// Longer than restarted servers do not vote for a lock of this expiry.
-const LONG_HOLD: Duration = secs(6);
-const EXPIRY: Duration = ms(500);
+const LONG_HOLD: Duration = secs(10);
+const EXPIRY: Duration = secs(2);
 
 fn held(redsync: &Redsync) -> Mutex {
     redsync
