@@ -178,6 +178,9 @@ pub use self::primitives::once::{Guess, JobCall, Once, Turn};
 pub use self::primitives::reentrant::ReentrantMutex;
 pub use self::primitives::semaphore::{Permit, Semaphore};
 pub use self::protocol::{Fence, InvalidOption, LockName, Token};
+#[cfg(feature = "_simulated-network")]
+#[doc(hidden)]
+pub mod simulated_network;
 #[cfg(feature = "_seeded-random")]
 #[doc(hidden)]
 pub use self::random::with_random_seed;

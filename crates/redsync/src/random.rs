@@ -28,6 +28,16 @@ where
     draw(|generator| generator.random())
 }
 
+/// Returns one of `items`, or `None` if there are none.
+#[cfg(feature = "redis")]
+pub(crate) fn choose<T>(mut items: Vec<T>) -> Option<T> {
+    if items.is_empty() {
+        return None;
+    }
+    let length = items.len();
+    Some(items.swap_remove(draw(|generator| generator.random_range(0..length))))
+}
+
 /// Returns `amount` different numbers in `0..length`.
 pub(crate) fn sample(length: usize, amount: usize) -> Vec<usize> {
     draw(|generator| rand::seq::index::sample(generator, length, amount)).into_vec()
@@ -52,7 +62,7 @@ mod seeded {
     use rand::{Rng, SeedableRng};
 
     /// Calls `simulation`, during which this thread's random numbers follow from `seed`. Its tokens
-    /// are predictable, so its clients must not use real servers.
+    /// are predictable, so its clients must not share their servers with others.
     pub fn with_random_seed<T>(seed: u64, simulation: impl FnOnce() -> T) -> T {
         struct Restore(Option<Xoshiro256PlusPlus>);
         impl Drop for Restore {

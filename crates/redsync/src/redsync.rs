@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use crate::clock::{Clock, SystemClock, TokioClock};
+use crate::clock::{self, Clock, SystemClock, TokioClock};
 use crate::engine::Engine;
 use crate::engine::broadcast::NodeResult;
 use crate::engine::holding::renewer::Renewer;
@@ -156,12 +156,12 @@ impl Redsync {
 
     /// Checks the nodes of a new client. Their handshakes answer the check, which saves a round trip.
     pub(crate) async fn connect_nodes(&self) -> Result<(), Error> {
-        self.identify_nodes(Some(std::time::Instant::now())).await
+        self.identify_nodes(Some(clock::node::Instant::now())).await
     }
 
     /// Checks the nodes. They may answer from what they have read `since` an instant.
     #[inline(never)]
-    fn identify_nodes(&self, since: Option<std::time::Instant>) -> Cold<'_, Result<(), Error>> {
+    fn identify_nodes(&self, since: Option<clock::node::Instant>) -> Cold<'_, Result<(), Error>> {
         Box::pin(async move {
             let began = self.engine.enter_runtime()?;
             let engine = &self.engine;

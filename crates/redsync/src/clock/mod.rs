@@ -18,6 +18,7 @@
 //! ```
 
 mod driven;
+pub(crate) mod node;
 mod runtime;
 mod system;
 
@@ -32,10 +33,6 @@ pub use self::driven::DrivenClock;
 pub use self::runtime::TokioClock;
 pub use self::system::SystemClock;
 pub use crate::protocol::Instant;
-// A cheap clock that shows how long a request had gone unanswered when it was dropped. Never use it
-// for validity.
-#[cfg(feature = "redis")]
-pub(crate) use crate::sys::coarse_now;
 
 /// A sleep on a [`Clock`]. It borrows nothing, so it can move into a task.
 pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;

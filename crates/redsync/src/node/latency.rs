@@ -9,8 +9,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use crate::clock::node::Instant;
 use crate::protocol::Quorum;
 use crate::sync::Mutex;
 

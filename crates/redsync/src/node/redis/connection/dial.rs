@@ -8,7 +8,7 @@ use std::collections::{HashSet, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
@@ -21,6 +21,7 @@ use super::membership::Membership;
 use super::open::Connection;
 use super::predecessor::Predecessors;
 use super::sentinel::Sentinels;
+use crate::clock::node::Instant;
 use crate::node::fault::is_transient;
 use crate::node::latency::LatencyEstimate;
 use crate::node::redis::config::account::Account;

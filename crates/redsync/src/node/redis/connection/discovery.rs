@@ -4,9 +4,10 @@
 
 use std::future::{Future, poll_fn};
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::handshake::{Established, Handshake, RawConnection};
+use crate::clock::node::Instant;
 use crate::node::NodeFault;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::auth::Login;

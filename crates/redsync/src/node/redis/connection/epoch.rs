@@ -18,12 +18,12 @@
 //! extends its lease on B, but the lease expires on A, which grants the lock to another client.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::membership::Membership;
 use super::predecessor::{Predecessor, Predecessors, parse_incarnation};
 use super::sentinel::{LEFT_WITHIN, Sentinels};
-use crate::clock::{Clock, SystemClock};
+use crate::clock::node::{Instant, NodeClock};
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::dialect::client::{Command, Reply};
@@ -243,7 +243,7 @@ impl PrimaryEpoch {
                 epoch.cut_off = epoch.cut_off.max(LEFT_WITHIN);
             }
 
-            let sent = SystemClock.now();
+            let sent = NodeClock::now();
             let reply = send(epoch.refresh_command()).await?;
             if let Some(fault) = slot_fault.take()
                 && has_moved(&reply)
@@ -397,7 +397,7 @@ impl PrimaryEpoch {
     /// Runs the script for a request that has found the epoch [stale](Self::is_stale). Returns its
     /// reply, and when it was sent. Requests share a call that is unanswered and not yet stale itself.
     pub(super) fn send_refresh(&self, wire: &Arc<Multiplexer>) -> (Pending, protocol::Instant) {
-        let now = SystemClock.now();
+        let now = NodeClock::now();
         let last = *self.last_refresh.lock();
         if let Some((number, sent)) = last
             && now.saturating_since(sent) < CHECKED_EVERY
@@ -446,7 +446,7 @@ impl PrimaryEpoch {
     /// No failover completes within [`CHECKED_EVERY`].
     pub(crate) fn is_stale(&self) -> bool {
         self.known.lock().as_ref().is_none_or(|epoch_start| {
-            SystemClock.now().saturating_since(epoch_start.checked_at) >= CHECKED_EVERY
+            NodeClock::now().saturating_since(epoch_start.checked_at) >= CHECKED_EVERY
         })
     }
 
@@ -641,9 +641,9 @@ mod tests {
         let epoch = PrimaryEpoch::new(MARKER.to_owned(), Duration::ZERO, endpoint, predecessors);
         epoch.record_refresh(
             &reply("aa:bb:0 1", Duration::from_secs(60)),
-            SystemClock.now(),
+            NodeClock::now(),
         );
-        epoch.record_sight(SystemClock.now());
+        epoch.record_sight(NodeClock::now());
         let is_demoted_after = |refusal: &str| {
             epoch.record_replica(&ErrorReply::new(refusal));
             epoch.predecessor().unwrap().observed().demoted.is_some()
@@ -689,7 +689,7 @@ mod tests {
         );
         assert!(epoch.present().contested().is_some());
 
-        epoch.record_refresh(&reply("a 1", Duration::from_secs(60)), SystemClock.now());
+        epoch.record_refresh(&reply("a 1", Duration::from_secs(60)), NodeClock::now());
         assert!(
             epoch.is_confirmed_by(&get("a 1"))
                 && !epoch.is_confirmed_by(&get("b 2"))
@@ -704,7 +704,7 @@ mod tests {
         );
         assert_eq!(epoch.present().contested(), None);
 
-        epoch.record_refresh(&reply("b 2", Duration::from_secs(1)), SystemClock.now());
+        epoch.record_refresh(&reply("b 2", Duration::from_secs(1)), NodeClock::now());
         assert!(
             matches!(epoch.uptime(), Uptime::Contested(left) if left <= Duration::from_secs(4))
         );
@@ -730,9 +730,9 @@ mod tests {
     #[test]
     fn a_marker_is_as_old_as_before_if_only_its_counter_differs() {
         let epoch = epoch(Duration::ZERO);
-        epoch.record_refresh(&reply("a:1 7", Duration::from_secs(60)), SystemClock.now());
+        epoch.record_refresh(&reply("a:1 7", Duration::from_secs(60)), NodeClock::now());
         // This reply was faster, so the marker seems to be older.
-        epoch.record_refresh(&reply("a:0 7", Duration::from_secs(61)), SystemClock.now());
+        epoch.record_refresh(&reply("a:0 7", Duration::from_secs(61)), NodeClock::now());
         assert!(epoch.is_confirmed_by(&get("a:0 7")) && !epoch.is_stale());
         assert!(epoch.present().age < Duration::from_secs(61));
     }
@@ -741,8 +741,8 @@ mod tests {
     fn the_predecessor_is_the_last_primary_that_was_seen() {
         let epoch = epoch(Duration::ZERO);
         for (marker, age) in [("aa:bb:0 1", 60), ("cc:dd:0 2", 30)] {
-            epoch.record_refresh(&reply(marker, Duration::from_secs(age)), SystemClock.now());
-            epoch.record_sight(SystemClock.now());
+            epoch.record_refresh(&reply(marker, Duration::from_secs(age)), NodeClock::now());
+            epoch.record_sight(NodeClock::now());
             assert_eq!(epoch.predecessor().unwrap().marker, marker.as_bytes());
         }
     }
@@ -750,13 +750,13 @@ mod tests {
     #[test]
     fn a_reply_that_is_handled_late_brings_no_older_marker_back() {
         let epoch = epoch(Duration::ZERO);
-        epoch.record_refresh(&reply("b 2", Duration::ZERO), SystemClock.now());
-        epoch.record_refresh(&reply("a 1", Duration::from_secs(60)), SystemClock.now());
+        epoch.record_refresh(&reply("b 2", Duration::ZERO), NodeClock::now());
+        epoch.record_refresh(&reply("a 1", Duration::from_secs(60)), NodeClock::now());
         assert!(
             matches!(epoch.uptime(), Uptime::AtLeast(uptime) if uptime < Duration::from_secs(1))
         );
         assert!(epoch.is_confirmed_by(&get("b 2")));
-        epoch.record_refresh(&Value::Nil, SystemClock.now());
+        epoch.record_refresh(&Value::Nil, NodeClock::now());
         assert_eq!((epoch.uptime(), epoch.is_stale()), (Uptime::Unknown, true));
     }
 }

@@ -12,11 +12,12 @@ use std::time::Duration;
 use super::open::Connection;
 use super::reconnecting::Shared;
 use super::silence::Timeout;
+use crate::clock::node::NodeClock;
 use crate::node::overdue::Overdue;
 use crate::node::redis::dialect::client::{Command, Reply};
 use crate::node::redis::wire::{Pending, Value};
 use crate::node::{Answer, NodeFault};
-use crate::{clock, protocol};
+use crate::protocol;
 
 /// The future of a command's reply.
 pub(crate) enum Executing<'a> {
@@ -71,7 +72,7 @@ impl<'a> Exchange<'a> {
         Self {
             shared,
             connection,
-            since: clock::coarse_now(),
+            since: NodeClock::coarse_now(),
             stage: Stage::Unsent(command),
         }
     }
@@ -85,14 +86,14 @@ impl<'a> Exchange<'a> {
         Self {
             shared,
             connection,
-            since: clock::coarse_now(),
+            since: NodeClock::coarse_now(),
             stage: Stage::Sent(reply),
         }
     }
 
     /// Returns false if the server had no time to answer.
     fn report_timeout(&self, patience: Option<Duration>) -> bool {
-        let timeout = Timeout::new(self.since, clock::coarse_now(), patience);
+        let timeout = Timeout::new(self.since, NodeClock::coarse_now(), patience);
         timeout
             .inspect(|timeout| self.shared.on_timeout(&self.connection, *timeout))
             .is_some()

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -15,7 +15,7 @@ use super::promotion::OldestMarker;
 use super::replicas::Rounds;
 use super::sentinel::Sentinels;
 use super::silence::Silence;
-use crate::clock;
+use crate::clock::node::{Instant, NodeClock};
 use crate::node::fault::is_transient;
 use crate::node::redis::dialect::pushes::Channels;
 use crate::node::redis::dialect::scripts;
@@ -70,7 +70,7 @@ impl Connection {
     ) -> Self {
         Self {
             wire,
-            silence: Silence::new(clock::coarse_now()),
+            silence: Silence::new(NodeClock::coarse_now()),
             longest_timeout: watch::Sender::default(),
             role_asked_at: Mutex::default(),
             capabilities,
@@ -90,7 +90,7 @@ impl Connection {
     /// Counts the connection's age and idle time from now, because it has only just become usable.
     pub(super) fn restart_timers(&mut self) {
         self.since = Instant::now();
-        self.silence = Silence::new(clock::coarse_now());
+        self.silence = Silence::new(NodeClock::coarse_now());
     }
 
     /// Loads `script` into the server's cache, once. The caller's next request follows without a

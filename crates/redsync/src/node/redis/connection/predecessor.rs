@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::epoch::PrimaryEpoch;
-use crate::clock::{Clock, SystemClock};
+use crate::clock::node::NodeClock;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::dialect::info::ServerInfo;
 use crate::protocol::Instant;
@@ -119,7 +119,7 @@ impl Predecessor {
 
     fn update<T>(&self, action: impl FnOnce(&mut FormerPrimary, Instant) -> T) -> T {
         let (observed, updated) = &mut *self.observed.lock();
-        let now = SystemClock.now();
+        let now = NodeClock::now();
         let elapsed = now.saturating_since(*updated);
         *updated = now;
         observed.grow_older(elapsed);

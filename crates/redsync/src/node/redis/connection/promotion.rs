@@ -6,13 +6,14 @@
 //! backlog's lifetime.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::OnceCell;
 
 use super::epoch::parse_setting;
 use super::open::Connection;
 use super::predecessor::parse_incarnation;
+use crate::clock::node::Instant;
 use crate::node::redis::dialect::info::{ServerInfo, field, parse_uptime};
 use crate::node::redis::dialect::keys::marker_in_slot;
 use crate::node::redis::wire::{Command, Value};

@@ -13,9 +13,8 @@ mod upgrade;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rand::RngExt;
 use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -31,6 +30,7 @@ use super::replicas::Replicas;
 use super::sentinel;
 use super::silence::Watchers;
 use super::uptime::UptimeReadings;
+use crate::clock::node::{Instant, NodeClock};
 use crate::node::late_mark::LateMark;
 use crate::node::latency::LatencyEstimate;
 use crate::node::overdue::Overdue;
@@ -44,7 +44,7 @@ use crate::node::{CONNECT_TIMEOUT, NodeFault};
 use crate::runtime::cold::{self, Cold};
 use crate::runtime::connection_owners;
 use crate::sync::Mutex;
-use crate::{clock, events};
+use crate::{events, random};
 
 pub(crate) struct ReconnectingConnection {
     pub(crate) shared: Arc<Shared>,
@@ -273,7 +273,7 @@ impl ReconnectingConnection {
 
     /// True if requests time out although the server answers them.
     pub(crate) fn is_late(&self) -> bool {
-        self.shared.late_mark.is_marked(clock::coarse_now())
+        self.shared.late_mark.is_marked(NodeClock::coarse_now())
     }
 
     /// True if the server may fail over.
@@ -326,7 +326,7 @@ impl Shared {
                 connections.opened(Arc::clone(&dialled.connection))
             }
             Err(fault) => {
-                let jitter = rand::rng().random_range(0.5..1.0);
+                let jitter = 0.5 + random::number::<f64>() / 2.0;
                 connections.failed(fault.clone(), jitter, Instant::now());
                 None
             }

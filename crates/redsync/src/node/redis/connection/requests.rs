@@ -14,7 +14,7 @@ use super::epoch::PrimaryEpoch;
 use super::exchange::{Exchange, Executing};
 use super::open::Connection;
 use super::sentinel::Sentinels;
-use crate::clock::{Clock, SystemClock};
+use crate::clock::node::NodeClock;
 use crate::node::overdue::{Cutoff, Overdue};
 use crate::node::redis::dialect::client::{Command, Effect};
 use crate::node::redis::dialect::faults::unless_transient;
@@ -216,7 +216,7 @@ impl ReconnectingConnection {
         request: impl FnOnce() -> F,
     ) -> Result<Value, NodeFault> {
         let begin = |command| Exchange::begin(&self.shared, Arc::clone(connection), command);
-        let sent = SystemClock.now();
+        let sent = NodeClock::now();
         let (value, shown) = tokio::join!(biased; request(), begin(epoch.read_command()));
         let value = value?;
 
@@ -225,7 +225,7 @@ impl ReconnectingConnection {
         if !epoch.is_confirmed_by(&shown)
             || matches!(&value, Value::Error(error) if error.code() == "READONLY")
         {
-            let asked = SystemClock.now();
+            let asked = NodeClock::now();
             let reply = begin(epoch.refresh_command()).await.unwrap_or(Value::Nil);
             epoch.record_refresh(&reply, asked);
             if has_moved(&reply) {

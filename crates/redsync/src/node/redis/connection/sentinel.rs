@@ -16,7 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use super::discovery::{IdleConnections, Query, Replies, most_useful_fault};
-use crate::clock::{Clock, SystemClock};
+use crate::clock::node::NodeClock;
 use crate::node::redis::config::address::SentinelPrimary;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::wire::{Command, Value};
@@ -38,7 +38,7 @@ impl SentinelPrimary {
     #[inline(never)]
     pub(crate) fn find(&self) -> Cold<'_, Result<(Endpoint, Sentinels), NodeFault>> {
         Box::pin(async move {
-            let polled_at = SystemClock.now();
+            let polled_at = NodeClock::now();
             let connections: Vec<IdleConnections> = self
                 .sentinels
                 .iter()
@@ -176,7 +176,7 @@ impl Sentinels {
         runtime: &Handle,
         leave: impl FnOnce() + Send + 'static,
     ) {
-        let now = SystemClock.now();
+        let now = NodeClock::now();
         let is_due = self.status.send_if_modified(|status| {
             let since = now.saturating_since(status.polled_at);
             if since < POLL_INTERVAL {
@@ -331,7 +331,7 @@ impl Sentinels {
     /// Returns true if [`poll_if_due`](Self::poll_if_due) and [`prepare`](Self::prepare) would wait
     /// for the sentinels.
     pub(crate) fn is_awaited(&self) -> bool {
-        self.status.borrow().delays_requests(SystemClock.now())
+        self.status.borrow().delays_requests(NodeClock::now())
     }
 
     /// Returns an instant at which the server was certainly not replaced yet.
@@ -343,11 +343,11 @@ impl Sentinels {
     /// Their silence does not count here.
     pub(crate) fn recent_sight(&self) -> Option<Instant> {
         let seen = self.last_sight();
-        (SystemClock.now().saturating_since(seen) < LEFT_WITHIN).then_some(seen)
+        (NodeClock::now().saturating_since(seen) < LEFT_WITHIN).then_some(seen)
     }
 
     async fn wait_for_verdict(&self, max_age: Duration) -> Result<(), NodeFault> {
-        let now = SystemClock.now();
+        let now = NodeClock::now();
         let is_settled = |status: &Status| {
             status.is_replaced
                 || !status.is_awaited

@@ -33,7 +33,7 @@ pub(crate) async fn connect(
 ) -> io::Result<Box<dyn Transport>> {
     match endpoint {
         Endpoint::Tcp { host, port } => {
-            let stream = connect_tcp(host, *port).await?;
+            let (stream, _) = connect_tcp(host, *port).await?;
             on_connected();
             Ok(Box::new(first.record(stream)))
         }
@@ -46,9 +46,8 @@ pub(crate) async fn connect(
             is_announced,
         } => {
             let config = settings.config(*is_announced).await;
-            let stream = connect_tcp(host, *port).await?;
+            let (stream, peer) = connect_tcp(host, *port).await?;
             on_connected();
-            let peer = stream.peer_addr()?;
 
             let connector = tokio_rustls::TlsConnector::from(config);
             tokio::select! {
@@ -77,7 +76,7 @@ async fn probe_plaintext(peer: SocketAddr) -> Vec<u8> {
 
     let ping = async {
         tokio::time::sleep(SILENT_HANDSHAKE).await;
-        let mut stream = TcpStream::connect(peer).await?;
+        let mut stream = open_socket(peer).await?;
         stream.write_all(b"PING\r\n").await?;
         let mut said = vec![0; FirstBytes::KEPT];
         let length = stream.read(&mut said).await?;
@@ -106,7 +105,7 @@ pub(crate) async fn speaks_tls(endpoint: &Endpoint) -> bool {
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
 
         // The handshake always fails. Only the first bytes of the answer matter.
-        let stream = first.record(connect_tcp(host, *port).await.ok()?);
+        let stream = first.record(connect_tcp(host, *port).await.ok()?.0);
         let _ = connector.connect(name, stream).await;
 
         // A TLS record begins with its type (alert or handshake) and the major version.
@@ -124,8 +123,8 @@ pub(crate) async fn speaks_tls(_: &Endpoint) -> bool {
     false
 }
 
-/// Connects to the first of the name's addresses that answers.
-async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
+/// Connects to the first of the name's addresses that answers, and also returns that address.
+async fn connect_tcp(host: &str, port: u16) -> io::Result<(Socket, SocketAddr)> {
     let mut addresses = LatencyEstimate::step(resolve(host, port))
         .await?
         .take(MAX_ADDRESSES);
@@ -133,10 +132,31 @@ async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
     let first = addresses
         .next()
         .ok_or_else(|| io::Error::other("no address found for host"))?;
-    let connect = |address| -> Cold<'_, _> { Box::pin(TcpStream::connect(address)) };
-    let stream =
-        LatencyEstimate::step(first_to_answer(connect(first), addresses.map(connect))).await?;
+    let connect = |address| -> Cold<'_, _> {
+        Box::pin(async move { Ok((open_socket(address).await?, address)) })
+    };
+    LatencyEstimate::step(first_to_answer(connect(first), addresses.map(connect))).await
+}
 
+#[cfg(not(feature = "_simulated-network"))]
+type Socket = TcpStream;
+#[cfg(feature = "_simulated-network")]
+type Socket = Box<dyn Transport>;
+
+async fn open_socket(address: SocketAddr) -> io::Result<Socket> {
+    #[cfg(feature = "_simulated-network")]
+    if let Some(network) = crate::simulated_network::network() {
+        return Ok(Box::new(network.connect(address).await?));
+    }
+
+    let stream = open_tcp(address).await?;
+    #[cfg(feature = "_simulated-network")]
+    let stream = Box::new(stream);
+    Ok(stream)
+}
+
+async fn open_tcp(address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(address).await?;
     set_socket_options(&stream);
     Ok(stream)
 }
@@ -146,6 +166,10 @@ async fn resolve(host: &str, port: u16) -> io::Result<std::vec::IntoIter<SocketA
         return Ok(vec![SocketAddr::new(address, port)].into_iter());
     }
     let look_up = async || {
+        #[cfg(feature = "_simulated-network")]
+        if let Some(network) = crate::simulated_network::network() {
+            return network.look_up(host, port).await.map(Vec::into_iter);
+        }
         let name = (host.to_owned(), port);
         spawn_blocking(move || name.to_socket_addrs()).await?
     };
@@ -365,8 +389,7 @@ mod tests {
 
     async fn connected() -> TcpStream {
         let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = server.local_addr().unwrap().port();
-        connect_tcp("127.0.0.1", port).await.unwrap()
+        open_tcp(server.local_addr().unwrap()).await.unwrap()
     }
 
     #[tokio::test]

@@ -4,11 +4,12 @@
 //! and promotions, after which the server may have forgotten leases.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::client::Command;
 use super::product::Product;
 use super::risky_settings;
+use crate::clock::node::Instant;
 use crate::node::{NodeFault, Remedy, Uptime};
 use crate::protocol::ServerRun;
 use crate::sync::Mutex;
@@ -200,7 +201,7 @@ impl ServerInfo {
         } else {
             self.took_over_at.unwrap_or(started).max(started)
         };
-        Uptime::AtLeast(now.saturating_duration_since(since))
+        Uptime::AtLeast(now - since)
     }
 
     /// Returns the server's current generation, or `None` if it does not report its uptime.

@@ -5,13 +5,14 @@
 
 use std::cmp::Reverse;
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::confirmations::{check_replicas, check_shards};
 use super::data_loss::{finding, lock_loss_risks, unguarded_failover, unguarded_restart};
 use super::failover_time::{failover_pause, slow_failover};
 use super::finding::{Finding, Severity};
 use super::markers::marker_notes;
+use crate::clock::node::Instant;
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::config::address::Failover;
 use crate::node::redis::connection::dial::MAX_FAILED_SUBSCRIPTIONS;

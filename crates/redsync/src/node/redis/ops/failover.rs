@@ -19,7 +19,7 @@ use super::extend::extend_lease;
 use super::hints::Hints;
 use super::release::release_lease;
 use super::takeovers::Takeovers;
-use crate::clock::{Clock, SystemClock};
+use crate::clock::node::NodeClock;
 use crate::node::redis::connection::epoch::PrimaryEpoch;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::route::Route;
@@ -42,7 +42,7 @@ impl FailoverGuard<'_> {
         claim: &Claim,
         if_free: IfFree,
     ) -> Result<Extended, NodeFault> {
-        let sent = SystemClock.now();
+        let sent = NodeClock::now();
         match self.send_extension(claim, if_free, sent).await? {
             extended @ (Extended::Extended(_) | Extended::Retaken) => {
                 self.takeovers.lock().record_arrival(claim);

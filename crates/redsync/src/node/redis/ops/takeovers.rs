@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::{Clock, SystemClock};
+use crate::clock::node::NodeClock;
 use crate::node::Claim;
 use crate::node::redis::config::address::Address;
 use crate::node::redis::connection::predecessor::Predecessor;
@@ -38,7 +38,7 @@ impl Takeovers {
             return Progress::Unknown;
         }
 
-        let now = SystemClock.now();
+        let now = NodeClock::now();
         let key = (name.clone(), token.clone());
         self.all.retain(|takeover| now < takeover.end);
 
@@ -109,7 +109,7 @@ impl Takeovers {
     /// Rate-limits queries for the sentinels' settings. The sentinels may refuse them, and each
     /// failed extension would send another.
     pub(crate) fn may_query_settings(&mut self) -> bool {
-        let now = SystemClock.now();
+        let now = NodeClock::now();
         let is_due = self
             .queried_at
             .is_none_or(|queried_at| now.saturating_since(queried_at) >= QUERY_INTERVAL);
@@ -134,7 +134,7 @@ impl Takeovers {
             predecessor: Arc::clone(predecessor),
             server: None,
             leases: HashMap::new(),
-            end: SystemClock.now() + predecessor.cut_off,
+            end: NodeClock::now() + predecessor.cut_off,
         });
         &mut self.all[index]
     }

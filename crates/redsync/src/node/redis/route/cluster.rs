@@ -14,14 +14,12 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rand::RngExt;
-use rand::seq::IteratorRandom;
 use tokio::time::{sleep, timeout};
 
 use self::slot_records::SlotRecords;
-use crate::clock::{Clock, SystemClock};
+use crate::clock::node::{Instant, NodeClock};
 use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::{Address, Failover, Members, Target};
@@ -39,6 +37,7 @@ use crate::node::redis::wire::Value;
 use crate::node::{Answer, Applied, NodeFault, identities};
 use crate::protocol::LockName;
 use crate::protocol::young_marker::Departure;
+use crate::random;
 use crate::runtime::cold::{self, Cold};
 use crate::sync::Mutex;
 
@@ -165,7 +164,7 @@ impl Cluster {
 
         while moves < MAX_MOVES {
             let (address, server) = self.server(slot).await?;
-            let (sent, known_info) = (SystemClock.now(), server.known_info());
+            let (sent, known_info) = (NodeClock::now(), server.known_info());
             let value = match self
                 .unless_replaced(slot, &address, server.exchange(command.clone()))
                 .await
@@ -323,14 +322,12 @@ impl Cluster {
             .get(&silent)
             .is_some_and(|at| at.elapsed() < SEARCH_DURATION)
         {
-            let mut others = self.membership.all_but(std::slice::from_ref(&silent));
-            if others.is_empty() {
-                return;
-            }
-
             // Only one member per poll, because all clients of the unresponsive server are polling
             // now.
-            let other = others.swap_remove(rand::rng().random_range(0..others.len()));
+            let others = self.membership.all_but(std::slice::from_ref(&silent));
+            let Some(other) = random::choose(others) else {
+                return;
+            };
             if let Ok(Ok(map)) = timeout(REFRESH_INTERVAL, self.fetch_slots(&other)).await
                 && let map = self.verified(map, &other).await
                 && !map.has_primary(&silent)
@@ -425,7 +422,7 @@ impl Cluster {
             .iter()
             .filter_map(|(at, it)| Some((at, it.current()?)));
         // At random, because a member that is cut off keeps its old map.
-        let (sender, connection) = open.choose(&mut rand::rng())?;
+        let (sender, connection) = random::choose(open.collect())?;
         let reply = connection.wire.send(&slots_command()).await.ok()?;
         let map = self
             .verified(SlotMap::read(&reply, &sender.0)?, sender)

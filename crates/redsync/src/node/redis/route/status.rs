@@ -1,10 +1,10 @@
 //! Says what is known of the server behind a route: its capabilities, identity, uptime and health.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use super::cluster::Cluster;
 use super::{Route, Server};
+use crate::clock::node::Instant;
 use crate::node::redis::config::address::Address;
 use crate::node::redis::connection::capabilities::{Capabilities, ProbedCapability};
 use crate::node::redis::connection::reconnecting::ReconnectingConnection;

@@ -6,8 +6,9 @@
 
 use std::mem::replace;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use crate::clock::node::Instant;
 use crate::node::NodeFault;
 
 /// The connections to one server. `C` is a connection, and `A` an attempt to open one.
@@ -92,7 +93,7 @@ impl<C, A> Connections<C, A> {
             (None, Some((retired, at))) => (retired.upgrade()?, *at),
             (silent, _) => silent.clone()?,
         };
-        (now.duration_since(given_up) <= time).then_some(connection)
+        (now - given_up <= time).then_some(connection)
     }
 
     /// Records that an attempt begins. Returns the fault of the previous one, if that is recent.

@@ -6,13 +6,13 @@
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 
 use tokio::runtime;
 
 use super::Shared;
 use super::connections::{Reason, State};
 use super::upgrade::upgrade_when_needed;
+use crate::clock::node::{Instant, NodeClock};
 use crate::node::NodeFault;
 use crate::node::redis::connection::dial::{Dialled, MAX_FAILED_SUBSCRIPTIONS};
 use crate::node::redis::connection::open::Connection;
@@ -21,7 +21,7 @@ use crate::node::redis::dialect::faults::{disconnect_fault, is_for_subscriptions
 use crate::node::redis::wire::{ErrorReply, RequestError, Value};
 use crate::runtime::cold;
 use crate::runtime::connection_owners::ConnectionOwner;
-use crate::{clock, events, protocol};
+use crate::{events, protocol};
 
 impl Shared {
     /// Updates the connection's health from the outcome of a request. `since` is its send time.
@@ -110,9 +110,11 @@ impl Shared {
                 _ = tokio::time::timeout(timeout.expiry, reply).await;
             }
             if let Some(shared) = shared.upgrade().filter(|_| silent.wire.replies() > replies) {
-                shared
-                    .late_mark
-                    .record_late(timeout.sent, clock::coarse_now(), timeout.patience);
+                shared.late_mark.record_late(
+                    timeout.sent,
+                    NodeClock::coarse_now(),
+                    timeout.patience,
+                );
                 shared.take_back(&silent);
             }
         });

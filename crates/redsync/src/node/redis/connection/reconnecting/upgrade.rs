@@ -5,12 +5,12 @@
 //! pause. No request waits for any of this.
 
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
-use crate::clock;
+use crate::clock::node::{Instant, NodeClock};
 use crate::node::CONNECT_TIMEOUT;
 use crate::node::redis::config::lookups::Lookups;
 use crate::node::redis::connection::dial::{Dialled, PROBE_KEY};
@@ -72,7 +72,7 @@ async fn search(
         let mut limit = Duration::MAX;
         if goal == Goal::Faster {
             limit = old.longest_timeout.send_replace(Duration::ZERO);
-            let is_late = shared.late_mark.is_marked(clock::coarse_now());
+            let is_late = shared.late_mark.is_marked(NodeClock::coarse_now());
             if limit.is_zero() || !(is_late || old.silence.has_timed_out()) {
                 return None;
             }

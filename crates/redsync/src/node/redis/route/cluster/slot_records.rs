@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::{Clock, SystemClock};
+use crate::clock::node::NodeClock;
 use crate::node::Uptime;
 use crate::node::redis::dialect::slots::HostAndPort;
 use crate::protocol::Instant;
@@ -28,7 +28,7 @@ pub(super) struct SlotRecords {
 struct Import {
     /// The youngest epoch of any of them, and when it was read. Like all epochs, it does not age while
     /// the machine sleeps.
-    youngest: (Epoch, std::time::Instant),
+    youngest: (Epoch, crate::clock::node::Instant),
     last_reply: Instant,
 }
 
@@ -36,7 +36,7 @@ impl SlotRecords {
     /// Returns the last sighting of `slot`, with its present ages.
     pub(super) fn sighting(&mut self, slot: u16) -> Option<&mut SlotSighting> {
         let (sighting, updated) = self.sightings.get_mut(&slot)?;
-        let now = SystemClock.now();
+        let now = NodeClock::now();
         sighting.slot.grow_older(now.saturating_since(*updated));
         *updated = now;
         Some(sighting)
@@ -60,7 +60,7 @@ impl SlotRecords {
             return;
         }
 
-        let now = SystemClock.now();
+        let now = NodeClock::now();
         let ago = now.saturating_since(sent);
         match self.sighting(slot) {
             Some(sighting) => sighting.record(primary, ago, cut_off),
@@ -79,8 +79,8 @@ impl SlotRecords {
             _ => epoch,
         };
         let import = Import {
-            youngest: (youngest, std::time::Instant::now()),
-            last_reply: SystemClock.now(),
+            youngest: (youngest, crate::clock::node::Instant::now()),
+            last_reply: NodeClock::now(),
         };
         self.imports.insert(slot, import);
     }
@@ -111,7 +111,7 @@ mod tests {
             run: "a".into(),
             history: "b".into(),
         };
-        let sent = SystemClock.now();
+        let sent = NodeClock::now();
 
         records.record_importer(
             7,

@@ -1,0 +1,97 @@
+//! Reads the time for the code of a node. These are the system's clocks, unless a test of this project
+//! has installed a simulated network. A program's paused time must not change a server's uptime.
+
+#![cfg_attr(not(feature = "redis"), allow(dead_code))]
+
+use std::ops::{Add, AddAssign, Sub};
+use std::time::Duration;
+
+use super::{Clock, SystemClock};
+use crate::protocol;
+
+/// The clocks of a node.
+pub(crate) struct NodeClock;
+
+impl NodeClock {
+    /// Returns the time by the [`SystemClock`], which counts while the machine is suspended.
+    #[inline]
+    pub(crate) fn now() -> protocol::Instant {
+        #[cfg(feature = "_simulated-network")]
+        if let Some(now) = crate::simulated_network::read_clock(Clock::now) {
+            return now;
+        }
+        SystemClock.now()
+    }
+
+    /// Returns the time by a cheap clock, which shows how long a request had gone unanswered when it
+    /// was dropped. Never use it for validity.
+    #[cfg(feature = "redis")]
+    #[inline]
+    pub(crate) fn coarse_now() -> protocol::Instant {
+        #[cfg(feature = "_simulated-network")]
+        if let Some(now) = crate::simulated_network::read_clock(Clock::now) {
+            return now;
+        }
+        crate::sys::coarse_now()
+    }
+
+    /// Returns the time by the clock of tokio's timers, which may stop while the machine is suspended.
+    #[inline]
+    pub(crate) fn instant() -> Instant {
+        #[cfg(feature = "_simulated-network")]
+        if let Some(now) = crate::simulated_network::read_clock(|_| tokio::time::Instant::now()) {
+            return Instant(now.into_std());
+        }
+        Instant(std::time::Instant::now())
+    }
+}
+
+/// A reading of [`NodeClock::instant`]. Unlike std's type, it measures its age by that same clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Instant(std::time::Instant);
+
+impl Instant {
+    #[inline]
+    pub(crate) fn now() -> Self {
+        NodeClock::instant()
+    }
+
+    pub(crate) fn elapsed(self) -> Duration {
+        Self::now() - self
+    }
+
+    pub(crate) fn checked_sub(self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(duration).map(Self)
+    }
+}
+
+impl Add<Duration> for Instant {
+    type Output = Self;
+
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0 + duration)
+    }
+}
+
+impl AddAssign<Duration> for Instant {
+    fn add_assign(&mut self, duration: Duration) {
+        self.0 += duration;
+    }
+}
+
+impl Sub<Duration> for Instant {
+    type Output = Self;
+
+    fn sub(self, duration: Duration) -> Self {
+        Self(self.0 - duration)
+    }
+}
+
+/// Gives zero if `earlier` is later.
+impl Sub for Instant {
+    type Output = Duration;
+
+    fn sub(self, earlier: Self) -> Duration {
+        self.0.saturating_duration_since(earlier.0)
+    }
+}
