@@ -9,34 +9,7 @@ use redsync::{Guard, Redsync};
 use redsync_testkit::{Front, Proxy, Quirk, RedisServer, Stopwatch, ms, secs, wait_until};
 use tokio::time::{sleep, timeout};
 
-use crate::support::{DEADLINE, Held, client_for, default_client, patient_builder, soon};
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_holder_moves_from_a_slow_connection_to_a_fast_one() {
-    let server = RedisServer::start();
-    let proxy = Proxy::before(&server);
-    let locks = default_client([proxy.url()]);
-    let guard = hold(&locks, "held").await;
-    let try_free = async || {
-        locks
-            .mutex(rand::random::<u64>().to_string())
-            .try_lock()
-            .await
-    };
-    proxy.delay(ms(600));
-    for _ in 0..10 {
-        try_free().await.unwrap_err();
-    }
-
-    proxy.delay_new(ms(0));
-
-    let granted = async { while try_free().await.is_err() {} };
-    timeout(TWO_LOOKS, granted).await.unwrap();
-    guard.unlock().await.unwrap();
-    wait_until("the slow connection ends", DEADLINE, || {
-        proxy.open_connections() == 1
-    });
-}
+use crate::support::{DEADLINE, Held, client_for, patient_builder, soon};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_stays_with_its_server_if_the_better_connection_leads_to_another() {
@@ -56,39 +29,6 @@ async fn a_holder_stays_with_its_server_if_the_better_connection_leads_to_anothe
         await_look(&proxy, before);
         guard.unlock().await.unwrap();
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_client_does_not_move_to_a_much_slower_connection() {
-    let server = RedisServer::start();
-    let proxy = Proxy::before(&server);
-    proxy.reset_most_new(2);
-    let _guard = hold(&client_for([proxy.url()]), "held").await;
-    let before = proxy.connections();
-    proxy.delay_new(secs(2));
-
-    await_look(&proxy, before);
-
-    // Only the old connection has sent no HELLO.
-    let clients = server.command(&["CLIENT", "LIST"]);
-    let mut lines = clients.text().lines();
-    assert!(lines.any(|it| it.contains("addr=127.0.0.1") && !it.contains("resp=3")));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_look_at_a_proxy_that_closes_at_hello_costs_one_connection_and_no_lock() {
-    let server = RedisServer::start();
-    let front = Front::before(&server, &[Quirk::ClosesAt("HELLO")]);
-    let proxy = Proxy::to(front.address());
-    let began = Stopwatch::start();
-    let guard = hold(&client_for([proxy.url()]), "held").await;
-    let before = proxy.connections();
-
-    await_look(&proxy, before);
-
-    guard.unlock().await.unwrap();
-    assert!(began.elapsed() >= secs(10));
-    assert_eq!(proxy.connections(), before + 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

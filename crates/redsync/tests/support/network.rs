@@ -1,0 +1,236 @@
+//! A network in paused time between the Redis node and real servers, so that an hour takes seconds.
+//!
+//! The servers' clocks stay real: a key does not expire in simulated time. Tests of expiries and
+//! restarts need the testkit's proxies.
+
+mod relay;
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use redsync::clock::TokioClock;
+use redsync::simulated_network::{self, Outcome, with_network};
+use redsync::{Builder, Redsync};
+use redsync_testkit::{RedisServer, ms, secs};
+use tokio::io::DuplexStream;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use self::relay::Relays;
+
+/// Runs `test` in paused time. All Redis nodes that it uses go through the network that it gets.
+pub(crate) fn simulate<T>(test: impl AsyncFnOnce(&Network) -> T) -> T {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_time().start_paused(true).build().unwrap();
+    let network = Network {
+        clock: runtime.block_on(async { TokioClock::new() }),
+        state: Arc::default(),
+        relays: Arc::default(),
+    };
+
+    with_network(Arc::new(network.clone()), network.clock.clone(), || {
+        let output = runtime.block_on(async {
+            let output = test(&network).await;
+            // Releases that are left over would be sent from another thread, in real time.
+            network.heal();
+            sleep(secs(60)).await;
+            output
+        });
+        drop(runtime);
+        output
+    })
+}
+
+/// What happens to connections, or to lookups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Condition {
+    /// Each round trip takes this long.
+    RoundTrip(Duration),
+    /// Packets vanish. A dial or a lookup never ends, and an open connection waits.
+    Silent,
+    /// A dial succeeds, and then the connection waits.
+    Frozen,
+    /// A dial succeeds, and then the connection is closed, as by a port forwarder without a server.
+    Closing,
+    /// A dial or a lookup fails, and an open connection is closed.
+    Refusing,
+}
+
+impl Condition {
+    pub(crate) const HEALTHY: Self = Self::RoundTrip(ms(2));
+}
+
+#[derive(Clone)]
+pub(crate) struct Network {
+    clock: TokioClock,
+    state: Arc<Mutex<State>>,
+    relays: Arc<Relays>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The conditions of new connections, by their port. The default is healthy.
+    dials: BTreeMap<u16, Condition>,
+    lookups: Option<Condition>,
+    /// The ports of the servers that `localhost` leads to, if not the one in the URL.
+    localhost: Vec<u16>,
+    /// The port and the condition of each open connection, oldest first.
+    connections: Vec<(u16, watch::Sender<Condition>)>,
+    dialled: usize,
+}
+
+impl Network {
+    /// Returns a builder with the library's defaults, in this network's time.
+    pub(crate) fn builder(&self) -> Builder {
+        Redsync::builder().clock(self.clock.clone())
+    }
+
+    /// Returns a client without the restart guard. It has not connected yet.
+    pub(crate) fn client(&self, url: &str) -> Redsync {
+        let builder = self.builder().restart_guard(false);
+        builder.urls([url]).build().unwrap()
+    }
+
+    /// Sets the condition of all open and new connections to `server`.
+    pub(crate) fn set(&self, server: &RedisServer, condition: Condition) {
+        self.set_new(server, condition);
+        self.set_open(server, condition);
+    }
+
+    pub(crate) fn set_new(&self, server: &RedisServer, condition: Condition) {
+        self.state().dials.insert(server.port(), condition);
+    }
+
+    pub(crate) fn set_open(&self, server: &RedisServer, condition: Condition) {
+        for (port, connection) in &self.state().connections {
+            if *port == server.port() {
+                connection.send_replace(condition);
+            }
+        }
+    }
+
+    /// Sets the condition of one open connection, if there is any. They are counted in a circle.
+    pub(crate) fn set_one(&self, number: usize, condition: Condition) {
+        let connections = &self.state().connections;
+        if !connections.is_empty() {
+            connections[number % connections.len()]
+                .1
+                .send_replace(condition);
+        }
+    }
+
+    pub(crate) fn set_lookups(&self, condition: Condition) {
+        self.state().lookups = Some(condition);
+    }
+
+    /// Gives `localhost` one address for each of `servers`, in their order.
+    pub(crate) fn set_localhost(&self, servers: &[&RedisServer]) {
+        self.state().localhost = servers.iter().map(|server| server.port()).collect();
+    }
+
+    /// Ends all faults.
+    pub(crate) fn heal(&self) {
+        self.heal_new();
+        for (_, connection) in &self.state().connections {
+            connection.send_replace(Condition::HEALTHY);
+        }
+    }
+
+    /// Ends the faults of new connections and lookups. Open connections stay as they are.
+    pub(crate) fn heal_new(&self) {
+        let mut state = self.state();
+        state.dials.clear();
+        state.lookups = None;
+    }
+
+    pub(crate) fn open_connections(&self) -> usize {
+        self.state().connections.len()
+    }
+
+    pub(crate) fn open_connections_to(&self, server: &RedisServer) -> usize {
+        let connections = &self.state().connections;
+        connections
+            .iter()
+            .filter(|it| it.0 == server.port())
+            .count()
+    }
+
+    /// Returns how many dials have begun.
+    pub(crate) fn dials(&self) -> usize {
+        self.state().dialled
+    }
+
+    /// Returns how many commands the clients have sent.
+    pub(crate) fn requests(&self) -> usize {
+        self.relays.requests.load(Relaxed)
+    }
+
+    /// Returns the number of the runtime's tasks, without those of the network.
+    pub(crate) fn tasks(&self) -> usize {
+        let metrics = tokio::runtime::Handle::current().metrics();
+        metrics.num_alive_tasks() - self.open_connections()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock().unwrap();
+        state.connections.retain(|(_, it)| !it.is_closed());
+        state
+    }
+
+    fn condition_of_new(&self, port: u16) -> Condition {
+        let condition = self.state().dials.get(&port).copied();
+        condition.unwrap_or(Condition::HEALTHY)
+    }
+}
+
+impl simulated_network::Network for Network {
+    fn look_up(&self, host: &str, port: u16) -> Outcome<Vec<SocketAddr>> {
+        assert_eq!(host, "localhost");
+        let state = self.state();
+        let condition = state.lookups.unwrap_or(Condition::HEALTHY);
+        let mut ports = state.localhost.clone();
+        if ports.is_empty() {
+            ports.push(port);
+        }
+
+        Box::pin(async move {
+            match condition {
+                Condition::RoundTrip(time) => sleep(time).await,
+                Condition::Silent | Condition::Frozen => pending().await,
+                Condition::Closing | Condition::Refusing => {
+                    return Err(io::Error::other("the lookup has failed"));
+                }
+            }
+            let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
+            Ok(ports.into_iter().map(address).collect())
+        })
+    }
+
+    fn connect(&self, address: SocketAddr) -> Outcome<DuplexStream> {
+        self.state().dialled += 1;
+        let (network, port) = (self.clone(), address.port());
+
+        Box::pin(async move {
+            match network.condition_of_new(port) {
+                Condition::RoundTrip(time) => sleep(time).await,
+                Condition::Frozen | Condition::Closing => sleep(ms(1)).await,
+                Condition::Silent => pending().await,
+                Condition::Refusing => {
+                    sleep(ms(1)).await;
+                    return Err(io::ErrorKind::ConnectionRefused.into());
+                }
+            }
+
+            let (near, far) = tokio::io::duplex(1 << 20);
+            let (connection, condition) = watch::channel(network.condition_of_new(port));
+            tokio::spawn(Arc::clone(&network.relays).relay(far, address, condition));
+            network.state().connections.push((port, connection));
+            Ok(near)
+        })
+    }
+}
