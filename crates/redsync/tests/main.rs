@@ -16,6 +16,7 @@ mod connection {
     mod own_client;
     mod redis_rs;
     mod sent_once;
+    mod silent_clusters;
     mod tls_settings;
     mod upgrades;
     mod urls;

@@ -310,13 +310,12 @@ fn permission_fault(route: &Route, name: &LockName, missing: &[Permission]) -> N
 
 /// Connects to the server that keeps the lock `name`, and checks the user's permissions for it.
 pub(crate) async fn connect(route: &Route, name: Option<&LockName>) -> Result<(), NodeFault> {
-    let lookups = Lookups::default();
-    route.connect(name, &lookups).await?;
+    route.connect(name).await?;
     if let Some(name) = name
         && needs_permission_check(route, name)
     {
         // If this fails, the request checks again and reports it.
-        lookups
+        Lookups::default()
             .timeout(CONNECT_TIMEOUT, check_permissions(route, name))
             .await;
     }

@@ -24,6 +24,7 @@ use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::{Address, Failover, Members, Target};
 use crate::node::redis::config::endpoint::Endpoint;
+use crate::node::redis::config::lookups::Lookups;
 use crate::node::redis::connection::discovery::{Replies, most_useful_fault};
 use crate::node::redis::connection::membership::Membership;
 use crate::node::redis::connection::predecessor::Predecessors;
@@ -34,7 +35,7 @@ use crate::node::redis::dialect::slots::{
     HostAndPort, Redirected, SLOTS, SlotMap, has_moved, redirection, slot_of, slots_command,
 };
 use crate::node::redis::wire::Value;
-use crate::node::{Answer, Applied, NodeFault, identities};
+use crate::node::{Answer, Applied, CONNECT_TIMEOUT, NodeFault, identities};
 use crate::protocol::LockName;
 use crate::protocol::young_marker::Departure;
 use crate::random;
@@ -48,6 +49,8 @@ pub(crate) struct Cluster {
     topology: Mutex<Topology>,
     /// Held while the slot map is refreshed.
     refreshing: tokio::sync::Mutex<()>,
+    /// The lookups of that refresh.
+    lookups: Lookups,
 }
 
 /// What the client knows of the cluster.
@@ -132,6 +135,7 @@ impl Cluster {
             predecessors: Arc::default(),
             topology: Mutex::default(),
             refreshing: tokio::sync::Mutex::default(),
+            lookups: Lookups::default(),
         }
     }
 
@@ -558,12 +562,15 @@ impl Cluster {
         })
     }
 
-    /// Requests the slot map from all known members, and takes the first reply.
+    /// Requests the slot map from all known members, and takes the first reply. Fails if there is none
+    /// within the timeout for connecting.
     #[inline(never)]
     fn refresh_slots(&self) -> Cold<'_, Result<(), NodeFault>> {
         Box::pin(async move {
             let before = self.topology.lock().refreshed_at;
-            let _refreshing = self.refreshing.lock().await;
+            // The caller whose turn it is may no longer be polled. This one then goes on without a turn.
+            let turn = self.refreshing.lock();
+            let _refreshing = self.lookups.timeout(CONNECT_TIMEOUT, turn).await;
             {
                 let topology = self.topology.lock();
                 if topology.refreshed_at != before
@@ -576,19 +583,22 @@ impl Cluster {
 
             let mut hosts = self.membership.seeds();
             hosts.extend(self.membership.all_but(&hosts));
-            match self.membership.first_map(&hosts, &|_| true).await {
-                Ok((map, sender)) => {
+            let query = self
+                .lookups
+                .scope(self.membership.first_map(&hosts, &|_| true));
+            let fault = match self.lookups.timeout(CONNECT_TIMEOUT, query).await {
+                Some(Ok((map, sender))) => {
                     self.apply_slots(self.verified(map, sender).await);
-                    Ok(())
+                    return Ok(());
                 }
-                Err(answers) => {
-                    let fault = no_slots(answers);
-                    let mut topology = self.topology.lock();
-                    topology.refreshed_at = Some(Instant::now());
-                    topology.refresh_fault = Some(fault.clone());
-                    Err(fault)
-                }
-            }
+                Some(Err(answers)) => no_slots(answers),
+                None => NodeFault::unreachable("no member of the cluster answers"),
+            };
+
+            let mut topology = self.topology.lock();
+            topology.refreshed_at = Some(Instant::now());
+            topology.refresh_fault = Some(fault.clone());
+            Err(fault)
         })
     }
 

@@ -24,7 +24,6 @@ use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address;
 use crate::node::redis::config::credentials::CredentialsFn;
-use crate::node::redis::config::lookups::Lookups;
 use crate::node::redis::connection::capabilities::ProbedCapability;
 use crate::node::redis::connection::exchange::Executing;
 use crate::node::redis::connection::open::Connection;
@@ -37,7 +36,7 @@ use crate::node::redis::dialect::info::ServerHistory;
 use crate::node::redis::dialect::pushes::{Channels, Pushes};
 use crate::node::redis::dialect::slots::slot_of;
 use crate::node::redis::wire::{Command, Effect};
-use crate::node::{CONNECT_TIMEOUT, InvalidUrl, NodeFault, Remedy};
+use crate::node::{InvalidUrl, NodeFault, Remedy};
 use crate::protocol::LockName;
 use crate::sync::Mutex;
 
@@ -120,11 +119,7 @@ impl Route {
     }
 
     /// Connects to the server that keeps the lock `name`, or to any.
-    pub(crate) async fn connect(
-        &self,
-        name: Option<&LockName>,
-        lookups: &Lookups,
-    ) -> Result<(), NodeFault> {
+    pub(crate) async fn connect(&self, name: Option<&LockName>) -> Result<(), NodeFault> {
         match &self.server {
             Server::Single(server) => {
                 server.wait_for_sentinels().await;
@@ -132,11 +127,7 @@ impl Route {
             }
             Server::Cluster(cluster) => {
                 let slot = name.map(|name| slot_of(name.as_str().as_bytes()));
-                let found = lookups
-                    .timeout(CONNECT_TIMEOUT, lookups.scope(cluster.server(slot)))
-                    .await;
-                let (address, server) = found
-                    .ok_or_else(|| NodeFault::unreachable("no member of the cluster answers"))??;
+                let (address, server) = cluster.server(slot).await?;
                 cluster
                     .unless_replaced(slot, &address, server.connect())
                     .await?;
