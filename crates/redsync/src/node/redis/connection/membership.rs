@@ -135,6 +135,17 @@ impl Membership {
                 return None;
             }
 
+            // A member that has lost sight of half of the cluster shows only known ids. But so does a
+            // half that was removed, so the URL's hosts get a moment to contradict it.
+            let is_known_half = map
+                .shared_ids(&known)
+                .is_some_and(|ids| 2 * ids == known.len() && ids == map.members.len());
+            let limit = if is_known_half {
+                URL_HOSTS_HEAD_START
+            } else {
+                QUERY_TIMEOUT
+            };
+
             // The addresses of other members may be reused too, so only a familiar map counts there.
             let others = self.all_but(&seeds);
             let of_others = async {
@@ -152,7 +163,7 @@ impl Membership {
                     else => None,
                 }
             };
-            let own = timeout(QUERY_TIMEOUT, own).await.ok()??;
+            let own = timeout(limit, own).await.ok()??;
             (map.shared_ids(&own.members) == Some(0)).then_some(own)
         })
     }
