@@ -80,6 +80,17 @@ struct Attempt {
     task: AbortHandle,
 }
 
+impl Attempt {
+    /// False if the task's runtime has ended.
+    fn is_running(&self) -> bool {
+        self.done.has_changed().is_ok()
+    }
+
+    fn is_in_this_runtime(&self) -> bool {
+        self.runtime == Handle::current().id()
+    }
+}
+
 impl ReconnectingConnection {
     pub(crate) fn new(address: Address, pushes: Arc<Pushes>) -> Self {
         Self::from_dialler(Dialler::new(address, pushes, Arc::default()), true)
@@ -206,20 +217,23 @@ impl ReconnectingConnection {
                     } if Instant::now() < *retry_at => {
                         return Err(fault.clone());
                     }
-                    // If the task's runtime has ended, the sender is gone. If that runtime is
-                    // stalled, the attempt exceeds its limit. Either way, this caller starts a new
-                    // attempt.
+                    // An attempt in another runtime that exceeds its limit may be stalled, so this caller
+                    // starts a new one. An attempt in this runtime ends by its own timeout.
                     State::Connecting {
-                        attempt: Attempt { done, .. },
+                        attempt,
                         failed,
                         since,
                         ..
-                    } if done.has_changed().is_ok() && since.elapsed() < limit() => {
-                        (done.clone(), failed.clone())
+                    } if attempt.is_running()
+                        && (since.elapsed() < limit() || attempt.is_in_this_runtime()) =>
+                    {
+                        (attempt.done.clone(), failed.clone())
                     }
                     // This caller's own attempt is gone too: its runtime is ending and drops new
                     // tasks.
-                    State::Connecting { .. } if has_tried => {
+                    State::Connecting { attempt, .. }
+                        if has_tried && attempt.is_in_this_runtime() =>
+                    {
                         connections.cancel();
                         return Err(NodeFault::unreachable("the runtime is shutting down"));
                     }
