@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 
+use super::exchange::{Exchange, Executing};
 use super::reconnecting::ReconnectingConnection;
 use crate::node::NodeFault;
+use crate::node::overdue::Overdue;
 use crate::node::redis::dialect::client::{Command, Reply};
 use crate::node::redis::dialect::keys::marker_in_slot;
 use crate::node::redis::dialect::replies::unexpected;
@@ -105,17 +107,20 @@ impl Replicas {
             .number(self.needed.into())
             .number(WAIT_TIMEOUT.as_millis() as u64);
 
-        // The server executes them in this order.
-        let write = async {
-            match is_importing {
-                true => self
-                    .server
-                    .shared
-                    .read(self.server.exchange_with_asking(write).await?.0),
-                false => self.server.execute(write).await,
-            }
+        // SAFETY RULE (protocol §10): `WAIT` covers only the writes of its own connection.
+        let connection = self.server.connection().await?;
+        Overdue::check_send()?;
+        let [written, replicas] = if is_importing {
+            let asking = Command::new("ASKING");
+            let [_, replies @ ..] = connection.wire.send_all([&asking, &write, &wait]);
+            replies
+        } else {
+            connection.wire.send_all([&write, &wait])
         };
-        let (written, replicas) = tokio::join!(biased; write, self.server.execute(wait));
+        let shared = &self.server.shared;
+        let read =
+            |reply| Executing::Direct(Exchange::sent(shared, Arc::clone(&connection), reply));
+        let (written, replicas) = tokio::join!(biased; read(written), read(replicas));
         written?;
 
         // The address may lead to another server by now.
