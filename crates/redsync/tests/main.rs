@@ -17,6 +17,7 @@ mod connection {
     mod redis_rs;
     mod sent_once;
     mod silent_clusters;
+    mod slow_shared_connection;
     mod stalled_dials;
     mod tls_settings;
     mod upgrades;

@@ -25,6 +25,8 @@ pub(crate) struct Overdue {
 pub(crate) struct Report {
     pub(crate) has_progress: bool,
     pub(crate) awaits_replicas: bool,
+    /// True if other requests do not wait for this one, so that dropping it never helps them.
+    pub(crate) is_multiplexed: bool,
 }
 
 tokio::task_local! {
@@ -76,6 +78,17 @@ impl Overdue {
         std::future::poll_fn(|context| {
             let _if_polled = ReportOnDrop;
             confirmation.as_mut().poll(context)
+        })
+        .await
+    }
+
+    /// Waits for a `reply` on a program's own connection, and reports that this is multiplexed.
+    #[cfg(feature = "redis-rs")]
+    pub(crate) async fn multiplexed<T>(reply: impl Future<Output = T>) -> T {
+        let mut reply = std::pin::pin!(reply);
+        std::future::poll_fn(|context| {
+            _ = REPORT.try_with(|report| report.borrow_mut().is_multiplexed = true);
+            reply.as_mut().poll(context)
         })
         .await
     }

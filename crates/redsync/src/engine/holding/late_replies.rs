@@ -75,6 +75,7 @@ impl TokenState {
             request,
             patience,
             is_retry: self.lock().renewal.is_failing,
+            is_multiplexed: false,
             waker_key: None,
         };
         if is_kept {
@@ -90,6 +91,8 @@ struct LateReply {
     request: TimedOut<Extended>,
     patience: Patience,
     is_retry: bool,
+    /// True once the node has reported that other requests do not wait for this one.
+    is_multiplexed: bool,
     /// Its registration for the end of the guard.
     waker_key: Option<u64>,
 }
@@ -111,7 +114,7 @@ impl LateReply {
     fn deadline(&self) -> Instant {
         let (engine, TimedOut { index, sent, .. }) = (&self.state.engine, &self.request);
         let limit = *sent + self.patience.limit();
-        if engine.nodes[*index].may_fail_over() {
+        if self.is_multiplexed || engine.nodes[*index].may_fail_over() {
             return limit;
         }
         let silent_since = engine.lateness[*index].last_progress().max(*sent);
@@ -138,6 +141,7 @@ impl LateReply {
             let may_send = state.would_renew_with(self.extension.config.timing.expiry);
             let poll = || self.request.poll(self.patience, may_send, context);
             let (reply, report) = Overdue::with_report(poll);
+            self.is_multiplexed |= report.is_multiplexed;
             if report.has_progress {
                 state.engine.lateness[self.request.index].record_progress(state.engine.clock.now());
             }

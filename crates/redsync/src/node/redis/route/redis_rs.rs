@@ -18,6 +18,7 @@ use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::{AsyncConnectionConfig, PushInfo, PushKind, RedisError, RedisResult, Value};
 
 use self::from_fn::FromFn;
+use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::dialect::client::{Client, Command, Messages, Reply};
 use crate::node::redis::dialect::faults::refused;
@@ -171,10 +172,13 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
     }
 
     async fn send(&self, command: Command) -> Result<Reply, NodeFault> {
-        match &self.source {
-            Source::Fixed(connection) => to_answer(request(connection.clone(), &command).await),
-            Source::Function(function) => function.send(command).await,
-        }
+        let reply = async {
+            match &self.source {
+                Source::Fixed(connection) => to_answer(request(connection.clone(), &command).await),
+                Source::Function(function) => function.send(command).await,
+            }
+        };
+        Overdue::multiplexed(reply).await
     }
 
     /// Subscribes to all channels again if the connection has broken since.
