@@ -11,6 +11,7 @@ mod connection {
     mod credentials;
     mod faults;
     mod from_fn;
+    mod host_names;
     mod hung_server;
     mod one_connection;
     mod own_client;

@@ -5,6 +5,7 @@
 //! in parallel.
 
 use std::collections::{HashSet, VecDeque};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -13,6 +14,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::addresses::Addresses;
 use super::capabilities::Capabilities;
 use super::databases::follow_scripts;
 use super::epoch::{EpochSource, PrimaryEpoch};
@@ -51,6 +53,10 @@ pub(crate) const DIAL_AGAIN: Duration = Duration::from_millis(500);
 /// The first attempt and the latest ones keep running.
 const MAX_PARALLEL_DIALS: usize = 3;
 
+/// The time for a name's other addresses, if its first is useless. After that, the attempt still has time
+/// to report what is wrong with the first.
+const OTHER_ADDRESSES_TIMEOUT: Duration = Duration::from_millis(1_500);
+
 /// Some proxies close the connection at SUBSCRIBE. A single such disconnect may be a coincidence.
 pub(crate) const MAX_FAILED_SUBSCRIPTIONS: u32 = 2;
 
@@ -65,6 +71,8 @@ pub(crate) struct Dialler {
     is_connected: AtomicBool,
     /// The server that the sentinels have named in the latest attempt.
     named_primary: Mutex<Option<HostAndPort>>,
+    /// The address of the last connection that was used, unless that led to a replica.
+    pub(super) used_address: Mutex<Option<SocketAddr>>,
     /// How many subscriptions in a row have broken their connection. Once this reaches
     /// [`MAX_FAILED_SUBSCRIPTIONS`], waiters poll the server.
     pub(crate) failed_subscriptions: AtomicU32,
@@ -83,6 +91,19 @@ pub(crate) struct Dialled {
     pub(crate) connection: Arc<Connection>,
     pub(crate) is_gone: watch::Receiver<bool>,
     pub(crate) server_info: Option<ServerInfo>,
+    /// The address of its server, unless that is a replica that grants no locks.
+    pub(super) primary_address: Option<SocketAddr>,
+}
+
+/// A connection whose server has answered the [`greeting`].
+struct Greeted {
+    established: Established,
+    capabilities: Capabilities,
+    /// `None` if the server refuses INFO.
+    server_info: Option<ServerInfo>,
+    address: Option<SocketAddr>,
+    /// True for a replica, unless it accepts writes and the URL has `failover=off`.
+    grants_no_locks: bool,
 }
 
 impl Dialler {
@@ -97,6 +118,7 @@ impl Dialler {
             awaited_slots: Mutex::default(),
             is_connected: AtomicBool::new(false),
             named_primary: Mutex::default(),
+            used_address: Mutex::default(),
             failed_subscriptions: AtomicU32::new(0),
             last_subscription: Mutex::default(),
             expects_genuine: AtomicBool::new(false),
@@ -243,9 +265,13 @@ impl Dialler {
         better_than: Option<HandshakeMode>,
     ) -> Result<Dialled, NodeFault> {
         let (endpoint, sentinels) = self.find_server().await?;
-        let mut established = self.greet(&endpoint, better_than).await?;
-        let (mut capabilities, mut server_info) =
-            self.read_greeting(&mut established, &endpoint).await?;
+        let Greeted {
+            mut established,
+            mut capabilities,
+            mut server_info,
+            address,
+            grants_no_locks,
+        } = self.greet_first_usable(&endpoint, better_than).await?;
 
         let subscriptions_fail = capabilities.has_pushes
             && self.failed_subscriptions.load(Ordering::Relaxed) >= MAX_FAILED_SUBSCRIPTIONS;
@@ -273,6 +299,7 @@ impl Dialler {
             connection: Arc::new(connection),
             is_gone,
             server_info,
+            primary_address: address.filter(|_| !grants_no_locks),
         })
     }
 
@@ -291,43 +318,88 @@ impl Dialler {
         }
     }
 
-    /// Connects, logs in, and sends the [`greeting`].
-    async fn greet(
+    /// Greets the server at the name's first address. If that is useless, tries the others in their order.
+    async fn greet_first_usable(
         &self,
         endpoint: &Endpoint,
         better_than: Option<HandshakeMode>,
-    ) -> Result<Established, NodeFault> {
-        let handshake = Handshake {
-            endpoint,
-            login: &self.address.login,
-            account: &self.address.account,
-            commands: &greeting(),
-            fallback: Some(&scripts::PROBE.by_source(&[PROBE_KEY])),
-            better_than,
-            on_connected: &|| self.is_connected.store(true, Ordering::Relaxed),
-        };
+    ) -> Result<Greeted, NodeFault> {
+        let mut addresses = Addresses::default();
+        let first = self.greet(endpoint, &addresses, better_than).await;
+        if !self.is_useless(&first, &addresses) {
+            return first;
+        }
 
-        let has_sentinels = matches!(self.address.target, Target::SentinelPrimary(_));
-        handshake.perform().await.map_err(|fault| {
-            if has_sentinels && fault.remedy().is_none() {
-                NodeFault::unreachable_with(&fault.message())
-            } else {
-                fault
+        let search = async {
+            loop {
+                addresses = addresses.others()?;
+                let next = self.greet(endpoint, &addresses, better_than).await;
+                if !self.is_useless(&next, &addresses) {
+                    return addresses.has_reply().then_some(next);
+                }
             }
+        };
+        match tokio::time::timeout(OTHER_ADDRESSES_TIMEOUT, search).await {
+            Ok(Some(next)) if next.is_ok() || first.is_err() => next,
+            _ => first,
+        }
+    }
+
+    /// Returns true if a handshake has found a replica, or an address that closes without any reply.
+    ///
+    /// SAFETY RULE (protocol §5): a port forwarder also closes while its server restarts. So an address
+    /// that this client has used is useless only as a replica. A silent one never is.
+    fn is_useless(&self, greeted: &Result<Greeted, NodeFault>, addresses: &Addresses) -> bool {
+        match greeted {
+            Ok(greeted) => greeted.grants_no_locks,
+            Err(_) => !addresses.has_reply() && addresses.accepted() != *self.used_address.lock(),
+        }
+    }
+
+    /// Connects, logs in, and sends the [`greeting`].
+    #[inline(never)]
+    fn greet<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        addresses: &'a Addresses,
+        better_than: Option<HandshakeMode>,
+    ) -> Cold<'a, Result<Greeted, NodeFault>> {
+        Box::pin(async move {
+            let handshake = Handshake {
+                endpoint,
+                addresses,
+                login: &self.address.login,
+                account: &self.address.account,
+                commands: &greeting(),
+                fallback: Some(&scripts::PROBE.by_source(&[PROBE_KEY])),
+                better_than,
+                on_connected: &|| self.is_connected.store(true, Ordering::Relaxed),
+            };
+
+            let has_sentinels = matches!(self.address.target, Target::SentinelPrimary(_));
+            let established = handshake.perform().await.map_err(|fault| {
+                if has_sentinels && fault.remedy().is_none() {
+                    NodeFault::unreachable_with(&fault.message())
+                } else {
+                    fault
+                }
+            })?;
+            self.read_greeting(established, endpoint, addresses.accepted())
+                .await
         })
     }
 
     /// Reads the replies to the [`greeting`], and tests the server's scripts if those leave a doubt.
-    /// Returns no INFO if the server refuses that command.
     async fn read_greeting(
         &self,
-        established: &mut Established,
+        mut established: Established,
         endpoint: &Endpoint,
-    ) -> Result<(Capabilities, Option<ServerInfo>), NodeFault> {
+        address: Option<SocketAddr>,
+    ) -> Result<Greeted, NodeFault> {
         let account = &self.address.account;
         let (open, mode) = (&mut established.open, established.mode);
 
-        let mut answers = established.answers.drain(..);
+        let mut answers = std::mem::take(&mut established.answers).into_iter();
         let mut info = [const { String::new() }; 3];
         let mut stats = String::new();
         if mode == HandshakeMode::KeysOnly {
@@ -354,12 +426,19 @@ impl Dialler {
         let product = server_info.as_ref().map(|server_info| server_info.product);
         capabilities.has_left_database = follow_scripts(open, product, account).await?;
         let is_replica = server_info.as_ref().is_some_and(ServerInfo::is_replica);
-        *capabilities.was_replica.get_mut() = is_replica && self.address.failover != Failover::Off;
+        let may_use_replica = self.address.failover == Failover::Off;
+        *capabilities.was_replica.get_mut() = is_replica && !may_use_replica;
 
         if !endpoint.is_verified() {
             server_info.get_or_insert_default().warn_unverified();
         }
-        Ok((capabilities, server_info))
+        Ok(Greeted {
+            established,
+            capabilities,
+            server_info,
+            address,
+            grants_no_locks: is_replica && (!may_use_replica || info::is_read_only(&info[1])),
+        })
     }
 
     /// Counts the ways in which a later connection to the same address may be better.

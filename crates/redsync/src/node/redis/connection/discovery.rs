@@ -6,6 +6,9 @@ use std::future::{Future, poll_fn};
 use std::task::Poll;
 use std::time::Duration;
 
+use tokio::time::timeout;
+
+use super::addresses::Addresses;
 use super::handshake::{Established, Handshake, RawConnection};
 use crate::clock::node::Instant;
 use crate::node::NodeFault;
@@ -44,25 +47,56 @@ pub(crate) async fn query_one<const N: usize>(
     (login, account): (&Login, &Account),
     commands: &[Command; N],
 ) -> Option<[Value; N]> {
-    let handshake = plain_handshake(endpoint, (login, account), commands);
-    handshake.perform().await.ok()?.answers.try_into().ok()
+    let established = ask_any_address(endpoint, (login, account), commands, Addresses::default());
+    established.await.ok()?.answers.try_into().ok()
 }
 
-/// Returns a handshake that only logs in and sends `commands`, whose replies the caller needs.
-fn plain_handshake<'a>(
+/// Logs in and sends `commands`. A name may stand for several sentinels or members, and any of them
+/// can answer. So this also asks the other `addresses` if the first is silent, or closes without a reply.
+#[inline(never)]
+fn ask_any_address<'a>(
     endpoint: &'a Endpoint,
     (login, account): (&'a Login, &'a Account),
     commands: &'a [Command],
-) -> Handshake<'a> {
-    Handshake {
-        endpoint,
-        login,
-        account,
-        commands,
-        fallback: None,
-        better_than: None,
-        on_connected: &|| (),
-    }
+    addresses: Addresses,
+) -> Cold<'a, Result<Established, NodeFault>> {
+    Box::pin(async move {
+        let handshake = Handshake {
+            endpoint,
+            addresses: &addresses,
+            login,
+            account,
+            commands,
+            fallback: None,
+            better_than: None,
+            on_connected: &|| (),
+        };
+        let mut first = handshake.perform();
+        let ask_others = |others| ask_any_address(endpoint, (login, account), commands, others);
+
+        let mut others = None;
+        let ended = loop {
+            if let Ok(ended) = timeout(NEXT_ADDRESS_DELAY, &mut first).await {
+                break ended;
+            }
+            others = addresses.others().map(ask_others);
+            if let Some(asking) = &mut others {
+                tokio::select! {
+                    biased;
+                    ended = &mut first => break ended,
+                    asked = asking => return if asked.is_ok() { asked } else { first.await },
+                }
+            }
+        };
+
+        if ended.is_ok() || addresses.has_reply() {
+            return ended;
+        }
+        match others.or_else(|| addresses.others().map(ask_others)) {
+            Some(asking) => asking.await.or(ended),
+            None => ended,
+        }
+    })
 }
 
 /// The unanswered requests of one command to several servers, each with its server's index.
@@ -163,10 +197,10 @@ impl IdleConnections {
                 // After an error, the login may have ended.
                 None | Some((_, Value::Error(_))) => {
                     let commands = std::slice::from_ref(command);
-                    let handshake = plain_handshake(endpoint, (login, account), commands);
+                    let addresses = Addresses::default();
                     let Established {
                         open, mut answers, ..
-                    } = handshake.perform().await?;
+                    } = ask_any_address(endpoint, (login, account), commands, addresses).await?;
                     (open, answers.pop().unwrap_or(Value::Nil))
                 }
                 Some(answered) => answered,
@@ -187,3 +221,6 @@ impl IdleConnections {
 
 /// How long a query waits for slow servers, unless none has replied yet.
 const SLOW_SERVER_WAIT: Duration = Duration::from_millis(500);
+
+/// How long one address of a name may be silent before a query goes to the others too.
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(200);

@@ -8,6 +8,7 @@
 use std::io;
 use std::sync::Arc;
 
+use super::addresses::Addresses;
 use super::stream::{FirstBytes, connect, speaks_tls};
 use crate::node::NodeFault;
 use crate::node::latency::LatencyEstimate;
@@ -27,6 +28,7 @@ use crate::runtime::cold::Cold;
 /// The parameters of a handshake.
 pub(crate) struct Handshake<'a> {
     pub(crate) endpoint: &'a Endpoint,
+    pub(super) addresses: &'a Addresses,
     pub(crate) login: &'a Login,
     pub(crate) account: &'a Account,
     /// They are sent with the login, before its reply. So they must change no data. Redis closes
@@ -112,7 +114,8 @@ impl Handshake<'_> {
                 ),
                 // Redis closes a plain connection to its TLS port.
                 Err(Failure::Closed(_))
-                    if self.better_than.is_none() && speaks_tls(self.endpoint).await =>
+                    if self.better_than.is_none()
+                        && speaks_tls(self.endpoint, self.addresses).await =>
                 {
                     Err(speaks_tls_fault())
                 }
@@ -171,7 +174,7 @@ impl Handshake<'_> {
             self.account.clone()
         };
 
-        let transport = connect(self.endpoint, &first, self.on_connected).await;
+        let transport = connect(self.endpoint, self.addresses, &first, self.on_connected).await;
         let failed = |error: io::Error| {
             Failure::Other(socket_fault(&error, &first.read(), has_tls, account))
         };

@@ -7,7 +7,9 @@
 //! replication, and `lax_servers` for servers that accept writes which they should refuse.
 //! `exchange` is the future of one request. `uptime` shares readings of the uptime. `databases`
 //! handles a server whose scripts ignore `SELECT`. `membership` keeps a client in its own cluster.
+//! `addresses` serves a host name with several addresses.
 
+mod addresses;
 pub(crate) mod capabilities;
 mod databases;
 pub(crate) mod dial;

@@ -358,6 +358,7 @@ impl Shared {
     /// that no request uses the connection before.
     fn record_server(&self, dialled: &Dialled) {
         self.history.record(dialled.server_info.clone());
+        *self.dialler.used_address.lock() = dialled.primary_address;
         let is_genuine = dialled.connection.capabilities.is_genuine;
         self.was_genuine.store(is_genuine, Ordering::Relaxed);
         self.dialler

@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use super::addresses::Addresses;
 use crate::node::latency::LatencyEstimate;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::config::lookups::Lookups;
@@ -28,12 +29,13 @@ use crate::sys;
 /// decrypts them.
 pub(crate) async fn connect(
     endpoint: &Endpoint,
+    addresses: &Addresses,
     first: &FirstBytes,
     on_connected: &(dyn Fn() + Sync),
 ) -> io::Result<Box<dyn Transport>> {
     match endpoint {
         Endpoint::Tcp { host, port } => {
-            let (stream, _) = connect_tcp(host, *port).await?;
+            let (stream, _) = connect_tcp(host, *port, addresses, first).await?;
             on_connected();
             Ok(Box::new(first.record(stream)))
         }
@@ -46,7 +48,7 @@ pub(crate) async fn connect(
             is_announced,
         } => {
             let config = settings.config(*is_announced).await;
-            let (stream, peer) = connect_tcp(host, *port).await?;
+            let (stream, peer) = connect_tcp(host, *port, addresses, first).await?;
             on_connected();
 
             let connector = tokio_rustls::TlsConnector::from(config);
@@ -94,8 +96,8 @@ async fn probe_plaintext(peer: SocketAddr) -> Vec<u8> {
 /// True if the server answers a TLS handshake. Called after it has closed a plain connection
 /// without a reply, as Redis does on its TLS port.
 #[cfg(feature = "tls")]
-pub(crate) async fn speaks_tls(endpoint: &Endpoint) -> bool {
-    let Endpoint::Tcp { host, port } = endpoint else {
+pub(crate) async fn speaks_tls(endpoint: &Endpoint, addresses: &Addresses) -> bool {
+    let Endpoint::Tcp { host, .. } = endpoint else {
         return false;
     };
     let handshake = async {
@@ -105,7 +107,7 @@ pub(crate) async fn speaks_tls(endpoint: &Endpoint) -> bool {
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
 
         // The handshake always fails. Only the first bytes of the answer matter.
-        let stream = first.record(connect_tcp(host, *port).await.ok()?.0);
+        let stream = first.record(open_socket(addresses.accepted()?).await.ok()?);
         let _ = connector.connect(name, stream).await;
 
         // A TLS record begins with its type (alert or handshake) and the major version.
@@ -119,23 +121,36 @@ pub(crate) async fn speaks_tls(endpoint: &Endpoint) -> bool {
 }
 
 #[cfg(not(feature = "tls"))]
-pub(crate) async fn speaks_tls(_: &Endpoint) -> bool {
+pub(crate) async fn speaks_tls(_: &Endpoint, _: &Addresses) -> bool {
     false
 }
 
-/// Connects to the first of the name's addresses that answers, and also returns that address.
-async fn connect_tcp(host: &str, port: u16) -> io::Result<(Socket, SocketAddr)> {
-    let mut addresses = LatencyEstimate::step(resolve(host, port))
-        .await?
-        .take(MAX_ADDRESSES);
+/// Connects to the first of the `addresses` that answers, and also returns that address.
+async fn connect_tcp(
+    host: &str,
+    port: u16,
+    addresses: &Addresses,
+    received: &FirstBytes,
+) -> io::Result<(Socket, SocketAddr)> {
+    let candidates = match addresses.candidates() {
+        Some(candidates) => candidates,
+        None => {
+            let found = LatencyEstimate::step(resolve(host, port)).await?;
+            found.take(MAX_ADDRESSES).collect()
+        }
+    };
+    let Some((first, others)) = candidates.split_first() else {
+        return Err(io::Error::other("no address found for host"));
+    };
 
-    let first = addresses
-        .next()
-        .ok_or_else(|| io::Error::other("no address found for host"))?;
-    let connect = |address| -> Cold<'_, _> {
+    let connect = |&address: &SocketAddr| -> Cold<'static, _> {
         Box::pin(async move { Ok((open_socket(address).await?, address)) })
     };
-    LatencyEstimate::step(first_to_answer(connect(first), addresses.map(connect))).await
+    let others: Vec<_> = others.iter().map(connect).collect();
+    let (socket, address) =
+        LatencyEstimate::step(first_to_answer(connect(first), others.into_iter())).await?;
+    addresses.record_connection(address, candidates, received);
+    Ok((socket, address))
 }
 
 #[cfg(not(feature = "_simulated-network"))]

@@ -1,0 +1,159 @@
+//! A host name has two addresses, which may lead to different servers.
+
+use redsync::Redsync;
+use redsync_testkit::{RedisServer, ms, secs, servers};
+use tokio::time::{Instant, sleep};
+
+use crate::support::network::{Condition, Network, simulate};
+use crate::support::{assert_contains, assert_free, assert_taken, cluster};
+
+#[test]
+fn a_new_client_goes_on_if_the_first_address_closes_without_a_reply() {
+    let servers = servers(3);
+    simulate(async |network| {
+        network.set(&servers[0], Condition::Closing);
+        network.set(&servers[1], Condition::Closing);
+
+        let locks = client(network, &servers, "");
+
+        assert_locks_on(&locks, &servers[2]).await;
+    });
+}
+
+#[test]
+fn a_client_goes_on_if_the_first_address_is_or_becomes_a_replica() {
+    for query in ["", "?failover=on", "?failover=off"] {
+        let servers = servers(2);
+        simulate(async |network| {
+            let old = client(network, &servers, query);
+            assert_locks_on(&old, &servers[0]).await;
+
+            servers[0].command(&["REPLICAOF", "127.0.0.1", &servers[1].port().to_string()]);
+
+            _ = old.mutex("refused").try_lock().await;
+            assert_locks_on(&old, &servers[1]).await;
+            assert_locks_on(&client(network, &servers, query), &servers[1]).await;
+        });
+    }
+}
+
+#[test]
+fn a_client_without_the_failover_guard_stays_with_a_replica_that_accepts_writes() {
+    let primary = RedisServer::start();
+    let writable = RedisServer::builder().config("replica-read-only", "no");
+    let servers = [writable.replica_of(&primary).start(), RedisServer::start()];
+    simulate(async |network| {
+        assert_locks_on(&client(network, &servers, "?failover=off"), &servers[0]).await;
+    });
+}
+
+#[test]
+fn a_client_that_has_used_the_first_address_does_not_go_on_if_that_closes() {
+    let servers = servers(2);
+    simulate(async |network| {
+        let locks = client(network, &servers, "");
+        assert_locks_on(&locks, &servers[0]).await;
+
+        network.set(&servers[0], Condition::Closing);
+
+        for _ in 0..10 {
+            locks.mutex("name").try_lock().await.unwrap_err();
+            sleep(secs(1)).await;
+        }
+        network.heal();
+        assert_locks_on(&locks, &servers[0]).await;
+    });
+}
+
+#[test]
+fn no_client_goes_on_while_the_first_server_is_frozen() {
+    let servers = servers(2);
+    simulate(async |network| {
+        let [holder, old, new] = [(); 3].map(|()| client(network, &servers, ""));
+        let _guard = holder.mutex("name").expiry(secs(60)).lock().await.unwrap();
+        assert_taken(&old.mutex("name")).await;
+
+        network.set(&servers[0], Condition::Frozen);
+        for locks in [&old, &new, &old, &new] {
+            locks.mutex("name").try_lock().await.unwrap_err();
+        }
+        network.heal();
+        sleep(secs(1)).await;
+
+        assert_taken(&old.mutex("name")).await;
+        assert_taken(&new.mutex("name")).await;
+    });
+}
+
+#[test]
+fn a_new_client_starts_at_the_first_address_once_that_works() {
+    let servers = servers(2);
+    simulate(async |network| {
+        network.set(&servers[0], Condition::Closing);
+        let old = client(network, &servers, "");
+        assert_locks_on(&old, &servers[1]).await;
+
+        network.heal();
+        network.set_open(&servers[1], Condition::Closing);
+        sleep(ms(10)).await;
+
+        assert_locks_on(&client(network, &servers, ""), &servers[0]).await;
+        assert_locks_on(&old, &servers[0]).await;
+    });
+}
+
+#[test]
+fn the_error_is_that_of_the_first_address_if_the_second_is_no_better() {
+    let primary = RedisServer::start();
+    let servers = [RedisServer::builder().replica_of(&primary).start(), primary];
+    for second in [Condition::Refusing, Condition::Frozen, Condition::Silent] {
+        for (first, cause) in [
+            (Condition::HEALTHY, "replica"),
+            (Condition::Closing, "closed"),
+        ] {
+            simulate(async |network| {
+                network.set(&servers[0], first);
+                network.set(&servers[1], second);
+                let (locks, began) = (client(network, &servers, ""), Instant::now());
+
+                let error = locks.mutex("name").timeout_factor(0.25).try_lock().await;
+
+                assert_contains(&error.unwrap_err(), &[cause]);
+                assert!(began.elapsed() < secs(4), "{:?}", began.elapsed());
+            });
+        }
+    }
+}
+
+#[test]
+fn the_name_of_sentinels_or_of_a_cluster_leads_past_a_server_that_is_frozen_or_closes() {
+    let (useless, primary, member) = (RedisServer::start(), RedisServer::start(), cluster());
+    member.command(&["CONFIG", "SET", "cluster-announce-ip", "127.0.0.1"]);
+    let sentinel = RedisServer::builder().sentinel_of("127.0.0.1", primary.port());
+    let sentinel = sentinel.start();
+    for (url, second) in [
+        ("redis+sentinel://localhost/main", &sentinel),
+        ("redis+cluster://localhost", &member),
+    ] {
+        for condition in [Condition::Frozen, Condition::Closing] {
+            simulate(async |network| {
+                network.set_localhost(&[&useless, second]);
+                network.set(&useless, condition);
+
+                assert_free(&network.client(url).mutex("name")).await;
+            });
+        }
+    }
+}
+
+/// Returns a client of a name with one address for each of `servers`.
+fn client(network: &Network, servers: &[RedisServer], query: &str) -> Redsync {
+    network.set_localhost(&servers.iter().collect::<Vec<_>>());
+    network.client(&format!("redis://localhost{query}"))
+}
+
+async fn assert_locks_on(locks: &Redsync, server: &RedisServer) {
+    let guard = locks.mutex("free").lock_now().await.unwrap();
+    assert_eq!(server.get("free").as_deref(), Some(guard.token().as_str()));
+    guard.unlock().await.unwrap();
+}
