@@ -32,6 +32,7 @@ mod failover {
     mod restarted_single_server;
     mod stable_address;
     mod unconfirmed_grants;
+    mod unguarded;
 }
 
 mod fencing {

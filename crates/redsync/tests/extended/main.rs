@@ -23,7 +23,6 @@ mod failover {
     mod planned;
     mod resharding;
     mod sentinels;
-    mod unguarded;
 }
 
 mod fencing {

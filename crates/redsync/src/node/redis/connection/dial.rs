@@ -22,6 +22,7 @@ use super::handshake::{Established, Handshake, HandshakeMode, RawConnection};
 use super::membership::Membership;
 use super::open::Connection;
 use super::predecessor::Predecessors;
+use super::reconnecting::Follower;
 use super::sentinel::Sentinels;
 use crate::clock::node::Instant;
 use crate::node::fault::is_transient;
@@ -70,7 +71,7 @@ pub(crate) struct Dialler {
     /// True if the server has accepted a connection during the current attempt.
     is_connected: AtomicBool,
     /// The server that the sentinels have named in the latest attempt.
-    named_primary: Mutex<Option<HostAndPort>>,
+    pub(super) named_primary: Mutex<Option<HostAndPort>>,
     /// The address of the last connection that was used, unless that led to a replica.
     pub(super) used_address: Mutex<Option<SocketAddr>>,
     /// How many subscriptions in a row have broken their connection. Once this reaches
@@ -257,14 +258,29 @@ impl Dialler {
         self: Arc<Self>,
         better_than: Option<HandshakeMode>,
     ) -> Cold<'static, Result<Dialled, NodeFault>> {
-        Box::pin(self.open(better_than))
+        Box::pin(async move {
+            let (endpoint, sentinels) = self.find_server().await?;
+            self.open_at(endpoint, sentinels, better_than).await
+        })
+    }
+
+    /// Connects to `endpoint`. The failover guard needs the `sentinels` that have named it.
+    #[inline(never)]
+    pub(super) fn open_at(
+        &self,
+        endpoint: Endpoint,
+        sentinels: Option<Sentinels>,
+        better_than: Option<HandshakeMode>,
+    ) -> Cold<'_, Result<Dialled, NodeFault>> {
+        Box::pin(self.open(endpoint, sentinels, better_than))
     }
 
     async fn open(
-        self: Arc<Self>,
+        &self,
+        endpoint: Endpoint,
+        sentinels: Option<Sentinels>,
         better_than: Option<HandshakeMode>,
     ) -> Result<Dialled, NodeFault> {
-        let (endpoint, sentinels) = self.find_server().await?;
         let Greeted {
             mut established,
             mut capabilities,
@@ -285,8 +301,10 @@ impl Dialler {
 
         let (mut connection, is_gone) = self.start_driver(established, capabilities);
         match self.address.failover {
-            Failover::Never => {}
-            Failover::Off => connection.unguarded_sentinels = sentinels.map(Arc::new),
+            Failover::Off if matches!(self.address.target, Target::SentinelPrimary(_)) => {
+                connection.follower = endpoint.host_and_port().map(Follower::new).map(Arc::new);
+            }
+            Failover::Never | Failover::Off => {}
             Failover::Possible(cut_off) => {
                 let opening =
                     self.open_epoch(&connection, endpoint, &mut server_info, sentinels, cut_off);

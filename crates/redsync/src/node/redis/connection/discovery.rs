@@ -168,10 +168,6 @@ pub(crate) fn most_useful_fault(answers: Replies) -> Option<NodeFault> {
 pub(crate) struct IdleConnections(Mutex<Vec<RawConnection>>);
 
 impl IdleConnections {
-    pub(super) fn close(&self) {
-        self.0.lock().clear();
-    }
-
     #[inline(never)]
     fn request<'a>(
         &'a self,

@@ -12,8 +12,8 @@ use tokio::task::AbortHandle;
 use super::capabilities::Capabilities;
 use super::epoch::PrimaryEpoch;
 use super::promotion::OldestMarker;
+use super::reconnecting::Follower;
 use super::replicas::Rounds;
-use super::sentinel::Sentinels;
 use super::silence::Silence;
 use crate::clock::node::{Instant, NodeClock};
 use crate::node::fault::is_transient;
@@ -41,7 +41,7 @@ pub(crate) struct Connection {
     /// Present if the server may fail over.
     pub(crate) epoch: Option<PrimaryEpoch>,
     /// Present if sentinels name the server, and the URL has `failover=off`.
-    pub(super) unguarded_sentinels: Option<Arc<Sentinels>>,
+    pub(super) follower: Option<Arc<Follower>>,
     pub(super) oldest_marker: OldestMarker,
     /// Used only on a connection for `WAIT`.
     pub(super) rounds: Rounds,
@@ -78,7 +78,7 @@ impl Connection {
             preloaded: Default::default(),
             has_recalled: AtomicBool::new(false),
             epoch: None,
-            unguarded_sentinels: None,
+            follower: None,
             oldest_marker: OldestMarker::new(),
             rounds: Rounds::default(),
             since: Instant::now(),

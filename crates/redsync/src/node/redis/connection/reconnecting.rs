@@ -1,6 +1,7 @@
 //! Keeps one connection to a server open, and opens a new one when it is gone. `connections` has
 //! the rules, `replacement` reports a connection's faults to them, and `upgrade` looks for a better
-//! connection. `server_info` says what is known of the server, and `requests` sends the requests.
+//! connection. `unguarded` follows the sentinels if the failover guard is off. `server_info` says what
+//! is known of the server, and `requests` sends the requests.
 //!
 //! All requests share one multiplexed connection. One task connects at a time. Callers wait for it
 //! before their deadlines begin, and fail fast while the server is known to be down.
@@ -8,6 +9,7 @@
 mod connections;
 mod replacement;
 mod server_info;
+mod unguarded;
 mod upgrade;
 
 use std::fmt;
@@ -21,6 +23,7 @@ use tokio::task::AbortHandle;
 
 use self::connections::{Connections, State};
 pub(crate) use self::replacement::{DEMOTED, LOGGED_OUT, SUBSCRIBED};
+pub(crate) use self::unguarded::Follower;
 use super::capabilities::Capabilities;
 use super::dial::{DIAL_AGAIN, Dialled, Dialler};
 use super::membership::Membership;

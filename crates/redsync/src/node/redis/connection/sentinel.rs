@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::discovery::{IdleConnections, Query, Replies, most_useful_fault};
@@ -71,7 +71,6 @@ impl SentinelPrimary {
                         connections,
                         server: named,
                         status: watch::Sender::new(status),
-                        requests: Notify::new(),
                     };
                     Ok((server, sentinels))
                 }
@@ -116,14 +115,14 @@ impl SentinelPrimary {
         }
     }
 
-    fn command(&self) -> Command {
+    pub(super) fn command(&self) -> Command {
         Command::new("SENTINEL")
             .arg("GET-MASTER-ADDR-BY-NAME")
             .arg(&self.primary)
     }
 
     /// Returns the answer that more than half of all sentinels gave.
-    fn majority_answer(&self, answers: &Replies) -> Option<Named> {
+    pub(super) fn majority_answer(&self, answers: &Replies) -> Option<Named> {
         let (named, votes) = most_named(answers)?;
         (votes >= Quorum::majority_of(self.sentinels.len())).then_some(named)
     }
@@ -140,8 +139,6 @@ pub(crate) struct Sentinels {
     /// The server to which the connection leads.
     server: Named,
     status: watch::Sender<Status>,
-    /// Notified at each request, for [`until_replaced`](Self::until_replaced).
-    pub(super) requests: Notify,
 }
 
 #[derive(Clone, Copy)]
@@ -247,43 +244,6 @@ impl Sentinels {
         })
     }
 
-    /// Returns when most sentinels name another server. This serves `failover=off`, where no request
-    /// waits for them.
-    ///
-    /// The polls go on for a few seconds after each request, because the sentinels need that long to
-    /// agree. Otherwise a holder could send two renewals to the former primary. An idle client keeps no
-    /// connection to them.
-    #[inline(never)]
-    pub(super) fn until_replaced(&self) -> Cold<'_, ()> {
-        Box::pin(async move {
-            let (watched, command) = (&self.watched, self.watched.command());
-            let login = (&watched.login, &watched.account);
-            let named = |answers: &Replies| watched.majority_answer(answers).flatten();
-            let disconnect = || self.connections.iter().for_each(IdleConnections::close);
-            disconnect();
-            sleep(POLL_INTERVAL).await;
-            loop {
-                if timeout(Duration::ZERO, self.requests.notified())
-                    .await
-                    .is_err()
-                {
-                    disconnect();
-                    self.requests.notified().await;
-                }
-                for _ in 0..POLLS_AFTER_REQUEST {
-                    let mut query =
-                        Query::new(&self.connections, &watched.sentinels, login, &command);
-                    let answers = timeout(CONNECT_TIMEOUT, query.until(|it| named(it).is_some()));
-                    let named = named(&answers.await.unwrap_or_default());
-                    if named.is_some() && named != self.server {
-                        return;
-                    }
-                    _ = tokio::join!(sleep(POLL_INTERVAL), timeout(POLL_INTERVAL, query.finish()));
-                }
-            }
-        })
-    }
-
     fn record_agreement(&self, polled_at: Instant, answers: &Replies) {
         if self.watched.majority_answer(answers).as_ref() == Some(&self.server) {
             self.status
@@ -383,9 +343,7 @@ enum Verdict {
 }
 
 /// The shortest interval between two polls.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-const POLLS_AFTER_REQUEST: u32 = 4;
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How old the sentinels' confirmation may be when the server's reply arrives. A busy client polls
 /// more often than that, and never waits.
@@ -397,7 +355,7 @@ pub(crate) const LEFT_WITHIN: Duration = Duration::from_secs(3);
 
 /// How old the confirmation may be when a request begins, so that it is still [`RECENT`] when the
 /// reply arrives.
-const FRESH: Duration = Duration::from_millis(1_500);
+pub(super) const FRESH: Duration = Duration::from_millis(1_500);
 
 /// How long requests wait for the sentinels, from the start of a poll.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_millis(200);

@@ -11,6 +11,7 @@ use tokio::runtime;
 
 use super::Shared;
 use super::connections::{Reason, State};
+use super::unguarded::follow_sentinels;
 use super::upgrade::upgrade_when_needed;
 use crate::clock::node::{Instant, NodeClock};
 use crate::node::NodeFault;
@@ -34,8 +35,8 @@ impl Shared {
     ) -> Result<Value, NodeFault> {
         match reply {
             Ok(value) => {
-                if let Some(sentinels) = &connection.unguarded_sentinels {
-                    sentinels.requests.notify_one();
+                if let Some(follower) = &connection.follower {
+                    follower.activity.notify_one();
                 }
                 if connection.silence.record_reply(since) {
                     self.take_back(connection);
@@ -164,17 +165,13 @@ impl Shared {
             connection: Arc::downgrade(&connection),
         };
         let upgrade = upgrade_when_needed(self, &connection);
-        let sentinels = connection.unguarded_sentinels.clone();
+        let follow = follow_sentinels(self, &connection);
         cold::spawn(async move {
-            let replaced = async {
-                sentinels?.until_replaced().await;
-                Some(())
-            };
             // An error means that the connection's driver was dropped, as it is with its runtime.
             let must_go = tokio::select! {
                 biased;
                 gone = is_gone.wait_for(|gone| *gone) => gone.is_ok(),
-                Some(()) = replaced => true,
+                Some(()) = follow => false,
                 Some(()) = upgrade => false,
             };
             if let Some((shared, connection)) = end.upgrade().filter(|_| must_go) {

@@ -128,7 +128,7 @@ impl Shared {
     }
 
     /// Returns false if `old` is no longer in use. Nothing is recorded of `new` then.
-    fn switch(self: &Arc<Self>, old: &Arc<Connection>, new: Dialled) -> bool {
+    pub(super) fn switch(self: &Arc<Self>, old: &Arc<Connection>, new: Dialled) -> bool {
         let mut connections = self.connections.lock();
         if !connections.upgrade(old, &new.connection, Instant::now()) {
             return false;
