@@ -169,12 +169,36 @@ impl Engine {
         limit: TryLimit,
     ) -> Result<bool, Error> {
         if self.is_connected(Some(&settings.name)) {
+            if self.nodes.iter().any(|it| it.checking_primary().is_some()) {
+                self.await_primaries(limit).await;
+            }
             return Ok(true);
         }
 
         self.connect_within(settings, limit).await?;
         // The client may only have waited for the sentinels, and kept an old connection.
         Ok(self.may_fail_over() && self.is_connected(Some(&settings.name)))
+    }
+
+    /// Waits until a majority of the nodes knows its primary. Leaves half of the time before the `limit`
+    /// to the attempt.
+    #[inline(never)]
+    fn await_primaries(&self, limit: TryLimit) -> Cold<'_, ()> {
+        let nodes = self.nodes.iter();
+        let mut checks: Vec<_> = nodes.filter_map(|it| it.checking_primary()).collect();
+        let end = limit.end().map(|end| {
+            let now = self.clock.now();
+            now + end.saturating_since(now) / 2
+        });
+        let enough = poll_fn(move |context| {
+            checks.retain_mut(|check| check.as_mut().poll(context).is_pending());
+            if checks.len() <= self.quorum.tolerated() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        });
+        Box::pin(async move { _ = self.timeout_at(end, enough).await })
     }
 
     /// Returns true if the request sent at `sent` failed with `error` because its connections were

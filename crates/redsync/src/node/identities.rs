@@ -190,6 +190,10 @@ impl Node for Voter {
         self.node.connecting(name)
     }
 
+    fn checking_primary(&self) -> Option<Answer<'_, ()>> {
+        self.node.checking_primary()
+    }
+
     fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
         self.node.uptime(name)
     }

@@ -152,6 +152,7 @@ pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, NodeFault>> + Sen
 /// | `server_run`, which is hidden: `self.inner.server_run()` | **On a single server, a waiter does not notice a restart,** and may get a lock that is held. |
 /// | [`connecting`](Node::connecting) | Connecting counts against the timeout of a request. |
 /// | `recall`, which is hidden: `self.inner.recall(name, token, succession, age)` | An attempt that fails on a hung server can leave its lock taken for one expiry. |
+/// | `checking_primary`, which is hidden: `self.inner.checking_primary()` | With Sentinel and `failover=off`, an idle client may get its next lock from a former primary. |
 /// | [`offer`](Node::offer), [`holders`](Node::holders) | Semaphores are slower. |
 ///
 /// Put `#[deny(clippy::missing_trait_methods)]` on the wrapper's `impl Node`, so that Clippy reports
@@ -307,6 +308,14 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     #[doc(hidden)]
     fn recall(&self, name: &LockName, token: &Token, succession: Succession, age: Duration) {
         let _ = (name, token, succession, age);
+    }
+
+    /// Returns a future that ends when the node has checked which server is its primary, if a new lock
+    /// should wait for that. It has a timeout of its own. A caller with little time stops waiting, and
+    /// sends its request anyway.
+    #[doc(hidden)]
+    fn checking_primary(&self) -> Option<Answer<'_, ()>> {
+        None
     }
 
     /// Returns the run of the server that the node last connected to, without a request. `None` if

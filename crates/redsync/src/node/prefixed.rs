@@ -174,6 +174,10 @@ impl Node for Prefixed {
         }))
     }
 
+    fn checking_primary(&self) -> Option<Answer<'_, ()>> {
+        self.node.checking_primary()
+    }
+
     fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
         Box::pin(async move { self.node.uptime(&self.key(name)?).await })
     }

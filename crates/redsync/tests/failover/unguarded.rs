@@ -87,6 +87,88 @@ fn a_holder_stays_with_its_primary_if_the_sentinels_name_a_server_that_is_none()
     }
 }
 
+#[test]
+fn an_idle_client_takes_its_next_lock_on_the_new_primary() {
+    let watched = Watched::start();
+    let (old, new) = (&watched.servers[0], &watched.servers[1]);
+    for kind in ["try", "wait", "all", "semaphore", "once", "prefix"] {
+        simulate(async |network| {
+            watched.name(3, 0);
+            let mut locks = watched.client(network);
+            if kind == "prefix" {
+                let builder = network.builder().restart_guard(false).prefix("app:");
+                locks = builder.urls([watched.url()]).build().unwrap();
+            }
+            locks.mutex("earlier").held().await.unlock().await.unwrap();
+            sleep(secs(60)).await;
+            for sentinel in &watched.sentinels {
+                network.set(sentinel, Condition::RoundTrip(ms(30)));
+            }
+            network.set(new, Condition::RoundTrip(ms(150)));
+
+            watched.name(3, 1);
+            let writes = old.command_count("set");
+            match kind {
+                "wait" => drop(locks.mutex(kind).wait(secs(5)).held().await),
+                "all" => drop(locks.lock_all(["a", "b"]).held().await),
+                "semaphore" => drop(locks.semaphore(kind, 2).held().await),
+                "once" => drop(locks.once(kind, secs(60)).begin().await.unwrap().unwrap()),
+                _ => drop(locks.mutex(kind).lock_now().await.unwrap()),
+            }
+
+            assert_eq!(old.command_count("set"), writes, "{kind}");
+        });
+    }
+}
+
+#[test]
+fn hung_sentinels_delay_only_the_first_lock_after_an_idle_period_and_only_briefly() {
+    let watched = Watched::start();
+    simulate(async |network| {
+        let locks = watched.client(network);
+        let mutex = locks.mutex("name");
+        let held = locks.mutex("held").expiry(secs(600)).held().await;
+        for sentinel in &watched.sentinels {
+            network.set(sentinel, Condition::Frozen);
+        }
+
+        sleep(secs(60)).await;
+        let began = Instant::now();
+        held.extend().await.unwrap();
+        sleep(secs(60)).await;
+        held.unlock().await.unwrap();
+        assert!(began.elapsed() < secs(60) + ms(20));
+
+        sleep(secs(60)).await;
+        let short = mutex.clone().wait(ms(100));
+        short.lock().await.unwrap().unlock().await.unwrap();
+
+        sleep(secs(60)).await;
+        for round in 0..100 {
+            let began = Instant::now();
+            mutex.lock_now().await.unwrap().unlock().await.unwrap();
+            let limit = if round == 0 { ms(220) } else { ms(20) };
+            assert!(began.elapsed() < limit, "{round}: {:?}", began.elapsed());
+            sleep(ms(700)).await;
+        }
+    });
+}
+
+#[test]
+fn a_new_lock_stays_with_its_primary_if_the_dial_to_the_named_server_fails() {
+    let watched = Watched::start();
+    simulate(async |network| {
+        let locks = watched.client(network);
+        watched.granting(&locks).await;
+        sleep(secs(60)).await;
+        network.set(&watched.servers[1], Condition::Silent);
+
+        watched.name(3, 1);
+
+        assert_eq!(watched.granting(&locks).await, 0);
+    });
+}
+
 /// Two primaries, and three sentinels that name the first.
 struct Watched {
     servers: Vec<RedisServer>,

@@ -210,6 +210,10 @@ impl Node for RedisNode {
         Some(Box::pin(connect(&self.route, name)))
     }
 
+    fn checking_primary(&self) -> Option<Answer<'_, ()>> {
+        self.route.single()?.checking_primary()
+    }
+
     fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
         // This is called for each grant, so the usual case needs no round trip and only a small
         // allocation.
