@@ -13,8 +13,10 @@ use redis::{Cmd, Pipeline, RedisFuture, Value};
 use redsync::Redsync;
 use redsync::clock::TokioClock;
 use redsync::redis::{Client, Command, RedisNode, RedisRs};
-use redsync_testkit::{ms, secs};
+use redsync_testkit::{RedisServer, ms, secs};
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::support::soon;
 
 /// The number of each connection that has got a command other than PING, with the command.
 type Log = Arc<Mutex<Vec<(usize, String)>>>;
@@ -142,6 +144,33 @@ async fn waiting_commands_share_one_call_and_keep_their_order() {
 
     assert!(first.await.is_ok() && !sent.contains(&false));
     assert_eq!(pool.log(), format!("0 FIRST, 0 {}", verbs.join(", 0 ")));
+}
+
+#[tokio::test]
+async fn more_waiting_commands_than_a_real_connection_buffers_keep_their_order() {
+    let server = RedisServer::start();
+    let real = redis::Client::open(server.url()).unwrap();
+    let client = RedisRs::from_fn("real", move || {
+        let real = real.clone();
+        let config = redis::AsyncConnectionConfig::new().set_response_timeout(None);
+        async move {
+            real.get_multiplexed_async_connection_with_config(&config.set_connection_timeout(None))
+                .await
+        }
+    });
+    let numbers: Vec<_> = (0..200).map(|number| number.to_string()).collect();
+    let push = |number| client.execute(Command::new("RPUSH").arg("list").arg(number));
+    let mut pushes: Vec<_> = numbers.iter().map(push).collect();
+    for push in &mut pushes {
+        assert!(push.now_or_never().is_none());
+    }
+
+    for push in pushes.into_iter().rev() {
+        soon(push).await.unwrap();
+    }
+
+    let list = server.command(&["LRANGE", "list", "0", "-1"]);
+    assert!(list.array().iter().map(|it| it.text()).eq(&numbers));
 }
 
 #[tokio::test(start_paused = true)]

@@ -125,7 +125,11 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
     ///
     /// It calls `connect` at the first request. It calls it again after the connection has broken, has
     /// answered `READONLY`, or has had requests and no reply for 2 s. The request that finds this out
-    /// fails, because no command is sent twice.
+    /// fails, because no command is sent twice. If a server hangs for longer, an attempt to lock may
+    /// still reach it afterwards, and its key then stays for one expiry.
+    ///
+    /// The redis crate ends each request after 500 ms by default. For a slower server, create the
+    /// connections with `set_response_timeout(None)`.
     ///
     /// One call runs at a time, in a task of its own, and at most ten begin in a second. A call that
     /// takes longer than 10 s is dropped.

@@ -16,7 +16,7 @@ use redis::{RedisResult, Value};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::coop::unconstrained;
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{request, to_answer};
@@ -140,13 +140,12 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> FromFn<C> {
         self.connections
             .fetch_add(connected.is_ok().into(), Relaxed);
 
-        // With tokio's budget, a first poll might not send its command.
-        unconstrained(async {
-            while let Some(waiter) = self.next_waiter(&mut queue, &connected) {
-                waiter.serve(&connected);
-            }
-        })
-        .await;
+        while let Some(waiter) = self.next_waiter(&mut queue, &connected) {
+            waiter.serve(&connected);
+            // A first poll sends its command only while the connection's buffer has room, and while
+            // this task has some of tokio's budget left.
+            yield_now().await;
+        }
     }
 
     /// Returns the next waiter. If there is none, it ends the call in the same step, so that no
