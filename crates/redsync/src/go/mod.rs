@@ -68,7 +68,7 @@
 //! | `NoQuorum` lists the servers in the order of their replies. | It lists them by index. |
 //! | `Extend` and `Unlock` ask every server. | A server that is known to lack the key is not asked, and counts as refusing. |
 //! | A failed `Unlock` can be repeated. | `unlock` ends the hold whatever its result, and the client removes the remaining keys in the background. |
-//! | `Extend` succeeds whenever the keys are still there. | Once the client's own clock says that the lock has ended, `extend` returns `Taken`. |
+//! | `Extend` and `Unlock` succeed whenever the keys are still there. | Once the client's own clock says that the lock has ended, both return `Taken`. |
 
 mod error;
 mod mutex;
@@ -107,7 +107,8 @@ impl Redsync {
     ///
     /// # Errors
     ///
-    /// [`Error::Other`] if there is no pool, a URL is invalid, or a server is listed twice.
+    /// [`Error::Other`] if there is no pool, a URL is invalid, or two pools have the same name. If
+    /// two different names lead to one server, that server has only one vote.
     #[doc(alias = "New")]
     pub fn new(pools: impl IntoIterator<Item = impl Pool>) -> Result<Self, Error> {
         let mut builder = crate::Redsync::builder();
@@ -115,6 +116,10 @@ impl Redsync {
             builder = pool.add_to(builder);
         }
         let client = builder.build().map_err(Error::Other)?;
+        if let Some(identities) = &client.engine.identities {
+            // Each server's first request also asks for its identity.
+            identities.suspend_unknown();
+        }
 
         // Go has no restart guard. But the pause after a failover depends on it.
         let restart_guard = if client.engine.may_fail_over() {

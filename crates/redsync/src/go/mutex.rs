@@ -126,6 +126,9 @@ impl Mutex {
                 Some(delay) => delay(acquiring.tries),
                 None => DEFAULT_DELAY,
             };
+            if delay.is_zero() {
+                tokio::task::yield_now().await;
+            }
             if let Err(shutdown) = engine.pause_until(engine.clock.now() + delay).await {
                 break Err(shutdown);
             }

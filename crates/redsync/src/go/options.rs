@@ -33,7 +33,7 @@ impl MutexOption {
         Self(Arc::new(function))
     }
 
-    /// Applies this option to `mutex`, for its later calls.
+    /// Applies this option to `mutex`, for its next `lock`. A new expiry also applies to `extend`.
     #[doc(alias = "Apply")]
     pub fn apply(&self, mutex: &mut Mutex) {
         (self.0)(mutex);

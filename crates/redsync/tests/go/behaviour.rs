@@ -22,6 +22,28 @@ fn long() -> [MutexOption; 2] {
     [go::set_expiry(secs(600)), go::set_tries(1)]
 }
 
+#[tokio::test]
+async fn a_server_with_two_names_has_one_vote() {
+    let servers = servers(2);
+    servers[1].set(NAME, "5f1c@other:1", Some(600_000));
+    let alias = format!("redis://localhost:{}", servers[0].port());
+    let redsync = Redsync::new([servers[0].url(), alias, servers[1].url()]).unwrap();
+
+    redsync.new_mutex(NAME, long()).lock().await.unwrap_err();
+}
+
+#[tokio::test]
+async fn tries_without_a_delay_let_other_tasks_run() {
+    let redsync = Redsync::new(["memory:"]).unwrap();
+    let mut holder = redsync.new_mutex(NAME, long());
+    holder.lock().await.unwrap();
+    let mut next = redsync.new_mutex(NAME, [go::set_tries(5), go::set_retry_delay(ms(0))]);
+
+    let (locked, unlocked) = tokio::join!(biased; next.lock(), holder.unlock());
+
+    locked.and(unlocked).unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn by_default_it_tries_32_times_500_ms_apart() {
     let (nodes, redsync) = scripted_client(1);
