@@ -9,10 +9,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use crate::support::delayed_node::settle;
+use crate::support::network::simulate;
 use crate::support::timing::{RENEWED, await_renewals, lost_on_time};
 use crate::support::{
-    DEADLINE, Held, assert_contains, assert_matches, connect, connect_to, driven, soon,
-    wait_until_empty,
+    DEADLINE, Held, assert_contains, assert_matches, connect, driven, soon, wait_until_empty,
 };
 use redsync::clock::{Clock, DrivenClock, Instant, SystemClock};
 use redsync::{Error, ErrorKind, Guard, Lost, NodeError, Redsync};
@@ -208,32 +208,33 @@ async fn on_lost_names_the_new_holder() {
     assert_contains(&hook, &["lock \"name\" was lost", "held by other:1"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn each_of_300_concurrent_losses_has_its_cause() {
+#[test]
+fn each_of_300_concurrent_losses_has_its_cause() {
     let server = RedisServer::start();
-    let redsync = connect_to(&server).await;
     let reported: Arc<Mutex<Vec<String>>> = Arc::default();
-    let mut guards = Vec::new();
-    for number in 0..300 {
-        let reported = Arc::clone(&reported);
-        let mutex = redsync.mutex(number.to_string()).expiry(secs(3));
-        let mutex = mutex.on_lost(move |lost| reported.lock().unwrap().push(lost.to_string()));
-        guards.push(mutex.held().await);
-    }
-    for guard in &guards {
-        server.set(guard.name().as_str(), "5f1c@other:1", Some(60_000));
-    }
+    simulate(async |network| {
+        let redsync = network.client(&server.url());
+        let mut guards = Vec::new();
+        for number in 0..300 {
+            let reported = Arc::clone(&reported);
+            let mutex = redsync.mutex(number.to_string()).expiry(secs(3));
+            let mutex = mutex.on_lost(move |lost| reported.lock().unwrap().push(lost.to_string()));
+            guards.push(mutex.held().await);
+        }
+        for guard in &guards {
+            server.set(guard.name().as_str(), "5f1c@other:1", Some(60_000));
+        }
 
-    wait_until("on_lost is called for every guard", DEADLINE, || {
-        reported.lock().unwrap().len() == guards.len()
+        tokio::time::sleep(secs(3)).await;
     });
 
     let reported = reported.lock().unwrap();
+    assert_eq!(reported.len(), 300);
     let without = reported
         .iter()
         .filter(|reported| reported.contains("its time ran out"))
         .count();
-    assert_eq!(without, 0, "losses without a cause, of {}", guards.len());
+    assert_eq!(without, 0, "losses without a cause");
 }
 
 /// The names of the locks for which `on_lost` was called.
