@@ -63,9 +63,12 @@ pools!([] &str, [] &&str, [] String, [] &String => |self, builder| builder.urls(
 pools!([N: Node] N, [N: Node] Arc<N>, [] Arc<dyn Node> => |self, builder| builder.nodes(self));
 
 #[cfg(feature = "redis-rs")]
-pools!([] redis::Client, [] &redis::Client => |self, builder| {
+pools!([] redis::Client => |self, builder| {
     use crate::node::redis::RedisNode;
     use crate::node::redis::route::redis_rs::RedisRs;
 
-    builder.nodes(RedisNode::with_client(RedisRs::from_client(self.to_owned())))
+    builder.nodes(RedisNode::with_client(RedisRs::from_client(self)))
 });
+
+#[cfg(feature = "redis-rs")]
+pools!([] &redis::Client => |self, builder| self.clone().add_to(builder));
