@@ -8,18 +8,20 @@ use std::error::Error;
 use std::process::Command;
 use std::{env, fs};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
+use redsync::inspect::Search;
 use redsync::{LockOptions, Redsync, go};
-use redsync_testkit::{RedisServer, servers};
+use redsync_testkit::{Cluster, RedisServer, secs, servers, temporary_directory};
 use serde_json::json;
 
 use crate::bare::Bare;
 use crate::command::succeed;
+use crate::guarded::{Guard, Guarded};
 use crate::report::Report;
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Fail if a ratio is larger
+    /// Fail if a ratio without the failover guard is larger, or if a count with it exceeds its own limit
     #[arg(long, value_name = "RATIO")]
     at_most: Option<f64>,
 }
@@ -39,48 +41,100 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         "cost",
         "instructions and allocations of a pair, beside the bare redis crate",
     )?;
-    let (servers, mut worst) = (servers(3), 0.0_f64);
+    let servers = servers(3);
+    let urls: Vec<_> = servers.iter().map(RedisServer::url).collect();
     // Waits for the restart guard.
-    Redsync::connect(servers.iter().map(RedisServer::url))
+    Redsync::connect(&urls)
         .await?
         .mutex("x")
-        .lock()
-        .await?
-        .unlock()
+        .run(async {})
         .await?;
-    for (contestant, nodes) in [("redsync", 1), ("redsync", 3), ("go", 1)] {
-        let (ours, floor) = (
-            of_a_pair(contestant, &servers[..nodes])?,
-            of_a_pair("floor", &servers[..nodes])?,
-        );
-        for ((what, ours), floor) in ["instructions", "allocations"]
-            .into_iter()
-            .zip(ours)
-            .zip(floor)
-        {
-            worst = worst.max(ours / floor);
+
+    let mut too_costly = Vec::new();
+    let mut add_rows = |client: &str, nodes, ours: [f64; 2], floor: [f64; 2], most: [f64; 2]| {
+        for (at, what) in ["instructions", "allocations"].into_iter().enumerate() {
+            let ratio = ours[at] / floor[at];
+            if ratio > most[at] {
+                too_costly.push(format!("{client}: {ratio:.3} times the floor's {what}"));
+            }
             report.row(&[
-                ("client", json!(contestant)),
+                ("client", json!(client)),
                 ("nodes", json!(nodes)),
                 ("what", json!(what)),
-                ("redsync", json!(ours)),
-                ("floor", json!(floor)),
-                ("cost_ratio", json!(ours / floor)),
+                ("redsync", json!(ours[at])),
+                ("floor", json!(floor[at])),
+                ("cost_ratio", json!(ratio)),
             ])?;
         }
+        Ok::<(), Box<dyn Error>>(())
+    };
+
+    let most = [options.at_most.unwrap_or(f64::MAX); 2];
+    let floor = of_a_pair("floor", &urls[..1])?;
+    add_rows("redsync", 1, of_a_pair("redsync", &urls[..1])?, floor, most)?;
+    add_rows(
+        "redsync",
+        3,
+        of_a_pair("redsync", &urls)?,
+        of_a_pair("floor", &urls)?,
+        most,
+    )?;
+    add_rows("go", 1, of_a_pair("go", &urls[..1])?, floor, most)?;
+    for &guard in Guard::value_variants() {
+        let guarded = Guarded::start(guard).await?;
+        let ours = of_a_pair("redsync", std::slice::from_ref(&guarded.url))?;
+        add_rows(guard.name(), 1, ours, floor, limits_of(guard))?;
     }
-    match options.at_most {
-        Some(most) if worst > most => {
-            Err(format!("a pair costs {worst:.2} times the floor's, more than {most}").into())
-        }
-        _ => Ok(()),
+
+    report.begin(
+        "first-lock",
+        "instructions and allocations up to a cluster's first pair",
+    )?;
+    let [instructions, allocations] = of_first_pair_on_cluster().await?;
+    report.row(&[
+        ("instructions", json!(instructions)),
+        ("allocations", json!(allocations)),
+    ])?;
+    if instructions > MOST_FOR_FIRST_PAIR {
+        too_costly.push(format!(
+            "a cluster's first pair: {instructions} instructions"
+        ));
+    }
+
+    if options.at_most.is_some() && !too_costly.is_empty() {
+        return Err(format!("too costly: {}", too_costly.join("; ")).into());
+    }
+    Ok(())
+}
+
+/// Returns the most instructions and allocations of a pair with `guard`, relative to the floor's.
+const fn limits_of(guard: Guard) -> [f64; 2] {
+    match guard {
+        Guard::On => [1.25, 1.2],
+        Guard::Sentinel => [1.3, 1.2],
+        Guard::Cluster => [1.5, 1.3],
     }
 }
 
-fn of_a_pair(contestant: &str, servers: &[RedisServer]) -> Result<[f64; 2], Box<dyn Error>> {
+/// Counts a new client's work on a cluster of three primaries, without the start of the program.
+async fn of_first_pair_on_cluster() -> Result<[f64; 2], Box<dyn Error>> {
+    let cluster = Cluster::with_node_timeout(secs(15));
+    let urls = [format!("redis+cluster://{}", cluster.server(0).address())];
+    // This writes each primary's marker.
+    Redsync::connect(&urls)
+        .await?
+        .list(&Search::matching("x")?)
+        .await?;
+    (0..3).for_each(|number| cluster.server(number).age_markers());
+
+    let (start, all) = (count("nothing", 0, &urls)?, count("redsync", 1, &urls)?);
+    Ok([0, 1].map(|at| all[at] - start[at]))
+}
+
+fn of_a_pair(contestant: &str, urls: &[String]) -> Result<[f64; 2], Box<dyn Error>> {
     let (few, many) = (
-        count(contestant, 200, servers)?,
-        count(contestant, 200 + PAIRS, servers)?,
+        count(contestant, 200, urls)?,
+        count(contestant, 200 + PAIRS, urls)?,
     );
     match [0, 1].map(|at| (many[at] - few[at]) / f64::from(PAIRS)) {
         cost if cost.iter().all(|number| *number >= 1.0) => Ok(cost),
@@ -92,12 +146,9 @@ fn of_a_pair(contestant: &str, servers: &[RedisServer]) -> Result<[f64; 2], Box<
 }
 
 /// Returns the instructions and allocations of a whole run.
-fn count(
-    contestant: &str,
-    pairs: u32,
-    servers: &[RedisServer],
-) -> Result<[f64; 2], Box<dyn Error>> {
-    let profile = servers[0].dir().join("callgrind");
+fn count(contestant: &str, pairs: u32, urls: &[String]) -> Result<[f64; 2], Box<dyn Error>> {
+    let directory = temporary_directory();
+    let profile = directory.path().join("callgrind");
     succeed(
         Command::new("valgrind")
             .args(["--tool=callgrind", "--compress-strings=no"])
@@ -110,7 +161,7 @@ fn count(
                 contestant,
                 &pairs.to_string(),
             ])
-            .args(servers.iter().map(RedisServer::url)),
+            .args(urls),
     )?;
     let (mut instructions, mut allocations, mut callee) = (0.0, 0.0, "");
     let profile = fs::read_to_string(profile)?;
@@ -137,26 +188,33 @@ fn count(
 
 impl CountedRun {
     pub(crate) async fn run(&self) -> Result<(), Box<dyn Error>> {
-        // It waits for all nodes, as the floor does. Otherwise each reply after the majority's needs a
-        // background task, and the counts depend on how the servers are scheduled.
-        let builder = Redsync::builder()
-            .urls(&self.urls)
-            .lock_options(LockOptions::new().fail_fast(false));
-        let redsync = builder.connect().await?;
-        let bare = Bare::connect(&self.urls).await?;
-        let ported = go::Redsync::new(&self.urls)?;
-        let (is_floor, is_go) = (self.contestant == "floor", self.contestant == "go");
-        let pairs = self.pairs;
+        let (contestant, urls, pairs) = (self.contestant.clone(), self.urls.clone(), self.pairs);
         let task = tokio::spawn(async move {
-            for _ in 0..pairs {
-                if is_floor {
-                    bare.pair("orders:42").await?;
-                } else if is_go {
-                    let mut mutex = ported.new_mutex("orders:42", []);
-                    mutex.lock().await?;
-                    mutex.unlock().await?;
-                } else {
-                    redsync.mutex("orders:42").lock().await?.unlock().await?;
+            match contestant.as_str() {
+                "nothing" => {}
+                "floor" => {
+                    let bare = Bare::connect(&urls).await?;
+                    for _ in 0..pairs {
+                        bare.pair("orders:42").await?;
+                    }
+                }
+                "go" => {
+                    let ported = go::Redsync::new(&urls)?;
+                    for _ in 0..pairs {
+                        let mut mutex = ported.new_mutex("orders:42", []);
+                        mutex.lock().await?;
+                        mutex.unlock().await?;
+                    }
+                }
+                _ => {
+                    // It waits for all nodes, as the floor does. Otherwise each reply after the majority's
+                    // needs a background task, and the counts depend on how the servers are scheduled.
+                    let options = LockOptions::new().fail_fast(false);
+                    let builder = Redsync::builder().urls(&urls).lock_options(options);
+                    let redsync = builder.connect().await?;
+                    for _ in 0..pairs {
+                        redsync.mutex("orders:42").lock().await?.unlock().await?;
+                    }
                 }
             }
             Ok::<(), Box<dyn Error + Send + Sync>>(())
@@ -166,6 +224,9 @@ impl CountedRun {
 }
 
 const PAIRS: u32 = 2_000;
+
+/// The most instructions up to a cluster's first pair.
+const MOST_FOR_FIRST_PAIR: f64 = 12e6;
 
 /// The functions by which Rust calls mimalloc, or the C library's allocator.
 const ALLOCATING: [&str; 6] = [

@@ -26,6 +26,14 @@ pub(crate) struct Options {
     /// How many failovers of each kind, side by side. A row shows the worst
     #[arg(long, default_value_t = 3)]
     rounds: usize,
+    /// Only these events
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        default_value = "planned,crash"
+    )]
+    events: Vec<Event>,
 }
 
 /// Unless its name says otherwise, a setup has tuned servers under Sentinel, with two replicas.
@@ -44,7 +52,7 @@ enum Setup {
     StockUnguarded,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Event {
     /// One of the independent servers restarts without its data instead.
     Planned,
@@ -60,6 +68,8 @@ struct Cost {
     pause: Duration,
     lost: usize,
     second_holders: usize,
+    /// In how many rounds the sentinels have replaced the new primary too.
+    second_failovers: usize,
 }
 
 /// Runs the measurement, and prints a row for each setup and event.
@@ -74,19 +84,22 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<(), Box<
             let rounds = (0..options.rounds).map(|_| thread::spawn(move || play(setup, event)));
             (event, rounds.collect::<Vec<_>>())
         };
-        for (event, rounds) in [Event::Planned, Event::Crash].map(start) {
-            let mut worst = Cost::default();
+        let started: Vec<_> = options.events.iter().copied().map(start).collect();
+        for (event, rounds) in started {
+            let (mut worst, mut shortest) = (Cost::default(), Duration::MAX);
             for round in rounds {
                 let cost = round.join().map_err(|_| "a round has panicked")?;
                 let cost = cost.map_err(|error| error.to_string())?;
+                shortest = shortest.min(cost.pause);
                 worst = Cost {
                     predicted: cost.predicted,
                     pause: cost.pause.max(worst.pause),
                     lost: cost.lost.max(worst.lost),
                     second_holders: cost.second_holders.max(worst.second_holders),
+                    second_failovers: cost.second_failovers + worst.second_failovers,
                 };
             }
-            let pause = (worst.pause < Duration::MAX).then_some(worst.pause.as_secs_f64());
+            let seconds = |pause: Duration| (pause < Duration::MAX).then_some(pause.as_secs_f64());
             report.row(&[
                 ("setup", json!(format!("{setup:?}"))),
                 ("event", json!(format!("{event:?}"))),
@@ -94,9 +107,11 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<(), Box<
                     "doctor_s",
                     json!(worst.predicted.map(|it| it.as_secs_f64())),
                 ),
-                ("pause_s", json!(pause)),
+                ("shortest_pause_s", json!(seconds(shortest))),
+                ("pause_s", json!(seconds(worst.pause))),
                 ("lost", json!(worst.lost)),
                 ("second_holders", json!(worst.second_holders)),
+                ("second_failovers", json!(worst.second_failovers)),
             ])?;
         }
     }
@@ -107,7 +122,7 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<(), Box<
 async fn play(setup: Setup, event: Event) -> Result<Cost, Box<dyn Error + Send + Sync>> {
     let (deployment, urls) = Deployment::start(setup);
     let (expiry, max_expiry) = match setup {
-        Setup::LongExpiry => (secs(13), secs(13)),
+        Setup::LongExpiry => (secs(15), secs(15)),
         Setup::ShortExpiry => (secs(5), secs(5)),
         _ => (secs(8), secs(10)),
     };
@@ -166,7 +181,12 @@ async fn play(setup: Setup, event: Event) -> Result<Cost, Box<dyn Error + Send +
         cost.pause = Duration::MAX;
     }
     cost.lost = held.iter().filter(|guard| !guard.is_valid()).count();
-    failover.join().map_err(|_| "the failover has failed")?;
+    let deployment = failover.join().map_err(|_| "the failover has failed")?;
+    if let Deployment::Sentinel(sentinels) = &deployment {
+        let switches = |sentinel: &RedisServer| sentinel.log().matches("+switch-master").count();
+        let most = sentinels.sentinels().iter().map(switches).max();
+        cost.second_failovers = usize::from(most > Some(1));
+    }
     Ok(cost)
 }
 
@@ -200,7 +220,7 @@ impl Deployment {
                 Sentinels::builder().unhurried(secs(30))
             }
             _ => Sentinels::builder()
-                .unhurried(secs(1))
+                .unhurried(secs(2))
                 .min_replicas_to_write(1)
                 .min_replicas_max_lag(1),
         };

@@ -10,6 +10,7 @@ mod failovers;
 mod faulty;
 mod floor;
 mod growth;
+mod guarded;
 mod hold;
 mod hung;
 mod load;

@@ -12,6 +12,7 @@ use serde_json::json;
 use tokio::runtime::Handle;
 
 use crate::contestant::{Contestant, named_user};
+use crate::guarded::{Guard, Guarded};
 use crate::relay::Relay;
 use crate::report::Report;
 use crate::rounds::{Contest, Rounds, median};
@@ -31,6 +32,10 @@ pub(crate) struct Options {
     /// The comparison
     #[arg(long, value_enum, default_value = "floor")]
     beside: Baseline,
+    /// Measure these URLs with the failover guard instead, beside a plain URL, rslock and the bare redis
+    /// crate on the same primary
+    #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = ["nodes", "delay", "beside"])]
+    guards: Vec<Guard>,
     #[command(flatten)]
     rounds: Rounds,
 }
@@ -60,6 +65,7 @@ impl Options {
             tasks: vec![1, 64],
             delay: 0,
             beside: Baseline::Unfenced,
+            guards: Vec::new(),
             rounds,
         }
     }
@@ -67,6 +73,10 @@ impl Options {
 
 /// Runs the measurement and prints a row for each number of nodes and tasks.
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
+    if !options.guards.is_empty() {
+        return measure_guarded(options, report).await;
+    }
+
     let (measurement, heading) = match options.beside {
         Baseline::Floor => (
             "pairs",
@@ -161,6 +171,38 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
                 .await?;
         }
         drop(replicas);
+    }
+    Ok(())
+}
+
+async fn measure_guarded(options: &Options, report: &mut Report) -> Result<(), Box<dyn Error>> {
+    report.begin(
+        "guarded",
+        "pairs with the failover guard, beside rslock and the bare redis crate",
+    )?;
+    for &guard in &options.guards {
+        let guarded = Guarded::start(guard).await?;
+        let plain = [guarded.primary().url()];
+        let locks = Redsync::connect(&guarded.url).await?;
+        let contestants = [
+            Contestant::run(&locks),
+            Contestant::dropped(&locks),
+            Contestant::redsync("plain URL", &Redsync::connect(&plain).await?),
+            Contestant::rslock(&plain),
+            Contestant::floor(&plain).await?,
+        ];
+        for &tasks in &options.tasks {
+            let cells = [("guard", json!(guard.name())), ("tasks", json!(tasks))];
+            let contest = Contest {
+                servers: std::slice::from_ref(guarded.primary()),
+                contestants: &contestants.iter().collect::<Vec<_>>(),
+            };
+            let names = tasks * NAMES_PER_TASK;
+            options
+                .rounds
+                .compare(report, &cells, contest, tasks, names)
+                .await?;
+        }
     }
     Ok(())
 }

@@ -77,6 +77,11 @@ impl RedisServer {
         self.directory.log_tail()
     }
 
+    /// The whole log.
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.directory.log()).unwrap_or_default()
+    }
+
     /// True if the server process exists, even if it is paused.
     pub fn is_running(&self) -> bool {
         self.process()
