@@ -16,12 +16,14 @@ fn doctor_gives_the_pause_and_what_shortens_it_without_a_finding() {
         (
             "?failover=on",
             22_100,
-            "for 22 s; min-replicas-max-lag 1 would make it 13 s",
+            "for 22 s; min-replicas-to-write 1 and min-replicas-max-lag 1 on a primary and two \
+             replicas would make it 13 s",
         ),
         (
             "?failover=5s",
             15_100,
-            "for 15 s; min-replicas-max-lag 1, with failover=3s in the URL,",
+            "for 15 s; min-replicas-to-write 1 and min-replicas-max-lag 1 on a primary and two \
+             replicas, and then failover=3s in the URL,",
         ),
         ("?failover=3s", 13_100, "for 13 s; a lower --max-expiry"),
     ] {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::confirmations::{check_replicas, check_shards};
 use super::data_loss::{finding, lock_loss_risks, unguarded_failover, unguarded_restart};
-use super::failover_time::{failover_pause, slow_failover};
+use super::failover_time::{failover_pause, slow_failover, unbacked_cut_off};
 use super::finding::{Finding, Severity};
 use super::markers::marker_notes;
 use crate::clock::node::Instant;
@@ -93,6 +93,7 @@ pub(crate) async fn examine(
         is_info_denied,
         fsync,
         replicas_needed,
+        max_lag,
     } = read_report(|command| route.execute(command)).await?;
 
     let mut findings = Vec::new();
@@ -145,6 +146,7 @@ pub(crate) async fn examine(
                 findings.push(restart_finding(withheld, permit_info.as_deref()));
             }
         }
+        findings.extend(unbacked_cut_off(route, &info, &max_lag));
     }
     findings.sort_by_key(|finding| Reverse(finding.severity));
 
@@ -446,16 +448,18 @@ struct ServerReport {
     is_info_denied: bool,
     fsync: String,
     replicas_needed: String,
+    max_lag: String,
 }
 
 async fn read_report<F: Future<Output = Result<Reply, NodeFault>>>(
     execute: impl Fn(Command) -> F,
 ) -> Result<ServerReport, NodeFault> {
     let setting = |name: &str| execute(Command::new("CONFIG").arg("GET").arg(name));
-    let (info, fsync, replicas_needed) = tokio::join!(
+    let (info, fsync, replicas_needed, max_lag) = tokio::join!(
         execute(Command::new("INFO")),
         setting("appendfsync"),
-        setting("min-replicas-to-write")
+        setting("min-replicas-to-write"),
+        setting("min-replicas-max-lag")
     );
 
     Ok(ServerReport {
@@ -463,6 +467,7 @@ async fn read_report<F: Future<Output = Result<Reply, NodeFault>>>(
         info: last_text(info)?,
         fsync: last_text(fsync)?,
         replicas_needed: last_text(replicas_needed)?,
+        max_lag: last_text(max_lag)?,
     })
 }
 

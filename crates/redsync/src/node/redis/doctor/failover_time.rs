@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::finding::{Finding, Severity};
 use crate::node::redis::config::address::Failover;
+use crate::node::redis::dialect::info::field;
 use crate::node::redis::route::Route;
 use crate::node::redis::route::failover::Detector;
 use crate::protocol::Expiry;
@@ -31,8 +32,8 @@ pub(super) fn failover_pause(
 
     let (cut_off, max_expiry) = (cut_off?, max_expiry.as_duration());
     let (tuned, setting) = match route.has_shards() {
-        true => (TUNED_CLUSTER, "cluster-node-timeout 1000"),
-        false => (TUNED_PRIMARY, "min-replicas-max-lag 1"),
+        true => (TUNED_CLUSTER, CLUSTER_SETTINGS),
+        false => (TUNED_PRIMARY, PRIMARY_SETTINGS),
     };
     let shorter = in_words(pause(tuned, max_expiry));
     let advice = if cut_off <= tuned {
@@ -40,7 +41,7 @@ pub(super) fn failover_pause(
     } else if shows_settings && route.failover() == Failover::Possible(None) {
         format!("{setting} would make it {shorter}")
     } else {
-        format!("{setting}, with failover={tuned:?} in the URL, would make it {shorter}")
+        format!("{setting}, and then failover={tuned:?} in the URL, would make it {shorter}")
     };
     Some((pause(cut_off, max_expiry), Some(advice)))
 }
@@ -48,6 +49,33 @@ pub(super) fn failover_pause(
 /// Includes the default allowance for drift.
 fn pause(cut_off: Duration, max_expiry: Duration) -> Duration {
     cut_off + max_expiry + max_expiry / 100
+}
+
+/// Returns a note if the URL's `failover=` states a time that the primary's settings do not keep.
+/// `max_lag` is its `min-replicas-max-lag`, or empty if that is unknown.
+pub(super) fn unbacked_cut_off(route: &Route, info: &str, max_lag: &str) -> Option<Finding> {
+    let Failover::Possible(Some(stated)) = route.failover() else {
+        return None;
+    };
+    if route.has_shards() || stated >= DEFAULT_PRIMARY {
+        return None;
+    }
+
+    // The server shows this field if min-replicas-to-write is set.
+    let needs_replicas = field(info, "min_slaves_good_slaves").is_some();
+    let lag = max_lag.parse().ok().map(Duration::from_secs);
+    let stops_in_time = lag.is_none_or(|lag| lag + Duration::from_secs(2) <= stated);
+    if needs_replicas && stops_in_time {
+        return None;
+    }
+
+    let message = format!(
+        "the URL says that a former primary stops granting locks within {stated:?}, but the server's \
+         settings do not ensure that; unless something else stops it, a lock can get two holders"
+    );
+    let time = stated.max(TUNED_PRIMARY);
+    let fix = format!("write failover=on; or set {PRIMARY_SETTINGS}, and write failover={time:?}");
+    Some(Finding::new(Severity::Note, "unbacked_cut_off", message).with_fix(fix))
 }
 
 /// Returns a finding if a failover may take longer than a lease lasts. `None` also if the servers
@@ -77,7 +105,6 @@ fn check_expiry(
     max_expiry: Duration,
     has_pause: bool,
 ) -> Option<Finding> {
-    const ADVISED_DETECTION_TIME: Duration = Duration::from_secs(1);
     let least = detector.least_expiry(silence, cut_off);
     if least <= expiry {
         return None;
@@ -103,24 +130,35 @@ fn check_expiry(
     let message = format!(
         "if a primary crashes, holders may lose locks with an expiry of less than {least:?}"
     );
-    let (usual, more) = match detector {
-        Detector::Sentinels => (TUNED_PRIMARY, " and min-replicas-max-lag 1"),
-        Detector::Cluster => (TUNED_CLUSTER, ""),
+    let (tuned_silence, tuned_cut_off, settings) = match detector {
+        Detector::Sentinels => (
+            Duration::from_secs(2),
+            TUNED_PRIMARY,
+            format!("{PRIMARY_SETTINGS}, set {SENTINEL_SETTINGS}"),
+        ),
+        Detector::Cluster => (
+            Duration::from_secs(1),
+            TUNED_CLUSTER,
+            CLUSTER_SETTINGS.to_owned(),
+        ),
         Detector::Provider => {
             let message = format!("{message} plus twice the duration of the failover");
-            let fix = format!(
-                "use at least {}, or state when a cut-off primary stops: ?failover=3s",
-                option(least, cut_off)
-            );
+            let mut fix = format!("use at least {}", option(least, cut_off));
+            if cut_off > TUNED_PRIMARY {
+                fix += &format!(
+                    "; or set {PRIMARY_SETTINGS}, and then write failover={TUNED_PRIMARY:?} in the URL"
+                );
+            }
             return note(message, fix);
         }
     };
 
     let message = format!("{message} ({setting} {})", silence.as_millis());
-    let fix = if silence > ADVISED_DETECTION_TIME || cut_off > usual {
+    let fix = if silence > tuned_silence || cut_off > tuned_cut_off {
+        let tuned_expiry = detector.least_expiry(tuned_silence, tuned_cut_off);
         format!(
-            "set {setting} 1000{more}, and use {}; or use {}",
-            option(detector.least_expiry(ADVISED_DETECTION_TIME, usual), usual),
+            "set {settings}, and use {}; or use {}",
+            option(tuned_expiry, tuned_cut_off),
             option(least, cut_off)
         )
     } else {
@@ -129,9 +167,22 @@ fn check_expiry(
     note(message, fix)
 }
 
-/// How long a former primary may go on granting, with the settings that the manual advises.
+/// The lag has no effect unless the primary needs a replica. A promoted replica then needs another one.
+const PRIMARY_SETTINGS: &str =
+    "min-replicas-to-write 1 and min-replicas-max-lag 1 on a primary and two replicas";
+const CLUSTER_SETTINGS: &str = "cluster-node-timeout 1000";
+
+/// With a shorter time, the sentinels sometimes replace the new primary too. After a split vote, they wait
+/// for twice `failover-timeout`, which is six minutes by default.
+const SENTINEL_SETTINGS: &str =
+    "down-after-milliseconds 2000 and failover-timeout 10000 on the sentinels";
+
+/// How long a former primary may go on granting, with those settings.
 const TUNED_PRIMARY: Duration = Duration::from_secs(3);
 const TUNED_CLUSTER: Duration = Duration::from_secs(2);
+
+/// The same for `failover=on` and a server with default settings.
+const DEFAULT_PRIMARY: Duration = Duration::from_secs(12);
 
 #[cfg(test)]
 mod tests {

@@ -25,7 +25,8 @@ pub struct Finding {
 /// How bad a [`Finding`] is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// Locks are safe.
+    /// The node grants locks. This is a limit or a risk that may not apply to you, such as one that needs
+    /// a failover.
     Note,
     /// The node grants locks, but may lose them.
     Warning,
