@@ -413,6 +413,19 @@ fn behind_a_proxy_it_says_what_it_cannot_see_and_nothing_false() {
 }
 
 #[test]
+fn it_says_that_it_cannot_see_hidden_replicas() {
+    let server = sound().start();
+    let front = Front::before(&server, &Provider::AzureStandard.quirks());
+    let machine = Machine::with_urls(&front.url());
+
+    assert_eq!(doctor(&machine).0, Some(0));
+    assert_eq!(
+        in_json(&machine).1,
+        ["note cautious", "note hidden_replicas"]
+    );
+}
+
+#[test]
 fn dragonfly_gets_a_remedy_for_restarts_that_it_has() {
     let dragonfly = Provider::Dragonfly.start();
     let (code, text) = doctor(&Machine::with_urls(&dragonfly.url()));

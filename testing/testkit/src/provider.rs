@@ -26,6 +26,10 @@ pub enum Provider {
     /// Looks like a cluster of one member without an uptime. Scripts need a key, and have no TIME,
     /// INFO or PUBLISH.
     ElastiCacheServerless,
+    /// Azure Cache with an access key: no CONFIG, and `INFO replication` shows only the role.
+    AzureStandard,
+    /// The same as a cluster of two primaries.
+    AzurePremium,
     /// Azure Cache, for a user without the dangerous commands, of which INFO is one.
     AzureCache,
     /// Azure Premium and Managed Redis as a cluster: members announce IP addresses, and their
@@ -73,6 +77,8 @@ impl Provider {
         Self::ElastiCache,
         Self::ElastiCacheCluster,
         Self::ElastiCacheServerless,
+        Self::AzureStandard,
+        Self::AzurePremium,
         Self::AzureCache,
         Self::AzureCluster,
         Self::RedisEnterprise,
@@ -106,7 +112,7 @@ impl Provider {
                     .push(evicting.replica_of(&imitation.servers[0]).start());
                 imitation
             }
-            Self::ElastiCacheCluster | Self::RedisEnterpriseCluster => {
+            Self::ElastiCacheCluster | Self::AzurePremium | Self::RedisEnterpriseCluster => {
                 Imitation::cluster(server, &quirks)
             }
             Self::ElastiCacheServerless => {
@@ -182,6 +188,10 @@ impl Provider {
         match self {
             Self::Redis | Self::AzureCache | Self::AzureCluster | Self::Heroku => Vec::new(),
             Self::ElastiCache | Self::ElastiCacheCluster => vec![no_config],
+            Self::AzureStandard | Self::AzurePremium => {
+                let hidden = REPLICATION_FIELDS.into_iter().map(InfoWithout);
+                hidden.chain([no_config]).collect()
+            }
             Self::ElastiCacheServerless => vec![
                 no_config,
                 InfoWithout("uptime_in_seconds"),
@@ -427,3 +437,17 @@ const AT_ONCE: usize = 5;
 
 const USER: &str = "app";
 const PASSWORD: &str = "open-sesame";
+
+/// What a primary without replicas shows under `INFO replication`, apart from its role.
+const REPLICATION_FIELDS: [&str; 10] = [
+    "connected_slaves",
+    "master_failover_state",
+    "master_replid",
+    "master_replid2",
+    "master_repl_offset",
+    "second_repl_offset",
+    "repl_backlog_active",
+    "repl_backlog_size",
+    "repl_backlog_first_byte_offset",
+    "repl_backlog_histlen",
+];

@@ -72,6 +72,20 @@ pub(super) async fn unguarded_failover(
     Some(Finding::new(Severity::Note, "unguarded_failover", message).with_fix(fix))
 }
 
+/// Returns a note if the server shows its role but not its replicas, as Azure Cache does.
+pub(super) fn hidden_replicas(route: &Route, info: &str) -> Option<Finding> {
+    let is_hidden = info::field(info, "role") == Some("master")
+        && info::field(info, "connected_slaves").is_none();
+    if !is_hidden || route.may_fail_over() {
+        return None;
+    }
+
+    let message = "it does not show its replicas, so redsync cannot tell whether one may take over \
+                   and grant a lock that is still held";
+    let note = Finding::new(Severity::Note, "hidden_replicas", message);
+    Some(note.with_fix("if it can fail over, use fencing tokens, or independent servers"))
+}
+
 /// Finds what a restart or a failover costs while the restart guard is off.
 pub(super) fn unguarded_restart(route: &Route, info: &str, fsync: &str) -> Option<Finding> {
     let risk = persistence_risk(info, fsync);

@@ -8,7 +8,9 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::confirmations::{check_replicas, check_shards};
-use super::data_loss::{finding, lock_loss_risks, unguarded_failover, unguarded_restart};
+use super::data_loss::{
+    finding, hidden_replicas, lock_loss_risks, unguarded_failover, unguarded_restart,
+};
 use super::failover_time::{failover_pause, slow_failover, unbacked_cut_off};
 use super::finding::{Finding, Severity};
 use super::markers::marker_notes;
@@ -147,6 +149,7 @@ pub(crate) async fn examine(
             }
         }
         findings.extend(unbacked_cut_off(route, &info, &max_lag));
+        findings.extend(hidden_replicas(route, &info));
     }
     findings.sort_by_key(|finding| Reverse(finding.severity));
 
