@@ -23,8 +23,8 @@ pub enum Provider {
     ElastiCache,
     /// ElastiCache in cluster mode, MemoryDB, Memorystore Cluster: two primaries without CONFIG.
     ElastiCacheCluster,
-    /// Looks like a cluster of one member without an uptime. Scripts need a key, and have no TIME,
-    /// INFO or PUBLISH.
+    /// Looks like a cluster of one member with the run id 0, and without an uptime. Scripts need a
+    /// key, and have no TIME, INFO or PUBLISH.
     ElastiCacheServerless,
     /// Azure Cache with an access key: no CONFIG, and `INFO replication` shows only the role.
     AzureStandard,
@@ -195,6 +195,10 @@ impl Provider {
             Self::ElastiCacheServerless => vec![
                 no_config,
                 InfoWithout("uptime_in_seconds"),
+                InfoShows("run_id", "0"),
+                InfoShows("connected_slaves", "1"),
+                InfoWithout("master_replid"),
+                InfoWithout("master_replid2"),
                 ScriptsNeedAKey,
                 BarsInScripts("TIME"),
                 BarsInScripts("INFO"),

@@ -243,6 +243,7 @@ async fn a_message_that_comes_as_an_array_is_no_reply() {
 async fn three_servers_that_do_not_identify_themselves_grant_a_lock_without_the_restart_guard() {
     for quirk in [
         InfoWithout("run_id"),
+        InfoShows("run_id", "0"),
         Refuses("INFO", "ERR unknown command 'INFO'"),
     ] {
         let servers = servers(3);

@@ -421,6 +421,11 @@ pub(crate) fn version(info: &str, name: &str) -> Option<[u32; 3]> {
     ])
 }
 
+/// Returns true if `run_id` tells its server from others. Every cache of ElastiCache Serverless shows 0.
+pub(crate) fn is_identity(run_id: &str) -> bool {
+    !matches!(run_id, "" | "0")
+}
+
 /// Returns true if a replica refuses writes, according to its INFO.
 pub(crate) fn is_read_only(replication: &str) -> bool {
     field(replication, "slave_read_only") == Some("1")

@@ -165,7 +165,9 @@ pub(crate) async fn examine(
         shorter_pause: pause.and_then(|(_, advice)| advice),
         details,
         server: Product::from_info(&info).with_version(&info),
-        run_id: info::field(&info, "run_id").map(|id| clean(id, info::SHOWN)),
+        run_id: info::field(&info, "run_id")
+            .filter(|id| info::is_identity(id))
+            .map(|id| clean(id, info::SHOWN)),
         uptime: info::parse_uptime(&info),
         withheld_for,
         round_trip,

@@ -118,14 +118,14 @@ impl Route {
             if identities::accepts_reading(connection.since)
                 && let Some(known) = server
                     .known_info()
-                    .filter(|known| !known.run_id().is_empty())
+                    .filter(|known| info::is_identity(known.run_id()))
             {
                 return Ok(format!("redis {}", known.run_id()));
             }
         }
 
         let server = replies::text(self.execute(Command::new("INFO").arg("server")).await)?;
-        let run_id = info::field(&server, "run_id").filter(|id| !id.is_empty());
+        let run_id = info::field(&server, "run_id").filter(|id| info::is_identity(id));
         Ok(match run_id {
             Some(id) => format!("redis {id}"),
             // Such a server is only noticed as a duplicate under the same address.
