@@ -15,6 +15,9 @@ mod kinds_of_lock {}
 #[doc = include_str!("../../../docs/in-a-service.md")]
 mod in_a_service {}
 
+#[doc = include_str!("../../../docs/servers.md")]
+mod servers {}
+
 #[doc = include_str!("../../../docs/stopping.md")]
 mod stopping {}
 
