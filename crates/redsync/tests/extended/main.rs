@@ -75,6 +75,7 @@ mod runtime {
 }
 
 mod servers {
+    mod advice;
     mod advised_urls;
     mod lying_nodes;
     mod native_release;

@@ -1,0 +1,441 @@
+//! Each test does exactly what `doctor` advises about a server setting or the URL. The promised effect must
+//! follow, and locks must still work. The command's tests do the same for permissions.
+
+use std::borrow::Borrow;
+use std::time::Duration;
+
+use redsync::inspect::Search;
+use redsync::node::Expiry;
+use redsync::redis::{Finding, RedisNode};
+use redsync::{ErrorKind, Redsync};
+use redsync_testkit::{
+    Cluster, Front, Provider, Proxy, Quirk, RedisServer, Sentinels, Stopwatch, ms, secs, wait_until,
+};
+use tokio::time::{sleep, timeout};
+
+use crate::support::{
+    DEADLINE, Held, assert_contains, assert_free, assert_taken, client_for, cluster,
+    patient_builder,
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_noeviction_a_full_server_keeps_its_locks() {
+    let server = RedisServer::builder().config("maxmemory", "4mb");
+    let server = server.config("maxmemory-policy", "volatile-lru").start();
+
+    let fix = fix_for(&server.url(), "evicts_keys").await;
+    let policy = fix.strip_prefix("set ").unwrap();
+    server.command(&["CONFIG", "SET", "maxmemory-policy", policy]);
+
+    assert_lacks(&server.url(), "evicts_keys").await;
+    let guard = long(&server.url()).held().await;
+    let value = "x".repeat(50_000);
+    let is_stored =
+        |number: u32| server.accepts(&["SET", &number.to_string(), &value, "EX", "600"]);
+    assert!(!(0..200).all(is_stored));
+    assert_eq!(server.get("name").as_deref(), Some(guard.token().as_str()));
+
+    server.command(&["CONFIG", "SET", "maxmemory", "2mb"]);
+    assert_contains(
+        &fix_for(&server.url(), "refused").await,
+        &["raise its maxmemory"],
+    );
+    server.command(&["CONFIG", "SET", "maxmemory", "100mb"]);
+    guard.unlock().await.unwrap();
+    assert_free(&long(&server.url())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_the_advised_persistence_a_lock_outlasts_a_crash() {
+    for (has_log, fsync) in [("no", "everysec"), ("yes", "everysec")] {
+        let before = RedisServer::builder().config("appendonly", has_log);
+        let before = before.config("appendfsync", fsync);
+        let server = before.start();
+
+        let fix = fix_for(&server.url(), "forgets_locks").await;
+        let settings = settings_in(&fix).into_iter();
+        let server = settings
+            .fold(before, |it, (name, value)| it.config(name, value))
+            .start();
+
+        assert_lacks(&server.url(), "forgets_locks").await;
+        let _guard = long(&server.url()).held().await;
+        server.kill();
+        server.restart();
+        assert_taken(&long(&server.url())).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_the_advice_for_a_shorter_pause_a_cut_off_primary_stops_in_time() {
+    let hidden = Provider::ElastiCache.quirks();
+    for (quirks, query) in [
+        (&[][..], "?failover=on"),
+        (&hidden, "?failover=on"),
+        (&[], "?failover=5s"),
+    ] {
+        let servers = with_replicas(2);
+        let front = Front::before(&servers[0], quirks);
+
+        let advice = examine(&(front.url() + query), true)
+            .await
+            .shorter_pause
+            .unwrap();
+        assert_contains(&advice, &["two replicas"]);
+        follow(&advice, &servers);
+        let query = parameter_in(&advice).unwrap_or(query.into());
+
+        let url = front.url() + &query;
+        let examined = examine(&url, true).await;
+        assert!(advice.ends_with("13 s") && examined.failover_pause.unwrap().as_secs() == 13);
+        assert_lacks(&url, "unbacked_cut_off").await;
+        assert_stops_within(secs(3), &servers, &url).await;
+        assert_free(&long(&(servers[1].url() + &query))).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_finding_about_a_cut_off_primary_names_settings_that_stop_it() {
+    for (query, kind) in [
+        ("?failover=on", "failover"),
+        ("?failover=on", "slow_failover"),
+        ("?failover=3s", "unbacked_cut_off"),
+    ] {
+        let servers = with_replicas(2);
+
+        let fix = fix_for(&(servers[0].url() + query), kind).await;
+        follow(&fix, &servers);
+
+        let url = servers[0].url() + &parameter_in(&fix).unwrap_or(query.into());
+        assert_lacks(&url, kind).await;
+        assert_stops_within(secs(3), &servers, &url).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_failover_time_gets_a_note_if_either_setting_is_missing() {
+    for setting in ["min-replicas-to-write", "min-replicas-max-lag"] {
+        let servers = with_replicas(1);
+        servers[0].command(&["CONFIG", "SET", setting, "1"]);
+
+        fix_for(&(servers[0].url() + "?failover=3s"), "unbacked_cut_off").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_the_advice_for_sentinels_a_holder_outlasts_a_crash() {
+    let watched = Sentinels::builder().unhurried(secs(30)).start();
+    let url = watched.url("mymaster");
+
+    let fix = fix_for(&url, "slow_failover").await;
+    let (fix, _alternative) = fix.split_once("; or ").unwrap();
+    follow(fix, (0..3).map(|number| watched.server(number)));
+    let for_sentinels = ["down-after-milliseconds", "failover-timeout"];
+    for (sentinel, name) in watched
+        .sentinels()
+        .iter()
+        .flat_map(|it| for_sentinels.map(|name| (it, name)))
+    {
+        sentinel.command(&[
+            "SENTINEL",
+            "SET",
+            "mymaster",
+            name,
+            word_after(name, fix).unwrap(),
+        ]);
+    }
+
+    assert_outlasts(&url, fix, &[watched.server(0)], || {
+        _ = watched.kill_primary()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_the_advice_for_a_cluster_a_holder_outlasts_a_crash() {
+    let cluster = Cluster::with_node_timeout(secs(15));
+    let members = || (0..6).map(|number| cluster.server(number));
+
+    let shorter = examine(&cluster.url(), true).await.shorter_pause.unwrap();
+    let fix = fix_for(&cluster.url(), "slow_failover").await;
+    let (fix, _alternative) = fix.split_once("; or ").unwrap();
+    assert_eq!(settings_in(&shorter), settings_in(fix));
+    follow(fix, members());
+
+    let pause = examine(&cluster.url(), true).await.failover_pause.unwrap();
+    assert!(
+        shorter.ends_with(&format!(" {} s", pause.as_secs())),
+        "{shorter}"
+    );
+    let owner = cluster.owner(cluster.slot_of("name"));
+    let primaries: Vec<_> = members().take(3).collect();
+    assert_outlasts(&cluster.url(), fix, &primaries, || {
+        cluster.kill_primary(owner)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_failover_on_a_replica_that_lacks_a_lock_does_not_grant_it() {
+    for query in ["", "?failover=off"] {
+        let servers = with_replicas(1);
+        let address = Proxy::before(&servers[0]);
+
+        let fix = fix_for(&(address.url() + query), "unguarded_failover").await;
+        assert_contains(&fix, &["failover=on"]);
+        let url = address.url() + "?failover=on";
+
+        let locks = || patient_builder().urls([&url]).build().unwrap();
+        end_first_pause(&locks(), &[&servers[0]]).await;
+        servers[1].command(&["REPLICAOF", "NO", "ONE"]);
+        let _guard = locks().mutex("name").held().await;
+        address.lead_to(&servers[1]);
+        let error = locks().mutex("name").try_lock().await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::NoQuorum);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_the_advised_replicas_locks_go_on_while_one_is_missing() {
+    let mut servers = with_replicas(0);
+    let url = servers[0].url() + "?failover=on&replicas=1";
+    let mut add_replica = || servers.push(RedisServer::builder().replica_of(&servers[0]).start());
+
+    assert_eq!(
+        fix_for(&url, "too_few_replicas").await,
+        "start the other replicas"
+    );
+    add_replica();
+    assert!(
+        fix_for(&url, "no_spare_replica")
+            .await
+            .starts_with("add a replica")
+    );
+    add_replica();
+
+    assert_lacks(&url, "no_spare_replica").await;
+    servers[1].kill();
+    let locks = client_for([url]);
+    locks
+        .mutex("name")
+        .wait(DEADLINE)
+        .held()
+        .await
+        .unlock()
+        .await
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_a_second_replica_the_new_primary_grants_locks() {
+    let mut servers = with_replicas(1);
+    servers[0].command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+
+    assert_eq!(
+        fix_for(&servers[0].url(), "one_replica").await,
+        "add a second replica"
+    );
+    servers.push(RedisServer::builder().replica_of(&servers[0]).start());
+
+    assert_lacks(&servers[0].url(), "one_replica").await;
+    follow("min-replicas-to-write 1", &servers);
+    promote_second(&servers);
+    assert_free(&long(&servers[1].url())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_advised_url_grants_a_lock() {
+    let (servers, member, watched) = (with_replicas(1), cluster(), Sentinels::start());
+    let (plain, sharded) = (servers[0].url(), Provider::ElastiCacheCluster.start());
+    let (shard, sentinel) = (
+        sharded.servers()[0].address(),
+        watched.sentinels()[0].address(),
+    );
+    let secured = RedisServer::builder().password("secret").start();
+    let azure = Front::before(&servers[0], &Provider::AzureStandard.quirks());
+    let refusal = Quirk::Refuses("CLUSTER", "ERR command is not allowed");
+    let cloud = Front::before(&servers[0], &[refusal]);
+    let as_cluster = |url: &str| url.replace("redis:", "redis+cluster:");
+
+    for (url, advice, corrected) in [
+        (servers[1].url(), "or its primary", plain.clone()),
+        (
+            format!("redis://{shard}"),
+            "redis+cluster://",
+            format!("redis+cluster://{shard}"),
+        ),
+        (
+            format!("redis://{sentinel}"),
+            "redis+sentinel://",
+            format!("redis+sentinel://{sentinel}/mymaster"),
+        ),
+        (as_cluster(&plain), "redis://HOST", plain.clone()),
+        (as_cluster(&cloud.url()), "redis://HOST", cloud.url()),
+        (
+            azure.url() + "?failover=on",
+            "?failover=off",
+            azure.url() + "?failover=off",
+        ),
+        (
+            format!("{plain}/99"),
+            "a smaller number",
+            format!("{plain}/1"),
+        ),
+        (member.url() + "/1", "remove the number", member.url()),
+        (
+            format!("redis://{}", secured.address()),
+            "redis://:PASSWORD@HOST",
+            secured.url(),
+        ),
+    ] {
+        let findings = findings_of(&url).await;
+        let said = format!("{} {:?}", findings[0].message, findings[0].fix);
+        assert_contains(&said, &[advice]);
+        long(&corrected).held().await.unlock().await.unwrap();
+    }
+}
+
+/// Cuts the primary off, and promotes its first replica. The primary must then refuse a lock after `time`.
+async fn assert_stops_within(time: Duration, servers: &[RedisServer], url: &str) {
+    let mutex = client_for([url.to_owned()]).mutex("name").wait(DEADLINE);
+    mutex.held().await.unlock().await.unwrap();
+
+    // A frozen replica keeps its connection, as one behind a partition does.
+    servers[1..].iter().for_each(RedisServer::pause);
+    let began = Stopwatch::start();
+    while began.net() < time {
+        sleep(ms(50)).await;
+    }
+
+    assert_contains(&mutex.try_lock().await.unwrap_err(), &["NOREPLICAS"]);
+    servers[1..].iter().for_each(RedisServer::resume);
+    promote_second(servers);
+}
+
+/// Takes a lock with the expiry that `fix` names. The holder must keep it through the `crash`.
+async fn assert_outlasts(url: &str, fix: &str, primaries: &[&RedisServer], crash: impl FnOnce()) {
+    let seconds = word_after("--expiry", fix).unwrap().trim_end_matches('s');
+    let expiry = secs(seconds.parse().unwrap());
+    let builder = patient_builder().expiry(expiry).max_expiry(expiry);
+    let locks = builder.urls([url]).build().unwrap();
+    end_first_pause(&locks, primaries).await;
+    let guard = locks.mutex("name").held().await;
+    for primary in primaries {
+        primary.command(&["WAIT", "1", "100"]);
+    }
+
+    // The crash comes just after a renewal, which leaves room for a busy machine.
+    guard.extend().await.unwrap();
+    crash();
+
+    assert!(timeout(expiry, guard.lost()).await.is_err());
+    guard.unlock().await.unwrap();
+}
+
+async fn end_first_pause(locks: &Redsync, primaries: &[&RedisServer]) {
+    locks
+        .list(&Search::matching("none").unwrap())
+        .await
+        .unwrap();
+    for primary in primaries {
+        primary.age_markers();
+        // A client does not believe a marker that gets older while it is connected.
+        primary.command(&["CLIENT", "KILL", "TYPE", "normal"]);
+    }
+}
+
+/// Starts a primary, and then so many replicas.
+fn with_replicas(count: usize) -> Vec<RedisServer> {
+    let mut servers = vec![RedisServer::start()];
+    for _ in 0..count {
+        servers.push(RedisServer::builder().replica_of(&servers[0]).start());
+    }
+    servers
+}
+
+/// Makes the second server the primary of the third.
+fn promote_second(servers: &[RedisServer]) {
+    servers[1].command(&["REPLICAOF", "NO", "ONE"]);
+    servers[2].command(&["REPLICAOF", "127.0.0.1", &servers[1].port().to_string()]);
+    wait_until("the new primary writes", DEADLINE, || {
+        servers[1].accepts(&["SET", "probe", ""])
+    });
+}
+
+fn long(url: &str) -> redsync::Mutex {
+    client_for([url.to_owned()]).mutex("name").expiry(secs(10))
+}
+
+async fn examine(url: &str, restart_guard: bool) -> redsync::redis::Examination {
+    try_examine(url, restart_guard).await.unwrap()
+}
+
+async fn try_examine(
+    url: &str,
+    restart_guard: bool,
+) -> Result<redsync::redis::Examination, Finding> {
+    let [expiry, max_expiry] = [8, 10].map(|seconds| Expiry::new(secs(seconds)).unwrap());
+    let node = RedisNode::open(url).unwrap();
+    Ok(node
+        .examine(expiry, Some(max_expiry), restart_guard)
+        .await?)
+}
+
+async fn findings_of(url: &str) -> Vec<Finding> {
+    let examined = try_examine(url, false).await;
+    examined.map_or_else(|finding| vec![finding], |it| it.findings)
+}
+
+/// Returns the fix of the finding of this `kind`, or else its message.
+async fn fix_for(url: &str, kind: &str) -> String {
+    let findings = findings_of(url).await;
+    let finding = findings.iter().find(|it| it.kind == kind);
+    let finding = finding
+        .unwrap_or_else(|| panic!("no {kind}: {findings:?}"))
+        .clone();
+    finding.fix.unwrap_or(finding.message)
+}
+
+async fn assert_lacks(url: &str, kind: &str) {
+    let findings = findings_of(url).await;
+    assert!(findings.iter().all(|it| it.kind != kind), "{findings:?}");
+}
+
+/// Gives `servers` each setting that `advice` names.
+fn follow(advice: &str, servers: impl IntoIterator<Item = impl Borrow<RedisServer>>) {
+    for server in servers {
+        let server = server.borrow();
+        for (name, value) in settings_in(advice) {
+            assert!(
+                server.accepts(&["CONFIG", "SET", name, value]),
+                "{name} {value}"
+            );
+        }
+    }
+}
+
+fn settings_in(advice: &str) -> Vec<(&'static str, &str)> {
+    let names = [
+        "appendonly",
+        "appendfsync",
+        "min-replicas-to-write",
+        "min-replicas-max-lag",
+        "cluster-node-timeout",
+    ];
+    let settings = names.map(|name| Some((name, word_after(name, advice)?)));
+    settings.into_iter().flatten().collect()
+}
+
+/// Returns the last `failover=` that `advice` names, as the query of a URL.
+fn parameter_in(advice: &str) -> Option<String> {
+    let parameter = words(advice).rfind(|word| word.starts_with("failover="))?;
+    Some(format!("?{parameter}"))
+}
+
+fn word_after<'a>(name: &str, text: &'a str) -> Option<&'a str> {
+    words(text).skip_while(|word| *word != name).nth(1)
+}
+
+fn words(text: &str) -> impl DoubleEndedIterator<Item = &str> {
+    text.split([' ', ',', ';']).filter(|word| !word.is_empty())
+}
