@@ -32,6 +32,7 @@ mod failover {
     mod restarted_nodes;
     mod restarted_single_server;
     mod stable_address;
+    mod thawed_primary;
     mod unconfirmed_grants;
     mod unguarded;
 }

@@ -5,6 +5,7 @@
 //! check of the primary's epoch; see `epoch`. `lax_servers` adds two more checks of such
 //! requests.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -217,7 +218,8 @@ impl ReconnectingConnection {
     ) -> Result<Value, NodeFault> {
         let begin = |command| Exchange::begin(&self.shared, Arc::clone(connection), command);
         let sent = NodeClock::now();
-        let (value, shown) = tokio::join!(biased; request(), begin(epoch.read_command()));
+        let requests = pin!(async { tokio::join!(biased; request(), begin(epoch.read_command())) });
+        let (value, shown) = connection.wire.in_one_write(requests).await;
         let value = value?;
 
         // After READONLY, the marker script's error identifies the server that has become a

@@ -3,6 +3,7 @@
 //! An exclusive lease without a fence is a plain `SET NX PX`. Fences and readers need a script. On a
 //! busy connection, a fenced acquisition first tries to join a batch; see `batch`.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 
 use super::batch::{add_to_batch, is_unsharded};
@@ -246,7 +247,12 @@ async fn set_and_read(
     } else {
         Command::new("GET").arg(claim.name.as_str())
     };
-    let (set, read) = tokio::join!(biased; route.execute(set_command(claim)), route.execute(read));
+    let (set, read) = (route.execute(set_command(claim)), route.execute(read));
+    let requests = pin!(async { tokio::join!(biased; set, read) });
+    let (set, read) = match route.open_connection(&claim.name) {
+        Some(connection) => connection.wire.in_one_write(requests).await,
+        None => requests.await,
+    };
 
     let works = match &read {
         Ok(Reply::Text(_)) => Some(true),

@@ -8,6 +8,7 @@
 //! [`RequestError`].
 
 mod command;
+mod cork;
 mod decode;
 mod requests;
 #[cfg(test)]
@@ -165,7 +166,9 @@ impl Multiplexer {
         }
 
         let slots = commands.map(|command| state.requests.add(command));
-        self.write_or_wake(state, N);
+        if !self.holds_back() {
+            self.write_or_wake(state, N);
+        }
         slots.map(|slot| Pending(PendingState::Slot(Arc::clone(self), slot)))
     }
 

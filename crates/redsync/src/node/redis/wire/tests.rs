@@ -110,6 +110,24 @@ async fn the_reply_of_a_caller_that_has_gone_reaches_nobody_else() {
     assert_eq!(second.await.unwrap(), text("2"));
 }
 
+#[tokio::test(start_paused = true)]
+async fn held_requests_are_written_if_another_thread_has_sent_one_meanwhile() {
+    let (wire, mut server) = Server::start(4096);
+    let get = |key: &str| wire.send(&command("GET", &[key]));
+    let _busy = ["busy"; FEW_CALLERS + 1].map(get);
+    server.read(FEW_CALLERS + 1).await;
+
+    let sending = pin!(async {
+        let held = get("held");
+        let other = std::thread::scope(|scope| scope.spawn(|| get("other")).join());
+        (held, other.unwrap())
+    });
+    let _replies = wire.in_one_write(sending).await;
+
+    let read = tokio::time::timeout(Duration::from_secs(1), server.read(2)).await;
+    assert_eq!(read.unwrap(), ["GET held", "GET other"]);
+}
+
 /// SAFETY RULE: the client knows of each request whether the server can have applied it.
 #[tokio::test]
 async fn a_request_that_did_not_leave_as_a_whole_was_not_sent() {
