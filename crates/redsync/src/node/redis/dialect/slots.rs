@@ -35,16 +35,21 @@ pub(crate) fn slot_tag(slot: u16) -> String {
     // For each slot, the smallest number whose decimal digits hash to it.
     static NUMBERS: LazyLock<Box<[u32]>> = LazyLock::new(|| {
         let mut numbers = vec![u32::MAX; usize::from(SLOTS)].into_boxed_slice();
-        let mut left = numbers.len();
-        for number in 0_u32.. {
-            if left == 0 {
-                break;
+        let (mut left, mut tens) = (numbers.len(), 0_u32);
+        while left > 0 {
+            // Ten numbers differ only in their last digit.
+            let start = match tens {
+                0 => 0,
+                _ => crc16(itoa::Buffer::new().format(tens).as_bytes()),
+            };
+            for digit in 0..10 {
+                let found = &mut numbers[usize::from(add_byte(start, b'0' + digit) % SLOTS)];
+                if *found == u32::MAX {
+                    *found = 10 * tens + u32::from(digit);
+                    left -= 1;
+                }
             }
-            let found = &mut numbers[usize::from(slot_of(number.to_string().as_bytes()))];
-            if *found == u32::MAX {
-                *found = number;
-                left -= 1;
-            }
+            tens += 1;
         }
         numbers
     });
@@ -55,11 +60,13 @@ pub(crate) fn slot_tag(slot: u16) -> String {
 /// CRC16 of the XMODEM protocol, with the polynomial x¹⁶ + x¹² + x⁵ + 1. It divides a byte at a
 /// time, because [`slot_tag`] hashes some 100,000 keys within a connection's timeout.
 fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, byte| {
-        let top = (crc >> 8) ^ u16::from(*byte);
-        let quotient = top ^ (top >> 4);
-        (crc << 8) ^ (quotient << 12) ^ (quotient << 5) ^ quotient
-    })
+    bytes.iter().copied().fold(0, add_byte)
+}
+
+const fn add_byte(crc: u16, byte: u8) -> u16 {
+    let top = (crc >> 8) ^ byte as u16;
+    let quotient = top ^ (top >> 4);
+    (crc << 8) ^ (quotient << 12) ^ (quotient << 5) ^ quotient
 }
 
 /// A server's host and port.

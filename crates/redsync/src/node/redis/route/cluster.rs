@@ -60,7 +60,7 @@ struct Topology {
     /// The connection to each primary. It stays for as long as the primary has slots.
     servers: BTreeMap<HostAndPort, Arc<ReconnectingConnection>>,
     /// The primary that keeps each slot. Empty until the first refresh.
-    owners: Vec<Option<HostAndPort>>,
+    owners: Vec<Option<Arc<HostAndPort>>>,
     records: SlotRecords,
     /// For each slot that is half moved, since when it has turned waiters away.
     half_moved: HashMap<u16, Instant>,
@@ -76,7 +76,7 @@ struct Topology {
 
 impl Topology {
     fn owner(&self, slot: u16) -> Option<&HostAndPort> {
-        self.owners.get(usize::from(slot))?.as_ref()
+        self.owners.get(usize::from(slot))?.as_deref()
     }
 
     /// True if the slot map was refreshed within [`REFRESH_INTERVAL`].
@@ -87,9 +87,9 @@ impl Topology {
 
     fn has_other_primaries_than(&self, map: &SlotMap) -> bool {
         // A server that imports its first slot is in no map, but may have locks.
-        let is_importer = |address| {
+        let is_importer = |address: &HostAndPort| {
             self.servers[address].current().is_some()
-                && !self.owners.iter().flatten().any(|it| it == address)
+                && !self.owners.iter().flatten().any(|it| **it == *address)
         };
         let mut primaries = map.ranges.iter().map(|(_, _, primary)| &primary.address);
         primaries.any(|it| !self.servers.contains_key(it))
@@ -101,7 +101,7 @@ impl Topology {
 
     /// Gives `slot` to `owner`, and adds the change to the slot's history. Returns true if it is a
     /// change.
-    fn set_owner(&mut self, slot: u16, owner: Option<HostAndPort>) -> bool {
+    fn set_owner(&mut self, slot: u16, owner: Option<Arc<HostAndPort>>) -> bool {
         let Some(present) = self
             .owners
             .get_mut(usize::from(slot))
@@ -111,11 +111,11 @@ impl Topology {
         };
         let former = std::mem::replace(present, owner);
         self.half_moved.remove(&slot);
-        if let Some(server) = former.as_ref().and_then(|former| self.servers.get(former)) {
+        if let Some(server) = former.as_deref().and_then(|it| self.servers.get(it)) {
             server.shared.dialler.awaited_slots.lock().remove(&slot);
         }
         if let Some(sighting) = self.records.sighting(slot) {
-            sighting.record_change(former, present.as_ref());
+            sighting.record_change(former.as_deref().cloned(), present.as_deref());
         }
         true
     }
@@ -353,7 +353,7 @@ impl Cluster {
     pub(crate) async fn server(
         &self,
         slot: Option<u16>,
-    ) -> Result<(HostAndPort, Arc<ReconnectingConnection>), NodeFault> {
+    ) -> Result<(Arc<HostAndPort>, Arc<ReconnectingConnection>), NodeFault> {
         if let Some(found) = self.known_server(slot) {
             return Ok(found);
         }
@@ -370,13 +370,16 @@ impl Cluster {
     pub(crate) fn known_server(
         &self,
         slot: Option<u16>,
-    ) -> Option<(HostAndPort, Arc<ReconnectingConnection>)> {
+    ) -> Option<(Arc<HostAndPort>, Arc<ReconnectingConnection>)> {
         let topology = self.topology.lock();
         let owner = match slot {
-            Some(slot) => topology.owner(slot)?,
+            Some(slot) => topology.owners.get(usize::from(slot))?.as_ref()?,
             None => topology.owners.iter().flatten().next()?,
         };
-        Some((owner.clone(), Arc::clone(topology.servers.get(owner)?)))
+        Some((
+            Arc::clone(owner),
+            Arc::clone(topology.servers.get(&**owner)?),
+        ))
     }
 
     /// Returns the connection to the primary that keeps the lock `name`.
@@ -443,7 +446,7 @@ impl Cluster {
         let topology = self.topology.lock();
         let slots = (0..).zip(&topology.owners);
         slots
-            .filter_map(|(slot, owner)| Some((slot, owner.clone()?)))
+            .filter_map(|(slot, owner)| Some((slot, owner.as_deref()?.clone())))
             .collect()
     }
 
@@ -472,7 +475,7 @@ impl Cluster {
         match to {
             Redirected::To(owner) => {
                 self.get_or_add_server(&owner);
-                if self.topology.lock().set_owner(slot, Some(owner)) {
+                if self.topology.lock().set_owner(slot, Some(Arc::new(owner))) {
                     self.pushes.interrupted_in(&HashSet::from([slot]));
                 }
             }
@@ -615,12 +618,11 @@ impl Cluster {
         let mut owners = vec![None; usize::from(SLOTS)];
         for (first, last, primary) in &map.ranges {
             let range = usize::from(*first)..=usize::from(*last).min(owners.len() - 1);
-            owners[range].fill(Some(primary.address.clone()));
+            owners[range].fill(Some(Arc::new(primary.address.clone())));
             self.get_or_add_server(&primary.address);
         }
 
         let mut topology = self.topology.lock();
-        let is_first = topology.owners.is_empty();
         topology
             .servers
             .retain(|address, _| map.has_primary(address));
@@ -634,11 +636,14 @@ impl Cluster {
             .min()
             .unwrap_or_default();
         *self.membership.known.lock() = map.members;
-        topology.owners.resize(owners.len(), None);
         let mut moved = HashSet::new();
-        for (slot, owner) in (0..).zip(owners) {
-            if topology.set_owner(slot, owner) && !is_first {
-                moved.insert(slot);
+        if topology.owners.is_empty() {
+            topology.owners = owners;
+        } else {
+            for (slot, owner) in (0..).zip(owners) {
+                if topology.set_owner(slot, owner) {
+                    moved.insert(slot);
+                }
             }
         }
         topology.refreshed_at = Some(Instant::now());

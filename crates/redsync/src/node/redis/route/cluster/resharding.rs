@@ -186,7 +186,8 @@ impl Cluster {
         let others: Vec<HostAndPort> = {
             let topology = self.topology.lock();
             let mut others = Vec::new();
-            for primary in topology.owners.iter().flatten().filter(|it| *it != owner) {
+            let primaries = topology.owners.iter().filter_map(Option::as_deref);
+            for primary in primaries.filter(|it| *it != owner) {
                 if let Err(place) = others.binary_search(primary) {
                     others.insert(place, primary.clone());
                 }
