@@ -58,7 +58,7 @@ impl Drift {
     pub fn of(expiry: Expiry, factor: DriftFactor) -> Result<Self, InvalidOption> {
         // Rounded up, on the cautious side. Beyond 2^53 ns a double is exact to less than the
         // floor.
-        let share = expiry.as_duration().as_nanos() as f64 * factor.0;
+        let share = nanos_of(expiry) * factor.0;
         let whole = share as u64;
         let nanos = if (whole as f64) < share {
             whole.saturating_add(1)
@@ -218,8 +218,7 @@ impl RequestTimeout {
 
     /// Returns the timeout of requests for leases of `expiry`.
     pub fn of(expiry: Expiry, factor: TimeoutFactor) -> Self {
-        let share =
-            Duration::from_nanos((expiry.as_duration().as_nanos() as f64 * factor.0) as u64);
+        let share = Duration::from_nanos((nanos_of(expiry) * factor.0) as u64);
         let clamped = share.clamp(Self::LEAST, Self::MAX);
         Self(clamped.min(expiry.as_duration()))
     }
@@ -240,6 +239,21 @@ impl RequestTimeout {
     pub const fn as_duration(self) -> Duration {
         self.0
     }
+}
+
+/// Converts by way of 64 bits if they suffice, because converting 128 bits takes 70 instructions.
+fn nanos_of(expiry: Expiry) -> f64 {
+    let nanos = expiry.as_duration().as_nanos();
+    match u64::try_from(nanos) {
+        Ok(nanos) => nanos as f64,
+        Err(_) => large_as_float(nanos),
+    }
+}
+
+#[cold]
+#[inline(never)]
+fn large_as_float(number: u128) -> f64 {
+    number as f64
 }
 
 #[cfg(test)]

@@ -57,7 +57,8 @@ impl Settings {
         let max_expiry = defaults.max_expiry.filter(|_| choice == Some(true));
 
         let wanted = TimingOptions::of(&options);
-        let timing = if max_expiry.is_none() && wanted == TimingOptions::of(&defaults.options) {
+        let default_fits = max_expiry.is_none_or(|most| defaults.timing.lease <= most);
+        let timing = if default_fits && wanted == TimingOptions::of(&defaults.options) {
             defaults.timing
         } else {
             Timing::new(Expiry::new(wanted.expiry)?, wanted, max_expiry)?

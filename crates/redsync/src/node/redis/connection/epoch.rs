@@ -48,6 +48,8 @@ use crate::sync::Mutex;
 /// What one connection knows of its server's epoch.
 pub(crate) struct PrimaryEpoch {
     key: String,
+    /// Reads the marker.
+    read: Command,
     /// True if the script may use the key that stores the promotion counters.
     has_counters: bool,
     /// Present if sentinels name this server, and may name another.
@@ -228,6 +230,7 @@ impl PrimaryEpoch {
                     }
                 };
                 epoch.key = marker_in_slot(slot);
+                epoch.read = Command::new("GET").arg(&epoch.key);
                 // While the slot moves, a cluster refuses a script if one of its keys does not
                 // exist.
                 epoch.has_counters = false;
@@ -281,13 +284,14 @@ impl PrimaryEpoch {
         }
     }
 
-    const fn new(
+    fn new(
         key: String,
         cut_off: Duration,
         endpoint: Endpoint,
         predecessors: Arc<Predecessors>,
     ) -> Self {
         Self {
+            read: Command::new("GET").arg(&key),
             key,
             has_counters: true,
             began_without_marker: false,
@@ -412,8 +416,8 @@ impl PrimaryEpoch {
     }
 
     /// Returns the command that only reads the marker.
-    pub(crate) fn read_command(&self) -> Command {
-        Command::new("GET").arg(&self.key)
+    pub(crate) const fn read_command(&self) -> &Command {
+        &self.read
     }
 
     /// Records the reply to [`refresh_command`](Self::refresh_command), which was sent at the

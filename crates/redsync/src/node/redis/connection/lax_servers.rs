@@ -17,18 +17,13 @@ use crate::node::redis::dialect::replies;
 use crate::node::redis::wire::Value;
 
 impl ReconnectingConnection {
-    /// Fails if the server was a replica when the client connected, and is now one that takes
-    /// writes.
+    /// Fails if a server that was a replica when the client connected is now one that takes writes.
     ///
     /// SAFETY RULE (protocol §10): its primary does not see those writes, and grants the same lock.
     pub(super) async fn refuse_replica(
         &self,
         connection: &Arc<Connection>,
     ) -> Result<(), NodeFault> {
-        if !connection.capabilities.was_replica.load(Relaxed) {
-            return Ok(());
-        }
-
         let reply = Exchange::begin(
             &self.shared,
             Arc::clone(connection),
@@ -67,7 +62,8 @@ impl ReconnectingConnection {
             return begin(command).await;
         };
 
-        let (value, written) = tokio::join!(biased; begin(command), begin(write));
+        let both = Box::pin(async { tokio::join!(biased; begin(command), begin(write)) });
+        let (value, written) = both.await;
         match (value?, written.map_err(NodeFault::perhaps_applied)?) {
             (_, Value::Error(error)) if error.code() == "NOREPLICAS" => {
                 Err(refused(error.code(), error.details(), self.account()).perhaps_applied())

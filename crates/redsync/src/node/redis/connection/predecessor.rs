@@ -5,7 +5,7 @@
 //! The protocol's [`FormerPrimary`] defines the rules. This file keeps the ages of its observations
 //! in step with the system clock.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::sync::Mutex;
 
 /// The predecessor of a node, or of each shard of a cluster, by the key of its marker.
 #[derive(Default)]
-pub(crate) struct Predecessors(Mutex<HashMap<String, Arc<Predecessor>>>);
+pub(crate) struct Predecessors(Mutex<BTreeMap<String, Arc<Predecessor>>>);
 
 impl Predecessors {
     /// Records that the server of `epoch` was still the primary at the instant `seen`. `text` is the

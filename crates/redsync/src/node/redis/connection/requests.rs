@@ -17,6 +17,7 @@ use super::open::Connection;
 use super::sentinel::Sentinels;
 use crate::clock::node::NodeClock;
 use crate::node::overdue::{Cutoff, Overdue};
+use crate::node::redis::config::address::Target;
 use crate::node::redis::dialect::client::{Command, Effect};
 use crate::node::redis::dialect::faults::unless_transient;
 use crate::node::redis::dialect::pushes::echo_command;
@@ -59,10 +60,15 @@ impl ReconnectingConnection {
             return Exchange::begin(&self.shared, connection, command).await;
         }
 
-        if let Some(refusal) = self.refresh_epoch(&mut connection, Role::Owner).await? {
+        if self.has_stale_epoch(&connection)
+            && let Some(refusal) = self.refresh_epoch(&mut connection, Role::Owner).await?
+        {
             return Ok(refusal);
         }
-        self.refuse_replica(&connection).await?;
+        if connection.capabilities.was_replica.load(Ordering::Relaxed) {
+            // Boxed, like all rare steps here, because each guarded lock allocates this future.
+            Box::pin(self.refuse_replica(&connection)).await?;
+        }
         let request = || self.exchange_if_writable(&connection, command);
         match &connection.epoch {
             Some(epoch) => {
@@ -82,7 +88,9 @@ impl ReconnectingConnection {
     ) -> Cold<'_, Result<(Value, Option<Epoch>), NodeFault>> {
         Box::pin(async move {
             let mut connection = self.connection().await?;
-            if let Some(refusal) = self.refresh_epoch(&mut connection, Role::Importer).await? {
+            if self.has_stale_epoch(&connection)
+                && let Some(refusal) = self.refresh_epoch(&mut connection, Role::Importer).await?
+            {
                 return Ok((refusal, None));
             }
 
@@ -104,39 +112,45 @@ impl ReconnectingConnection {
         })
     }
 
-    /// Refreshes the epoch if it is stale. Returns the server's error if the server must not grant
-    /// leases. Reconnects if the marker key's slot has moved to another server.
-    async fn refresh_epoch(
-        &self,
-        connection: &mut Arc<Connection>,
-        role: Role,
-    ) -> Result<Option<Value>, NodeFault> {
-        if let Some(sentinels) = connection
-            .epoch
-            .as_ref()
-            .and_then(|epoch| epoch.sentinels.as_ref())
-        {
+    /// Returns true if the marker's script must run before a grant. Also polls the sentinels if that is due.
+    fn has_stale_epoch(&self, connection: &Arc<Connection>) -> bool {
+        let Some(epoch) = &connection.epoch else {
+            return false;
+        };
+        if let Some(sentinels) = &epoch.sentinels {
             self.poll_sentinels(sentinels, connection);
         }
+        epoch.is_stale()
+    }
 
-        let Some(epoch) = connection.epoch.as_ref().filter(|epoch| epoch.is_stale()) else {
-            return Ok(None);
-        };
+    /// Runs the marker's script. Returns the server's error if the server must not grant leases.
+    /// Reconnects if the marker key's slot has moved to another server.
+    #[inline(never)]
+    fn refresh_epoch<'a>(
+        &'a self,
+        connection: &'a mut Arc<Connection>,
+        role: Role,
+    ) -> Cold<'a, Result<Option<Value>, NodeFault>> {
+        Box::pin(async move {
+            let Some(epoch) = &connection.epoch else {
+                return Ok(None);
+            };
 
-        let (reply, asked) = epoch.send_refresh(&connection.wire);
-        let reply = Exchange::sent(&self.shared, Arc::clone(connection), reply).await?;
-        // A member that knew no slots has joined a cluster since. A new handshake shows which.
-        let has_joined = epoch.began_outside_cluster && !matches!(reply, Value::Error(_));
-        if !has_joined {
-            epoch.record_refresh(&reply, asked);
-        }
+            let (reply, asked) = epoch.send_refresh(&connection.wire);
+            let reply = Exchange::sent(&self.shared, Arc::clone(connection), reply).await?;
+            // A member that knew no slots has joined a cluster since. A new handshake shows which.
+            let has_joined = epoch.began_outside_cluster && !matches!(reply, Value::Error(_));
+            if !has_joined {
+                epoch.record_refresh(&reply, asked);
+            }
 
-        if has_moved(&reply) || has_joined {
-            self.relocate_marker(connection, epoch, role, &reply);
-            *connection = self.connection().await?;
-            return Ok(None);
-        }
-        Ok(matches!(reply, Value::Error(_)).then_some(reply))
+            if has_moved(&reply) || has_joined {
+                self.relocate_marker(connection, epoch, role, &reply);
+                *connection = self.connection().await?;
+                return Ok(None);
+            }
+            Ok(matches!(reply, Value::Error(_)).then_some(reply))
+        })
     }
 
     /// Replaces a connection whose marker is not on its server, so that the next one chooses again.
@@ -162,14 +176,16 @@ impl ReconnectingConnection {
 
     /// True if the next reply of the server might have to wait for the sentinels.
     pub(crate) fn must_wait_for_sentinels(&self) -> bool {
-        self.may_fail_over()
-            && self.current().is_some_and(|connection| {
-                connection
-                    .epoch
-                    .iter()
-                    .flat_map(|it| &it.sentinels)
-                    .any(|it| it.is_awaited())
-            })
+        matches!(
+            self.shared.dialler.address.target,
+            Target::SentinelPrimary(_)
+        ) && self.current().is_some_and(|connection| {
+            connection
+                .epoch
+                .iter()
+                .flat_map(|it| &it.sentinels)
+                .any(|it| it.is_awaited())
+        })
     }
 
     /// Waits for the sentinels before a request, so that unresponsive sentinels do not use up the
@@ -218,8 +234,15 @@ impl ReconnectingConnection {
     ) -> Result<Value, NodeFault> {
         let begin = |command| Exchange::begin(&self.shared, Arc::clone(connection), command);
         let sent = NodeClock::now();
-        let requests = pin!(async { tokio::join!(biased; request(), begin(epoch.read_command())) });
-        let (value, shown) = connection.wire.in_one_write(requests).await;
+        let read_marker = async {
+            Overdue::check_send()?;
+            let reply = connection.wire.send(epoch.read_command());
+            Exchange::sent(&self.shared, Arc::clone(connection), reply).await
+        };
+        let (value, shown) = {
+            let requests = pin!(async { tokio::join!(biased; request(), read_marker) });
+            connection.wire.in_one_write(requests).await
+        };
         let value = value?;
 
         // After READONLY, the marker script's error identifies the server that has become a

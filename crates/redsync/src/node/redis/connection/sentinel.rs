@@ -318,7 +318,8 @@ impl Sentinels {
         if !is_settled(&status) {
             let mut changes = self.status.subscribe();
             let limit = REPLY_TIMEOUT.saturating_sub(now.saturating_since(status.polled_at));
-            match timeout(limit, changes.wait_for(is_settled)).await {
+            // Boxed, to keep the future of a guarded lock small.
+            match Box::pin(timeout(limit, changes.wait_for(is_settled))).await {
                 Ok(Ok(settled)) => status = *settled,
                 _ => self.record(now, Verdict::Nothing),
             }

@@ -63,10 +63,18 @@ fn crc16(bytes: &[u8]) -> u16 {
     bytes.iter().copied().fold(0, add_byte)
 }
 
-const fn add_byte(crc: u16, byte: u8) -> u16 {
-    let top = (crc >> 8) ^ byte as u16;
-    let quotient = top ^ (top >> 4);
-    (crc << 8) ^ (quotient << 12) ^ (quotient << 5) ^ quotient
+fn add_byte(crc: u16, byte: u8) -> u16 {
+    // The remainder for each value of the top byte.
+    static REMAINDERS: [u16; 256] = {
+        let (mut remainders, mut top) = ([0; 256], 0);
+        while top < 256 {
+            let quotient = top ^ (top >> 4);
+            remainders[top as usize] = (quotient << 12) ^ (quotient << 5) ^ quotient;
+            top += 1;
+        }
+        remainders
+    };
+    (crc << 8) ^ REMAINDERS[usize::from((crc >> 8) as u8 ^ byte)]
 }
 
 /// A server's host and port.

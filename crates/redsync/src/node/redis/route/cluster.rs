@@ -12,7 +12,7 @@ mod slot_records;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -170,10 +170,11 @@ impl Cluster {
         while moves < MAX_MOVES {
             let (address, server) = self.server(slot).await?;
             let (sent, known_info) = (NodeClock::now(), server.known_info());
-            let value = match self
-                .unless_replaced(slot, &address, server.exchange(command.clone()))
-                .await
-            {
+            let answer = {
+                let exchange = pin!(server.exchange(command.clone()));
+                self.unless_replaced(slot, &address, exchange).await
+            };
+            let value = match answer {
                 Ok(value) => value,
                 Err(fault) => {
                     let has_moved = self
@@ -193,7 +194,7 @@ impl Cluster {
                     let info = server.known_info().zip(known_info);
                     let run =
                         info.and_then(|(info, earlier)| Some(info.run_id_since(&earlier)?.into()));
-                    self.follow_move(slot, &address, run, owner).await?;
+                    Box::pin(self.follow_move(slot, &address, run, owner)).await?;
                     if command.effect() == Effect::Queues {
                         // The waiter's subscription is on the former server, so the caller must
                         // subscribe and enter again.
@@ -205,9 +206,9 @@ impl Cluster {
                     moves += 1;
                     continue;
                 }
-                Some(("ASK", slot, importer)) => {
-                    self.ask(slot, &importer, &command).await?.unwrap_or(value)
-                }
+                Some(("ASK", slot, importer)) => Box::pin(self.ask(slot, &importer, &command))
+                    .await?
+                    .unwrap_or(value),
                 _ => value,
             };
 
@@ -283,9 +284,8 @@ impl Cluster {
         self: &Arc<Self>,
         slot: Option<u16>,
         address: &HostAndPort,
-        answer: impl Future<Output = Result<T, NodeFault>>,
+        mut answer: Pin<&mut impl Future<Output = Result<T, NodeFault>>>,
     ) -> Result<T, NodeFault> {
-        let mut answer = pin!(answer);
         loop {
             if let Ok(answer) = timeout(SEARCH_DELAY, answer.as_mut()).await {
                 if answer.is_err() {
@@ -395,10 +395,9 @@ impl Cluster {
 
     /// Does what [`lock_server`](Self::lock_server) does, but uses only the cached slot map.
     pub(crate) fn known_lock_server(&self, name: &LockName) -> Option<Arc<ReconnectingConnection>> {
-        Some(
-            self.known_server(Some(slot_of(name.as_str().as_bytes())))?
-                .1,
-        )
+        let slot = slot_of(name.as_str().as_bytes());
+        let topology = self.topology.lock();
+        topology.servers.get(topology.owner(slot)?).cloned()
     }
 
     /// Returns the connections to all primaries with their addresses, in a stable order.

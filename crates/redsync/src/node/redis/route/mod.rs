@@ -15,6 +15,7 @@ mod status;
 mod subscriptions;
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -129,7 +130,7 @@ impl Route {
                 let slot = name.map(|name| slot_of(name.as_str().as_bytes()));
                 let (address, server) = cluster.server(slot).await?;
                 cluster
-                    .unless_replaced(slot, &address, server.connect())
+                    .unless_replaced(slot, &address, pin!(server.connect()))
                     .await?;
             }
             Server::Client { client, .. } => {

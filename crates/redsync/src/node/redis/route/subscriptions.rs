@@ -3,6 +3,8 @@
 //! In a cluster, the channel must be in the lock's hash slot. A test shows whether the pushes of a
 //! script really reach the subscriber.
 
+use std::pin::pin;
+
 use super::{Route, Server};
 use crate::node::redis::connection::capabilities::Probe;
 use crate::node::redis::dialect::client::{Messages, Reply};
@@ -41,7 +43,7 @@ impl Route {
                     let channel = keys::channel_in_slot(client, slot);
                     let subscribing = server.subscribe(name, "SSUBSCRIBE", &channel);
                     let is_subscribed = cluster
-                        .unless_replaced(Some(slot), &address, subscribing)
+                        .unless_replaced(Some(slot), &address, pin!(subscribing))
                         .await?;
                     (is_subscribed, 'S', channel)
                 }

@@ -121,7 +121,7 @@ impl FailoverGuard<'_> {
         server.poll_sentinels(sentinels, &connection);
         let (probe, text) = tokio::join!(
             LeaseProbe::send(&connection, claim),
-            connection.wire.send(&epoch.read_command())
+            connection.wire.send(epoch.read_command())
         );
         let probe = probe.filter(|probe| is_successor(&probe.info, &predecessor))?;
 
