@@ -25,7 +25,7 @@ use crate::protocol::{InvalidOption, LockName, Quorum};
 /// use redsync::ErrorKind;
 ///
 /// let order = redsync.mutex("lock:orders:42").wait(Duration::from_secs(5));
-/// match order.run(charge()).await {
+/// match order.run(async { charge().await }).await {
 ///     Ok(charged) => charged?, // the work's own result
 ///     Err(error) => match error.kind() {
 ///         ErrorKind::Taken => println!("the order is busy; try again later"),

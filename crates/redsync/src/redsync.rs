@@ -39,7 +39,7 @@ use crate::tokens::this_process;
 /// // In production, name your servers, such as "redis://localhost:6379".
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
 /// // The first `?` is for the lock, the second for the work.
-/// redsync.mutex("lock:orders:42").run(charge()).await??;
+/// redsync.mutex("lock:orders:42").run(async { charge().await }).await??;
 /// # Ok(())
 /// # }
 /// ```

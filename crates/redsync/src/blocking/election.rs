@@ -61,6 +61,10 @@ impl Election {
     /// **A closure cannot be interrupted.** `work` must check its [`LostSignal`] between short
     /// steps, and return once the leadership is lost. Its result is then dropped, and the candidate
     /// campaigns again. Until `work` returns, it overlaps with the next leader.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn lead<T>(&self, mut work: impl FnMut(&Leadership, &LostSignal) -> T) -> Result<T, Error> {
         loop {
             let election = self.election.clone();
@@ -79,6 +83,10 @@ impl Election {
     ///
     /// Redsync's thread polls `stop`. To stop from another thread, pass the receiver of a
     /// `tokio::sync::oneshot` channel.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn lead_until<T>(
         &self,
         stop: impl Future + Send + 'static,
@@ -195,6 +203,9 @@ impl Leadership {
 /// # After `campaign`
 impl Leadership {
     /// Runs `work` on this thread; see [`Guard::run`].
+    ///
+    /// The work runs on this thread. Threads and child processes that it leaves running outlive the
+    /// lock; see [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
         self.guard.run(work)
     }

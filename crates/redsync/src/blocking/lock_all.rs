@@ -54,12 +54,20 @@ pub struct LockAll<F = ()> {
 impl LockAll {
     /// Acquires all locks, calls `work`, and releases them; see
     /// [`redsync::LockAll::run`](crate::LockAll::run) and [`Guard::run`].
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Error> {
         self.lock()?.run_and_release(work)
     }
 
     /// Calls `work` like `run`, but returns `None` instead of waiting; see
     /// [`redsync::LockAll::try_run`](crate::LockAll::try_run).
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn try_run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<Option<T>, Error> {
         self.try_lock()?
             .map(|held| held.run_and_release(work))
@@ -71,6 +79,10 @@ impl LockAll {
 impl LockAll<Fence> {
     /// Acquires all locks, calls `work` with the fence of each name, and releases them; see
     /// [`redsync::LockAll::run`](crate::LockAll::run) and [`Guard::run`].
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn run<T>(
         &self,
         work: impl FnOnce(BTreeMap<String, Fence>, &LostSignals) -> T,
@@ -80,6 +92,10 @@ impl LockAll<Fence> {
 
     /// Calls `work` like `run`, but returns `None` instead of waiting; see
     /// [`redsync::LockAll::try_run`](crate::LockAll::try_run).
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn try_run<T>(
         &self,
         work: impl FnOnce(BTreeMap<String, Fence>, &LostSignals) -> T,
@@ -167,6 +183,9 @@ impl<F> Guards<F> {
 
     /// Runs `work` on this thread if all locks are exclusive, and checks again when `work` returns.
     /// A closure cannot be interrupted: see [`Guard::run`].
+    ///
+    /// The work runs on this thread. Threads and child processes that it leaves running outlive the
+    /// lock; see [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///

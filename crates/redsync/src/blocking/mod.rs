@@ -161,6 +161,10 @@ impl Mutex {
     /// Acquires the lock, calls `work`, and releases the lock; see [`Guard::run`]. Returns the
     /// work's result even if the release fails.
     ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
+    ///
     /// # Errors
     ///
     /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work
@@ -171,6 +175,10 @@ impl Mutex {
 
     /// Calls `work` like [`run`](Mutex::run) if the lock is free. If it is taken, returns `None` at
     /// once, without calling `work`.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -239,6 +247,10 @@ impl Mutex<Fence> {
     /// Acquires the lock, calls `work` with the fence, and releases the lock; see [`Guard::run`].
     /// Returns the work's result even if the release fails.
     ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
+    ///
     /// # Errors
     ///
     /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work
@@ -251,6 +263,10 @@ impl Mutex<Fence> {
 
     /// Calls `work` like `run` if the lock is free. If it is taken, returns `None` at once, without
     /// calling `work`.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -405,6 +421,9 @@ impl<F> Guard<F> {
     /// guard.unlock()?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// The work runs on this thread. Threads and child processes that it leaves running outlive the
+    /// lock; see [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///

@@ -105,6 +105,10 @@ impl Once {
     ///
     /// Redsync's thread polls `stop`. To stop from another thread, pass the receiver of a
     /// `tokio::sync::oneshot` channel.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     #[cfg(feature = "schedule")]
     pub fn repeat<T, E: std::fmt::Display>(
         &self,
@@ -145,6 +149,10 @@ impl Once {
     ///
     /// The work's error is returned inside the `Option`. To get at it, write
     /// `run(work)?.transpose()?`.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn run<T, E>(
         &self,
         work: impl FnOnce(&LostSignal) -> Result<T, E>,
@@ -308,6 +316,9 @@ impl Turn {
 /// # Working and finishing
 impl Turn {
     /// Runs `work` on this thread; see [`Guard::run`].
+    ///
+    /// The work runs on this thread. Threads and child processes that it leaves running outlive the
+    /// lock; see [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Lost> {
         self.guard
             .run(work)

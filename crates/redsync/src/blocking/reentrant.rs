@@ -42,11 +42,19 @@ impl<F: MaybeFence> Mutex<F> {
 /// # Running work under the lock
 impl ReentrantMutex {
     /// Calls `work` under the lock; see [`redsync::ReentrantMutex::run`](crate::ReentrantMutex::run).
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<T, Error> {
         self.call(self.wait_for_access()?, work)
     }
 
     /// Calls `work` like [`run`](Self::run), but returns `None` at once if another caller has the lock.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn try_run<T>(&self, work: impl FnOnce(&LostSignal) -> T) -> Result<Option<T>, Error> {
         self.try_access()?
             .map(|access| self.call(access, work))
@@ -57,11 +65,19 @@ impl ReentrantMutex {
 /// # Running work with a fence
 impl ReentrantMutex<Fence> {
     /// Works like the unfenced `run`, and also passes the fence to `work`.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn run<T>(&self, work: impl FnOnce(Fence, &LostSignal) -> T) -> Result<T, Error> {
         self.call_fenced(self.wait_for_access()?, work)
     }
 
     /// Works like the unfenced `try_run`, and also passes the fence to `work`.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn try_run<T>(
         &self,
         work: impl FnOnce(Fence, &LostSignal) -> T,

@@ -60,12 +60,20 @@ impl Redsync {
 impl Semaphore {
     /// Waits for a permit, calls `work`, and releases it; see
     /// [`redsync::Semaphore::run`](crate::Semaphore::run) and [`Guard::run`].
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Error> {
         self.acquire()?.guards.run_and_release(work)
     }
 
     /// Calls `work` like `run`, but returns `None` instead of waiting; see
     /// [`redsync::Semaphore::try_run`](crate::Semaphore::try_run).
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn try_run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<Option<T>, Error> {
         self.try_acquire()?
             .map(|permit| permit.guards.run_and_release(work))
@@ -77,12 +85,20 @@ impl Semaphore {
 impl Semaphore<Fence> {
     /// Waits for a permit, calls `work` with its slot and fence, and releases it; see
     /// [`redsync::Semaphore::run`](crate::Semaphore::run) and [`Guard::run`].
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn run<T>(&self, work: impl FnOnce(u32, Fence, &LostSignals) -> T) -> Result<T, Error> {
         self.acquire()?.run_with_fence(work)
     }
 
     /// Calls `work` like `run`, but returns `None` instead of waiting; see
     /// [`redsync::Semaphore::try_run`](crate::Semaphore::try_run).
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn try_run<T>(
         &self,
         work: impl FnOnce(u32, Fence, &LostSignals) -> T,
@@ -191,6 +207,9 @@ pub struct Permit<F = ()> {
 impl<F> Permit<F> {
     /// Runs `work` on this thread if the permit is valid, and checks again when `work` returns; see
     /// [`Guards::run`].
+    ///
+    /// The work runs on this thread. Threads and child processes that it leaves running outlive the
+    /// lock; see [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     pub fn run<T>(&self, work: impl FnOnce(&LostSignals) -> T) -> Result<T, Lost> {
         self.guards.run(work)
     }

@@ -38,7 +38,7 @@ use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 /// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
 /// let guard = redsync.mutex("lock:orders:42").lock().await?;
 /// // This stops the work if the lock is lost. The second `?` is for the work's own error.
-/// guard.run(charge()).await??;
+/// guard.run(async { charge().await }).await??;
 /// guard.unlock().await?;
 /// # Ok(())
 /// # }
@@ -177,6 +177,9 @@ impl<F> Guard<F> {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// Tasks, threads and child processes that the work starts do not stop with it; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -399,6 +402,8 @@ impl<F> Guard<F> {
 
     /// Returns the instant until which the guard is exclusive, on the [clock](crate::clock) of its
     /// [`Redsync`](crate::Redsync). Each renewal moves it. Go's redsync: `Mutex.Until`.
+    ///
+    /// This is not tokio's `Instant`. For a timeout, use [`remaining`](Guard::remaining).
     pub fn valid_until(&self) -> Instant {
         self.state.valid_until().unwrap_or_default()
     }

@@ -34,7 +34,7 @@ use crate::wait::{TryLimit, Wait};
 /// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
 /// # use std::time::Duration;
 /// let order = redsync.mutex("lock:orders:42").wait(Duration::from_secs(5));
-/// let receipt = order.run(charge()).await??; // the lock's error, then the work's
+/// let receipt = order.run(async { charge().await }).await??; // the lock's error, then the work's
 /// # assert_eq!(receipt, 42);
 /// # Ok(())
 /// # }
@@ -51,6 +51,30 @@ use crate::wait::{TryLimit, Wait};
 ///
 /// A `Mutex` returns guards without fences. [`fenced`](Mutex::fenced) returns a `Mutex<Fence>`,
 /// whose guards have a [`fence`](Guard::fence).
+///
+/// # What runs under the lock
+///
+/// This applies to every method that takes work, in all kinds of lock.
+///
+/// **Put all of the work inside an `async` block.** Rust evaluates an argument before the call, and some
+/// functions start their work when they are called, not when they are awaited:
+///
+/// | wrong | what happens | right |
+/// | --- | --- | --- |
+/// | `run(command.status())`, with tokio's `Command` | The program starts without the lock, even if `try_run` then returns `None`. | `run(async { command.status().await })` |
+/// | `run(timeout(limit, work))` | The wait for the lock counts against the limit. | `run(async { timeout(limit, work).await })` |
+/// | `run(tokio::spawn(work))` | The task starts without the lock. | `tokio::spawn(mutex.run(work))` |
+/// | `run(spawn_blocking(work))` | The thread starts without the lock. | [`run_blocking(work)`](Mutex::run_blocking) |
+///
+/// **Finish all of the work before the block ends,** because the lock is released then. So begin and commit
+/// a transaction inside the block. If it commits later, as in a middleware, the next holder reads old data.
+///
+/// **If the lock is lost or the call is cancelled, redsync only drops the block's future.** Tasks, threads
+/// and child processes that it has started go on beside the next holder, and so do queries that it has
+/// sent. Give a child process tokio's `kill_on_drop(true)`.
+///
+/// If the work returns a `Box<dyn Error>`, the call's future is not `Send`. To spawn it, return a
+/// `Box<dyn Error + Send + Sync>`.
 #[derive(Clone, Debug)]
 pub struct Mutex<F = ()> {
     pub(crate) redsync: Redsync,
@@ -106,9 +130,7 @@ impl Mutex {
     /// # }
     /// ```
     ///
-    /// For work that blocks, use [`run_blocking`](Mutex::run_blocking). **Do not** pass the handle
-    /// of `spawn`, `spawn_blocking` or actix's `web::block`: that work has begun before the lock is
-    /// acquired.
+    /// For work that blocks, use [`run_blocking`](Mutex::run_blocking).
     ///
     /// Returns the work's result even if the release fails, because the work is done. The lock then
     /// expires, and the event `work is done, but its release failed` reports the error.
@@ -118,6 +140,10 @@ impl Mutex {
     /// `lock lost` reports it. To act on that, use [`lock`](Mutex::lock) and [`Guard::unlock`].
     ///
     /// The returned future is at most twice as large as `work`, plus a constant.
+    ///
+    /// **Pass an `async` block.** The work is first polled under the lock, but Rust evaluates the
+    /// argument before this call. Tasks, threads and child processes that it starts can outlive the
+    /// lock; see [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -145,7 +171,7 @@ impl Mutex {
     }
 
     /// Runs `work` like [`run`](Mutex::run) if the lock is free. If it is taken, returns `None` at
-    /// once, without starting `work`.
+    /// once, without polling `work`.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -160,6 +186,10 @@ impl Mutex {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// **Pass an `async` block.** The work is first polled under the lock, but Rust evaluates the
+    /// argument before this call. Tasks, threads and child processes that it starts can outlive the
+    /// lock; see [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -207,6 +237,10 @@ impl Mutex {
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let mutex = redsync.mutex(name);` and `mutex.run_blocking(work)`.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -476,6 +510,10 @@ impl Mutex<Fence> {
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let mutex = redsync.mutex(name).fenced();` and `mutex.run(work)`.
     ///
+    /// The work is called only once the lock is held. Tasks, threads and child processes that it
+    /// starts can outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
+    ///
     /// # Errors
     ///
     /// Those of [`lock`](Mutex::lock), and [`Error::Lost`] if the lock is lost before the work
@@ -496,6 +534,10 @@ impl Mutex<Fence> {
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let mutex = redsync.mutex(name).fenced();` and `mutex.try_run(work)`.
+    ///
+    /// The work is called only once the lock is held. Tasks, threads and child processes that it
+    /// starts can outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -523,6 +565,10 @@ impl Mutex<Fence> {
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let mutex = redsync.mutex(name).fenced();` and `mutex.run_blocking(work)`.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///

@@ -113,6 +113,10 @@ impl Election {
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let election = redsync.election(name);` and `election.lead(work)`.
     ///
+    /// The work is called only once the lock is held. Tasks, threads and child processes that it
+    /// starts can outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
+    ///
     /// # Errors
     ///
     /// As [`Mutex::lock`](crate::Mutex::lock), except for an outage. So [`Error::NoQuorum`] means
@@ -169,6 +173,10 @@ impl Election {
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let election = redsync.election(name);` and `election.lead_until(stop, work)`.
+    ///
+    /// The work is called only once the lock is held. Tasks, threads and child processes that it
+    /// starts can outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -353,6 +361,9 @@ impl Leadership {
 impl Leadership {
     /// Runs `work` while this candidate leads, and drops it when the leadership is lost; see
     /// [`Guard::run`](crate::Guard::run).
+    ///
+    /// Tasks, threads and child processes that the work starts do not stop with it; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///

@@ -106,6 +106,9 @@ impl<F> Guards<F> {
     /// Runs `work` while all locks are exclusive, and drops it when one of them is lost. See
     /// [`Guard::run`].
     ///
+    /// Tasks, threads and child processes that the work starts do not stop with it; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
+    ///
     /// # Errors
     ///
     /// [`Lost`] if a lock is lost before `work` completes.

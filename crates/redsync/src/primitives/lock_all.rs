@@ -60,7 +60,7 @@ impl Redsync {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # async fn transfer() -> std::io::Result<()> { Ok(()) }
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// redsync.lock_all(["lock:account:7", "lock:account:3"]).run(transfer()).await??;
+    /// redsync.lock_all(["lock:account:7", "lock:account:3"]).run(async { transfer().await }).await??;
     /// # Ok(())
     /// # }
     /// ```

@@ -61,7 +61,7 @@ use crate::wait::{TryLimit, Wait};
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
 /// let report = redsync.once_at("lock:report", "30 2 * * *");
 /// // The first `?` is for the lock, the second for the work.
-/// report.run(send_report()).await?.transpose()?;
+/// report.run(async { send_report().await }).await?.transpose()?;
 /// # Ok(())
 /// # }
 /// # #[cfg(not(feature = "schedule"))]
@@ -143,7 +143,7 @@ impl Once {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let report = redsync.once("lock:report", std::time::Duration::from_secs(15 * 60));
     /// // The first `?` is for the lock, the second for the work.
-    /// report.run(send_report()).await?.transpose()?;
+    /// report.run(async { send_report().await }).await?.transpose()?;
     /// # Ok(())
     /// # }
     /// ```
@@ -155,6 +155,10 @@ impl Once {
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let job = redsync.once(name, period);` and `job.run(work)`.
+    ///
+    /// **Pass an `async` block.** The work is first polled under the lock, but Rust evaluates the
+    /// argument before this call. Tasks, threads and child processes that it starts can outlive the
+    /// lock; see [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -182,6 +186,10 @@ impl Once {
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let job = redsync.once(name, period);` and `job.run_blocking(work)`.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -220,7 +228,7 @@ impl Once {
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
     /// let report = redsync.once("lock:report", std::time::Duration::from_secs(15 * 60));
     /// if let Some(turn) = report.begin().await? {
-    ///     turn.run(send_report()).await??; // after a failure, the job stays due
+    ///     turn.run(async { send_report().await }).await??; // after a failure, the job stays due
     ///     turn.finish().await?; // from here on, the job is done in this period
     /// }
     /// assert!(report.is_done().await?);

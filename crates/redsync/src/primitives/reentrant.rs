@@ -67,6 +67,10 @@ impl<F: MaybeFence> Mutex<F> {
 impl ReentrantMutex {
     /// Runs `work` under the lock, as [`Mutex::run`] does. A nested call only waits for its turn.
     ///
+    /// **Pass an `async` block.** The work is first polled under the lock, but Rust evaluates the
+    /// argument before this call. Tasks, threads and child processes that it starts can outlive the
+    /// lock; see [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
+    ///
     /// # Errors
     ///
     /// Those of [`Mutex::run`]. A nested call fails with:
@@ -95,6 +99,10 @@ impl ReentrantMutex {
     /// Runs `work` like [`run`](Self::run), but returns `None` at once if the lock is taken, or if
     /// another nested call has the turn.
     ///
+    /// **Pass an `async` block.** The work is first polled under the lock, but Rust evaluates the
+    /// argument before this call. Tasks, threads and child processes that it starts can outlive the
+    /// lock; see [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
+    ///
     /// # Errors
     ///
     /// Those of [`run`](Self::run), except [`Error::Taken`].
@@ -118,6 +126,10 @@ impl ReentrantMutex {
 
     /// Runs blocking work under the lock, as [`Mutex::run_blocking`] does. A call that the closure
     /// polls with `block_on` is nested, also in the client's enclosing calls for other names.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -150,6 +162,10 @@ impl ReentrantMutex {
 impl ReentrantMutex<Fence> {
     /// Works like the unfenced `run`, and passes the fence to `work`.
     ///
+    /// The work is called only once the lock is held. Tasks, threads and child processes that it
+    /// starts can outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
+    ///
     /// # Errors
     ///
     /// The same as without a fence.
@@ -164,6 +180,10 @@ impl ReentrantMutex<Fence> {
     }
 
     /// Works like the unfenced `try_run`, and passes the fence to `work`.
+    ///
+    /// The work is called only once the lock is held. Tasks, threads and child processes that it
+    /// starts can outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -187,6 +207,10 @@ impl ReentrantMutex<Fence> {
     }
 
     /// Works like the unfenced `run_blocking`, and also passes the fence to `work`.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///

@@ -24,10 +24,14 @@ impl LockAll {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # async fn transfer() -> std::io::Result<()> { Ok(()) }
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// redsync.lock_all(["lock:account:7", "lock:account:3"]).run(transfer()).await??;
+    /// redsync.lock_all(["lock:account:7", "lock:account:3"]).run(async { transfer().await }).await??;
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// **Pass an `async` block.** The work is first polled under the lock, but Rust evaluates the
+    /// argument before this call. Tasks, threads and child processes that it starts can outlive the
+    /// lock; see [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -46,7 +50,11 @@ impl LockAll {
     }
 
     /// As [`run`](LockAll::run) if all locks are free. If one is taken, returns `None` at once, and
-    /// `work` does not begin.
+    /// `work` is not polled.
+    ///
+    /// **Pass an `async` block.** The work is first polled under the lock, but Rust evaluates the
+    /// argument before this call. Tasks, threads and child processes that it starts can outlive the
+    /// lock; see [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -74,6 +82,10 @@ impl LockAll {
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let all = redsync.lock_all(names);` and `all.run_blocking(work)`.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -115,6 +127,10 @@ impl LockAll<Fence> {
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let all = redsync.lock_all(names).fenced();` and `all.run(work)`.
     ///
+    /// The work is called only once the lock is held. Tasks, threads and child processes that it
+    /// starts can outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
+    ///
     /// # Errors
     ///
     /// Those of [`lock`](LockAll::lock), and [`Error::Lost`] if a lock is lost before the work
@@ -138,6 +154,10 @@ impl LockAll<Fence> {
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let all = redsync.lock_all(names).fenced();` and `all.try_run(work)`.
+    ///
+    /// The work is called only once the lock is held. Tasks, threads and child processes that it
+    /// starts can outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -165,6 +185,10 @@ impl LockAll<Fence> {
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let all = redsync.lock_all(names).fenced();` and `all.run_blocking(work)`.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -198,10 +222,14 @@ impl Semaphore {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # async fn render() -> std::io::Result<()> { Ok(()) }
     /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-    /// redsync.semaphore("lock:render", 3).run(render()).await??; // beside two others at most
+    /// redsync.semaphore("lock:render", 3).run(async { render().await }).await??; // beside two others at most
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// **Pass an `async` block.** The work is first polled under the lock, but Rust evaluates the
+    /// argument before this call. Tasks, threads and child processes that it starts can outlive the
+    /// lock; see [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -223,7 +251,11 @@ impl Semaphore {
     }
 
     /// As [`run`](Semaphore::run) if a slot is free. If all are taken, returns `None` at once, and
-    /// `work` does not begin.
+    /// `work` is not polled.
+    ///
+    /// **Pass an `async` block.** The work is first polled under the lock, but Rust evaluates the
+    /// argument before this call. Tasks, threads and child processes that it starts can outlive the
+    /// lock; see [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -253,6 +285,10 @@ impl Semaphore {
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let pool = redsync.semaphore(name, slots);` and `pool.run_blocking(work)`.
     ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
+    ///
     /// # Errors
     ///
     /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before
@@ -280,6 +316,10 @@ impl Semaphore<Fence> {
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let pool = redsync.semaphore(name, slots).fenced();` and `pool.run(work)`.
     ///
+    /// The work is called only once the lock is held. Tasks, threads and child processes that it
+    /// starts can outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
+    ///
     /// # Errors
     ///
     /// Those of [`acquire`](Semaphore::acquire), and [`Error::Lost`] if the permit is lost before
@@ -301,6 +341,10 @@ impl Semaphore<Fence> {
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let pool = redsync.semaphore(name, slots).fenced();` and `pool.try_run(work)`.
+    ///
+    /// The work is called only once the lock is held. Tasks, threads and child processes that it
+    /// starts can outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///
@@ -330,6 +374,10 @@ impl Semaphore<Fence> {
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let pool = redsync.semaphore(name, slots).fenced();` and `pool.run_blocking(work)`.
+    ///
+    /// The work is called only once the lock is held. Threads and child processes that it leaves
+    /// running outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///

@@ -29,7 +29,7 @@ use crate::redsync::Redsync;
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # async fn render() -> std::io::Result<()> { Ok(()) }
 /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
-/// redsync.semaphore("lock:render", 3).run(render()).await??; // waits while three others work
+/// redsync.semaphore("lock:render", 3).run(async { render().await }).await??; // waits while three others work
 /// # Ok(())
 /// # }
 /// ```
@@ -301,6 +301,9 @@ impl<F: MaybeFence> Permit<F> {
 impl<F> Permit<F> {
     /// Runs `work` while the permit is valid, and drops it when the permit is lost; see
     /// [`Guards::run`].
+    ///
+    /// Tasks, threads and child processes that the work starts do not stop with it; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
     ///
     /// # Errors
     ///

@@ -123,6 +123,10 @@ impl Once {
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let job = redsync.once_at(name, schedule);` and `job.repeat(stop, work)`.
     ///
+    /// The work is called only once the lock is held. Tasks, threads and child processes that it
+    /// starts can outlive the lock; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
+    ///
     /// # Errors
     ///
     /// [`Error::InvalidOption`] at once, also for a job without a schedule, and

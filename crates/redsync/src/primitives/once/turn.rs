@@ -28,6 +28,9 @@ pub struct Turn {
 impl Turn {
     /// Runs `work` while the lock is held; see [`Guard::run`].
     ///
+    /// Tasks, threads and child processes that the work starts do not stop with it; see
+    /// [what runs under the lock](crate::Mutex#what-runs-under-the-lock).
+    ///
     /// # Errors
     ///
     /// [`Lost`] if the lock is lost before `work` completes. Another caller may then do the job.
