@@ -95,6 +95,37 @@ fn an_instance_starts_without_redis_answers_503_and_409_and_finishes_the_charge_
 }
 
 #[test]
+fn after_sigterm_the_charge_of_a_client_that_has_gone_is_finished_under_its_lock() {
+    let (redis, postgres) = (RedisServer::start(), PostgresServer::start());
+    let mut session = prepare(&postgres);
+    let mut instance = start(0, &redis, &postgres, DEADLINE);
+    let address = instance.await_line("listens on ");
+    session.run("SELECT pg_advisory_lock(0);").unwrap();
+    let mut gone = TcpStream::connect(&address).unwrap();
+    gone.write_all(b"POST /orders/1/charges/a HTTP/1.0\r\n\r\n")
+        .unwrap();
+    wait_until("the charge is under way", DEADLINE, || {
+        let waiting = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted;";
+        session.run(waiting).unwrap().trim() == "1"
+    });
+    drop(gone);
+
+    instance.signal(Signal::TERM);
+
+    wait_until("only the charge is left", DEADLINE, || {
+        TcpStream::connect(&address).is_err() && redis.get("lock:orders:leader").is_none()
+    });
+    assert!(redis.get("lock:orders:1").is_some());
+    session.run("SELECT pg_advisory_unlock_all();").unwrap();
+    instance.await_success();
+    assert_eq!(
+        session.run("SELECT request FROM charges;").unwrap().trim(),
+        "a"
+    );
+    assert_eq!(redis.get("lock:orders:1"), None);
+}
+
+#[test]
 fn prometheus_gets_the_series_of_redsync() {
     let shop = Shop::open(DEADLINE);
 

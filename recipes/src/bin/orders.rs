@@ -17,7 +17,7 @@ use redsync::{ErrorKind, Fence, Redsync};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_postgres::NoTls;
 use tokio_postgres::types::Type;
 
@@ -136,7 +136,7 @@ struct Service {
 }
 
 /// True if the order is paid, and false if the database has refused this request's charge.
-type Charged = Result<bool, tokio_postgres::Error>;
+type Charged = Result<bool, Box<dyn Error + Send + Sync>>;
 
 impl Service {
     async fn charge_once(&self, order: i64, request: &str) -> Result<Charged, redsync::Error> {
@@ -146,7 +146,12 @@ impl Service {
             .max_hold(Duration::from_secs(60));
         // By default, each order would leave a key in Redis for 30 days.
         let mutex = mutex.fenced().fence_retention(Duration::from_secs(600));
-        mutex.run(|fence| self.charge(order, request, fence)).await
+        // The timeout is inside the work, so it does not count the wait. Each statement
+        // commits by itself. A longer transaction would have to begin and commit in here too.
+        let limit = Duration::from_secs(30);
+        mutex
+            .run(|fence| async move { timeout(limit, self.charge(order, request, fence)).await? })
+            .await
     }
 
     async fn charge(&self, order: i64, request: &str, fence: Fence) -> Charged {
