@@ -12,7 +12,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::{Error, ErrorKind, NodeError};
+use crate::error::{Error, ErrorKind, Lost, NodeError};
 use crate::node::Node;
 #[cfg(feature = "redis")]
 use crate::node::NodeFault;
@@ -174,6 +174,12 @@ pub(crate) fn lost(lock: &LockName, reason: LossReason, error: Option<&Error>, h
     let error = error.map(tracing::field::display);
     tracing::error!(lock = %EscapedName(lock), reason, held_ms = millis(held), remaining_ms = 0, error, "lock lost");
     metric::loss();
+}
+
+/// `run` has dropped its work, or the work's result. Unlike `lock lost`, this is in the caller's span.
+#[cold]
+pub(crate) fn work_cancelled(lost: &Lost) {
+    tracing::info!(lock = %EscapedName(lost.name()), error = %lost, "work cancelled");
 }
 
 /// A candidate has become the leader.

@@ -3,10 +3,10 @@
 
 mod support;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError};
 use std::time::Duration;
 
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
@@ -22,7 +22,8 @@ use support::{
 };
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::{Event, Instrument, Level, Metadata, Subscriber};
+use tracing_core::span::Current;
 
 const SHORT: Duration = ms(300);
 
@@ -62,7 +63,12 @@ impl EventLog {
 thread_local! {
     /// The log of the test that runs on this thread.
     static CURRENT: RefCell<Option<EventLog>> = const { RefCell::new(None) };
+    /// True while this thread is inside the span `request`, which is the only one that tests follow.
+    static IS_IN_REQUEST: Cell<bool> = const { Cell::new(false) };
 }
+
+static REQUEST: OnceLock<&Metadata<'_>> = OnceLock::new();
+const REQUEST_ID: u64 = 2;
 
 /// The subscriber of all tests in this process. It writes each event to the log of the current
 /// thread.
@@ -95,6 +101,10 @@ impl Subscriber for ThreadSubscriber {
         };
         span.record(&mut recorded);
         Self::record_on_this_thread(recorded);
+        if metadata.name() == "request" {
+            REQUEST.get_or_init(|| metadata);
+            return Id::from_u64(REQUEST_ID);
+        }
         Id::from_u64(1)
     }
 
@@ -109,12 +119,30 @@ impl Subscriber for ThreadSubscriber {
             fields: BTreeMap::new(),
         };
         event.record(&mut recorded);
+        if IS_IN_REQUEST.get() {
+            recorded.fields.insert("span", "request".into());
+        }
         Self::record_on_this_thread(recorded);
     }
 
-    fn enter(&self, _: &Id) {}
+    fn enter(&self, span: &Id) {
+        if span.into_u64() == REQUEST_ID {
+            IS_IN_REQUEST.set(true);
+        }
+    }
 
-    fn exit(&self, _: &Id) {}
+    fn exit(&self, span: &Id) {
+        if span.into_u64() == REQUEST_ID {
+            IS_IN_REQUEST.set(false);
+        }
+    }
+
+    fn current_span(&self) -> Current {
+        match REQUEST.get().filter(|_| IS_IN_REQUEST.get()) {
+            Some(metadata) => Current::new(Id::from_u64(REQUEST_ID), metadata),
+            None => Current::none(),
+        }
+    }
 }
 
 impl Visit for Recorded {
@@ -197,6 +225,56 @@ fn taking_and_releasing_a_lock_is_logged_at_debug_level() {
         louder, 0,
         "a lock without incidents logs nothing above debug"
     );
+}
+
+fn in_request<F: Future>(call: F) -> impl Future<Output = F::Output> {
+    call.instrument(tracing::info_span!(target: "redsync_test", "request"))
+}
+
+#[test]
+fn blocking_work_runs_in_the_span_of_its_call() {
+    log_of(|| async {
+        let (_clock, redsync) = driven();
+        let (mutex, all) = (redsync.mutex("name"), redsync.lock_all(["a", "b"]));
+        let reentrant = mutex.clone().reentrant();
+        let work = |_: &_| IS_IN_REQUEST.get();
+
+        assert!(in_request(mutex.run_blocking(work)).await.unwrap());
+        assert!(in_request(reentrant.run_blocking(work)).await.unwrap());
+        assert!(
+            in_request(all.run_blocking(|_| IS_IN_REQUEST.get()))
+                .await
+                .unwrap()
+        );
+        assert!(!mutex.run_blocking(work).await.unwrap());
+    });
+}
+
+#[test]
+fn cancelled_work_is_logged_once_in_the_span_of_its_call() {
+    for kind in ["mutex", "all", "reentrant"] {
+        let log = log_of(|| async {
+            let (clock, redsync) = driven();
+            let mutex = redsync.mutex("name");
+            let work = async {
+                clock.advance(secs(60));
+                std::future::pending::<()>().await;
+            };
+            let lost = match kind {
+                "mutex" => in_request(mutex.run(work)).await,
+                "all" => in_request(redsync.lock_all(["name"]).run(work)).await,
+                _ => in_request(mutex.reentrant().run(work)).await,
+            };
+            lost.unwrap_err();
+        });
+
+        let event = log.only("work cancelled");
+        assert_eq!(event.level, Level::INFO);
+        assert_eq!(
+            [&event.fields["lock"], &event.fields["span"]],
+            ["name", "request"]
+        );
+    }
 }
 
 #[test]

@@ -8,15 +8,16 @@ use std::panic::resume_unwind;
 use crate::error::{Error, Lost};
 use crate::runtime::tasks::start_thread;
 
-/// Calls `work` with `held` on a thread that may block. Returns `held` with the output. A panic in
-/// `work` resumes in the caller.
+/// Calls `work` with `held` on a thread that may block, in the caller's span. Returns `held` with the
+/// output. A panic in `work` resumes in the caller.
 ///
 /// Cancel safe: `work` continues, and `held` is dropped after it.
 pub(crate) async fn on_thread<H: Send + 'static, T: Send + 'static>(
     held: H,
     work: impl FnOnce(&H) -> Result<T, Lost> + Send + 'static,
 ) -> Result<(H, T), Error> {
-    let thread = start_thread(move || work(&held).map(|output| (held, output)));
+    let span = tracing::Span::current();
+    let thread = start_thread(move || span.in_scope(|| work(&held)).map(|output| (held, output)));
     match thread.await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(done) => Ok(done?),
         Err(Ok(panic)) => resume_unwind(panic),

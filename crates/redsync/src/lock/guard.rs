@@ -192,7 +192,8 @@ impl<F> Guard<F> {
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
         let work = pin!(work);
         let running = pin!(unless_lost(self.lost(), LostSignal::check, work));
-        track_cancellation(std::slice::from_ref(self), running).await
+        let output = track_cancellation(std::slice::from_ref(self), running).await;
+        output.inspect_err(events::work_cancelled)
     }
 
     pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {

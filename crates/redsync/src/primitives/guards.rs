@@ -119,7 +119,8 @@ impl<F> Guards<F> {
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
         let work = pin!(work);
         let running = pin!(unless_lost(self.lost(), LostSignals::check, work));
-        track_cancellation(&self.guards, running).await
+        let output = track_cancellation(&self.guards, running).await;
+        output.inspect_err(events::work_cancelled)
     }
 
     pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {

@@ -3,6 +3,7 @@
 //! The outermost call acquires the lock from the nodes. A nested call only waits for its turn in the
 //! enclosing scope.
 
+use std::convert::identity;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::slice;
@@ -118,7 +119,10 @@ impl Access {
 
             // A nested call's scope records its cancellation.
             let guards = scope.guard().map(slice::from_ref).unwrap_or_default();
-            track_suspension(guards, pin!(track_cancellation(guards, running))).await??
+            let output = track_suspension(guards, pin!(track_cancellation(guards, running))).await;
+            output
+                .and_then(identity)
+                .inspect_err(events::work_cancelled)?
         };
         release(scope).await;
         Ok(output)
