@@ -90,7 +90,7 @@ const RUN: Topic = Topic {
         },
         Example {
             purpose: "In a crontab, skip the backup silently if another is running. Use the\n\
-                      full path to redsync, and list the nodes in /etc/redsync/nodes.",
+                      full path to redsync, and name the nodes file in REDSYNC_NODES_FILE.",
             script: "~/.cargo/bin/redsync run --quiet --try -E 0 backup -- ./backup.sh",
         },
     ],
