@@ -115,22 +115,51 @@ fn suggest_run(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
     }
 
     let (shown, name) = run.name_in_usage();
+    let mistyped = cli
+        .get_subcommands()
+        .map(clap::Command::get_name)
+        .find(|it| is_typo_of(it, &run.name));
     let similar = match error.get(ContextKind::SuggestedSubcommand) {
-        Some(ContextValue::Strings(similar)) => similar
-            .last()
-            .map(|similar| format!(" (did you mean `{similar}`?)")),
+        Some(ContextValue::Strings(similar)) => similar.last().map(String::as_str),
         _ => None,
     };
+    let question = mistyped
+        .or(similar)
+        .map(|it| format!(" (did you mean `{it}`?)"));
 
     // The message leaves out the other words, because they may contain a password.
     let message = format!(
         "{shown:?} is not a subcommand{}",
-        similar.unwrap_or_default()
+        question.unwrap_or_default()
     );
-    let message = Message::new(message).with_fix(format!(
-        "to run a command under this lock, write `redsync run [OPTIONS] {name} COMMAND`"
-    ));
+    let fix = match mistyped {
+        Some(_) => {
+            "to run a command under a lock, write `redsync run [OPTIONS] NAME COMMAND`".into()
+        }
+        None => format!(
+            "to run a command under this lock, write `redsync run [OPTIONS] {name} COMMAND`"
+        ),
+    };
+    let message = Message::new(message).with_fix(fix);
     Some(usage_error(cli, ErrorKind::InvalidSubcommand, &message))
+}
+
+/// Returns true if `word` is `subcommand` with one letter missing, added or changed, or with two swapped.
+fn is_typo_of(subcommand: &str, word: &str) -> bool {
+    // A short name such as `db` or `job` is more likely a lock.
+    if subcommand.len() < 3 || subcommand.strip_suffix('s') == Some(word) {
+        return false;
+    }
+
+    let (right, wrong) = (subcommand.as_bytes(), word.as_bytes());
+    let common = right.iter().zip(wrong).take_while(|(a, b)| a == b).count();
+    match (&right[common..], &wrong[common..]) {
+        ([a, b, right @ ..], [c, d, wrong @ ..]) if (a, b) == (d, c) && right == wrong => true,
+        ([_, right @ ..], wrong) if right == wrong => true,
+        (right, [_, wrong @ ..]) if right == wrong => true,
+        ([_, right @ ..], [_, wrong @ ..]) => right == wrong,
+        _ => false,
+    }
 }
 
 /// Adds advice or a correction to an error about an unknown option or a surplus word.

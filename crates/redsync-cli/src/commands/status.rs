@@ -69,7 +69,14 @@ pub(crate) async fn status(
 
     if state == State::Free && !report.json && !args.exit_code && args.name.contains(['*', '?']) {
         let pattern = names::for_shell(&args.name);
-        let message = format!("`status` takes one name; for a pattern, run `redsync ls {pattern}`");
+        let separator = if args.name.starts_with('-') {
+            "-- "
+        } else {
+            ""
+        };
+        let message = format!(
+            "`status` takes one name; for a pattern, run `redsync ls {separator}{pattern}`"
+        );
         report.note("pattern_as_name", &message);
     }
 

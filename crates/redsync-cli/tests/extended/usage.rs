@@ -373,3 +373,31 @@ fn local_locks_follow_the_xdg_specification() {
     outcome.exits(73);
     outcome.stderr_has("cannot create /dev/null/such/redsync");
 }
+
+#[test]
+fn a_mistyped_subcommand_is_not_offered_as_a_lock() {
+    let machine = Machine::new();
+    for (typo, meant) in [
+        ("rnu", "run"),
+        ("stauts", "status"),
+        ("unlok", "unlock"),
+        ("oncee", "once"),
+    ] {
+        let outcome = machine.redsync([typo, "backup", "--", "true"]);
+        outcome.exits(64);
+        outcome.stderr_has(&format!("did you mean `{meant}`?"));
+        outcome.stderr_has("[OPTIONS] NAME COMMAND");
+    }
+    machine
+        .redsync(["job", "--", "true"])
+        .stderr_has("[OPTIONS] job COMMAND");
+}
+
+#[test]
+fn the_hint_for_a_pattern_that_looks_like_an_option_works() {
+    let machine = Machine::new();
+    machine
+        .redsync(["status", "--", "-rf*"])
+        .stderr_has("`redsync ls -- '-rf*'`");
+    machine.redsync(["ls", "--", "-rf*"]).exits(0);
+}
