@@ -308,3 +308,10 @@ async fn an_authority_that_is_removed_from_its_file_is_no_longer_trusted() {
 
     assert_contains(&error, &["invalid peer certificate"]);
 }
+
+#[test]
+#[cfg(unix)]
+fn a_file_without_an_end_is_refused() {
+    let error = redsync::redis::RedisNode::open("rediss://127.0.0.1?ca=/dev/zero").unwrap_err();
+    assert!(error.to_string().contains("larger than 32 MiB"), "{error}");
+}

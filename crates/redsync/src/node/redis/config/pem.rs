@@ -1,8 +1,9 @@
 //! Reads files of certificates and keys, in PEM or DER. It tolerates what editors and consoles add:
 //! text around the sections, UTF-16, quotes and escaped line ends.
 
-use std::path::{self, PathBuf};
-use std::{fs, io};
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{self, Path, PathBuf};
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
@@ -22,7 +23,7 @@ pub(crate) struct Pem {
 
 impl Pem {
     pub(crate) fn open(path: &str) -> io::Result<Self> {
-        let content = fs::read(path)?;
+        let content = read_limited(path.as_ref())?;
         let absolute = path::absolute(path).ok().filter(|path| path.is_file());
         Ok(Self {
             path: path.to_owned(),
@@ -43,7 +44,8 @@ impl Pem {
             return Ok(self.clone());
         };
 
-        let content = fs::read(absolute).map_err(|error| format!("cannot read {path}: {error}"))?;
+        let content =
+            read_limited(absolute).map_err(|error| format!("cannot read {path}: {error}"))?;
         let read = Self {
             content,
             ..self.clone()
@@ -221,3 +223,18 @@ fn is_blank(letter: char) -> bool {
 /// DER tags.
 const SEQUENCE: u8 = 0x30;
 const INTEGER: u8 = 0x02;
+
+/// Reads a file, but not without end, as `/dev/zero` would need.
+fn read_limited(path: &Path) -> io::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    File::open(path)?
+        .take(MAX_FILE_BYTES + 1)
+        .read_to_end(&mut content)?;
+    if content.len() as u64 > MAX_FILE_BYTES {
+        return Err(io::Error::other("it is larger than 32 MiB"));
+    }
+    Ok(content)
+}
+
+/// A system's whole bundle of authorities has about 200 KiB.
+const MAX_FILE_BYTES: u64 = 32 << 20;
