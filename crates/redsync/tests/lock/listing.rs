@@ -1,6 +1,7 @@
 //! Lists of held locks, which a majority decides, and `force_unlock`.
 
 use crate::support::in_flight::counting_node;
+use crate::support::network::{Condition, simulate};
 use crate::support::scripted::{Kind, Scripted};
 use redsync::inspect::{Holder, LockState, Search, TimeLeft};
 use redsync::node::{Listed, Node, NodeFault};
@@ -8,7 +9,7 @@ use redsync::{ErrorKind, Fence, LockName, NodeError, Redsync, Token};
 use redsync_testkit::{RedisServer, secs, servers};
 use tokio::time::timeout;
 
-use crate::support::{Held, client_for, connect, connect_with_query_timeouts, soon};
+use crate::support::{Held, client_for, connect, soon};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn list_returns_held_locks_ordered_by_name() {
@@ -44,31 +45,39 @@ async fn list_returns_held_locks_ordered_by_name() {
     waiter.abort();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_hung_minority_hides_no_lock_from_the_list() {
+#[test]
+fn a_hung_minority_hides_no_lock_from_the_list() {
     let servers = servers(3);
-    let redsync = connect_with_query_timeouts(&servers).await;
-    // Waits for all nodes, because both others must have the key.
-    let guard = redsync.mutex("name").fail_fast(false).held().await;
-    servers[0].pause();
+    simulate(async |network| {
+        let urls = servers.iter().map(RedisServer::url);
+        let redsync = network
+            .builder()
+            .restart_guard(false)
+            .urls(urls)
+            .build()
+            .unwrap();
+        // Waits for all nodes, because both others must have the key.
+        let guard = redsync.mutex("name").fail_fast(false).held().await;
+        network.set(&servers[0], Condition::Frozen);
 
-    let listing = redsync.list(&Search::everything()).await.unwrap();
+        let listing = redsync.list(&Search::everything()).await.unwrap();
 
-    assert_eq!(
-        listing
-            .held()
-            .map(|(lock, _)| &lock.name)
-            .collect::<Vec<_>>(),
-        [guard.name()]
-    );
-    let [error] = listing.failures.as_slice() else {
-        panic!("{listing:?}")
-    };
-    assert!(
-        matches!(error, NodeError::Timeout { .. }) && error.node().contains(&servers[0].address()),
-        "{error}"
-    );
-    servers[0].resume();
+        assert_eq!(
+            listing
+                .held()
+                .map(|(lock, _)| &lock.name)
+                .collect::<Vec<_>>(),
+            [guard.name()]
+        );
+        let [error] = listing.failures.as_slice() else {
+            panic!("{listing:?}")
+        };
+        assert!(
+            matches!(error, NodeError::Timeout { .. })
+                && error.node().contains(&servers[0].address()),
+            "{error}"
+        );
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
