@@ -53,6 +53,24 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run previous-release
 
+  api:
+    name: the API of the previous release
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-semver-checks
+      # Each release keeps the whole API, whatever its number says. Additions are allowed.
+      - run: |
+          previous=$(grep -m1 -oE '\b[0-9a-f]{12}\b' docs/internals/releasing.md)
+          cargo semver-checks -p redsync-lock -p redsync-proto -p redsync-conformance \
+            --release-type minor --baseline-rev "$previous"
+
   interop:
     name: the manual's code, mixed fleets and other servers
     runs-on: ubuntu-24.04
