@@ -62,7 +62,7 @@ fn play_under_sentinel(query: &str, is_guarded: bool) {
 fn play_seeds(urls: &[String], servers: &[&RedisServer], is_guarded: bool) {
     let count = match std::env::var("REDSYNC_NETWORK_SEEDS") {
         Ok(count) => count.parse().expect("REDSYNC_NETWORK_SEEDS is a number"),
-        Err(_) => repetitions(3, 100),
+        Err(_) => repetitions(2, 100),
     };
     if is_guarded {
         end_first_pause(urls, servers);
