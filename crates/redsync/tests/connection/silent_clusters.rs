@@ -64,6 +64,22 @@ fn a_client_finds_a_cluster_that_returns_at_new_addresses() {
 }
 
 #[test]
+fn a_client_stays_with_its_frozen_cluster_if_the_name_also_leads_to_another() {
+    let (own, stranger) = (cluster(), cluster());
+    simulate(async |network| {
+        network.set_localhost(&[&own, &stranger]);
+        let locks = network.client(&url_of(&own));
+        assert_free(&locks.mutex("name")).await;
+
+        network.set(&own, Condition::Frozen);
+
+        for _ in 0..5 {
+            locks.mutex("name").try_lock().await.unwrap_err();
+        }
+    });
+}
+
+#[test]
 fn callers_get_their_locks_if_the_lookups_of_a_cluster_are_slow_or_it_is_far_away() {
     let (former, present) = (cluster(), cluster());
     for (lookup, round_trip) in [(secs(5), ms(2)), (secs(25), ms(2)), (ms(2), ms(400))] {

@@ -24,6 +24,14 @@ use crate::sync::Mutex;
 /// What each server answered, by its index.
 pub(crate) type Replies = Vec<(usize, Result<Value, NodeFault>)>;
 
+/// What a query does if the first address of a name accepts its connection, and then stays silent.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum IfSilent {
+    #[default]
+    AskOtherAddresses,
+    Wait,
+}
+
 /// Sends `command` to all `servers` in parallel. Returns as soon as `is_enough` accepts the
 /// replies, or else after [`SLOW_SERVER_WAIT`]. If no server has replied by then, waits for the first.
 ///
@@ -32,10 +40,14 @@ pub(crate) async fn query_all(
     servers: &[Endpoint],
     (login, account): (&Login, &Account),
     command: &Command,
+    if_silent: IfSilent,
     is_enough: impl Fn(&Replies) -> bool,
 ) -> Replies {
-    let connections: Vec<IdleConnections> =
-        servers.iter().map(|_| IdleConnections::default()).collect();
+    let unconnected = |_| IdleConnections {
+        idle: Mutex::default(),
+        if_silent,
+    };
+    let connections: Vec<_> = servers.iter().map(unconnected).collect();
     Query::new(&connections, servers, (login, account), command)
         .until(is_enough)
         .await
@@ -47,7 +59,13 @@ pub(crate) async fn query_one<const N: usize>(
     (login, account): (&Login, &Account),
     commands: &[Command; N],
 ) -> Option<[Value; N]> {
-    let established = ask_any_address(endpoint, (login, account), commands, Addresses::default());
+    let established = ask_any_address(
+        endpoint,
+        (login, account),
+        commands,
+        Addresses::default(),
+        IfSilent::Wait,
+    );
     established.await.ok()?.answers.try_into().ok()
 }
 
@@ -59,6 +77,7 @@ fn ask_any_address<'a>(
     (login, account): (&'a Login, &'a Account),
     commands: &'a [Command],
     addresses: Addresses,
+    if_silent: IfSilent,
 ) -> Cold<'a, Result<Established, NodeFault>> {
     Box::pin(async move {
         let handshake = Handshake {
@@ -72,10 +91,14 @@ fn ask_any_address<'a>(
             on_connected: &|| (),
         };
         let mut first = handshake.perform();
-        let ask_others = |others| ask_any_address(endpoint, (login, account), commands, others);
+        let ask_others =
+            |others| ask_any_address(endpoint, (login, account), commands, others, if_silent);
 
         let mut others = None;
         let ended = loop {
+            if if_silent == IfSilent::Wait {
+                break first.await;
+            }
             if let Ok(ended) = timeout(NEXT_ADDRESS_DELAY, &mut first).await {
                 break ended;
             }
@@ -165,7 +188,10 @@ pub(crate) fn most_useful_fault(answers: Replies) -> Option<NodeFault> {
 /// The connections to one server that are kept open between queries. Only a slow server, whose
 /// queries overlap, has more than one.
 #[derive(Default)]
-pub(crate) struct IdleConnections(Mutex<Vec<RawConnection>>);
+pub(crate) struct IdleConnections {
+    idle: Mutex<Vec<RawConnection>>,
+    if_silent: IfSilent,
+}
 
 impl IdleConnections {
     #[inline(never)]
@@ -178,7 +204,7 @@ impl IdleConnections {
     ) -> Cold<'a, Result<Value, NodeFault>> {
         Box::pin(async move {
             // Taken out, so that a cancelled query closes the connection: the server may never reply.
-            let idle = self.0.lock().pop();
+            let idle = self.idle.lock().pop();
             let began = Instant::now();
             let answered = match idle {
                 Some(mut open) => open
@@ -196,13 +222,20 @@ impl IdleConnections {
                     let addresses = Addresses::default();
                     let Established {
                         open, mut answers, ..
-                    } = ask_any_address(endpoint, (login, account), commands, addresses).await?;
+                    } = ask_any_address(
+                        endpoint,
+                        (login, account),
+                        commands,
+                        addresses,
+                        self.if_silent,
+                    )
+                    .await?;
                     (open, answers.pop().unwrap_or(Value::Nil))
                 }
                 Some(answered) => answered,
             };
 
-            let mut idle = self.0.lock();
+            let mut idle = self.idle.lock();
             if began.elapsed() < SLOW_SERVER_WAIT {
                 idle.clear();
             }

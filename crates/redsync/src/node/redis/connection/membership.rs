@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::discovery::{Replies, query_all};
+use super::discovery::{IfSilent, Replies, query_all};
 use crate::node::NodeFault;
 use crate::node::redis::config::address::Members;
 use crate::node::redis::config::endpoint::Endpoint;
@@ -76,7 +76,16 @@ impl Membership {
                 })
             };
             let (login, command) = ((&self.url.login, &self.url.account), slots_command());
-            let answers = query_all(&endpoints, login, &command, |it| read(it).is_some()).await;
+            // SAFETY RULE (protocol §10): the URL's hosts are always believed, and a name's next address
+            // may be in another cluster. A client that knows the members can ask those instead.
+            let if_silent = match self.known.lock().is_empty() {
+                true => IfSilent::AskOtherAddresses,
+                false => IfSilent::Wait,
+            };
+            let answers = query_all(&endpoints, login, &command, if_silent, |it| {
+                read(it).is_some()
+            })
+            .await;
             read(&answers).ok_or(answers)
         })
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Route, Server};
 use crate::node::redis::config::address::{Address, Failover, SentinelPrimary, Target};
-use crate::node::redis::connection::discovery::query_all;
+use crate::node::redis::connection::discovery::{IfSilent, query_all};
 use crate::node::redis::connection::epoch::PrimaryEpoch;
 use crate::node::redis::connection::predecessor::{Predecessor, Predecessors};
 use crate::node::redis::connection::reconnecting::ReconnectingConnection;
@@ -136,6 +136,7 @@ pub(crate) async fn query_down_after(watched: &SentinelPrimary) -> Option<Durati
         &watched.sentinels,
         (&watched.login, &watched.account),
         &command,
+        IfSilent::AskOtherAddresses,
         |_| false,
     )
     .await;
