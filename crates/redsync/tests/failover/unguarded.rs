@@ -122,6 +122,28 @@ fn an_idle_client_takes_its_next_lock_on_the_new_primary() {
 }
 
 #[test]
+fn one_lost_dial_delays_the_switch_by_half_a_second() {
+    let watched = Watched::start();
+    simulate(async |network| {
+        let locks = watched.client(network);
+        watched.granting(&locks).await;
+        sleep(secs(60)).await;
+        network.set_new(&watched.servers[1], Condition::Silent);
+        watched.name(3, 1);
+        let began = Instant::now();
+
+        let heal = async {
+            sleep(ms(100)).await;
+            network.heal();
+        };
+        let (granting, ()) = tokio::join!(watched.granting(&locks), heal);
+
+        assert_eq!(granting, 1);
+        assert!(began.elapsed() < ms(600));
+    });
+}
+
+#[test]
 fn hung_sentinels_delay_only_the_first_lock_after_an_idle_period_and_only_briefly() {
     let watched = Watched::start();
     simulate(async |network| {

@@ -163,7 +163,7 @@ impl Dialler {
             self.is_connected.store(false, Ordering::Relaxed);
             *self.named_primary.lock() = None;
 
-            self.dial_until_answered().await.map_err(|fault| {
+            self.dial_until_answered(None).await.map_err(|fault| {
                 let is_member = matches!(self.address.target, Target::Member(_));
                 let is_unanswered = !self.is_connected.load(Ordering::Relaxed);
                 if is_member && is_unanswered && fault.remedy().is_none() {
@@ -178,8 +178,12 @@ impl Dialler {
         })
     }
 
-    /// Starts attempts in parallel until one of them finishes, or until the timeout.
-    async fn dial_until_answered(self: &Arc<Self>) -> Result<Dialled, NodeFault> {
+    /// Starts attempts in parallel until one of them finishes, or until the timeout. They connect to
+    /// `named` without asking the sentinels, if it is given.
+    pub(super) async fn dial_until_answered(
+        self: &Arc<Self>,
+        named: Option<&Endpoint>,
+    ) -> Result<Dialled, NodeFault> {
         let in_time = async {
             let mut dialling = JoinSet::new();
             let mut attempts = VecDeque::<AbortHandle>::with_capacity(MAX_PARALLEL_DIALS);
@@ -195,7 +199,7 @@ impl Dialler {
                 // every connection.
                 let dial = LatencyEstimate::scope(
                     LatencyEstimate::current().filter(|_| attempts.is_empty()),
-                    Arc::clone(self).dial(None),
+                    Arc::clone(self).dial(named.cloned(), None),
                 );
                 let dial: Cold<'static, _> = Box::pin(self.lookups.scope(dial));
                 attempts.push_back(dialling.spawn(dial));
@@ -251,28 +255,21 @@ impl Dialler {
         Err(NodeFault::unreachable(message))
     }
 
-    /// Makes one attempt to connect. With `better_than`, it has to improve on a connection with that
-    /// handshake, and tests whether subscriptions work again.
+    /// Makes one attempt to connect, to `named` or else to the URL's server. With `better_than`, it has to
+    /// improve on a connection with that handshake, and tests whether subscriptions work again.
     #[inline(never)]
     pub(super) fn dial(
         self: Arc<Self>,
+        named: Option<Endpoint>,
         better_than: Option<HandshakeMode>,
     ) -> Cold<'static, Result<Dialled, NodeFault>> {
         Box::pin(async move {
-            let (endpoint, sentinels) = self.find_server().await?;
-            self.open_at(endpoint, sentinels, better_than).await
+            let (endpoint, sentinels) = match named {
+                Some(endpoint) => (endpoint, None),
+                None => self.find_server().await?,
+            };
+            self.open(endpoint, sentinels, better_than).await
         })
-    }
-
-    /// Connects to `endpoint`. The failover guard needs the `sentinels` that have named it.
-    #[inline(never)]
-    pub(super) fn open_at(
-        &self,
-        endpoint: Endpoint,
-        sentinels: Option<Sentinels>,
-        better_than: Option<HandshakeMode>,
-    ) -> Cold<'_, Result<Dialled, NodeFault>> {
-        Box::pin(self.open(endpoint, sentinels, better_than))
     }
 
     async fn open(

@@ -16,7 +16,6 @@ use tokio::time::{sleep, timeout};
 use super::{ReconnectingConnection, Shared};
 use crate::clock::node::NodeClock;
 use crate::node::redis::config::address::{Failover, SentinelPrimary, Target};
-use crate::node::redis::config::lookups::Lookups;
 use crate::node::redis::connection::discovery::{IdleConnections, Query};
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::sentinel::{FRESH, POLL_INTERVAL, REPLY_TIMEOUT};
@@ -215,9 +214,11 @@ impl Following {
         let endpoint = self.watched.sentinels[0]
             .at(named.0.clone(), named.1)
             .ok()?;
-        let lookups = Lookups::default();
-        let dial = lookups.scope(shared.dialler.open_at(endpoint, None, None));
-        let new = lookups.timeout(CONNECT_TIMEOUT, dial).await?.ok()?;
+        let new = shared
+            .dialler
+            .dial_until_answered(Some(&endpoint))
+            .await
+            .ok()?;
 
         let is_replica = new.server_info.as_ref().is_some_and(|it| it.is_replica());
         if is_replica || !shared.switch(&self.connection.upgrade()?, new) {

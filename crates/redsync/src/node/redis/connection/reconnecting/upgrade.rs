@@ -103,7 +103,7 @@ impl Shared {
             Goal::FewerFlaws => Some(old.capabilities.handshake),
         };
         let lookups = Lookups::default();
-        let dial = lookups.scope(Arc::clone(&self.dialler).dial(better_than));
+        let dial = lookups.scope(Arc::clone(&self.dialler).dial(None, better_than));
         let new = lookups.timeout(CONNECT_TIMEOUT, dial).await?.ok()?;
 
         let (old_flaws, new_flaws) = (old.capabilities.flaws, new.connection.capabilities.flaws);
