@@ -1,6 +1,7 @@
 //! A host name has two addresses, which may lead to different servers.
 
 use redsync::Redsync;
+use redsync::redis::Credentials;
 use redsync_testkit::{RedisServer, ms, secs, servers};
 use tokio::time::{Instant, sleep};
 
@@ -17,6 +18,24 @@ fn a_new_client_goes_on_if_the_first_address_closes_without_a_reply() {
         let locks = client(network, &servers, "");
 
         assert_locks_on(&locks, &servers[2]).await;
+    });
+}
+
+#[test]
+fn slow_credentials_do_not_keep_a_client_from_the_second_address() {
+    let servers = servers(2);
+    simulate(async |network| {
+        network.set_localhost(&[&servers[0], &servers[1]]);
+        network.set(&servers[0], Condition::Closing);
+        let builder = network
+            .builder()
+            .urls("redis://localhost")
+            .credentials(|_| async {
+                sleep(secs(2)).await;
+                Ok(Credentials::new("default", "any"))
+            });
+
+        assert_locks_on(&builder.build().unwrap(), &servers[1]).await;
     });
 }
 

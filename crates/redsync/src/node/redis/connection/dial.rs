@@ -354,8 +354,8 @@ impl Dialler {
                 }
             }
         };
-        match tokio::time::timeout(OTHER_ADDRESSES_TIMEOUT, search).await {
-            Ok(Some(next)) if next.is_ok() || first.is_err() => next,
+        match self.lookups.timeout(OTHER_ADDRESSES_TIMEOUT, search).await {
+            Some(Some(next)) if next.is_ok() || first.is_err() => next,
             _ => first,
         }
     }
