@@ -16,6 +16,7 @@ use redis::{RedisResult, Value};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::coop::unconstrained;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -140,12 +141,20 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> FromFn<C> {
         self.connections
             .fetch_add(connected.is_ok().into(), Relaxed);
 
-        while let Some(waiter) = self.next_waiter(&mut queue, &connected) {
-            waiter.serve(&connected);
-            // A first poll sends its command only while the connection's buffer has room, and while
-            // this task has some of tokio's budget left.
-            yield_now().await;
-        }
+        // A first poll sends its command only if tokio's budget allows it, and if the connection's buffer has
+        // room. So the connection gets time to work after each batch. Callers that arrive meanwhile get
+        // no such pauses, or a busy client would never leave this loop.
+        let (mut served, waiting) = (0, queue.len());
+        unconstrained(async {
+            while let Some(waiter) = self.next_waiter(&mut queue, &connected) {
+                waiter.serve(&connected);
+                served += 1;
+                if served % BATCH == 0 && served <= waiting {
+                    yield_now().await;
+                }
+            }
+        })
+        .await;
     }
 
     /// Returns the next waiter. If there is none, it ends the call in the same step, so that no
@@ -292,6 +301,9 @@ fn no_connection_within(limit: Duration) -> NodeFault {
 
 /// A connection is replaced if it has had requests, and no reply, for this long.
 const HUNG_AFTER: Duration = Duration::from_secs(2);
+
+/// The redis crate buffers 50 commands.
+const BATCH: usize = 16;
 
 /// The shortest time between the starts of two calls of the function.
 const CALL_INTERVAL: Duration = Duration::from_millis(100);
