@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::soon;
 
-/// The number of each connection that has got a command other than PING, with the command.
+/// The number of each connection that has got a command other than TIME, with the command.
 type Log = Arc<Mutex<Vec<(usize, String)>>>;
 
 /// Answers after 10 ms. The commands `HANG`, `BREAK` and `DEMOTE` make it fail.
@@ -33,7 +33,7 @@ impl ConnectionLike for Connection {
         Box::pin(async move {
             let packed = String::from_utf8(command.get_packed_command()).unwrap();
             let verb = packed.lines().nth(2).unwrap();
-            if verb != "PING" {
+            if verb != "TIME" {
                 self.log
                     .lock()
                     .unwrap()

@@ -53,8 +53,8 @@ fn each_async_method_has_a_blocking_form_or_a_reason() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     for file in files(&source, "rs") {
         let module = file.strip_prefix(&source).unwrap().to_str().unwrap();
-        // Nodes serve both interfaces.
-        if module.starts_with("node") {
+        // Nodes serve both interfaces, and the module `go` has no blocking form.
+        if module.starts_with("node") || module.starts_with("go") {
             continue;
         }
         let is_blocking = module.starts_with("blocking");

@@ -270,8 +270,8 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Watched<C> {
     }
 }
 
-/// Sends PING for a request whose reply the client will not see. Only that tells a hung connection from
-/// a cancelled call.
+/// Sends a command in place of a request whose reply the client will not see. Only that tells a hung
+/// connection from a cancelled call. The command is `TIME`, because the documented permissions lack `PING`.
 struct ProbeOnDrop<'a, C: ConnectionLike + Clone + Send + Sync + 'static>(
     Option<&'a Arc<Watched<C>>>,
 );
@@ -283,7 +283,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Drop for ProbeOnDrop<'_,
             && !watched.is_probing.swap(true, Relaxed)
         {
             cold::spawn_in(&runtime, async move {
-                _ = timeout(HUNG_AFTER, watched.request(&Command::new("PING"))).await;
+                _ = timeout(HUNG_AFTER, watched.request(&Command::new("TIME"))).await;
                 watched.is_probing.store(false, Relaxed);
             });
         }
