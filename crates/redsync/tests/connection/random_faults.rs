@@ -17,7 +17,7 @@ use redsync_testkit::{Cluster, RedisServer, Sentinels, ms, repetitions, secs, se
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use self::calls::{Caller, Faults};
+use self::calls::{Caller, Faults, MAX_EXPIRY};
 use crate::support::network::{Condition, Network, simulate};
 use crate::support::seed::seed;
 
@@ -87,7 +87,7 @@ fn play_seeds(urls: &[String], servers: &[&RedisServer], is_guarded: bool) {
             let history = History {
                 network,
                 servers,
-                client: builder.build().unwrap(),
+                client: builder.max_expiry(MAX_EXPIRY).build().unwrap(),
                 random: StdRng::seed_from_u64(seed),
                 faults: Arc::new(Faults::new(
                     servers.iter().map(|it| it.url()).collect(),

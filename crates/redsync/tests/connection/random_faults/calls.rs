@@ -198,7 +198,9 @@ impl Caller {
 
     /// Checks that a waiter gets a lock as soon as it is released.
     pub(super) async fn hand_over(&self) {
-        let mutex = self.client.mutex(&self.name).timeout_factor(0.25);
+        // The servers expire keys in real time, which a busy machine needs much of.
+        let mutex = self.client.mutex(&self.name).expiry(MAX_EXPIRY);
+        let mutex = mutex.timeout_factor(secs(2).div_duration_f64(MAX_EXPIRY));
         let guard = mutex.lock_now().await.unwrap();
         let release = async {
             sleep(secs(5)).await;
@@ -311,3 +313,4 @@ impl Faults {
 
 const WAIT: Duration = secs(3);
 const EXPIRY: Duration = secs(8);
+pub(super) const MAX_EXPIRY: Duration = secs(600);
