@@ -123,6 +123,30 @@ async fn a_short_failover_time_gets_a_note_if_either_setting_is_missing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lowered_lag_alone_gets_a_note_until_the_url_states_the_default() {
+    let servers = with_replicas(1);
+    servers[0].command(&["CONFIG", "SET", "min-replicas-max-lag", "1"]);
+
+    let fix = fix_for(&(servers[0].url() + "?failover=on"), "unbacked_cut_off").await;
+
+    let (fix, _alternative) = fix.split_once("; or ").unwrap();
+    let url = servers[0].url() + &parameter_in(fix).unwrap();
+    assert_lacks(&url, "unbacked_cut_off").await;
+    let pause = examine(&url, true).await.failover_pause;
+    assert_eq!(pause.unwrap().as_secs(), 22);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failover_time_below_the_timeout_of_a_cluster_gets_a_note() {
+    let cluster = Cluster::with_node_timeout(secs(15));
+    let url = format!("redis+cluster://{}", cluster.server(0).address());
+
+    let fix = fix_for(&format!("{url}?failover=2s"), "unbacked_cut_off").await;
+
+    assert_lacks(&(url + &parameter_in(&fix).unwrap()), "unbacked_cut_off").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn with_the_advice_for_sentinels_a_holder_outlasts_a_crash() {
     let watched = Sentinels::builder().unhurried(secs(30)).start();
     let url = watched.url("mymaster");

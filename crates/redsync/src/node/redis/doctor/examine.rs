@@ -95,7 +95,6 @@ pub(crate) async fn examine(
         is_info_denied,
         fsync,
         replicas_needed,
-        max_lag,
     } = read_report(|command| route.execute(command)).await?;
 
     let mut findings = Vec::new();
@@ -148,7 +147,7 @@ pub(crate) async fn examine(
                 findings.push(restart_finding(withheld, permit_info.as_deref()));
             }
         }
-        findings.extend(unbacked_cut_off(route, &info, &max_lag));
+        findings.extend(unbacked_cut_off(route, &info, cut_off).await);
         findings.extend(hidden_replicas(route, &info));
     }
     findings.sort_by_key(|finding| Reverse(finding.severity));
@@ -453,18 +452,16 @@ struct ServerReport {
     is_info_denied: bool,
     fsync: String,
     replicas_needed: String,
-    max_lag: String,
 }
 
 async fn read_report<F: Future<Output = Result<Reply, NodeFault>>>(
     execute: impl Fn(Command) -> F,
 ) -> Result<ServerReport, NodeFault> {
     let setting = |name: &str| execute(Command::new("CONFIG").arg("GET").arg(name));
-    let (info, fsync, replicas_needed, max_lag) = tokio::join!(
+    let (info, fsync, replicas_needed) = tokio::join!(
         execute(Command::new("INFO")),
         setting("appendfsync"),
-        setting("min-replicas-to-write"),
-        setting("min-replicas-max-lag")
+        setting("min-replicas-to-write")
     );
 
     Ok(ServerReport {
@@ -472,7 +469,6 @@ async fn read_report<F: Future<Output = Result<Reply, NodeFault>>>(
         info: last_text(info)?,
         fsync: last_text(fsync)?,
         replicas_needed: last_text(replicas_needed)?,
-        max_lag: last_text(max_lag)?,
     })
 }
 

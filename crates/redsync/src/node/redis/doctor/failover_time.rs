@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use super::finding::{Finding, Severity};
 use crate::node::redis::config::address::Failover;
+use crate::node::redis::dialect::client::Command;
 use crate::node::redis::dialect::info::field;
+use crate::node::redis::dialect::replies::last_text;
 use crate::node::redis::route::Route;
 use crate::node::redis::route::failover::Detector;
 use crate::protocol::Expiry;
@@ -51,30 +53,41 @@ fn pause(cut_off: Duration, max_expiry: Duration) -> Duration {
     cut_off + max_expiry + max_expiry / 100
 }
 
-/// Returns a note if the URL's `failover=` states a time that the primary's settings do not keep.
-/// `max_lag` is its `min-replicas-max-lag`, or empty if that is unknown.
-pub(super) fn unbacked_cut_off(route: &Route, info: &str, max_lag: &str) -> Option<Finding> {
-    let Failover::Possible(Some(stated)) = route.failover() else {
+/// Returns a note if the failover guard relies on a short `cut_off` that the server's settings do not keep.
+/// That time comes from the URL, or from a lowered `min-replicas-max-lag`.
+pub(super) async fn unbacked_cut_off(
+    route: &Route,
+    info: &str,
+    cut_off: Option<Duration>,
+) -> Option<Finding> {
+    let cut_off = cut_off?;
+    let setting = async |name: &str| {
+        let shown = route.execute(Command::new("CONFIG").arg("GET").arg(name));
+        last_text(shown.await).ok()?.parse::<u64>().ok()
+    };
+
+    let fix = if route.has_shards() {
+        let timeout = Duration::from_millis(setting(Detector::Cluster.setting()).await?);
+        (cut_off < timeout).then(|| "write failover=on".to_owned())?
+    } else if cut_off < DEFAULT_PRIMARY {
+        // The server shows this field if min-replicas-to-write is set.
+        let needs_replicas = field(info, "min_slaves_good_slaves").is_some();
+        let lag = setting("min-replicas-max-lag").await;
+        if needs_replicas && lag.is_none_or(|lag| lag.saturating_add(2) <= cut_off.as_secs()) {
+            return None;
+        }
+        let time = cut_off.max(TUNED_PRIMARY);
+        format!(
+            "write failover={DEFAULT_PRIMARY:?}; or set {PRIMARY_SETTINGS}, and write failover={time:?}"
+        )
+    } else {
         return None;
     };
-    if route.has_shards() || stated >= DEFAULT_PRIMARY {
-        return None;
-    }
-
-    // The server shows this field if min-replicas-to-write is set.
-    let needs_replicas = field(info, "min_slaves_good_slaves").is_some();
-    let lag = max_lag.parse().ok().map(Duration::from_secs);
-    let stops_in_time = lag.is_none_or(|lag| lag + Duration::from_secs(2) <= stated);
-    if needs_replicas && stops_in_time {
-        return None;
-    }
 
     let message = format!(
-        "the URL says that a former primary stops granting locks within {stated:?}, but the server's \
-         settings do not ensure that; unless something else stops it, a lock can get two holders"
+        "redsync assumes that a former primary stops granting locks within {cut_off:?}, but the \
+         server's settings do not ensure that; unless something else stops it, a lock can get two holders"
     );
-    let time = stated.max(TUNED_PRIMARY);
-    let fix = format!("write failover=on; or set {PRIMARY_SETTINGS}, and write failover={time:?}");
     Some(Finding::new(Severity::Note, "unbacked_cut_off", message).with_fix(fix))
 }
 
