@@ -315,7 +315,10 @@ impl Checkup {
 
     /// Returns true if the restart guard would mend one of its findings.
     pub(crate) fn forgets_locks(&self) -> bool {
-        self.findings.iter().any(|it| it.kind == "forgets_locks")
+        let forgetting = self.findings.iter().filter(|it| it.kind == "forgets_locks");
+        forgetting
+            .filter_map(|it| it.fix.as_ref())
+            .any(|fix| fix.contains("turn the restart guard on"))
     }
 
     /// Returns the line on what a failover of this node would cost, if it can have one.

@@ -67,6 +67,16 @@ async fn with_the_advised_persistence_a_lock_outlasts_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_restart_guard_is_not_advised_where_it_would_refuse_every_lock() {
+    let server = RedisServer::builder().config("appendonly", "no").start();
+    let front = Front::before(&server, &Provider::RedisEnterprise.quirks());
+
+    let fix = fix_for(&front.url(), "forgets_locks").await;
+
+    assert_contains(&fix, &["the restart guard cannot work"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn with_the_advice_for_a_shorter_pause_a_cut_off_primary_stops_in_time() {
     let hidden = Provider::ElastiCache.quirks();
     for (quirks, query) in [

@@ -90,7 +90,13 @@ pub(super) fn hidden_replicas(route: &Route, info: &str) -> Option<Finding> {
 pub(super) fn unguarded_restart(route: &Route, info: &str, fsync: &str) -> Option<Finding> {
     let risk = persistence_risk(info, fsync);
     if !route.may_fail_over() {
-        return risk;
+        // Without an uptime, the guard would refuse every lock.
+        let fix =
+            "turn its persistence on, or use fencing tokens; the restart guard cannot work here";
+        return match info::parse_uptime(info) {
+            Some(_) => risk,
+            None => risk.map(|risk| risk.with_fix(fix)),
+        };
     }
 
     Some(match risk {
