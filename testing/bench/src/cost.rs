@@ -110,9 +110,9 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
 /// Returns the most instructions and allocations of a pair with `guard`, relative to the floor's.
 const fn limits_of(guard: Guard) -> [f64; 2] {
     match guard {
-        Guard::On => [1.25, 1.2],
-        Guard::Sentinel => [1.3, 1.2],
-        Guard::Cluster => [1.5, 1.3],
+        Guard::On => [1.35, 1.05],
+        Guard::Sentinel => [1.39, 1.05],
+        Guard::Cluster => [1.68, 1.2],
     }
 }
 
@@ -226,7 +226,7 @@ impl CountedRun {
 const PAIRS: u32 = 2_000;
 
 /// The most instructions up to a cluster's first pair.
-const MOST_FOR_FIRST_PAIR: f64 = 12e6;
+const MOST_FOR_FIRST_PAIR: f64 = 6e6;
 
 /// The functions by which Rust calls mimalloc, or the C library's allocator.
 const ALLOCATING: [&str; 6] = [
