@@ -146,8 +146,9 @@ impl Service {
             .max_hold(Duration::from_secs(60));
         // By default, each order would leave a key in Redis for 30 days.
         let mutex = mutex.fenced().fence_retention(Duration::from_secs(600));
-        // The timeout is inside the work, so it does not count the wait. Each statement
-        // commits by itself. A longer transaction would have to begin and commit in here too.
+        // The timeout is inside the work, so it does not count the wait. Each statement commits by
+        // itself, and the fence makes one harmless that outlasts the timeout. Without a fence,
+        // commit inside the work, but after the timeout.
         let limit = Duration::from_secs(30);
         mutex
             .run(|fence| async move { timeout(limit, self.charge(order, request, fence)).await? })

@@ -68,6 +68,7 @@ use crate::wait::{TryLimit, Wait};
 ///
 /// **Finish all of the work before the block ends,** because the lock is released then. So begin and commit
 /// a transaction inside the block. If it commits later, as in a middleware, the next holder reads old data.
+/// Keep the commit out of a timeout, which would release the lock while the commit goes on.
 ///
 /// **If the lock is lost or the call is cancelled, redsync only drops the block's future.** Tasks, threads
 /// and child processes that it has started go on beside the next holder, and so do queries that it has
