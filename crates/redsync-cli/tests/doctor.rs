@@ -8,7 +8,7 @@ use redsync_testkit::{
     wait_until,
 };
 
-const SERVERS: &str = include_str!("../../../docs/servers.md");
+const SERVERS: &str = include_str!("../../../docs/reference/servers.md");
 const TROUBLESHOOTING: &str = include_str!("../../../docs/troubleshooting.md");
 
 #[test]

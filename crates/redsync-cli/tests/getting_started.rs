@@ -1,4 +1,4 @@
-//! Types the commands of `docs/getting-started.md` and `docs/guides/cron-job.md` into a shell,
+//! Types the commands of `docs/guides/command.md` and `docs/guides/cron-job.md` into a shell,
 //! and compares what they print with the page.
 
 use std::fs::File;
@@ -182,7 +182,7 @@ fn zone_where_it_is_noon() -> String {
     format!("Etc/GMT{:+}", utc_hour - 12)
 }
 
-const PAGE: &str = include_str!("../../../docs/getting-started.md");
+const PAGE: &str = include_str!("../../../docs/guides/command.md");
 const CRON_GUIDE: &str = include_str!("../../../docs/guides/cron-job.md");
 
 /// Marks the end of a command's output.

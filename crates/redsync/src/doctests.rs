@@ -1,27 +1,27 @@
 //! Compiles the Rust examples of the manual as doc tests. Each page is included as the
 //! documentation of an empty module.
 //!
-//! `docs/fencing.md` is not here: `tests/extended/fencing/recipes/` runs its code.
+//! `docs/reference/fencing.md` is not here: `tests/extended/fencing/recipes/` runs its code.
 
 #[doc = include_str!("../../../README.md")]
 mod readme {}
 
-#[doc = include_str!("../../../docs/library.md")]
+#[doc = include_str!("../../../docs/reference/library.md")]
 mod library {}
 
-#[doc = include_str!("../../../docs/kinds-of-lock.md")]
+#[doc = include_str!("../../../docs/reference/kinds-of-lock.md")]
 mod kinds_of_lock {}
 
-#[doc = include_str!("../../../docs/in-a-service.md")]
+#[doc = include_str!("../../../docs/reference/in-a-service.md")]
 mod in_a_service {}
 
-#[doc = include_str!("../../../docs/servers.md")]
+#[doc = include_str!("../../../docs/reference/servers.md")]
 mod servers {}
 
-#[doc = include_str!("../../../docs/stopping.md")]
+#[doc = include_str!("../../../docs/reference/stopping.md")]
 mod stopping {}
 
-#[doc = include_str!("../../../docs/scheduled-jobs.md")]
+#[doc = include_str!("../../../docs/reference/scheduled-jobs.md")]
 mod scheduled_jobs {}
 
 #[doc = include_str!("../../../docs/guides/rust-service.md")]

@@ -1,6 +1,6 @@
 //! Defines events for operators (`tracing`) and metrics (feature `metrics`).
 //!
-//! `docs/monitoring.md` lists all names. They are defined here, except for one event in
+//! `docs/reference/monitoring.md` lists all names. They are defined here, except for one event in
 //! `shutdown.rs` and one in `options.rs`. Names and fields are stable. Events contain the lock's
 //! name. Only the metrics of a job's loop have it as a label, because there may be millions of
 //! locks.

@@ -89,8 +89,8 @@ fn every_rust_block_of_a_page_is_compiled() {
             .expect("pages are in the repository");
         let name = name.to_string_lossy().replace('\\', "/");
         // The tests in `recipes/` compile and run the code of the fencing page.
-        let is_compiled =
-            name == "docs/fencing.md" || doc_tests.contains(&format!("../../../{name}\""));
+        let is_compiled = name == "docs/reference/fencing.md"
+            || doc_tests.contains(&format!("../../../{name}\""));
         assert!(
             is_compiled || !read(&page).contains("```rust"),
             "add {name} to src/doctests.rs"

@@ -1,5 +1,5 @@
 //! Names and fields of events and metrics. Dashboards and alerts depend on them.
-//! `docs/monitoring.md` lists them.
+//! `docs/reference/monitoring.md` lists them.
 
 mod support;
 

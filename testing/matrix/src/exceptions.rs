@@ -46,10 +46,10 @@ exceptions! {
     IGNORED_CALLS_KEEP_THEIR_LOCKS: "crates/redsync/src/primitives/lock_all.rs",
         "the locks that it has so far lapse within two expiries",
         |case| case.event == Event::PolledLate && case.takes_several_leases();
-    LOCKS_PAUSE_AFTER_A_RESTART: "docs/library.md",
+    LOCKS_PAUSE_AFTER_A_RESTART: "docs/reference/library.md",
         "A server that has just started may have forgotten a lock, so redsync waits",
         Case::loses_all_data;
-    RESTARTS_LEAVE_JOBS_IN_DOUBT: "docs/scheduled-jobs.md",
+    RESTARTS_LEAVE_JOBS_IN_DOUBT: "docs/reference/scheduled-jobs.md",
         "redsync then cannot tell whether the job has run",
         |case| case.kind == Kind::Once && case.loses_all_data();
     CALLS_WAIT_FOR_ALL_NODES: "crates/redsync/src/options.rs",

@@ -115,6 +115,5 @@ pub(crate) const SUPERVISION: Table = &[
 ];
 
 pub(crate) const SEE_ALSO: &str = "flock(1), sh(1), redis-server(1), and the manual in the docs/ directory of redsync's \
-         source, especially getting-started.md, command.md, scheduled-jobs.md, signals.md, \
-         local-stores.md, servers.md, failovers.md, urls.md, monitoring.md, troubleshooting.md and \
-         glossary.md. For a cron job, start with guides/cron-job.md.";
+         source. Start with guides/command.md, or for a cron job with guides/cron-job.md. See \
+         troubleshooting.md for errors, and the directory reference/ for all details.";

@@ -226,8 +226,8 @@ impl Example {
 fn all() -> Vec<Example> {
     let site = Site::new();
     let mut examples = of_page("README.md");
-    examples.extend(of_page("docs/command.md"));
-    examples.extend(of_page("docs/local-stores.md"));
+    examples.extend(of_page("docs/reference/command.md"));
+    examples.extend(of_page("docs/reference/local-stores.md"));
     examples.push(of_crontab());
     for command in site.commands() {
         examples.extend(of_help(&site.help(&command)));

@@ -69,7 +69,7 @@ fn the_help_and_the_docs_list_the_same_exit_codes() {
         .filter(|code| !matches!(*code, "0" | "other"))
         .collect();
 
-    let docs = include_str!("../../../../docs/command.md");
+    let docs = include_str!("../../../../docs/reference/command.md");
     let in_docs: Vec<String> = first_column(docs, "| code |")
         .iter()
         .map(|code| code.replace(' ', ""))
@@ -81,7 +81,7 @@ fn the_help_and_the_docs_list_the_same_exit_codes() {
 #[test]
 fn the_manual_page_and_the_docs_agree_on_signals() {
     let page = Machine::new().redsync(["man"]).stdout;
-    let docs = include_str!("../../../../docs/signals.md");
+    let docs = include_str!("../../../../docs/reference/signals.md");
 
     let groups = first_column(docs, "| signal |");
     let recipients = ["all of the command", "its process group"];

@@ -17,7 +17,7 @@ use crate::protocol::Fence;
 /// The check and the write are not atomic. A write may be delayed after its check, and a later
 /// holder's write may overtake it. If that can happen, compare the fences in the write itself:
 /// under the resource's own lock, in the thread that owns it, or in the database statement. See
-/// `docs/fencing.md` in [the manual](crate#the-manual) for SQL, Redis and HTTP recipes. The
+/// `docs/reference/fencing.md` in [the manual](crate#the-manual) for SQL, Redis and HTTP recipes. The
 /// example `paused_holder` shows a late write that is refused.
 ///
 /// ```

@@ -69,7 +69,7 @@ use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 /// the runtime ends, that thread is protected at most until the lock expires.
 /// [`run_blocking`](crate::Mutex::run_blocking) protects its thread in every case.
 ///
-/// `docs/stopping.md` in [the manual](crate#the-manual) lists each way in which work can end, and
+/// `docs/reference/stopping.md` in [the manual](crate#the-manual) lists each way in which work can end, and
 /// when its lock becomes free. See also [`Redsync::shutdown`](crate::Redsync::shutdown).
 #[must_use = "a guard that is dropped releases its lock; bind it with `let _guard =`, \
               because `let _ =` drops it at once"]

@@ -472,7 +472,7 @@ impl Mutex {
     ///
     /// A resource that compares fences can reject the late write of a paused holder.
     /// [`FenceCheck`](crate::FenceCheck) does so inside one process. For SQL, Redis and HTTP
-    /// recipes, see `docs/fencing.md` in [the manual](crate#the-manual).
+    /// recipes, see `docs/reference/fencing.md` in [the manual](crate#the-manual).
     /// Most acquisitions with a fence take no extra round trip.
     ///
     /// Each name leaves a counter on each node for 30 days. If you use many names, such as one for

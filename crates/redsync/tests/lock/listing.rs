@@ -136,8 +136,8 @@ async fn list_omits_a_lock_that_was_released_meanwhile() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_with_restricted_keys_lists_them_by_a_pattern() {
-    // Uses the rules for locks from docs/servers.md, and the commands that it names for listing.
-    let (_, page) = include_str!("../../../../docs/servers.md")
+    // Uses the rules for locks from docs/reference/servers.md, and the commands that it names for listing.
+    let (_, page) = include_str!("../../../../docs/reference/servers.md")
         .split_once("ACL SETUSER redsync on >PASSWORD")
         .unwrap();
     let rules = page

@@ -1,4 +1,4 @@
-//! The permissions that docs/servers.md gives to a user are sufficient.
+//! The permissions that docs/reference/servers.md gives to a user are sufficient.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::support::{
     patient_builder,
 };
 
-const SERVERS: &str = include_str!("../../../../docs/servers.md");
+const SERVERS: &str = include_str!("../../../../docs/reference/servers.md");
 
 /// The commands that the manual of the first release allows: for all locks, and for clusters,
 /// failovers, replicas, databases and `ls`.
@@ -23,7 +23,7 @@ const RELEASED: &str = "hello info subscribe publish script|load eval evalsha ge
                         zrange zrangebyscore zcard zremrangebyrank";
 const RELEASED_FOR_SOME: &str = "ssubscribe spublish asking cluster|slots cluster|myid config|get wait select scan getrange exists";
 
-/// Returns the rules for a user from `docs/servers.md`.
+/// Returns the rules for a user from `docs/reference/servers.md`.
 fn documented_rules() -> String {
     let (_, rules) = SERVERS
         .split_once("ACL SETUSER redsync on >PASSWORD")

@@ -103,7 +103,7 @@ impl RedisNode {
     /// The spellings of other clients work too, such as `?ssl_cert_reqs=required` and
     /// `redis-sentinel://HOST,HOST#NAME`, and their tuning is ignored. So does a connection string,
     /// as Azure and StackExchange.Redis write it: `HOST:6380,password=PASSWORD,ssl=True`.
-    /// `docs/urls.md` in [the manual](crate#the-manual) lists all forms.
+    /// `docs/reference/urls.md` in [the manual](crate#the-manual) lists all forms.
     ///
     /// The server's certificate must name its host (subjectAltName). If a cluster or a sentinel
     /// announces an IP address, the certificate may name a host of the URL instead. The node reads
@@ -112,7 +112,7 @@ impl RedisNode {
     ///
     /// If the URL names a user, the node checks that user's permissions before its first grant.
     /// Otherwise it might grant a lease that it may not release. The first check costs one round
-    /// trip. Later names usually cost none; see `docs/servers.md` in [the manual](crate#the-manual).
+    /// trip. Later names usually cost none; see `docs/reference/servers.md` in [the manual](crate#the-manual).
     ///
     /// # Errors
     ///

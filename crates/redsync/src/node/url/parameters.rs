@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_each_name_that_sets_something() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/urls.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/urls.md");
         let page = std::fs::read_to_string(page).unwrap();
         let rows = TABLE
             .iter()

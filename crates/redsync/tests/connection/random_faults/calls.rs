@@ -301,7 +301,7 @@ impl Faults {
         })
     }
 
-    /// Returns the time within which a call ends, by `docs/servers.md`.
+    /// Returns the time within which a call ends, by `docs/reference/servers.md`.
     fn limit(&self) -> Duration {
         if self.0.lock().unwrap().has_slow_lookups {
             secs(120)

@@ -14,7 +14,7 @@ use crate::support::{assert_taken, patient_builder};
 #[tokio::test(flavor = "multi_thread")]
 async fn each_advised_url_grants_a_lock_and_has_the_failover_guard_if_its_row_says_so() {
     let rows = rows_of(
-        include_str!("../../../../../docs/servers.md"),
+        include_str!("../../../../../docs/reference/servers.md"),
         "| service | URL |",
     );
     assert!(rows.len() > 20);
@@ -38,7 +38,7 @@ async fn each_advised_url_grants_a_lock_and_has_the_failover_guard_if_its_row_sa
 #[test]
 fn the_guide_repeats_rows_of_that_table() {
     let table = rows_of(
-        include_str!("../../../../../docs/servers.md"),
+        include_str!("../../../../../docs/reference/servers.md"),
         "| service | URL |",
     );
     let guide = include_str!("../../../../../docs/guides/managed-redis.md");

@@ -1,4 +1,4 @@
-//! The recipes of `docs/fencing.md`, taken from the text of the page. Each admits holders in order
+//! The recipes of `docs/reference/fencing.md`, taken from the text of the page. Each admits holders in order
 //! and any number of times. Each refuses the reads and writes of earlier holders, also under
 //! concurrency.
 

@@ -1,6 +1,6 @@
 //! The code blocks of the page.
 
-const PAGE: &str = include_str!("../../../../../../docs/fencing.md");
+const PAGE: &str = include_str!("../../../../../../docs/reference/fencing.md");
 
 /// Returns the only block in `language` that begins with `start`.
 #[track_caller]

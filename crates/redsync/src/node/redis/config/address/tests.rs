@@ -293,8 +293,11 @@ fn a_label_does_not_show_the_end_of_a_password_as_a_primarys_name() {
 
 #[test]
 fn each_url_of_the_manual_is_valid() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/urls.md"))
-        .unwrap();
+    let page = std::fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/urls.md"
+    ))
+    .unwrap();
     let words = page.split(|letter: char| letter.is_whitespace() || "`'".contains(letter));
     let urls: Vec<&str> = words
         .filter(|word| word.contains("://") && !word.ends_with("//"))
