@@ -12,14 +12,8 @@ mod library {}
 #[doc = include_str!("../../../docs/reference/kinds-of-lock.md")]
 mod kinds_of_lock {}
 
-#[doc = include_str!("../../../docs/reference/in-a-service.md")]
-mod in_a_service {}
-
 #[doc = include_str!("../../../docs/reference/servers.md")]
 mod servers {}
-
-#[doc = include_str!("../../../docs/reference/stopping.md")]
-mod stopping {}
 
 #[doc = include_str!("../../../docs/reference/scheduled-jobs.md")]
 mod scheduled_jobs {}

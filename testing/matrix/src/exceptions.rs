@@ -40,14 +40,14 @@ exceptions! {
     UNLOCK_GIVES_UP_IN_AN_OUTAGE: "crates/redsync/src/lock/guard.rs",
         "The lock ends when they return, or when it expires.",
         |_| true;
-    CRASHES_DELAY_OTHERS: "docs/safety.md",
+    CRASHES_DELAY_OTHERS: "docs/reference/limits.md",
         "A crashed holder or a frozen waiter delays other callers by one",
         |case| case.event == Event::PolledLate || case.event == Event::WaiterCrash && case.takes_several_leases();
     IGNORED_CALLS_KEEP_THEIR_LOCKS: "crates/redsync/src/primitives/lock_all.rs",
         "the locks that it has so far lapse within two expiries",
         |case| case.event == Event::PolledLate && case.takes_several_leases();
-    LOCKS_PAUSE_AFTER_A_RESTART: "docs/reference/library.md",
-        "A server that has just started may have forgotten a lock, so redsync waits",
+    LOCKS_PAUSE_AFTER_A_RESTART: "docs/how-it-works.md",
+        "until every forgotten lock must have expired",
         Case::loses_all_data;
     RESTARTS_LEAVE_JOBS_IN_DOUBT: "docs/reference/scheduled-jobs.md",
         "redsync then cannot tell whether the job has run",
@@ -55,7 +55,7 @@ exceptions! {
     CALLS_WAIT_FOR_ALL_NODES: "crates/redsync/src/options.rs",
         "If off, a call waits for every node, up to its timeout.",
         |case| case.option == LockOption::NoFailFast && case.event == Event::SlowNode;
-    SPLIT_VOTES_NEED_THE_SLOW_NODE: "docs/safety.md",
+    SPLIT_VOTES_NEED_THE_SLOW_NODE: "docs/reference/limits.md",
         "may need a slow node's reply",
         |case| case.wait_mode == WaitMode::Barging && case.event == Event::SlowNode;
     SEMAPHORES_DO_NOT_POLL: "crates/redsync/src/primitives/semaphore.rs",
@@ -76,22 +76,22 @@ exceptions! {
     SIBLINGS_BLOCK_FOR_AN_EXPIRY: "crates/redsync/src/primitives/lock_all.rs",
         "if one such holder blocks it for a whole expiry",
         |case| case.kind == Kind::LockAll && case.event == Event::Joined;
-    IGNORED_CALLS_LOSE_THEIR_TURN: "docs/safety.md",
+    IGNORED_CALLS_LOSE_THEIR_TURN: "docs/reference/limits.md",
         "A call that is not polled for over half an expiry may lose its turn.",
         |case| case.event == Event::PolledLate;
-    CLOSE_ARRIVALS_HAVE_NO_ORDER: "docs/safety.md",
+    CLOSE_ARRIVALS_HAVE_NO_ORDER: "docs/reference/limits.md",
         "each needs two round trips to join the queue",
         |case| CALLS_WAIT_FOR_ALL_NODES.applies_to(case);
     POLLING_HAS_NO_ORDER: "crates/redsync/src/wait.rs",
         "A polling caller does not enter the queue.",
         |case| case.polls() || case.only_tries();
-    BARGING_HAS_NO_ORDER: "docs/safety.md",
+    BARGING_HAS_NO_ORDER: "docs/reference/limits.md",
         "there is no order",
         |case| case.wait_mode == WaitMode::Barging;
-    FREE_LOCKS_HAVE_NO_ORDER: "docs/safety.md",
+    FREE_LOCKS_HAVE_NO_ORDER: "docs/reference/limits.md",
         "A new caller can jump the queue if the lock is briefly free.",
         |case| case.event == Event::LongOutage || case.loses_all_data();
-    OUTAGES_REORDER_COLLECTING_CALLS: "docs/safety.md",
+    OUTAGES_REORDER_COLLECTING_CALLS: "docs/reference/limits.md",
         "callers of a semaphore or of `lock_all` may lose their order",
         Case::takes_several_leases;
     DEAD_WAITERS_LINGER: "docs/internals/protocol.md",

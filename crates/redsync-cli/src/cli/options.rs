@@ -62,7 +62,7 @@ pub(crate) struct Global {
     /// Ignore the votes of nodes that recently restarted
     ///
     /// A restarted node may have forgotten who holds a lock. redsync therefore ignores it until it
-    /// has been up for about a second longer than --expiry (or --at-least, if that is longer). If
+    /// has been up for --expiry (or --at-least, if that is longer), plus up to 2 s. If
     /// all nodes have just started, the first lock is delayed by that time. Turn this off only if
     /// your servers keep every write across a restart (appendfsync always) and cannot fail over.
     /// Turning it off also removes the pause after a failover.

@@ -226,6 +226,7 @@ impl Example {
 fn all() -> Vec<Example> {
     let site = Site::new();
     let mut examples = of_page("README.md");
+    examples.extend(of_page("docs/guides/command.md"));
     examples.extend(of_page("docs/reference/command.md"));
     examples.extend(of_page("docs/reference/local-stores.md"));
     examples.push(of_crontab());

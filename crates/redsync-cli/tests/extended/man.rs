@@ -69,7 +69,7 @@ fn the_help_and_the_docs_list_the_same_exit_codes() {
         .filter(|code| !matches!(*code, "0" | "other"))
         .collect();
 
-    let docs = include_str!("../../../../docs/reference/command.md");
+    let docs = include_str!("../../../../docs/guides/command.md");
     let in_docs: Vec<String> = first_column(docs, "| code |")
         .iter()
         .map(|code| code.replace(' ', ""))

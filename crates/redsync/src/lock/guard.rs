@@ -69,7 +69,7 @@ use crate::protocol::{Expiry, Fence, Instant, LockName, Token};
 /// the runtime ends, that thread is protected at most until the lock expires.
 /// [`run_blocking`](crate::Mutex::run_blocking) protects its thread in every case.
 ///
-/// `docs/reference/stopping.md` in [the manual](crate#the-manual) lists each way in which work can end, and
+/// `docs/reference/library.md` in [the manual](crate#the-manual) lists each way in which work can end, and
 /// when its lock becomes free. See also [`Redsync::shutdown`](crate::Redsync::shutdown).
 #[must_use = "a guard that is dropped releases its lock; bind it with `let _guard =`, \
               because `let _ =` drops it at once"]
@@ -316,7 +316,7 @@ impl<F> Guard<F> {
 impl Guard<Fence> {
     /// Returns this holder's fence. It is larger than that of every earlier fenced holder, as long
     /// as the nodes keep their counters. For what is guaranteed if they do not, see
-    /// `docs/safety.md` in [the manual](crate#the-manual).
+    /// `docs/reference/limits.md` in [the manual](crate#the-manual).
     ///
     /// Send it to the resource with each request. The resource rejects a fence that is smaller than
     /// one it has seen. Extending and renewing keep the fence.
