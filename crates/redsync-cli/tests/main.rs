@@ -22,6 +22,7 @@ mod loss;
 mod nesting;
 mod nodes_file;
 mod once;
+mod options_page;
 mod prefix;
 mod run;
 mod schedule;
