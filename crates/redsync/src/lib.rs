@@ -87,12 +87,13 @@
 //!
 //! # The manual
 //!
-//! The manual is not part of this package, and has no website yet. Paths such as `docs/safety.md`
-//! name its Markdown files in redsync's source repository.
+//! Two pages of the manual are part of this documentation:
 //!
-//! * `docs/guides/rust-service.md` and `docs/guides/from-go.md` lead from a first lock to production.
-//! * `docs/safety.md` states all guarantees and limits, with their reasons.
-//! * `docs/troubleshooting.md` explains errors and stuck locks.
+//! * [`manual::how_it_works`] explains expiry, majorities, restarts, failovers and fencing tokens.
+//! * [`manual::safety`] states the guarantees, and every way to two holders.
+//!
+//! The rest has no website yet. Paths such as `docs/troubleshooting.md` name its Markdown files in
+//! redsync's source repository, and `docs/README.md` lists them.
 //!
 //! # Modules
 //!
@@ -134,6 +135,8 @@ mod fork;
 mod fuzz;
 pub mod go;
 pub mod inspect;
+#[cfg(doc)]
+pub mod manual;
 pub mod node;
 mod options;
 mod random;
