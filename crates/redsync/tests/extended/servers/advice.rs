@@ -180,7 +180,7 @@ async fn with_the_advice_for_sentinels_a_holder_outlasts_a_crash() {
     }
 
     assert_outlasts(&url, fix, &[watched.server(0)], || {
-        _ = watched.kill_primary()
+        _ = watched.kill_primary();
     })
     .await;
 }
@@ -204,7 +204,7 @@ async fn with_the_advice_for_a_cluster_a_holder_outlasts_a_crash() {
     let owner = cluster.owner(cluster.slot_of("name"));
     let primaries: Vec<_> = members().take(3).collect();
     assert_outlasts(&cluster.url(), fix, &primaries, || {
-        cluster.kill_primary(owner)
+        cluster.kill_primary(owner);
     })
     .await;
 }
