@@ -45,7 +45,7 @@ fn the_guide_repeats_rows_of_that_table() {
 
     for row in rows_of(guide, "| service | URL |") {
         assert!(
-            table.iter().any(|it| [it[0], it[1], it[3]] == row[..]),
+            table.iter().any(|it| [it[0], it[1], it[3]] == row[..3]),
             "{row:?}"
         );
     }
