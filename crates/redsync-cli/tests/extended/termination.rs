@@ -45,7 +45,8 @@ const SHAPES: [(&str, &str); 8] = [
 
 /// Takes a step for each line in `ticks`, and the next holder writes one. A worker that steps on its
 /// own would start so many processes that the copies of this test starve their servers and watchdogs.
-const WORK: &str = "echo $$ > worker; while read tick; do echo first >> steps; done < ticks";
+const WORK: &str =
+    "echo $PPID > parent; echo $$ > worker; while read tick; do echo first >> steps; done < ticks";
 
 /// Works for a further second after a signal.
 const SLOW: &str = "trap 'trap \"\" TERM INT HUP; for step in 1 2 3 4 5; do sleep 0.2; echo first >> steps; done; exit' \
@@ -166,6 +167,9 @@ fn check(
     );
     writeln!(ticks).unwrap();
     machine.wait_for_file("steps");
+    if script.starts_with("timeout") {
+        wait_until_timeout_knows_its_child(&machine.wait_for_file("parent"));
+    }
     match disruption {
         Disruption::Signal(Signal::KILL) => wait_until_the_watchdog_has_scanned(server, name),
         Disruption::Key(_) => wait_until_redsync_listens_for_keys(&redsync),
@@ -191,6 +195,13 @@ fn check(
         !is_alive(&worker)
     });
     assert_eq!(machine.read("steps").lines().last(), Some("next"), "{case}");
+}
+
+/// If a signal reaches GNU's `timeout` before it has returned from `fork`, it exits and leaves its child running.
+fn wait_until_timeout_knows_its_child(timeout: &str) {
+    wait_until("timeout waits for its child", SOON, || {
+        matches!(process_state(timeout.parse().unwrap()), Some('S' | 'I'))
+    });
 }
 
 /// Waits for two renewals, because the watchdog scans after each. A worker that it does not know would
