@@ -177,6 +177,8 @@ pub(crate) fn lost(lock: &LockName, reason: LossReason, error: Option<&Error>, h
 }
 
 /// `run` has dropped its work, or the work's result. Unlike `lock lost`, this is in the caller's span.
+///
+/// Drop the work first, because a subscriber may block.
 #[cold]
 pub(crate) fn work_cancelled(lost: &Lost) {
     tracing::info!(lock = %EscapedName(lost.name()), error = %lost, "work cancelled");

@@ -277,6 +277,41 @@ fn cancelled_work_is_logged_once_in_the_span_of_its_call() {
     }
 }
 
+/// A subscriber may block, and must not delay the work's destructors, such as `kill_on_drop`.
+#[test]
+fn cancelled_work_is_dropped_before_it_is_logged() {
+    struct CountsEventsAtDrop<'a>(&'a Cell<Option<usize>>);
+
+    impl Drop for CountsEventsAtDrop<'_> {
+        fn drop(&mut self) {
+            let log = CURRENT.with_borrow(Clone::clone).unwrap();
+            self.0.set(Some(log.named("work cancelled").len()));
+        }
+    }
+
+    for kind in ["mutex", "all", "reentrant"] {
+        let logged_before = Cell::new(None);
+        let log = log_of(|| async {
+            let (clock, redsync) = driven();
+            let mutex = redsync.mutex("name");
+            let work = async {
+                let _counts = CountsEventsAtDrop(&logged_before);
+                clock.advance(secs(60));
+                std::future::pending::<()>().await;
+            };
+            let lost = match kind {
+                "mutex" => mutex.run(work).await,
+                "all" => redsync.lock_all(["name"]).run(work).await,
+                _ => mutex.reentrant().run(work).await,
+            };
+            lost.unwrap_err();
+        });
+
+        assert_eq!(logged_before.get(), Some(0), "{kind}");
+        log.only("work cancelled");
+    }
+}
+
 #[test]
 fn a_job_that_fails_is_reported_and_one_that_succeeds_is_not() {
     let redsync = client_for(["memory:".to_owned()]);

@@ -190,9 +190,11 @@ impl<F> Guard<F> {
     /// Dropping the future drops `work`. The guard stays valid. If you then drop the guard, its
     /// lock ends as it does after a cancelled [`Mutex::run`](crate::Mutex::run).
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
-        let work = pin!(work);
-        let running = pin!(unless_lost(self.lost(), LostSignal::check, work));
-        let output = track_cancellation(std::slice::from_ref(self), running).await;
+        let output = {
+            let work = pin!(work);
+            let running = pin!(unless_lost(self.lost(), LostSignal::check, work));
+            track_cancellation(std::slice::from_ref(self), running).await
+        };
         output.inspect_err(events::work_cancelled)
     }
 

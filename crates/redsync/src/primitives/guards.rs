@@ -117,9 +117,11 @@ impl<F> Guards<F> {
     ///
     /// Dropping the future drops `work`. The guards stay valid.
     pub async fn run<W: Future>(&self, work: W) -> Result<W::Output, Lost> {
-        let work = pin!(work);
-        let running = pin!(unless_lost(self.lost(), LostSignals::check, work));
-        let output = track_cancellation(&self.guards, running).await;
+        let output = {
+            let work = pin!(work);
+            let running = pin!(unless_lost(self.lost(), LostSignals::check, work));
+            track_cancellation(&self.guards, running).await
+        };
         output.inspect_err(events::work_cancelled)
     }
 

@@ -119,11 +119,11 @@ impl Access {
 
             // A nested call's scope records its cancellation.
             let guards = scope.guard().map(slice::from_ref).unwrap_or_default();
-            let output = track_suspension(guards, pin!(track_cancellation(guards, running))).await;
-            output
-                .and_then(identity)
-                .inspect_err(events::work_cancelled)?
+            track_suspension(guards, pin!(track_cancellation(guards, running))).await
         };
+        let output = output
+            .and_then(identity)
+            .inspect_err(events::work_cancelled)?;
         release(scope).await;
         Ok(output)
     }
