@@ -54,7 +54,7 @@ use crate::wait::{TryLimit, Wait};
 ///
 /// # What runs under the lock
 ///
-/// This applies to every method that takes work, in all kinds of lock.
+/// This applies to all kinds of lock. The work is usually a future; closures are described further down.
 ///
 /// **Put all of the work inside an `async` block.** Rust evaluates an argument before the call, and some
 /// functions start their work when they are called, not when they are awaited:
@@ -73,6 +73,10 @@ use crate::wait::{TryLimit, Wait};
 /// **If the lock is lost or the call is cancelled, redsync only drops the block's future.** Tasks, threads
 /// and child processes that it has started go on beside the next holder, and so do queries that it has
 /// sent. Give a child process tokio's `kill_on_drop(true)`.
+///
+/// **A closure for [`run_blocking`](Mutex::run_blocking) or the module `blocking` starts when the lock is
+/// held, and must finish all of its work before it returns.** So it must not return a future. redsync cannot
+/// stop a closure: after a loss it goes on, unless it checks its [`LostSignal`](crate::LostSignal).
 ///
 /// If the work returns a `Box<dyn Error>`, the call's future is not `Send`. To spawn it, return a
 /// `Box<dyn Error + Send + Sync>`.
