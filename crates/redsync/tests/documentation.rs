@@ -98,6 +98,21 @@ fn every_rust_block_of_a_page_is_compiled() {
     }
 }
 
+/// Otherwise a machine that lacks the nodes file runs its job beside the other machines.
+#[test]
+fn every_crontab_and_unit_names_its_nodes_file() {
+    let mut checked = 0;
+    for page in pages() {
+        let text = read(&page);
+        let blocks = text.split("```").skip(1).step_by(2);
+        for block in blocks.filter(|it| it.starts_with("crontab") || it.contains("\nExecStart=")) {
+            assert!(block.contains("REDSYNC_NODES_FILE=/"), "{page:?}: {block}");
+            checked += 1;
+        }
+    }
+    assert_ne!(checked, 0);
+}
+
 #[test]
 fn every_file_of_tests_is_in_a_program() {
     for manifest in files_of_packages("toml") {
