@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use redsync::{Builder, LockOptions};
+use redsync::{Builder, LockOptions, Wait};
 use redsync_proto::{DriftFactor, Proposal, TimeoutFactor};
 
 use crate::support::Machine;
@@ -31,8 +31,12 @@ fn the_page_has_each_option_of_a_lock_with_its_default() {
             ("fence_retention", "None") => {
                 default == format!("{}d", Proposal::DEFAULT_RETENTION.as_secs() / 86_400)
             }
+            ("wait", _) => {
+                let unlimited = LockOptions::new().wait(Wait::forever());
+                default == "no limit" && shown == format!("{unlimited:#?}")
+            }
             // The other test compares these with the command's help.
-            ("owner" | "restart_guard", "None") | ("wait", _) => true,
+            ("owner" | "restart_guard", "None") => true,
             (_, "None") => ["none", "no limit", "no minimum", "0s", "off"].contains(&default),
             (_, "true") => default == "on",
             (_, "false" | "HandOver") => default == "off",
@@ -55,9 +59,12 @@ fn the_page_and_the_help_give_the_same_defaults() {
         assert_eq!(shown.as_deref().unwrap_or("off"), *default, "{option}");
     }
 
-    in_help.retain(|_, default| default.is_some());
-    let on_other_pages = ["--node", "--permits", "--slots"];
-    assert_eq!(Vec::from_iter(in_help.keys()), on_other_pages);
+    let on_other_pages = "--and --command --exclusive --help --json --machine --node --permits \
+                          --quiet --shared --slots --verbose";
+    assert_eq!(
+        Vec::from_iter(in_help.into_keys()).join(" "),
+        on_other_pages
+    );
 }
 
 /// Returns the default of each option that has a name in this column of the page's tables.
