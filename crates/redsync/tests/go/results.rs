@@ -52,6 +52,21 @@ async fn each_call_follows_the_rule_on_one_to_five_nodes() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_slow_server_makes_up_for_a_lost_key_only_once_its_grant_has_arrived() {
+    for (pause, extended) in [(ms(50), "taken"), (ms(150), "ok")] {
+        let (nodes, redsync) = scripted_client(3);
+        nodes[1].answers_after(Kind::ALL, || sleep(ms(100)));
+        let mut mutex = redsync.new_mutex(NAME, []);
+        mutex.lock().await.unwrap();
+        sleep(pause).await;
+
+        delete_key(&nodes[2]).await;
+
+        assert_eq!(outcome(mutex.extend().await), extended, "{pause:?}");
+    }
+}
+
 /// Returns the result, and whether a majority decides it.
 fn by_the_rule(row: &[Server]) -> (String, bool) {
     let refuses = |server| matches!(server, Server::HasAnotherToken | Server::HasNoKey);
