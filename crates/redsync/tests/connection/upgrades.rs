@@ -32,6 +32,34 @@ fn a_holder_moves_from_a_slow_connection_to_a_fast_one() {
     });
 }
 
+/// After an idle second, the failover guard adds a round trip. Each fits into the timeout, but not both.
+#[test]
+fn a_guarded_client_leaves_a_connection_that_is_too_slow_for_two_round_trips() {
+    for idle in [1, 2, 3].map(secs) {
+        let server = RedisServer::start();
+        simulate(async |network| {
+            let locks = network.builder().urls([server.url() + "?failover=on"]);
+            let locks = locks.restart_guard(false).build().unwrap();
+            let try_until_granted = async || loop {
+                sleep(idle).await;
+                let name = rand::random::<u64>().to_string();
+                if locks.mutex(name).try_run(async {}).await.is_ok() {
+                    break;
+                }
+            };
+            try_until_granted().await;
+            network.set(&server, Condition::RoundTrip(ms(394)));
+            let before = network.dials();
+
+            timeout(secs(60), try_until_granted()).await.unwrap_err();
+            assert_eq!(network.dials() - before, 2, "it looks after 10 and 30 s");
+
+            network.set_new(&server, Condition::HEALTHY);
+            timeout(secs(30), try_until_granted()).await.unwrap();
+        });
+    }
+}
+
 #[test]
 fn a_client_does_not_move_to_a_much_slower_connection() {
     let server = RedisServer::start();

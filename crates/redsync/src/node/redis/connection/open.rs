@@ -93,6 +93,11 @@ impl Connection {
         self.silence = Silence::new(NodeClock::coarse_now());
     }
 
+    /// Records that a request has had no reply after `waited`.
+    pub(super) fn record_wait(&self, waited: Duration) {
+        self.longest_timeout.send_modify(|it| *it = waited.max(*it));
+    }
+
     /// Loads `script` into the server's cache, once. The caller's next request follows without a
     /// wait.
     pub(crate) fn preload(self: &Arc<Self>, script: Preloaded) {

@@ -15,6 +15,7 @@ use super::epoch::PrimaryEpoch;
 use super::exchange::{Exchange, Executing};
 use super::open::Connection;
 use super::sentinel::Sentinels;
+use super::silence::SecondTrip;
 use crate::clock::node::NodeClock;
 use crate::node::overdue::{Cutoff, Overdue};
 use crate::node::redis::config::address::Target;
@@ -60,23 +61,30 @@ impl ReconnectingConnection {
             return Exchange::begin(&self.shared, connection, command).await;
         }
 
-        if self.has_stale_epoch(&connection)
-            && let Some(refusal) = self.refresh_epoch(&mut connection, Role::Owner).await?
-        {
-            return Ok(refusal);
+        let mut second_trip = None;
+        if self.has_stale_epoch(&connection) {
+            let began = NodeClock::coarse_now();
+            if let Some(refusal) = self.refresh_epoch(&mut connection, Role::Owner).await? {
+                return Ok(refusal);
+            }
+            second_trip = Some(SecondTrip::begin(&connection, began));
         }
         if connection.capabilities.was_replica.load(Ordering::Relaxed) {
             // Boxed, like all rare steps here, because each guarded lock allocates this future.
             Box::pin(self.refuse_replica(&connection)).await?;
         }
         let request = || self.exchange_if_writable(&connection, command);
-        match &connection.epoch {
+        let reply = match &connection.epoch {
             Some(epoch) => {
                 self.exchange_with_epoch(&connection, epoch, Role::Owner, request)
                     .await
             }
             None => request().await,
+        };
+        if let Some(trip) = second_trip {
+            trip.end();
         }
+        reply
     }
 
     /// Follows an ASK redirection: sends `command` to the member of a cluster that is importing its

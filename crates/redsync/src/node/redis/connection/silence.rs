@@ -5,11 +5,13 @@
 //! for as long as a request's patience. [`LateMark`] says when that ends.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use tokio::task::AbortHandle;
 
+use super::open::Connection;
+use crate::clock::node::NodeClock;
 use crate::node::late_mark::LateMark;
 use crate::protocol::Instant;
 use crate::sync::Mutex;
@@ -44,6 +46,40 @@ impl Timeout {
     }
 }
 
+/// The rest of a call that has spent its first round trip on the marker's script.
+///
+/// If that took nearly all of the call's time, the second request is dropped too soon to count as a
+/// [`Timeout`]. So if this is dropped before its end, the client looks for a connection that is fast
+/// enough for both round trips.
+pub(super) struct SecondTrip<'a> {
+    connection: &'a Connection,
+    call_began: Instant,
+}
+
+impl<'a> SecondTrip<'a> {
+    pub(super) fn begin(connection: &'a Connection, call_began: Instant) -> Self {
+        Self {
+            connection,
+            call_began,
+        }
+    }
+
+    pub(super) fn end(self) {
+        self.connection.silence.is_too_slow.store(false, Relaxed);
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for SecondTrip<'_> {
+    fn drop(&mut self) {
+        let per_trip = NodeClock::coarse_now().saturating_since(self.call_began) / 2;
+        if per_trip >= SHORTEST_TIMEOUT {
+            self.connection.silence.is_too_slow.store(true, Relaxed);
+            self.connection.record_wait(per_trip);
+        }
+    }
+}
+
 /// The tasks that keep a server's silent connections open: the first, which a slow server answers
 /// first, and the last, which alone can be used again. A stalled server would collect any number.
 #[derive(Default)]
@@ -70,6 +106,8 @@ pub(super) struct Silence {
     used: AtomicU64,
     /// How many replies had arrived at the last timeout, and since when the next one is awaited.
     awaited: Mutex<Option<(u64, Instant)>>,
+    /// True if the last [`SecondTrip`] has not ended in time. That never makes a connection seem dead.
+    is_too_slow: AtomicBool,
 }
 
 impl Silence {
@@ -78,6 +116,7 @@ impl Silence {
             timeouts: AtomicU32::new(0),
             used: AtomicU64::new(now.as_nanos()),
             awaited: Mutex::default(),
+            is_too_slow: AtomicBool::new(false),
         }
     }
 
@@ -88,9 +127,9 @@ impl Silence {
         self.timeouts.load(Relaxed) > 0 && self.timeouts.swap(0, Relaxed) > 0
     }
 
-    /// True if the last request has timed out.
+    /// True if the last request, or the last call of two round trips, has timed out.
     pub(super) fn has_timed_out(&self) -> bool {
-        self.timeouts.load(Relaxed) > 0
+        self.timeouts.load(Relaxed) > 0 || self.is_too_slow.load(Relaxed)
     }
 
     /// Records a timeout on a connection that has had so many `replies`. Returns true if the

@@ -88,10 +88,7 @@ impl Shared {
         connection: &Arc<Connection>,
         timeout: Timeout,
     ) {
-        let waited = timeout.now.saturating_since(timeout.sent);
-        connection
-            .longest_timeout
-            .send_modify(|it| *it = waited.max(*it));
+        connection.record_wait(timeout.now.saturating_since(timeout.sent));
 
         let replies = connection.wire.replies();
         if !self.connections.lock().uses(connection)
