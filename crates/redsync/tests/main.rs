@@ -19,6 +19,7 @@ mod connection {
     mod redis_rs;
     mod sent_once;
     mod silent_clusters;
+    mod silent_sentinels;
     mod slow_shared_connection;
     mod stalled_dials;
     mod tls_settings;

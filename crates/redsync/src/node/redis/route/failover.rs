@@ -5,7 +5,9 @@
 use std::time::Duration;
 
 use super::{Route, Server};
+use crate::node::CONNECT_TIMEOUT;
 use crate::node::redis::config::address::{Address, Failover, SentinelPrimary, Target};
+use crate::node::redis::config::lookups::LOOKUP_TIMEOUT;
 use crate::node::redis::connection::discovery::{IfSilent, query_all};
 use crate::node::redis::connection::epoch::PrimaryEpoch;
 use crate::node::redis::connection::predecessor::{Predecessor, Predecessors};
@@ -129,17 +131,18 @@ impl Route {
     }
 }
 
-/// Returns the largest `down-after-milliseconds` of the sentinels.
+/// Returns the largest `down-after-milliseconds` of the sentinels, or `None` if none answers in time.
 pub(crate) async fn query_down_after(watched: &SentinelPrimary) -> Option<Duration> {
     let command = Command::new("SENTINEL").arg("MASTER").arg(&watched.primary);
-    let answers = query_all(
+    let query = query_all(
         &watched.sentinels,
         (&watched.login, &watched.account),
         &command,
         IfSilent::AskOtherAddresses,
         |_| false,
-    )
-    .await;
+    );
+    let limit = LOOKUP_TIMEOUT + CONNECT_TIMEOUT;
+    let answers = tokio::time::timeout(limit, query).await.ok()?;
 
     answers
         .iter()
