@@ -144,7 +144,7 @@ impl Caller {
             5 => {
                 let once = client.once(name, secs(60)).run_if_unknown(true);
                 _ = self.ends("is_done", once.is_done()).await;
-                let turn = self.ends("begin", once.begin()).await.ok()??;
+                let turn = self.waits("begin", once.begin()).await??;
                 sleep(secs(1)).await;
                 _ = self.ends("finish", turn.finish()).await;
                 _ = self.ends("last_run", once.last_run()).await;
