@@ -83,7 +83,11 @@ impl Command {
     #[must_use]
     #[inline(never)]
     pub fn number(self, number: u64) -> Self {
-        self.arg(itoa::Buffer::new().format(number))
+        match number {
+            // Each script call has one of these: its count of keys.
+            ..10 => self.arg([b'0' + number as u8]),
+            _ => self.arg(itoa::Buffer::new().format(number)),
+        }
     }
 
     /// Adds one argument that consists of these parts.

@@ -138,6 +138,8 @@ fn parse_include(line: &str) -> Option<(&'static str, &str)> {
     Some((included, names))
 }
 
+// Inlined, so that the verb is a constant.
+#[inline(always)]
 fn call_command(verb: &str, script: &str, keys: &[Key<'_>]) -> Command {
     // Room for a token and a few numbers.
     const ARGUMENTS: (usize, usize) = (5, 120);
