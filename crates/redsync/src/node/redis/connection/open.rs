@@ -30,6 +30,8 @@ pub(crate) struct Connection {
     /// The longest wait of a request that has timed out, since the client last looked for a better
     /// connection.
     pub(super) longest_timeout: watch::Sender<Duration>,
+    /// The same for a call that had no time left for its second round trip: half of the call's time.
+    pub(super) time_per_trip: watch::Sender<Duration>,
     /// When the client last asked whether its server has been promoted.
     pub(super) role_asked_at: Mutex<Option<Instant>>,
     pub(crate) capabilities: Capabilities,
@@ -72,6 +74,7 @@ impl Connection {
             wire,
             silence: Silence::new(NodeClock::coarse_now()),
             longest_timeout: watch::Sender::default(),
+            time_per_trip: watch::Sender::default(),
             role_asked_at: Mutex::default(),
             capabilities,
             channels,
@@ -91,11 +94,6 @@ impl Connection {
     pub(super) fn restart_timers(&mut self) {
         self.since = Instant::now();
         self.silence = Silence::new(NodeClock::coarse_now());
-    }
-
-    /// Records that a request has had no reply after `waited`.
-    pub(super) fn record_wait(&self, waited: Duration) {
-        self.longest_timeout.send_modify(|it| *it = waited.max(*it));
     }
 
     /// Loads `script` into the server's cache, once. The caller's next request follows without a

@@ -5,7 +5,7 @@
 //! for as long as a request's patience. [`LateMark`] says when that ends.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use tokio::task::AbortHandle;
@@ -65,7 +65,6 @@ impl<'a> SecondTrip<'a> {
     }
 
     pub(super) fn end(self) {
-        self.connection.silence.is_too_slow.store(false, Relaxed);
         std::mem::forget(self);
     }
 }
@@ -73,9 +72,11 @@ impl<'a> SecondTrip<'a> {
 impl Drop for SecondTrip<'_> {
     fn drop(&mut self) {
         let per_trip = NodeClock::coarse_now().saturating_since(self.call_began) / 2;
-        if per_trip >= SHORTEST_TIMEOUT {
-            self.connection.silence.is_too_slow.store(true, Relaxed);
-            self.connection.record_wait(per_trip);
+        // The second request was dropped before this. If it counts, its timeout starts a search.
+        if per_trip >= SHORTEST_TIMEOUT && !self.connection.silence.has_timed_out() {
+            self.connection
+                .time_per_trip
+                .send_modify(|it| *it = per_trip.max(*it));
         }
     }
 }
@@ -106,8 +107,6 @@ pub(super) struct Silence {
     used: AtomicU64,
     /// How many replies had arrived at the last timeout, and since when the next one is awaited.
     awaited: Mutex<Option<(u64, Instant)>>,
-    /// True if the last [`SecondTrip`] has not ended in time. That never makes a connection seem dead.
-    is_too_slow: AtomicBool,
 }
 
 impl Silence {
@@ -116,7 +115,6 @@ impl Silence {
             timeouts: AtomicU32::new(0),
             used: AtomicU64::new(now.as_nanos()),
             awaited: Mutex::default(),
-            is_too_slow: AtomicBool::new(false),
         }
     }
 
@@ -127,9 +125,9 @@ impl Silence {
         self.timeouts.load(Relaxed) > 0 && self.timeouts.swap(0, Relaxed) > 0
     }
 
-    /// True if the last request, or the last call of two round trips, has timed out.
+    /// True if the last request has timed out.
     pub(super) fn has_timed_out(&self) -> bool {
-        self.timeouts.load(Relaxed) > 0 || self.is_too_slow.load(Relaxed)
+        self.timeouts.load(Relaxed) > 0
     }
 
     /// Records a timeout on a connection that has had so many `replies`. Returns true if the

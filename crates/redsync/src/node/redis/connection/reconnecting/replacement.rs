@@ -88,7 +88,10 @@ impl Shared {
         connection: &Arc<Connection>,
         timeout: Timeout,
     ) {
-        connection.record_wait(timeout.now.saturating_since(timeout.sent));
+        let waited = timeout.now.saturating_since(timeout.sent);
+        connection
+            .longest_timeout
+            .send_modify(|it| *it = waited.max(*it));
 
         let replies = connection.wire.replies();
         if !self.connections.lock().uses(connection)

@@ -7,6 +7,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
@@ -27,33 +28,44 @@ pub(super) fn upgrade_when_needed(
     connection: &Arc<Connection>,
 ) -> Cold<'static, Option<()>> {
     let has_flaws = connection.capabilities.flaws > 0;
-    let mut timeouts = connection.longest_timeout.subscribe();
+    let timeouts = connection.longest_timeout.subscribe();
+    let missed_trips = connection.time_per_trip.subscribe();
     let (shared, connection) = (Arc::downgrade(shared), Arc::downgrade(connection));
 
     Box::pin(async move {
         // Each search has its own pauses, because a proxy's flaws may have lasted for months.
-        let for_speed = async {
-            loop {
-                timeouts.wait_for(|it| !it.is_zero()).await.ok()?;
-                if let Some(old) = search(&shared, &connection, Goal::Faster).await {
-                    return Some(old);
-                }
-            }
-        };
         let _old = tokio::select! {
             biased;
             old = search(&shared, &connection, Goal::FewerFlaws), if has_flaws => old?,
-            old = for_speed => old?,
+            old = search_after(timeouts, &shared, &connection, Goal::Faster) => old?,
+            old = search_after(missed_trips, &shared, &connection, Goal::TwoTrips) => old?,
         };
         sleep(DRAIN).await;
         Some(())
     })
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 enum Goal {
     Faster,
+    /// Fast enough for a call that takes two round trips.
+    TwoTrips,
     FewerFlaws,
+}
+
+/// Starts a [`search`] whenever `waits` shows that a wait has run out.
+async fn search_after(
+    mut waits: watch::Receiver<Duration>,
+    shared: &Weak<Shared>,
+    old: &Weak<Connection>,
+    goal: Goal,
+) -> Option<Arc<Connection>> {
+    loop {
+        waits.wait_for(|it| !it.is_zero()).await.ok()?;
+        if let Some(old) = search(shared, old, goal).await {
+            return Some(old);
+        }
+    }
 }
 
 /// Returns the old connection once a better one has replaced it, and `None` if it has recovered or is
@@ -69,14 +81,25 @@ async fn search(
         pause = next_pause(pause);
         let (shared, old) = (shared.upgrade()?, old.upgrade()?);
 
-        let mut limit = Duration::MAX;
-        if goal == Goal::Faster {
-            limit = old.longest_timeout.send_replace(Duration::ZERO);
-            let is_late = shared.late_mark.is_marked(NodeClock::coarse_now());
-            if limit.is_zero() || !(is_late || old.silence.has_timed_out()) {
-                return None;
+        let limit = match goal {
+            Goal::Faster => {
+                let limit = old.longest_timeout.send_replace(Duration::ZERO);
+                let is_late = shared.late_mark.is_marked(NodeClock::coarse_now());
+                if limit.is_zero() || !(is_late || old.silence.has_timed_out()) {
+                    return None;
+                }
+                limit
             }
-        }
+            Goal::TwoTrips => {
+                let limit = old.time_per_trip.send_replace(Duration::ZERO);
+                // The first round trip may only have met a stall.
+                if limit.is_zero() || identify(&old).await.0 < limit {
+                    return None;
+                }
+                limit
+            }
+            Goal::FewerFlaws => Duration::MAX,
+        };
         if let Some(new) = shared.dial_better(&old, goal, limit).await
             && shared.switch(&old, new)
         {
@@ -99,7 +122,7 @@ impl Shared {
         }
 
         let better_than = match goal {
-            Goal::Faster => None,
+            Goal::Faster | Goal::TwoTrips => None,
             Goal::FewerFlaws => Some(old.capabilities.handshake),
         };
         let lookups = Lookups::default();
@@ -108,7 +131,7 @@ impl Shared {
 
         let (old_flaws, new_flaws) = (old.capabilities.flaws, new.connection.capabilities.flaws);
         let is_good_enough = match goal {
-            Goal::Faster => new_flaws <= old_flaws,
+            Goal::Faster | Goal::TwoTrips => new_flaws <= old_flaws,
             Goal::FewerFlaws => new_flaws < old_flaws,
         };
         if !is_good_enough {
