@@ -17,7 +17,7 @@ use redsync_testkit::{Cluster, RedisServer, Sentinels, ms, repetitions, secs, se
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use self::calls::{Caller, Faults, MAX_EXPIRY};
+use self::calls::{Caller, EXPIRY, Faults, MAX_EXPIRY};
 use crate::support::network::{Condition, Network, simulate};
 use crate::support::seed::seed;
 
@@ -94,6 +94,7 @@ fn play_seeds(urls: &[String], servers: &[&RedisServer], is_guarded: bool) {
                     host == "localhost",
                 )),
                 calls: JoinSet::new(),
+                ends_of_calls: Vec::new(),
                 seed,
             };
             history.play().await
@@ -129,6 +130,7 @@ struct History<'a> {
     random: StdRng,
     faults: Arc<Faults>,
     calls: JoinSet<()>,
+    ends_of_calls: Vec<Instant>,
     seed: u64,
 }
 
@@ -214,9 +216,16 @@ impl History<'_> {
             let (requests, dials) = (network.requests(), network.dials());
             sleep(secs(10).min(end - Instant::now())).await;
 
+            // A call's cleanup may go on for one expiry after its end.
+            self.ends_of_calls.retain(|end| end.elapsed() < EXPIRY);
+            let cleanups = self.ends_of_calls.len();
             let counts = [
                 ("connections", network.open_connections(), 10 * servers),
-                ("tasks", network.tasks(), 10 * (servers + callers)),
+                (
+                    "tasks",
+                    network.tasks(),
+                    10 * (servers + callers + cleanups),
+                ),
                 (
                     "requests",
                     network.requests() - requests,
@@ -229,6 +238,7 @@ impl History<'_> {
             }
             while let Some(call) = self.calls.try_join_next() {
                 call.unwrap();
+                self.ends_of_calls.push(Instant::now());
             }
         }
     }

@@ -312,5 +312,5 @@ impl Faults {
 }
 
 const WAIT: Duration = secs(3);
-const EXPIRY: Duration = secs(8);
+pub(super) const EXPIRY: Duration = secs(8);
 pub(super) const MAX_EXPIRY: Duration = secs(600);
