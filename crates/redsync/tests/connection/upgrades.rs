@@ -51,6 +51,32 @@ fn a_guarded_client_leaves_a_connection_that_is_too_slow_for_two_round_trips() {
     }
 }
 
+/// The first round trip leaves the second less time than even the new connection needs for one.
+#[test]
+fn a_guarded_client_moves_to_a_connection_that_is_just_fast_enough_for_two_round_trips() {
+    for (round_trip, idle) in [(300, 2), (340, 2), (394, 2), (300, 12)] {
+        let server = RedisServer::start();
+        simulate(async |network| {
+            let locks = guarded(network, &server);
+            let granted = || try_until_granted(&locks, secs(idle));
+            let keep_trying = async || loop {
+                granted().await;
+            };
+            granted().await;
+            network.set(&server, Condition::RoundTrip(ms(round_trip)));
+            timeout(secs(60), keep_trying()).await.unwrap_err();
+
+            network.set_new(&server, Condition::RoundTrip(ms(150)));
+            timeout(secs(60), keep_trying()).await.unwrap_err();
+
+            for _ in 0..5 {
+                sleep(secs(idle)).await;
+                assert!(try_free(&locks).await.unwrap().is_some());
+            }
+        });
+    }
+}
+
 #[test]
 fn a_guarded_client_keeps_a_fast_connection_whose_first_round_trip_has_stalled() {
     let server = RedisServer::start();

@@ -48,9 +48,9 @@ impl Timeout {
 
 /// The rest of a call that has spent its first round trip on the marker's script.
 ///
-/// If that took nearly all of the call's time, the second request is dropped too soon to count as a
-/// [`Timeout`]. So if this is dropped before its end, the client looks for a connection that is fast
-/// enough for both round trips.
+/// The second request waits only for what is left of the call's time, so its [`Timeout`] does not
+/// show how fast a connection must be. If this is dropped before its end, the client therefore looks
+/// for a connection that is fast enough for both round trips.
 pub(super) struct SecondTrip<'a> {
     connection: &'a Connection,
     call_began: Instant,
@@ -72,8 +72,7 @@ impl<'a> SecondTrip<'a> {
 impl Drop for SecondTrip<'_> {
     fn drop(&mut self) {
         let per_trip = NodeClock::coarse_now().saturating_since(self.call_began) / 2;
-        // The second request was dropped before this. If it counts, its timeout starts a search.
-        if per_trip >= SHORTEST_TIMEOUT && !self.connection.silence.has_timed_out() {
+        if per_trip >= SHORTEST_TIMEOUT {
             self.connection
                 .time_per_trip
                 .send_modify(|it| *it = per_trip.max(*it));
