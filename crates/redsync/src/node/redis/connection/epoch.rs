@@ -201,6 +201,7 @@ impl PrimaryEpoch {
             ..
         } = source;
         let sentinels = sentinels.map(Arc::new);
+        let ignores_lag = first_info.as_ref().is_some_and(|it| !it.needs_replicas);
         let mut epoch = Self {
             sentinels,
             first_info,
@@ -212,7 +213,8 @@ impl PrimaryEpoch {
             // `Ok` is the user's override. `Err` is no failure: it holds a future that reads the
             // server's setting. Its `CONFIG GET` is sent now, to share a round trip with the
             // `CLUSTER` commands.
-            let configured = cut_off.ok_or_else(|| configured_cut_off(&send, is_cluster, account));
+            let configured =
+                cut_off.ok_or_else(|| configured_cut_off(&send, is_cluster, ignores_lag, account));
             if is_cluster {
                 let id = send(Command::new("CLUSTER").arg("MYID"));
                 let map = send(Command::new("CLUSTER").arg("SLOTS"));
@@ -344,6 +346,11 @@ impl PrimaryEpoch {
     /// Returns the `cluster-node-timeout` that leads to this cut-off time.
     pub(crate) const fn node_timeout(cut_off: Duration) -> Duration {
         cut_off.saturating_sub(SECOND)
+    }
+
+    /// Returns the cut-off time for this `cluster-node-timeout`.
+    pub(crate) const fn cluster_cut_off(node_timeout: Duration) -> Duration {
+        node_timeout.saturating_add(SECOND)
     }
 
     pub(crate) fn key(&self) -> &str {
@@ -553,9 +560,13 @@ impl PrimaryEpoch {
 
 /// Returns for how long a cut-off primary may go on granting, by the server's settings or their
 /// defaults.
+///
+/// SAFETY RULE (protocol §10): a server `ignores_lag` unless both `min-replicas` settings are above
+/// zero. A lowered `min-replicas-max-lag` then stops nothing, so it does not shorten the time.
 fn configured_cut_off<F: Future<Output = Result<Value, NodeFault>>>(
     send: impl Fn(Command) -> F,
     is_cluster: bool,
+    ignores_lag: bool,
     account: &Account,
 ) -> impl Future<Output = Result<Duration, NodeFault>> {
     let (setting, unit, default, margin) = if is_cluster {
@@ -573,7 +584,11 @@ fn configured_cut_off<F: Future<Output = Result<Value, NodeFault>>>(
     let shown = send(Command::new("CONFIG").arg("GET").arg(setting));
     async move {
         let shown = unless_transient(shown.await?, account)?;
-        Ok(unit * parse_setting(&shown).unwrap_or(default) + margin)
+        let mut value = parse_setting(&shown).unwrap_or(default);
+        if ignores_lag && !is_cluster {
+            value = value.max(default);
+        }
+        Ok(unit * value + margin)
     }
 }
 
@@ -724,6 +739,7 @@ mod tests {
         );
         let cut_off = configured_cut_off(
             |_| std::future::ready(Ok(shown.clone())),
+            false,
             false,
             &Account::default(),
         )
