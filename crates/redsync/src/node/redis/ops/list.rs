@@ -3,13 +3,14 @@
 use super::eval::evaluate;
 use crate::node::redis::connection::capabilities::Capabilities;
 use crate::node::redis::dialect::client::Reply;
-use crate::node::redis::dialect::faults::{is_denied, is_lasting_refusal};
+use crate::node::redis::dialect::faults::{is_denied, is_denied_command, is_lasting_refusal};
 use crate::node::redis::dialect::keys::{Key, Keys};
 use crate::node::redis::dialect::replies::{holder_with_time, parse_fence, unexpected};
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::Command;
 use crate::node::{Listed, NodeFault, Page, Search};
+use crate::protocol::words::Message;
 use crate::protocol::{LockName, Token};
 use crate::sync::join_all;
 
@@ -26,7 +27,9 @@ pub(crate) async fn list_page(
         return Ok(Page::new(Vec::new(), Some(BEGINNING.to_owned())));
     }
 
-    let (next, names) = scan_step(route, search, from).await?;
+    let (next, names) = scan_step(route, search, from)
+        .await
+        .map_err(|fault| with_listing_rights(route, fault))?;
     let mut page = Page::new(Vec::new(), next);
 
     // A server may return more keys than requested. In a cluster or behind a proxy, a script
@@ -41,7 +44,8 @@ pub(crate) async fn list_page(
             .chunks(keys_per_call)
             .map(|names| read_locks(route, search, names));
         for found in join_all(calls).await {
-            page.locks.extend(found?);
+            page.locks
+                .extend(found.map_err(|fault| with_listing_rights(route, fault))?);
         }
     }
 
@@ -112,6 +116,22 @@ async fn scan_step(
         Some(format!("{number} {next}"))
     };
     Ok((next, names))
+}
+
+/// If the user may not run a command, advises all commands that a listing needs. Before Redis 7.2, a
+/// script's error does not name the missing one.
+fn with_listing_rights(route: &Route, fault: NodeFault) -> NodeFault {
+    if !is_denied_command(&fault) {
+        return fault;
+    }
+
+    let user = route.account().acl_user();
+    let fix = format!(
+        "to list locks, run on every server: ACL SETUSER {user} +scan +getrange +exists +pttl +get +zcard +eval +evalsha"
+    );
+    fault
+        .reworded(|message| Message::new(message.cause()).with_fix(fix))
+        .with_acl_command(true)
 }
 
 /// Rewords the fault so that it names SCAN, because a proxy's own error may not.

@@ -16,9 +16,21 @@ local most, others = tonumber(ARGV[1]), ARGV[2] == '1'
 local ours = '^' .. string.rep('[0-9a-f]', 40) .. '[@.]'
 local reply = {}
 
+-- True if an error concerns the command, whatever its key is. Servers have no code for that.
+local function refuses_command(error)
+  return string.find(error, "can't run this command", 1, true)
+    or string.find(error, "run the 'getrange' command", 1, true)
+    or string.find(error, 'command called from', 1, true)
+end
+
 for i = 1, #KEYS, 3 do
   -- One byte more than a token has, to notice longer values.
   local holder = redis.pcall('GETRANGE', KEYS[i], 0, most)
+  if type(holder) == 'table' and holder.err and refuses_command(holder.err) then
+    -- Raises the server's own error. Without this command, every lock would seem free.
+    redis.call('GETRANGE', KEYS[i], 0, most)
+  end
+
   if type(holder) == 'string' and #holder > 0 and #holder <= most then
     local is_beside = redis.call('EXISTS', KEYS[i + 1], KEYS[i + 2]) > 0
     local is_known = is_beside or string.find(holder, ours)
