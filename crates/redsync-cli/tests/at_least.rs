@@ -51,3 +51,13 @@ fn redsync_says_that_at_least_is_why_restarted_nodes_do_not_vote() {
     let waiter = machine.start_sh("--at-least 1h third", "true");
     wait_until("the waiter says why", SOON, || names_both(&waiter.stderr()));
 }
+
+#[test]
+fn status_does_not_claim_that_the_holder_of_a_minimum_hold_is_alive() {
+    let machine = Machine::new();
+    machine.run_sh("--at-least 1h report", "true").exits(0);
+
+    machine
+        .redsync(["status", "report"])
+        .stdout_has("or in a minimum hold");
+}

@@ -1,8 +1,10 @@
 //! Describes the holder of a lock, as text and as JSON. The text comes in a long form for `status`,
 //! and in short forms for tables and messages.
 
-use redsync::Token;
+use std::time::Duration;
+
 use redsync::inspect::{Holder, TimeLeft};
+use redsync::{Builder, Token};
 use redsync_proto::ScheduledTime;
 use redsync_proto::words::in_words;
 use serde_json::{Value, json};
@@ -17,8 +19,9 @@ pub(crate) fn describe(holder: &Holder) -> String {
     let mut text = match (holder.time_left(), holder.renews()) {
         (TimeLeft::For(left), Some(true)) => {
             format!(
-                "held by {who}, renewing (free in {} unless renewed)",
-                in_words(left)
+                "held by {who}, renewing (free in {} unless renewed){}",
+                in_words(left),
+                or_minimum_hold(left)
             )
         }
         (TimeLeft::For(left), _) if holder.token() == Token::READERS => {
@@ -91,13 +94,27 @@ pub(crate) fn who(holder: &Holder) -> String {
 /// Describes the lease's remaining time. That applies to a renewing holder too, which may be dead.
 pub(crate) fn describe_time_left(holder: &Holder) -> String {
     match (holder.time_left(), holder.renews()) {
-        (TimeLeft::For(left), Some(true)) => format!("renewing ({} left)", in_words(left)),
+        (TimeLeft::For(left), Some(true)) => format!(
+            "renewing ({} left){}",
+            in_words(left),
+            or_minimum_hold(left)
+        ),
         (TimeLeft::For(left), _) if holder.token() == Token::READERS => {
             format!("free in {} unless renewed", in_words(left))
         }
         (TimeLeft::For(left), _) => format!("{} left", in_words(left)),
         (TimeLeft::Forever, _) => "never expires".to_owned(),
         (TimeLeft::Unknown, _) => "time left unknown".to_owned(),
+    }
+}
+
+/// Returns the other explanation for a lease that has more time `left` than usual. A token still says
+/// that its holder renews after that has ended, and has left the key for `--at-least`.
+fn or_minimum_hold(left: Duration) -> &'static str {
+    if left > Builder::DEFAULT_MAX_EXPIRY {
+        " or in a minimum hold"
+    } else {
+        ""
     }
 }
 
@@ -130,7 +147,6 @@ pub(crate) fn add_json_fields(object: &mut Value, holder: Option<&Holder>) {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use redsync::node::OwnerLabel;
 

@@ -138,6 +138,7 @@ impl Holder {
     /// does not say, like those of other libraries.
     ///
     /// A process that adopts a lease keeps the token, so this still describes the first holder.
+    /// It also stays true after the holder has crashed, or has left the lock in a minimum hold.
     pub fn renews(&self) -> Option<bool> {
         crate::facts_in(&self.token).map(|facts| facts.renews)
     }
