@@ -343,6 +343,8 @@ impl<'a> Waiting<'a> {
                 return Some(("--at-least", guard, "use `redsync once` for a periodic job"));
             }
             _ if lease <= Builder::DEFAULT_MAX_EXPIRY => return None,
+            // Locks need the longer time to outlast a failover, as `doctor` advises.
+            Some(_) if self.client.may_fail_over() => ("--max-expiry", "wait for that time"),
             Some(_) => ("--max-expiry", "set a shorter value on all machines"),
             None if self.args.expiry() < lease / 2 => ("--lock-delay", "use a shorter value"),
             None if self.policy == HoldPolicy::UntilExpiry => (

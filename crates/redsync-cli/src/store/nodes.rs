@@ -8,6 +8,7 @@ use std::path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use redsync::node::Node;
 use redsync::node::{NodeFault, Proposal, SqliteNode, redacted};
 use redsync::redis::RedisNode;
 use redsync::{Builder, Error, Lease, LockOptions, Mutex, NodeError, Redsync};
@@ -415,6 +416,10 @@ impl Client {
     /// Returns `expiry` if the restart guard is on.
     pub(crate) fn restart_guard_for(&self, expiry: Duration) -> Option<Duration> {
         self.redsync.has_restart_guard().then_some(expiry)
+    }
+
+    pub(crate) fn may_fail_over(&self) -> bool {
+        self.servers.iter().any(|server| server.may_fail_over())
     }
 
     /// Warns about nodes that are unfit to hold locks. The client learns this when it connects, so
