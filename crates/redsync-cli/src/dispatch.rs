@@ -23,7 +23,7 @@ use crate::process::watchdog;
 use crate::report::{Failure, Report};
 use crate::store::nodes::{self, Client, Nodes, Source};
 use crate::store::settings::Settings;
-use crate::store::{last_store, password_files};
+use crate::store::{last_store, password_files, prefix};
 use crate::text::names;
 use crate::{log, sys};
 
@@ -81,7 +81,7 @@ fn explain(failure: &Failure, command: &Command, report: &Report) -> Exit {
             | Command::Jobs(_)
             | Command::Schedule(_)
             | Command::Leader(_)
-            | Command::Doctor
+            | Command::Doctor(_)
             | Command::Man
             | Command::Completions { .. }
     );
@@ -96,7 +96,7 @@ fn explain(failure: &Failure, command: &Command, report: &Report) -> Exit {
     let code_is_answer = match command {
         Command::Status(args) => args.exit_code,
         Command::Jobs(args) => args.check,
-        command => matches!(command, Command::Leader(_) | Command::Doctor),
+        command => matches!(command, Command::Leader(_) | Command::Doctor(_)),
     };
     if code_is_answer {
         exit.without_code_1()
@@ -111,7 +111,9 @@ fn execute(cli: &Cli, report: &Report) -> Result<Exit, Failure> {
         Command::Completions { shell } => completions::completions(*shell),
         Command::Man => man::man(),
         Command::Schedule(args) => schedule::schedule(args, report),
-        Command::Doctor => with_runtime(command, doctor::doctor(global, report).boxed_local()),
+        Command::Doctor(args) => {
+            with_runtime(command, doctor::doctor(global, args, report).boxed_local())
+        }
 
         Command::Leader(args) => with_client(cli, report, async |client| {
             leader::leader(client, args, report).await
@@ -263,6 +265,12 @@ async fn open_interruptibly(cli: &Cli, report: &Report) -> Result<Client, Failur
 /// Opens the nodes. The time spent waiting for password files counts against `--wait`.
 async fn open(Cli { command, global }: &Cli, report: &Report) -> Result<Client, Failure> {
     names::warn_of_unusual(&command.names(), report);
+    if let Some(run) = command.run()
+        && let Some(text) = &run.text_after_dashes
+    {
+        names::warn_of_interpreter(&run.name, &text.to_string_lossy(), report);
+    }
+    prefix::warn_of_mistake(global, report);
 
     let nodes = nodes::nodes(global)?;
     if let Nodes::Urls(_, Source::File(file)) = &nodes {

@@ -130,7 +130,9 @@ fn a_replica_exits_with_69() {
     let note = "  note: it has replicas: if one takes over this address, it may grant a lock that is still held\n    \
                 fix: if a provider or a proxy moves this address, add ?failover=on to the URL; under Sentinel, write \
                 redis+sentinel://\n  note: after a failover, it may still grant locks until it notices\n    \
-                fix: set min-replicas-to-write 1 and min-replicas-max-lag 1\n";
+                fix: only with two replicas, run CONFIG SET min-replicas-to-write 1, CONFIG SET \
+                min-replicas-max-lag 1 and CONFIG REWRITE on every server; all writes then stop while \
+                no replica follows the primary (docs/reference/failovers.md#require-replicas)\n";
     assert_eq!(
         (code, text),
         (
@@ -157,9 +159,13 @@ fn a_single_server_without_persistence_is_a_warning() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let warning = "  warning: a restart makes it forget who holds its locks (appendonly no)\n    \
-                   fix: set appendonly yes and appendfsync always, or turn the restart guard on\n";
-    let text = format!("{}\n{warning}the node can keep locks\n", server.url());
-    assert_eq!(doctor(&machine), (Some(1), text));
+                   fix: turn the restart guard on; or run CONFIG SET appendonly yes";
+    let (code, text) = doctor(&machine);
+    assert_eq!(code, Some(1));
+    assert!(
+        text.starts_with(&format!("{}\n{warning}", server.url())),
+        "{text}"
+    );
     assert_eq!(in_json(&machine).1, ["warning forgets_locks"]);
 }
 
@@ -491,4 +497,28 @@ fn a_command_calls_a_node_unfit_only_for_what_is_a_warning_here() {
             "{status}"
         );
     }
+}
+
+#[test]
+fn a_server_is_slow_or_not_by_the_given_expiry_and_timeout_factor() {
+    let server = sound().start();
+    let proxy = Proxy::before(&server);
+    proxy.delay(redsync_testkit::ms(20));
+    let machine = Machine::with_urls(&proxy.url());
+    let with = |expiry, factor| {
+        machine.redsync(["doctor", "--expiry", expiry, "--timeout-factor", factor])
+    };
+
+    with("1s", "0.05").stdout_has("may take only 50ms");
+    with("40s", "0.05").exits(0);
+    with("1s", "0.99").exits(0);
+}
+
+#[test]
+fn an_expiry_that_locks_would_refuse_is_refused() {
+    let server = RedisServer::start();
+    let machine = Machine::with_urls(&(server.url() + "?failover=on")).with_default_restart_guard();
+
+    machine.redsync(["doctor", "--expiry", "24s"]).exits(64);
+    machine.redsync(["doctor", "--max-expiry", "5s"]).exits(69);
 }

@@ -107,3 +107,30 @@ fn a_quiet_try_is_silent_behind_a_simple_lock_that_expires() {
         }
     }
 }
+
+#[test]
+fn a_variable_that_no_shell_has_read_is_used_with_one_warning() {
+    let server = RedisServer::start();
+    for (prefix, is_suspect) in [
+        ("${STAGE}:", true),
+        ("prod: # shop", true),
+        ("a: REDSYNC_MAX_EXPIRY=9s", true),
+        ("{locks}:", false),
+        ("shop#1:", false),
+    ] {
+        let machine = Machine::with_nodes([&server]);
+        let with = |words: &[&str]| finish(machine.command(words).env("REDSYNC_PREFIX", prefix));
+
+        with(&["lock", "-q", "--prefix", prefix, "meant"]).stderr_is("");
+        let first = with(&["lock", "-q", "--expiry", "1m", "job"]);
+
+        assert_eq!(
+            first.stderr.contains("REDSYNC_PREFIX"),
+            is_suspect,
+            "{first}"
+        );
+        assert!(server.get(&format!("{prefix}job")).is_some());
+        with(&["lock", "-q", "again"]).stderr_is("");
+        with(&["doctor", "-v"]).stdout_has(&format!("prefix: {prefix:?}"));
+    }
+}

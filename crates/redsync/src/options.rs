@@ -313,8 +313,9 @@ impl LockOptions {
     /// [`Builder::max_expiry`](crate::Builder::max_expiry) is longer. So all clients of a
     /// lock should use the same ones.
     ///
-    /// Turn this off only if the servers keep every write through a restart
-    /// (`appendfsync always`) and cannot fail over. Turning it off also removes the pause
+    /// Turn this off only if the servers already write every change to disk
+    /// (`docs/reference/servers.md#turn-on-persistence`), and cannot fail over.
+    /// Turning it off also removes the pause
     /// after a failover, so this client may acquire a lock that another one still holds.
     #[must_use]
     pub fn restart_guard(mut self, guard: bool) -> Self {

@@ -4,8 +4,8 @@
 use clap::{Arg, Parser, Subcommand};
 
 use crate::cli::options::{
-    AcquireArgs, AskArgs, ExtendArgs, Global, HoldArgs, JobsArgs, LeadArgs, LeaderArgs, LockArgs,
-    LsArgs, OnceArgs, RunArgs, ScheduleArgs, Shell, StatusArgs, UnlockArgs,
+    AcquireArgs, AskArgs, DoctorArgs, ExtendArgs, Global, HoldArgs, JobsArgs, LeadArgs, LeaderArgs,
+    LockArgs, LsArgs, OnceArgs, RunArgs, ScheduleArgs, Shell, StatusArgs, UnlockArgs,
 };
 use crate::version;
 
@@ -215,15 +215,17 @@ pub(crate) enum Command {
     /// Check that the nodes can store locks, and suggest fixes
     ///
     /// redsync checks all nodes in parallel, and changes no settings. Once connected, each server
-    /// has 6s to complete the checks.
+    /// has 6s to complete the checks, or 15 request timeouts if that is longer.
     ///
     /// An error means that the node cannot grant locks, and a warning that it may lose them. A note
-    /// needs no action. With --quiet, redsync prints nothing unless there are errors or warnings.
+    /// is a limit, or a risk that depends on your setup, such as two holders after a failover. Read
+    /// the notes too: they do not change the exit code, and with --quiet, redsync prints nothing
+    /// unless there are errors or warnings.
     ///
     /// redsync tries every Redis command that it needs. It cannot check the user's ACL key
     /// patterns, because it does not know the names of your locks. If a pattern is missing, you get
     /// an error that names it when you take the lock.
-    Doctor,
+    Doctor(DoctorArgs),
     /// Print a completion script for a shell
     Completions {
         /// The shell that will load the script

@@ -11,7 +11,8 @@ mod parsing;
 
 pub(crate) use self::commands::{Cli, Command};
 pub(crate) use self::options::{
-    AcquireArgs, AskArgs, ExtendArgs, Global, HoldArgs, JobsArgs, LeadArgs, LeaderArgs, LockArgs,
-    LsArgs, OnLost, OnceArgs, RunArgs, ScheduleArgs, Shell, StatusArgs, Switch, UnlockArgs,
+    AcquireArgs, AskArgs, DoctorArgs, ExtendArgs, Global, HoldArgs, JobsArgs, LeadArgs, LeaderArgs,
+    LockArgs, LsArgs, OnLost, OnceArgs, RunArgs, ScheduleArgs, Shell, StatusArgs, Switch,
+    UnlockArgs,
 };
 pub(crate) use self::parsing::{explain, parse};

@@ -64,7 +64,7 @@ pub(crate) struct Global {
     /// A restarted node may have forgotten who holds a lock. redsync therefore ignores it until it
     /// has been up for --expiry (or --at-least, if that is longer), plus up to 2 s. If
     /// all nodes have just started, the first lock is delayed by that time. Turn this off only if
-    /// your servers keep every write across a restart (appendfsync always) and cannot fail over.
+    /// your servers already write every change to disk, and cannot fail over.
     /// Turning it off also removes the pause after a failover.
     ///
     /// [default: on with several nodes, or with one that can fail over]
@@ -123,6 +123,9 @@ pub(crate) struct RunArgs {
     /// The variables by which the command uses the same nodes.
     #[arg(skip)]
     pub(crate) inherited: Vec<(&'static str, Option<String>)>,
+    /// The text in `-- NAME -c TEXT`, where NAME may have been meant as a program.
+    #[arg(skip)]
+    pub(crate) text_after_dashes: Option<OsString>,
     /// The name of the lock: any text up to 1 KiB
     pub(crate) name: String,
     /// Run `sh -c TEXT` instead of COMMAND
@@ -450,6 +453,16 @@ pub(crate) struct ReleaseArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct DoctorArgs {
+    /// The expiry that your locks have [default: 8s]
+    #[arg(long, value_name = "DUR", value_parser = duration::parse)]
+    pub(crate) expiry: Option<Duration>,
+    /// The timeout factor that they have [default: 0.05]
+    #[arg(long, value_name = "F", value_parser = factor)]
+    pub(crate) timeout_factor: Option<f64>,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct ExtendArgs {
     /// The line that `lock` printed, or `-` to read it from stdin
     pub(crate) lease: String,
@@ -639,6 +652,7 @@ impl RunArgs {
                 [first, ..] if first == "--" => drop(self.command.remove(0)),
                 [first, _, ..] if first == "-c" || first == "--command" => {
                     self.shell = self.command.drain(..2).nth(1);
+                    self.text_after_dashes.clone_from(&self.shell);
                 }
                 _ if self.name.starts_with('-') => {}
                 // The user forgot the name: `run -- make report`.

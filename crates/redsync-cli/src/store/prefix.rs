@@ -6,7 +6,11 @@
 
 use std::env;
 
+use redsync::redis::{Finding, Severity};
+
 use crate::cli::Global;
+use crate::report::Report;
+use crate::store::risks;
 use crate::text::variables;
 
 pub(crate) const VARIABLE: &str = "REDSYNC_PREFIX";
@@ -30,6 +34,44 @@ pub(crate) fn for_command(given: &Global) -> Vec<(&'static str, Option<String>)>
             .into(),
         _ => Vec::new(),
     }
+}
+
+/// Warns if the prefix has a [`mistake`]. It is used nevertheless.
+pub(crate) fn warn_of_mistake(given: &Global, report: &Report) {
+    if let Some(Finding {
+        kind,
+        message,
+        fix: Some(fix),
+        ..
+    }) = mistake(given)
+    {
+        let prefix = own(given).unwrap_or_default();
+        risks::report(kind, &prefix, &[format!("{message}; {fix}")], report);
+    }
+}
+
+/// Returns a note if the prefix comes from REDSYNC_PREFIX, and has text that a shell would have
+/// expanded or removed. A crontab, a systemd unit and `docker --env-file` pass such text on.
+pub(crate) fn mistake(given: &Global) -> Option<Finding> {
+    let prefix = from_user_variable().filter(|_| given.prefix.is_none())?;
+    let later_words = || prefix.split_whitespace().skip(1);
+    let text = if prefix.contains(['$', '`']) {
+        "a variable that was not expanded"
+    } else if later_words().any(|word| word.starts_with(['#', ';'])) {
+        "a comment"
+    } else if later_words().any(|word| word.starts_with("REDSYNC_")) {
+        "a second setting"
+    } else {
+        return None;
+    };
+
+    // The value is not quoted, because a second setting may contain a password.
+    let message = format!(
+        "{VARIABLE} seems to contain {text}, which counts as part of the prefix, so this machine \
+         and another may hold the same lock at once"
+    );
+    let fix = "write only the prefix itself, or pass it with --prefix to keep it";
+    Some(Finding::new(Severity::Note, "suspect_prefix", message).with_fix(fix))
 }
 
 /// Returns REDSYNC_PREFIX, unless an enclosing `run` has set it.

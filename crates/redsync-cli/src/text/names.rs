@@ -83,6 +83,32 @@ pub(crate) fn without_date(name: &str) -> String {
     name.replace(|c: char| (has_year || has_day) && c.is_ascii_digit(), "")
 }
 
+/// Warns if the `name` in `-- NAME -c TEXT` is a shell or an interpreter. The user has then probably
+/// forgotten the lock's name, and all such jobs share one.
+pub(crate) fn warn_of_interpreter(name: &str, text: &str, report: &Report) {
+    const INTERPRETERS: [&str; 20] = [
+        "ash", "bash", "csh", "dash", "fish", "ksh", "mksh", "node", "nu", "perl", "php", "psql",
+        "pwsh", "pypy", "python", "rbash", "ruby", "sh", "tcsh", "zsh",
+    ];
+    let file_name = name.rsplit('/').next().unwrap_or(name);
+    let program = file_name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
+    if !INTERPRETERS.contains(&program) {
+        return;
+    }
+
+    let message = format!(
+        "{name:?} is taken as the lock's name, so all jobs that are written this way count as \
+         one; give each its own name, as in `NAME -- {} -c TEXT`, or remove `--` to keep this name",
+        for_shell(name)
+    );
+    // With another text, it is another job, which needs its own warning.
+    let warning = risks::Warning {
+        message,
+        cause: text.to_owned(),
+    };
+    risks::report_warnings("forgotten_name", name, &[warning], report);
+}
+
 /// Warns if a name is probably not what the user meant. The name is used nevertheless.
 pub(crate) fn warn_of_unusual(names: &[&str], report: &Report) {
     for name in names {

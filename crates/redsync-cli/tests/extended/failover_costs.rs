@@ -16,21 +16,18 @@ fn doctor_gives_the_pause_and_what_shortens_it_without_a_finding() {
         (
             "?failover=on",
             22_100,
-            "for 22 s; min-replicas-to-write 1 and min-replicas-max-lag 1 on a primary and two \
-             replicas would make it 13 s",
+            "for 22 s; a lower --max-expiry and --expiry on every client would shorten that; or, to \
+             make it 13 s: only with two replicas",
         ),
         (
             "?failover=5s",
             15_100,
-            "for 15 s; min-replicas-to-write 1 and min-replicas-max-lag 1 on a primary and two \
-             replicas, and then failover=3s in the URL,",
+            "; then write failover=3s in the URL",
         ),
         ("?failover=3s", 13_100, "for 13 s; a lower --max-expiry"),
     ] {
         let machine = machine(query);
-        machine
-            .redsync(["doctor"])
-            .stdout_has(&format!("a failover would pause new locks {words}"));
+        machine.redsync(["doctor"]).stdout_has(words);
         assert_eq!(in_json(&machine).0["nodes"][0]["failover_pause_ms"], millis);
         let quiet = machine.redsync(["doctor", "-q"]);
         quiet.exits(0);
@@ -63,4 +60,15 @@ fn doctor_fails_if_no_shard_has_enough_replicas() {
 
     assert_eq!(object["can_lock"], false);
     assert_eq!(kinds[0], "error too_few_replicas");
+}
+
+#[test]
+fn a_try_during_the_pause_does_not_contradict_the_advised_max_expiry() {
+    let server = RedisServer::start();
+    let machine = Machine::with_urls(&(server.url() + "?failover=on")).with_default_restart_guard();
+
+    let tried = machine.run_sh("--try --expiry 24s --max-expiry 24s job", "true");
+
+    tried.stderr_has("wait for that time");
+    tried.stderr_lacks("shorter");
 }

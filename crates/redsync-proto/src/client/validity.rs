@@ -214,7 +214,8 @@ pub struct RequestTimeout(Duration);
 impl RequestTimeout {
     /// The shortest request timeout.
     pub const LEAST: Duration = Duration::from_millis(50);
-    const MAX: Duration = Duration::from_secs(2);
+    /// The longest request timeout.
+    pub const MAX: Duration = Duration::from_secs(2);
 
     /// Returns the timeout of requests for leases of `expiry`.
     pub fn of(expiry: Expiry, factor: TimeoutFactor) -> Self {

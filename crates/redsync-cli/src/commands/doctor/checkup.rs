@@ -11,6 +11,7 @@ use std::time::Duration;
 use redsync::node::{Expiry, Node, SqliteNode};
 use redsync::redis::{Examination, Finding, RedisNode, Severity};
 use redsync::{Error, NodeError, Redsync, Remedy};
+use redsync_proto::RequestTimeout;
 use redsync_proto::words::in_words;
 use serde_json::{Value, json};
 
@@ -86,10 +87,11 @@ impl Target {
         matches!(self, Self::Server(node) if node.may_fail_over())
     }
 
-    /// Connects, and examines the node for at most [`EXAMINE_TIMEOUT`].
+    /// Connects, and examines the node within a time limit.
     pub(crate) async fn check(
         self,
         expiry: Expiry,
+        timeout: RequestTimeout,
         max_expiry: Option<Expiry>,
         restart_guard: bool,
         is_verbose: bool,
@@ -103,9 +105,10 @@ impl Target {
                     return Checkup::failed(node.to_string(), fault.into());
                 }
 
+                let limit = LEAST_EXAMINE_TIMEOUT.max(timeout.as_duration() * ROUND_TRIPS);
                 let examined = tokio::time::timeout(
-                    EXAMINE_TIMEOUT,
-                    node.examine(expiry, max_expiry, restart_guard),
+                    limit,
+                    node.examine_with_timeout(expiry, timeout, max_expiry, restart_guard),
                 )
                 .await;
                 match examined {
@@ -117,9 +120,8 @@ impl Target {
                     }
                     Ok(Err(fault)) => Checkup::failed(node.to_string(), fault.into()),
                     Err(_) => {
-                        let message = format!(
-                            "it stopped answering: the check timed out after {EXAMINE_TIMEOUT:?}"
-                        );
+                        let message =
+                            format!("it stopped answering: the check timed out after {limit:?}");
                         Checkup::failed(
                             node.to_string(),
                             Finding::new(Severity::Error, "timeout", message),
@@ -182,8 +184,11 @@ async fn take_test_lock(redsync: &Redsync) -> Result<(), Error> {
 const KEEP_FOREIGN_FILE: &str =
     ", or accept these changes: run `redsync run setup true` on this node once";
 
-/// An examination takes some 15 round trips, and a request may take 400 ms by default.
-const EXAMINE_TIMEOUT: Duration = Duration::from_secs(6);
+/// About how many round trips an examination takes.
+const ROUND_TRIPS: u32 = 15;
+
+/// The time for those with the default request timeout.
+const LEAST_EXAMINE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// What is known about a node.
 pub(crate) struct Checkup {

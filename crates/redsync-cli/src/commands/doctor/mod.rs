@@ -12,19 +12,24 @@ use std::time::Duration;
 use redsync::node::Expiry;
 use redsync::redis::{Finding, Severity};
 use redsync::{Builder, Error, LockOptions, Remedy};
-use redsync_proto::Quorum;
 use redsync_proto::words::{NEW_OR_RESTARTED, in_words};
+use redsync_proto::{Quorum, RequestTimeout, TimeoutFactor};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::cli::Global;
+use crate::cli::{DoctorArgs, Global};
 use crate::commands::doctor::checkup::{Checkup, Target, finding_to_json, finding_to_text};
 use crate::exit::Exit;
 use crate::report::{Failure, Report, millis};
 use crate::store::nodes::{self, Nodes, Source};
+use crate::store::prefix;
 use crate::store::settings::Settings;
 
-pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Failure> {
+pub(crate) async fn doctor(
+    given: &Global,
+    args: &DoctorArgs,
+    report: &Report,
+) -> Result<Exit, Failure> {
     let named = nodes::nodes(given)?;
     let source = if let Nodes::Urls(_, source) = &named {
         Some(source.to_string())
@@ -39,8 +44,10 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
     let restart_guard = settings
         .restart_guard
         .unwrap_or(targets.len() > 1 || may_fail_over);
-    // The expiry of the next client is unknown. Assumes the default.
-    let expiry = Expiry::new(LockOptions::DEFAULT_EXPIRY).map_err(Error::from)?;
+    let expiry =
+        Expiry::new(args.expiry.unwrap_or(LockOptions::DEFAULT_EXPIRY)).map_err(Error::from)?;
+    let factor = args.timeout_factor.map(TimeoutFactor::new).transpose();
+    let timeout = RequestTimeout::of(expiry, factor.map_err(Error::from)?.unwrap_or_default());
     let max_expiry = settings
         .max_expiry
         .or(may_fail_over.then_some(Builder::DEFAULT_MAX_EXPIRY));
@@ -49,6 +56,17 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
         .transpose()
         .map_err(Error::from)?;
 
+    if let Some(most) = max_expiry
+        && args.expiry.is_some()
+        && restart_guard
+        && expiry > most
+    {
+        let cause = format!("--expiry {expiry} is longer than --max-expiry ({most})");
+        return Err(
+            Failure::usage(cause).with_fix("shorten it, or raise --max-expiry on every client")
+        );
+    }
+
     let is_verbose = report.verbose;
 
     // Check all nodes at once, then restore their order.
@@ -56,7 +74,7 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
         (
             number,
             target
-                .check(expiry, max_expiry, restart_guard, is_verbose)
+                .check(expiry, timeout, max_expiry, restart_guard, is_verbose)
                 .await,
         )
     };
@@ -92,15 +110,18 @@ pub(crate) async fn doctor(given: &Global, report: &Report) -> Result<Exit, Fail
     };
     let has_warnings = exit != Exit::Success || !suspect_lines.is_empty();
     this_machine.extend(suspect_lines);
+    this_machine.extend(prefix::mistake(given));
 
     let advises_guard = nodes.iter().any(Checkup::forgets_locks);
 
     nodes.sort_by_key(|node| Reverse(node.severity()));
     if report.json || !report.quiet || has_warnings {
+        let prefix = settings.prefix.as_ref().filter(|_| is_verbose);
+        let prefix = prefix.map(|prefix| format!("prefix: {prefix:?}"));
         let heading = source
             .iter()
             .map(|source| format!("nodes from {source}"))
-            .chain(settings.summary(&named));
+            .chain(settings.summary(&named).or(prefix));
         let heading: String = heading.map(|line| line + "\n").collect();
         let text = heading + &to_text(&nodes, &this_machine, &verdict, report.quiet);
         report.result(text, || {

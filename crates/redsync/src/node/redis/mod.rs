@@ -51,6 +51,7 @@ use super::{
     Look, Node, NodeFault, Offer, Offered, Page, Place, Released, Search, Succession, Uptime,
 };
 use crate::protocol::{Expiry, LockName, ServerRun, Token};
+use crate::protocol::{RequestTimeout, TimeoutFactor};
 use crate::sync::Mutex;
 
 /// A node on a Redis or Valkey server, version 6.0 or later.
@@ -98,7 +99,7 @@ impl RedisNode {
     /// | `sentinel_user`, `sentinel_password`, `sentinel_password_file` | The login to the sentinels. |
     /// | `replicas=N` | A lease counts only once N replicas have it. If these are all replicas, a failover loses no lease. |
     /// | `failover=on` | Another server may take over the address, as with a provider's primary endpoint. It is on for sentinels and clusters; see [`Builder::max_expiry`](crate::Builder::max_expiry). |
-    /// | `failover=3s` | Also says how long a former primary may go on granting locks. By default, the node reads this from the server's `min-replicas-max-lag`. |
+    /// | `failover=3s` | Also says how long a former primary may go on granting locks. By default, the node reads this from the server's `min-replicas-max-lag`, which counts as at least 10 s while the server ignores it. |
     ///
     /// The spellings of other clients work too, such as `?ssl_cert_reqs=required` and
     /// `redis-sentinel://HOST,HOST#NAME`, and their tuning is ignored. So does a connection string,
@@ -187,7 +188,21 @@ impl RedisNode {
         max_expiry: Option<Expiry>,
         restart_guard: bool,
     ) -> Result<Examination, NodeFault> {
-        examine(&self.route, expiry, max_expiry, restart_guard).await
+        let timeout = RequestTimeout::of(expiry, TimeoutFactor::default());
+        self.examine_with_timeout(expiry, timeout, max_expiry, restart_guard)
+            .await
+    }
+
+    /// Does what [`examine`](Self::examine) does, for `redsync doctor --timeout-factor`.
+    #[doc(hidden)]
+    pub async fn examine_with_timeout(
+        &self,
+        expiry: Expiry,
+        timeout: RequestTimeout,
+        max_expiry: Option<Expiry>,
+        restart_guard: bool,
+    ) -> Result<Examination, NodeFault> {
+        examine(&self.route, expiry, timeout, max_expiry, restart_guard).await
     }
 
     const fn failover_guard(&self) -> FailoverGuard<'_> {

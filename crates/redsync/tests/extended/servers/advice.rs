@@ -1,18 +1,24 @@
 //! Each test does exactly what `doctor` advises about a server setting or the URL. The promised effect must
-//! follow, and locks must still work. The command's tests do the same for permissions.
+//! follow, and locks must still work. An application on the same server must keep its keys, and its
+//! writes may stop only where the advice has said so.
 
-use std::borrow::Borrow;
+mod bystander;
+mod operator;
+
 use std::time::Duration;
 
 use redsync::inspect::Search;
 use redsync::node::Expiry;
-use redsync::redis::{Finding, RedisNode};
+use redsync::redis::{Finding, RedisNode, Severity};
 use redsync::{ErrorKind, Redsync};
 use redsync_testkit::{
-    Cluster, Front, Provider, Proxy, Quirk, RedisServer, Sentinels, Stopwatch, ms, secs, wait_until,
+    Cluster, Front, Provider, Proxy, Quirk, RedisServer, Sentinels, ServerBuilder, Stopwatch, ms,
+    secs, wait_until,
 };
 use tokio::time::{sleep, timeout};
 
+use self::bystander::Bystander;
+use self::operator::{configure, enter, follow, linked_section, parameter_in, word_after};
 use crate::support::{
     DEADLINE, Held, assert_contains, assert_free, assert_taken, client_for, cluster,
     patient_builder,
@@ -20,49 +26,55 @@ use crate::support::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_noeviction_a_full_server_keeps_its_locks() {
-    let server = RedisServer::builder().config("maxmemory", "4mb");
-    let server = server.config("maxmemory-policy", "volatile-lru").start();
+    for reading in [str::to_owned, linked_section] {
+        let server = with_snapshots().config("maxmemory", "4mb");
+        let server = server.config("maxmemory-policy", "allkeys-lru").start();
 
-    let fix = fix_for(&server.url(), "evicts_keys").await;
-    let policy = fix.strip_prefix("set ").unwrap();
-    server.command(&["CONFIG", "SET", "maxmemory-policy", policy]);
+        let advice = reading(&fix_for(&server.url(), "evicts_keys").await);
+        let application = Bystander::during(&server, || follow(&advice, [&server]));
+        server.stop();
+        server.restart();
 
-    assert_lacks(&server.url(), "evicts_keys").await;
-    let guard = long(&server.url()).held().await;
-    let value = "x".repeat(50_000);
-    let is_stored =
-        |number: u32| server.accepts(&["SET", &number.to_string(), &value, "EX", "600"]);
-    assert!(!(0..200).all(is_stored));
-    assert_eq!(server.get("name").as_deref(), Some(guard.token().as_str()));
+        application.assert_unharmed(&server);
+        assert_lacks(&server.url(), "evicts_keys").await;
+        let guard = long(&server.url()).held().await;
+        server.command(&["SETRANGE", "large", "5000000", "x"]);
+        assert_contains(&advice, &["another server", "refuses"]);
+        application.assert_stopped(&server, "OOM");
+        assert_eq!(server.get("name").as_deref(), Some(guard.token().as_str()));
 
-    server.command(&["CONFIG", "SET", "maxmemory", "2mb"]);
-    assert_contains(
-        &fix_for(&server.url(), "refused").await,
-        &["raise its maxmemory"],
-    );
-    server.command(&["CONFIG", "SET", "maxmemory", "100mb"]);
-    guard.unlock().await.unwrap();
-    assert_free(&long(&server.url())).await;
+        let fix = fix_for(&server.url(), "refused").await;
+        follow(&fix.replace("SIZE", "100mb"), [&server]);
+        application.assert_unharmed(&server);
+        guard.unlock().await.unwrap();
+        assert_free(&long(&server.url())).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_the_advised_persistence_a_lock_outlasts_a_crash() {
-    for (has_log, fsync) in [("no", "everysec"), ("yes", "everysec")] {
-        let before = RedisServer::builder().config("appendonly", has_log);
-        let before = before.config("appendfsync", fsync);
-        let server = before.start();
+    for has_log in ["no", "yes"] {
+        for reading in [str::to_owned, linked_section] {
+            let server = with_snapshots().config("appendonly", has_log).start();
 
-        let fix = fix_for(&server.url(), "forgets_locks").await;
-        let settings = settings_in(&fix).into_iter();
-        let server = settings
-            .fold(before, |it, (name, value)| it.config(name, value))
-            .start();
+            let fix = fix_for(&server.url(), "forgets_locks").await;
+            assert!(fix.starts_with("turn the restart guard on"), "{fix}");
+            let advice = reading(&fix);
+            assert_contains(&advice, &["slows every write"]);
+            let application = Bystander::during(&server, || follow(&advice, [&server]));
+            if !advice.contains("CONFIG REWRITE") {
+                configure(&server, "appendonly yes\nappendfsync always\n");
+            }
+            server.stop();
+            server.restart();
 
-        assert_lacks(&server.url(), "forgets_locks").await;
-        let _guard = long(&server.url()).held().await;
-        server.kill();
-        server.restart();
-        assert_taken(&long(&server.url())).await;
+            application.assert_unharmed(&server);
+            assert_lacks(&server.url(), "forgets_locks").await;
+            let _guard = long(&server.url()).held().await;
+            server.kill();
+            server.restart();
+            assert_taken(&long(&server.url())).await;
+        }
     }
 }
 
@@ -91,15 +103,18 @@ async fn with_the_advice_for_a_shorter_pause_a_cut_off_primary_stops_in_time() {
             .await
             .shorter_pause
             .unwrap();
-        assert_contains(&advice, &["two replicas"]);
-        follow(&advice, &servers);
+        assert_contains(
+            &advice,
+            &["two replicas", "make it 13 s", "all writes then stop"],
+        );
+        let application = Bystander::during(&servers[0], || follow(&advice, &servers));
         let query = parameter_in(&advice).unwrap_or(query.into());
 
         let url = front.url() + &query;
         let examined = examine(&url, true).await;
-        assert!(advice.ends_with("13 s") && examined.failover_pause.unwrap().as_secs() == 13);
+        assert_eq!(examined.failover_pause.unwrap().as_secs(), 13);
         assert_lacks(&url, "unbacked_cut_off").await;
-        assert_stops_within(secs(3), &servers, &url).await;
+        assert_stops_within(secs(3), &servers, &url, &application).await;
         assert_free(&long(&(servers[1].url() + &query))).await;
     }
 }
@@ -114,11 +129,16 @@ async fn each_finding_about_a_cut_off_primary_names_settings_that_stop_it() {
         let servers = with_replicas(2);
 
         let fix = fix_for(&(servers[0].url() + query), kind).await;
-        follow(&fix, &servers);
+        assert_contains(&fix, &["two replicas", "all writes"]);
+        let advice = match kind {
+            "slow_failover" => linked_section(&fix),
+            _ => fix.clone(),
+        };
+        let application = Bystander::during(&servers[0], || follow(&advice, &servers));
 
         let url = servers[0].url() + &parameter_in(&fix).unwrap_or(query.into());
         assert_lacks(&url, kind).await;
-        assert_stops_within(secs(3), &servers, &url).await;
+        assert_stops_within(secs(3), &servers, &url, &application).await;
     }
 }
 
@@ -133,17 +153,156 @@ async fn a_short_failover_time_gets_a_note_if_either_setting_is_missing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lowered_lag_alone_gets_a_note_until_the_url_states_the_default() {
+async fn a_lowered_lag_shortens_the_pause_only_if_the_server_checks_it() {
     let servers = with_replicas(1);
-    servers[0].command(&["CONFIG", "SET", "min-replicas-max-lag", "1"]);
+    for (needed, lag, time, pause) in [
+        ("0", "1", "on", 22),
+        ("1", "0", "on", 22),
+        ("0", "20", "on", 32),
+        ("1", "5", "on", 17),
+        ("0", "1", "3s", 13),
+    ] {
+        servers[0].command(&["CONFIG", "SET", "min-replicas-to-write", needed]);
+        servers[0].command(&["CONFIG", "SET", "min-replicas-max-lag", lag]);
 
-    let fix = fix_for(&(servers[0].url() + "?failover=on"), "unbacked_cut_off").await;
+        let examined = examine(&format!("{}?failover={time}", servers[0].url()), true).await;
 
-    let (fix, _alternative) = fix.split_once("; or ").unwrap();
-    let url = servers[0].url() + &parameter_in(fix).unwrap();
-    assert_lacks(&url, "unbacked_cut_off").await;
-    let pause = examine(&url, true).await.failover_pause;
-    assert_eq!(pause.unwrap().as_secs(), 22);
+        assert_eq!(
+            examined.failover_pause.unwrap().as_secs(),
+            pause,
+            "{needed} {lag}"
+        );
+        let has_note = examined
+            .findings
+            .iter()
+            .any(|it| it.kind == "unbacked_cut_off");
+        assert_eq!(has_note, time == "3s");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_the_advice_for_three_replicas_only_one_side_of_a_partition_writes() {
+    let servers = with_replicas(3);
+    let url = servers[0].url() + "?failover=on";
+    let fix = fix_for(&url, "failover").await;
+    assert_contains(&examine(&url, true).await.shorter_pause.unwrap(), &[&fix]);
+    let application = Bystander::during(&servers[0], || follow(&fix, &servers));
+    application.await_copy_on(&servers[1]);
+    let join_second = |number: usize| {
+        servers[number].command(&["REPLICAOF", "127.0.0.1", &servers[1].port().to_string()])
+    };
+
+    servers[1].command(&["REPLICAOF", "NO", "ONE"]);
+    application.assert_unharmed(&servers[0]);
+    join_second(2);
+    application.assert_stopped(&servers[0], "NOREPLICAS");
+    join_second(3);
+    application.assert_unharmed(&servers[1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_with_another_timeout_are_named_until_either_fix_is_made() {
+    let cluster = Cluster::with_node_timeout(secs(20));
+    for number in [1, 4] {
+        follow(
+            "CONFIG SET cluster-node-timeout 30000",
+            [cluster.server(number)],
+        );
+    }
+    cluster.server(5).pause();
+    let url = format!("redis+cluster://{}", cluster.server(0).address());
+
+    let examined = examine(&url, true).await;
+
+    assert_eq!(examined.failover_pause.unwrap().as_secs(), 41);
+    assert!(
+        examined
+            .findings
+            .iter()
+            .all(|it| it.severity < Severity::Error)
+    );
+    let note = examined
+        .findings
+        .iter()
+        .find(|it| it.kind == "node_timeouts_differ")
+        .unwrap();
+    let is_named = |number: &usize| note.message.contains(&cluster.server(*number).address());
+    assert_eq!((0..6).filter(is_named).collect::<Vec<_>>(), [1, 4]);
+
+    cluster.server(5).resume();
+    let fix = note.fix.as_ref().unwrap();
+    assert_lacks(&(url.clone() + &parameter_in(fix).unwrap()), note.kind).await;
+    follow(fix, (0..6).map(|number| cluster.server(number)));
+    assert_lacks(&url, note.kind).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_the_advised_permission_a_lock_can_wait_for_replicas() {
+    let servers = with_replicas(2);
+    enter("ACL SETUSER app on >secret ~* &* +@all -wait", &servers[0]);
+    let url = format!("redis://app:secret@{}?failover=on", servers[0].address());
+    assert_lacks(&url, "permissions").await;
+
+    let url = url + "&replicas=1";
+    let fix = fix_for(&url, "permissions").await;
+    let application = Bystander::during(&servers[0], || enter(&fix, &servers[0]));
+
+    long(&url)
+        .wait(DEADLINE)
+        .held()
+        .await
+        .unlock()
+        .await
+        .unwrap();
+    servers[1].kill();
+    application.assert_unharmed(&servers[0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_without_wait_is_told_to_ask_for_no_replicas() {
+    let server = RedisServer::builder()
+        .config("rename-command", "WAIT HIDDEN")
+        .start();
+
+    let fix = fix_for(&(server.url() + "?replicas=1"), "refused").await;
+
+    assert_contains(&fix, &["remove replicas="]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_denied_listing_fails_and_advises_all_that_it_needs() {
+    let server = RedisServer::start();
+    let _guard = long(&server.url()).held().await;
+    for denied in ["-getrange", "-scan -getrange -exists", "-exists", "-pttl"] {
+        enter(
+            &format!("ACL SETUSER app on >secret ~* +@all {denied}"),
+            &server,
+        );
+        let locks = client_for([format!("redis://app:secret@{}", server.address())]);
+        let list = async || locks.list(&Search::everything()).await.unwrap();
+
+        let error = list().await.failures[0].to_string();
+        let command = &error[error.find("ACL SETUSER").unwrap()..];
+        let application = Bystander::during(&server, || enter(command, &server));
+
+        assert_eq!(list().await.held().count(), 1, "{denied}");
+        application.assert_unharmed(&server);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_the_advised_limit_a_server_accepts_another_client() {
+    let server = RedisServer::start();
+    let application = Bystander::during(&server, || ());
+    let mut operator = redsync_testkit::Client::connect(server.address()).unwrap();
+    operator.ask(&["CONFIG", "SET", "maxclients", "1"]).unwrap();
+
+    let said = findings_of(&server.url()).await.remove(0).message;
+    let setting = word_after("SET", &said).unwrap();
+    operator.ask(&["CONFIG", "SET", setting, "100"]).unwrap();
+
+    assert_free(&long(&server.url())).await;
+    application.assert_unharmed(&server);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -162,27 +321,20 @@ async fn with_the_advice_for_sentinels_a_holder_outlasts_a_crash() {
     let url = watched.url("mymaster");
 
     let fix = fix_for(&url, "slow_failover").await;
-    let (fix, _alternative) = fix.split_once("; or ").unwrap();
-    follow(fix, (0..3).map(|number| watched.server(number)));
-    let for_sentinels = ["down-after-milliseconds", "failover-timeout"];
-    for (sentinel, name) in watched
-        .sentinels()
-        .iter()
-        .flat_map(|it| for_sentinels.map(|name| (it, name)))
-    {
-        sentinel.command(&[
-            "SENTINEL",
-            "SET",
-            "mymaster",
-            name,
-            word_after(name, fix).unwrap(),
-        ]);
-    }
+    let (_on_client, fix) = fix.split_once("; or ").unwrap();
+    let section = linked_section(fix);
+    let (advice, _) = section.split_once("# Tune a cluster").unwrap();
+    let servers = (0..3).map(|number| watched.server(number));
+    let application = Bystander::during(watched.server(0), || {
+        follow(advice, servers.chain(watched.sentinels()))
+    });
+    (1..3).for_each(|number| application.await_copy_on(watched.server(number)));
 
     assert_outlasts(&url, fix, &[watched.server(0)], || {
         _ = watched.kill_primary();
     })
     .await;
+    application.assert_unharmed(watched.server(watched.await_new_primary(0)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -192,21 +344,28 @@ async fn with_the_advice_for_a_cluster_a_holder_outlasts_a_crash() {
 
     let shorter = examine(&cluster.url(), true).await.shorter_pause.unwrap();
     let fix = fix_for(&cluster.url(), "slow_failover").await;
-    let (fix, _alternative) = fix.split_once("; or ").unwrap();
-    assert_eq!(settings_in(&shorter), settings_in(fix));
-    follow(fix, members());
+    let (_on_client, fix) = fix.split_once("; or ").unwrap();
+    let findings = findings_of(&cluster.url()).await;
+    let fixes = findings.into_iter().filter_map(|it| it.fix);
+    let all: Vec<_> = fixes
+        .chain([shorter.clone(), linked_section(fix)])
+        .collect();
+    let owner = cluster.owner(cluster.slot_of("name"));
+    let application =
+        Bystander::during(cluster.server(owner), || follow(&all.join(" "), members()));
+    application.await_copy_on(cluster.server(owner + 3));
 
     let pause = examine(&cluster.url(), true).await.failover_pause.unwrap();
     assert!(
-        shorter.ends_with(&format!(" {} s", pause.as_secs())),
+        shorter.contains(&format!("make it {} s", pause.as_secs())),
         "{shorter}"
     );
-    let owner = cluster.owner(cluster.slot_of("name"));
     let primaries: Vec<_> = members().take(3).collect();
     assert_outlasts(&cluster.url(), fix, &primaries, || {
         cluster.kill_primary(owner);
     })
     .await;
+    application.assert_unharmed(cluster.server(cluster.await_failover(owner)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -272,8 +431,12 @@ async fn with_a_second_replica_the_new_primary_grants_locks() {
     servers.push(RedisServer::builder().replica_of(&servers[0]).start());
 
     assert_lacks(&servers[0].url(), "one_replica").await;
-    follow("min-replicas-to-write 1", &servers);
+    let application = Bystander::during(&servers[0], || {
+        follow("CONFIG SET min-replicas-to-write 1", &servers)
+    });
+    application.await_copy_on(&servers[1]);
     promote_second(&servers);
+    application.assert_unharmed(&servers[1]);
     assert_free(&long(&servers[1].url())).await;
 }
 
@@ -330,7 +493,13 @@ async fn each_advised_url_grants_a_lock() {
 }
 
 /// Cuts the primary off, and promotes its first replica. The primary must then refuse a lock after `time`.
-async fn assert_stops_within(time: Duration, servers: &[RedisServer], url: &str) {
+async fn assert_stops_within(
+    time: Duration,
+    servers: &[RedisServer],
+    url: &str,
+    application: &Bystander,
+) {
+    application.await_copy_on(&servers[1]);
     let mutex = client_for([url.to_owned()]).mutex("name").wait(DEADLINE);
     mutex.held().await.unlock().await.unwrap();
 
@@ -344,6 +513,7 @@ async fn assert_stops_within(time: Duration, servers: &[RedisServer], url: &str)
     assert_contains(&mutex.try_lock().await.unwrap_err(), &["NOREPLICAS"]);
     servers[1..].iter().for_each(RedisServer::resume);
     promote_second(servers);
+    application.assert_unharmed(&servers[1]);
 }
 
 /// Takes a lock with the expiry that `fix` names. The holder must keep it through the `crash`.
@@ -376,6 +546,14 @@ async fn end_first_pause(locks: &Redsync, primaries: &[&RedisServer]) {
         // A client does not believe a marker that gets older while it is connected.
         primary.command(&["CLIENT", "KILL", "TYPE", "normal"]);
     }
+}
+
+/// A server that keeps its data in snapshots, as by default.
+fn with_snapshots() -> ServerBuilder {
+    let server = RedisServer::builder().persistent().config("save", "3600 1");
+    server
+        .config("appendonly", "no")
+        .config("appendfsync", "everysec")
 }
 
 /// Starts a primary, and then so many replicas.
@@ -433,43 +611,4 @@ async fn fix_for(url: &str, kind: &str) -> String {
 async fn assert_lacks(url: &str, kind: &str) {
     let findings = findings_of(url).await;
     assert!(findings.iter().all(|it| it.kind != kind), "{findings:?}");
-}
-
-/// Gives `servers` each setting that `advice` names.
-fn follow(advice: &str, servers: impl IntoIterator<Item = impl Borrow<RedisServer>>) {
-    for server in servers {
-        let server = server.borrow();
-        for (name, value) in settings_in(advice) {
-            assert!(
-                server.accepts(&["CONFIG", "SET", name, value]),
-                "{name} {value}"
-            );
-        }
-    }
-}
-
-fn settings_in(advice: &str) -> Vec<(&'static str, &str)> {
-    let names = [
-        "appendonly",
-        "appendfsync",
-        "min-replicas-to-write",
-        "min-replicas-max-lag",
-        "cluster-node-timeout",
-    ];
-    let settings = names.map(|name| Some((name, word_after(name, advice)?)));
-    settings.into_iter().flatten().collect()
-}
-
-/// Returns the last `failover=` that `advice` names, as the query of a URL.
-fn parameter_in(advice: &str) -> Option<String> {
-    let parameter = words(advice).rfind(|word| word.starts_with("failover="))?;
-    Some(format!("?{parameter}"))
-}
-
-fn word_after<'a>(name: &str, text: &'a str) -> Option<&'a str> {
-    words(text).skip_while(|word| *word != name).nth(1)
-}
-
-fn words(text: &str) -> impl DoubleEndedIterator<Item = &str> {
-    text.split([' ', ',', ';']).filter(|word| !word.is_empty())
 }

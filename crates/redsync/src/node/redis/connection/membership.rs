@@ -47,6 +47,13 @@ impl Membership {
             .collect()
     }
 
+    /// Returns the URL's hosts, and then the other known members.
+    pub(crate) fn all_hosts(&self) -> Vec<HostAndPort> {
+        let mut hosts = self.seeds();
+        hosts.extend(self.all_but(&hosts));
+        hosts
+    }
+
     /// Returns the addresses of the known members, without the `excluded` ones.
     pub(crate) fn all_but(&self, excluded: &[HostAndPort]) -> Vec<HostAndPort> {
         let known = self.known.lock();

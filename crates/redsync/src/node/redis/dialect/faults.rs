@@ -348,8 +348,10 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             None,
         ),
         "OOM" => (
-            Message::new("the server is out of memory")
-                .with_fix("raise its maxmemory, or delete data"),
+            Message::new("the server is out of memory").with_fix(
+                "keep the locks on another server, or raise its maxmemory with CONFIG SET \
+                 maxmemory SIZE if its machine has that much memory to spare",
+            ),
             None,
         ),
         "LOADING" => ("the server is still loading its data".into(), None),
@@ -373,8 +375,10 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
         ),
         KEYLESS => ("this proxy does not support the command".into(), None),
         "DENIED" => (
-            Message::new("the server refuses other machines (protected mode)")
-                .with_fix("set a password on it, or turn protected-mode off"),
+            Message::new("the server refuses other machines (protected mode)").with_fix(
+                "connect from its own machine, or set a password on it with CONFIG SET requirepass \
+                 PASSWORD, which locks out every client and replica that lacks it",
+            ),
             Some(Remedy::Access),
         ),
         _ if refusal == Refusal::DatabaseDenied => {
@@ -420,8 +424,10 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             Some(Remedy::Node),
         ),
         _ if detail.contains("max number of clients") => (
-            Message::new("the server has reached its client limit")
-                .with_fix("raise its maxclients, or close connections"),
+            Message::new("the server has reached its client limit").with_fix(
+                "close connections that you do not need, or raise its maxclients with CONFIG SET \
+                 maxclients NUMBER, which takes more memory",
+            ),
             None,
         ),
         _ if detail.contains("DB index") => (
@@ -448,8 +454,10 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             Some(Remedy::Node),
         ),
         _ if is_unknown => (
-            Message::new("the server lacks a command that locks need")
-                .with_fix("is it a Redis or Valkey server? If so, remove its rename-command line"),
+            Message::new("the server lacks a command that locks need").with_fix(
+                "is it a Redis or Valkey server? If so, use another one, or remove its \
+                 rename-command line; that takes a restart, which loses unsaved data",
+            ),
             Some(Remedy::Node),
         ),
         _ => ("the server refused".into(), None),

@@ -40,7 +40,8 @@ pub(crate) struct ServerInfo {
     started: Option<Instant>,
     /// When the client first saw that this server had replaced another, or had been promoted.
     took_over_at: Option<Instant>,
-    /// True if `min-replicas-to-write` is set.
+    pub(crate) replicas: usize,
+    /// True if both `min-replicas` settings are above zero.
     pub(crate) needs_replicas: bool,
     grants_when_cut_off: bool,
     pub(crate) health_warnings: Vec<String>,
@@ -96,7 +97,8 @@ impl ServerInfo {
             }),
             took_over_at: None,
             needs_replicas: field(replication, "min_slaves_good_slaves").is_some(),
-            grants_when_cut_off: risky_settings::cut_off(replication).is_some(),
+            replicas: replica_count(replication),
+            grants_when_cut_off: risky_settings::grants_when_cut_off(replication),
             health_warnings: health_warnings(&answers.join("\n")),
         })
     }
@@ -233,8 +235,9 @@ impl ServerInfo {
     /// by itself, and a provider's settings are not the user's to change.
     pub(crate) fn warn_under_sentinel(&mut self) {
         if self.grants_when_cut_off {
+            // A warning is repeated when its text changes, so it must not depend on which replicas are up.
             self.health_warnings
-                .push(risky_settings::CUT_OFF.in_words());
+                .push(risky_settings::cut_off(None).in_words());
         }
     }
 
@@ -242,6 +245,17 @@ impl ServerInfo {
     pub(crate) fn warn_unverified(&mut self) {
         self.health_warnings.push(UNVERIFIED.to_owned());
     }
+}
+
+/// Returns how many replicas are connected. Zero if the server does not show that.
+pub(crate) fn replica_count(info: &str) -> usize {
+    let count = field(info, "connected_slaves").and_then(|count| count.parse().ok());
+    count.unwrap_or_default()
+}
+
+/// Returns true if a full reply to INFO comes from a member of a cluster.
+pub(crate) fn is_cluster_member(info: &str) -> bool {
+    field(info, "cluster_enabled") == Some("1")
 }
 
 /// The parts of `INFO commandstats` that show whether a server was told to change its role.
@@ -660,9 +674,10 @@ mod tests {
         assert_eq!(memory("1000", "noeviction").len(), 0);
         assert_eq!(
             memory("1000", "volatile-ttl"),
-            [
-                "it evicts keys when its memory is full, even locks (maxmemory-policy volatile-ttl); set noeviction"
-            ]
+            [format!(
+                "it evicts keys when its memory is full, even locks (maxmemory-policy volatile-ttl); {}",
+                super::super::advice::TURN_OFF_EVICTION
+            )]
         );
     }
 }

@@ -5,6 +5,7 @@
 //! comes back. `info`, `product`, `risky_settings` and `shards` interpret what a server says about
 //! itself. `client` has the public types through which a program's own Redis client takes part.
 
+pub(crate) mod advice;
 pub(crate) mod client;
 pub(crate) mod faults;
 pub(crate) mod info;

@@ -3,7 +3,8 @@
 
 use std::borrow::Cow;
 
-use super::info::{SHOWN, field, is_read_only};
+use super::advice;
+use super::info::{SHOWN, field, is_read_only, replica_count};
 use super::product::Product;
 use crate::protocol::words::clean;
 
@@ -12,7 +13,7 @@ pub(crate) struct RiskySetting {
     /// The name of `doctor`'s finding.
     pub(crate) kind: &'static str,
     pub(crate) message: Cow<'static, str>,
-    pub(crate) fix: &'static str,
+    pub(crate) fix: Cow<'static, str>,
 }
 
 impl RiskySetting {
@@ -45,7 +46,8 @@ pub(crate) fn replica(info: &str) -> Option<RiskySetting> {
         kind: "replica",
         message,
         fix: "name an independent server instead, or its primary; under Sentinel, write \
-              redis+sentinel://HOST:26379/NAME",
+              redis+sentinel://HOST:26379/NAME"
+            .into(),
     })
 }
 
@@ -70,23 +72,27 @@ fn eviction(info: &str) -> Option<RiskySetting> {
     Some(RiskySetting {
         kind: "evicts_keys",
         message: message.into(),
-        fix: "set noeviction",
+        fix: advice::TURN_OFF_EVICTION.into(),
     })
 }
 
-/// Finds a primary that accepts writes although its replicas are unreachable. That is serious under
-/// Sentinel.
-pub(crate) fn cut_off(info: &str) -> Option<RiskySetting> {
-    let has_replicas = field(info, "connected_slaves").is_some_and(|number| number != "0");
-    // The server shows this field if min-replicas-to-write is set.
-    (has_replicas && field(info, "min_slaves_good_slaves").is_none()).then_some(CUT_OFF)
+/// Returns true for a primary that accepts writes although its replicas are unreachable. That is
+/// serious under Sentinel.
+pub(crate) fn grants_when_cut_off(info: &str) -> bool {
+    // The server shows this field if both min-replicas settings are above zero.
+    replica_count(info) > 0 && field(info, "min_slaves_good_slaves").is_none()
 }
 
-pub(crate) const CUT_OFF: RiskySetting = RiskySetting {
-    kind: "failover",
-    message: Cow::Borrowed("if it is cut off and replaced, it goes on granting locks"),
-    fix: "set min-replicas-to-write 1 and min-replicas-max-lag 1",
-};
+/// Returns the risk of such a primary, which has so many `replicas`.
+pub(crate) fn cut_off(replicas: Option<usize>) -> RiskySetting {
+    RiskySetting {
+        kind: CUT_OFF,
+        message: "if it is cut off and replaced, it goes on granting locks".into(),
+        fix: advice::require_replicas(replicas).into(),
+    }
+}
+
+pub(crate) const CUT_OFF: &str = "failover";
 
 const ACTIVE_REPLICA: RiskySetting = RiskySetting {
     kind: "active_replica",
@@ -94,7 +100,7 @@ const ACTIVE_REPLICA: RiskySetting = RiskySetting {
         "it is an active replica of KeyDB: its peers may grant the same lock, and are not \
          independent nodes",
     ),
-    fix: "lock on servers without active-replica",
+    fix: Cow::Borrowed("lock on servers without active-replica"),
 };
 
 /// INFO does not show whether the option is set.
@@ -103,5 +109,5 @@ const GARNET: RiskySetting = RiskySetting {
     message: Cow::Borrowed(
         "Garnet's scripts are not atomic by default, so two clients may hold a lock",
     ),
-    fix: "make sure that it runs with --lua-transaction-mode",
+    fix: Cow::Borrowed("make sure that it runs with --lua-transaction-mode"),
 };

@@ -7,26 +7,26 @@ use crate::node::redis::dialect::faults::is_denied;
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::product::Product;
 use crate::node::redis::dialect::risky_settings::RiskySetting;
-use crate::node::redis::dialect::{faults, info, risky_settings, scripts};
+use crate::node::redis::dialect::{advice, faults, info, risky_settings, scripts};
 use crate::node::redis::route::Route;
 use crate::protocol::LockName;
 
 /// Finds what makes a server lose locks while it runs.
-pub(super) fn lock_loss_risks(
-    info: &str,
-    replicas_needed: &str,
-    is_under_sentinel: bool,
-) -> Vec<Finding> {
-    let cut_off = risky_settings::cut_off(info).filter(|_| is_under_sentinel);
+pub(super) fn lock_loss_risks(info: &str, replicas_needed: &str, route: &Route) -> Vec<Finding> {
+    let is_under_sentinel = route.may_fail_over() && route.sentinel_server().is_some();
+    let is_cut_off_serious = is_under_sentinel && risky_settings::grants_when_cut_off(info);
+    let cut_off =
+        is_cut_off_serious.then(|| risky_settings::cut_off(Some(info::replica_count(info))));
     let risks = risky_settings::replica(info)
         .into_iter()
         .chain(risky_settings::risks(info))
         .chain(cut_off);
 
-    // Under Sentinel, the warning replaces the note.
-    let replica_findings = replicas(info, replicas_needed).into_iter();
-    let replica_findings =
-        replica_findings.filter(|it| !is_under_sentinel || it.kind != risky_settings::CUT_OFF.kind);
+    // Under Sentinel, the warning replaces the note. A cluster stops such a primary by itself.
+    let mut replica_findings = replicas(info, replicas_needed);
+    if is_under_sentinel || route.has_shards() || info::is_cluster_member(info) {
+        replica_findings.retain(|it| it.kind != risky_settings::CUT_OFF);
+    }
     risks
         .map(|risk| finding(Severity::Warning, risk))
         .chain(replica_findings)
@@ -90,13 +90,7 @@ pub(super) fn hidden_replicas(route: &Route, info: &str) -> Option<Finding> {
 pub(super) fn unguarded_restart(route: &Route, info: &str, fsync: &str) -> Option<Finding> {
     let risk = persistence_risk(info, fsync);
     if !route.may_fail_over() {
-        // Without an uptime, the guard would refuse every lock.
-        let fix =
-            "turn its persistence on, or use fencing tokens; the restart guard cannot work here";
-        return match info::parse_uptime(info) {
-            Some(_) => risk,
-            None => risk.map(|risk| risk.with_fix(fix)),
-        };
+        return risk;
     }
 
     Some(match risk {
@@ -115,17 +109,17 @@ pub(super) fn unguarded_restart(route: &Route, info: &str, fsync: &str) -> Optio
 
 /// Finds what a restart makes the server forget. `fsync` is empty if it is unknown.
 fn persistence_risk(info: &str, fsync: &str) -> Option<Finding> {
-    let (severity, message, fix) = match (info::field(info, "aof_enabled"), fsync) {
+    let (severity, message, on_server) = match (info::field(info, "aof_enabled"), fsync) {
         _ if Product::from_info(info) == Product::Dragonfly => (
             Severity::Warning,
             "a restart makes it forget who holds its locks (Dragonfly has no append-only file)"
                 .to_owned(),
-            "turn the restart guard on",
+            None,
         ),
         (Some("0"), _) => (
             Severity::Warning,
             "a restart makes it forget who holds its locks (appendonly no)".to_owned(),
-            "set appendonly yes and appendfsync always, or turn the restart guard on",
+            Some(advice::TURN_ON_PERSISTENCE),
         ),
         (None, _) | (_, "" | "always") => return None,
         (_, fsync) => (
@@ -133,8 +127,18 @@ fn persistence_risk(info: &str, fsync: &str) -> Option<Finding> {
             format!(
                 "a crash of its machine makes it forget the latest locks (appendfsync {fsync})"
             ),
-            "set appendfsync always, or turn the restart guard on",
+            Some(advice::SYNC_EVERY_WRITE),
         ),
+    };
+
+    // Without an uptime, the guard would refuse every lock.
+    let on_client = match info::parse_uptime(info) {
+        Some(_) => "turn the restart guard on",
+        None => "use fencing tokens, as the restart guard cannot work here",
+    };
+    let fix = match on_server {
+        Some(on_server) => format!("{on_client}; or {on_server}"),
+        None => on_client.to_owned(),
     };
     Some(Finding::new(severity, "forgets_locks", message).with_fix(fix))
 }
@@ -179,13 +183,12 @@ fn replicas(info: &str, needed: &str) -> Vec<Finding> {
             Severity::Note,
             RiskySetting {
                 message: message.into(),
-                ..risky_settings::CUT_OFF
+                ..risky_settings::cut_off(Some(count))
             },
         ));
     }
     if needed == "1" && count == 1 {
-        let message =
-            "after a failover, no lock can be taken until a replica follows the new primary";
+        let message = "after a failover, no lock can be taken until a replica follows the new primary, and all other writes stop too";
         findings.push(
             Finding::new(Severity::Note, "one_replica", message).with_fix("add a second replica"),
         );
@@ -219,10 +222,7 @@ mod tests {
         );
         assert_eq!(replicas(&info("wait_bgsave", 0), "2").len(), 1);
         let fix = replicas(&info("online", 0), "0")[0].fix.clone();
-        assert_eq!(
-            fix.as_deref(),
-            Some("set min-replicas-to-write 1 and min-replicas-max-lag 1")
-        );
+        assert!(fix.unwrap().starts_with("only with two replicas"));
         assert_eq!(replicas(&info("online", 0), "1")[0].kind, "one_replica");
     }
 

@@ -11,9 +11,10 @@ use super::confirmations::{check_replicas, check_shards};
 use super::data_loss::{
     finding, hidden_replicas, lock_loss_risks, unguarded_failover, unguarded_restart,
 };
-use super::failover_time::{failover_pause, slow_failover, unbacked_cut_off};
+use super::failover_time::{failover_pause, longest_cut_off, slow_failover, unbacked_cut_off};
 use super::finding::{Finding, Severity};
 use super::markers::marker_notes;
+use super::node_timeouts::NodeTimeouts;
 use crate::clock::node::Instant;
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::config::address::Failover;
@@ -33,8 +34,7 @@ use crate::node::redis::wire::Command;
 use crate::node::{Claim, ClientId, FaultKind, IfFree, NodeFault, Remedy, Succession};
 use crate::protocol::words::{clean, in_words};
 use crate::protocol::{
-    Drift, DriftFactor, Expiry, LockName, Quarantine, RequestTimeout, TimeoutFactor, Token, Uptime,
-    Withheld,
+    Drift, DriftFactor, Expiry, LockName, Quarantine, RequestTimeout, Token, Uptime, Withheld,
 };
 
 /// What a server says about itself, and what it means for locks: the result of
@@ -72,6 +72,7 @@ pub struct Examination {
 pub(crate) async fn examine(
     route: &Route,
     expiry: Expiry,
+    timeout: RequestTimeout,
     max_expiry: Option<Expiry>,
     restart_guard: bool,
 ) -> Result<Examination, NodeFault> {
@@ -99,6 +100,7 @@ pub(crate) async fn examine(
 
     let mut findings = Vec::new();
     let mut withheld_for = None;
+    let mut node_timeout = None;
     if let Some(wrong) = wrong_role(route, &name, &info).await? {
         // The operator has to name another server, so other findings do not matter.
         findings.push(wrong);
@@ -111,21 +113,20 @@ pub(crate) async fn examine(
             Some(command) => Some(info_denied_note(route).with_fix(command)),
             None => note_on_proxy(route, &name, &info),
         };
-        let obstacle = find_obstacle(route, &name, &info).await?;
-        findings.extend(obstacle);
-        findings.extend(check_latency(round_trip, expiry));
+        // Each member needs a new connection, which takes up to three round trips with TLS.
+        let members = NodeTimeouts::read(route, timeout.as_duration() * 2 + round_trip * 3);
+        let (obstacle, node_timeouts) = tokio::join!(find_obstacle(route, &name, &info), members);
+        node_timeout = node_timeouts.longest();
+        findings.extend(obstacle?);
+        findings.extend(check_latency(round_trip, timeout));
         findings.extend(proxy_note);
 
         if !route.may_fail_over() {
             findings.extend(unguarded_failover(route, &name, &info).await);
         }
         match route.shards().await? {
-            Some(shards) => findings.extend(examine_primaries(shards).await),
-            None => findings.extend(lock_loss_risks(
-                &info,
-                &replicas_needed,
-                is_under_sentinel(route),
-            )),
+            Some(shards) => findings.extend(examine_primaries(route, shards).await),
+            None => findings.extend(lock_loss_risks(&info, &replicas_needed, route)),
         }
         findings.extend(check_replicas(
             &info,
@@ -133,7 +134,9 @@ pub(crate) async fn examine(
         ));
 
         if route.may_fail_over() {
-            findings.extend(slow_failover(route, expiry, max_expiry, restart_guard).await);
+            findings.extend(
+                slow_failover(route, node_timeout, expiry, max_expiry, restart_guard).await,
+            );
         }
 
         if !restart_guard {
@@ -149,6 +152,7 @@ pub(crate) async fn examine(
         }
         findings.extend(unbacked_cut_off(route, &info, cut_off).await);
         findings.extend(hidden_replicas(route, &info));
+        findings.extend(node_timeouts.differences(route.failover()));
     }
     findings.sort_by_key(|finding| Reverse(finding.severity));
 
@@ -158,7 +162,15 @@ pub(crate) async fn examine(
         Vec::new()
     };
     let shows_settings = !replicas_needed.is_empty();
-    let pause = failover_pause(route, cut_off, max_expiry, restart_guard, shows_settings);
+    let cut_off = cut_off.map(|cut_off| longest_cut_off(route, cut_off, node_timeout));
+    let pause = failover_pause(
+        route,
+        &info,
+        cut_off,
+        max_expiry,
+        restart_guard,
+        shows_settings,
+    );
     Ok(Examination {
         failover_pause: pause.as_ref().map(|(pause, _)| *pause),
         shorter_pause: pause.and_then(|(_, advice)| advice),
@@ -213,8 +225,7 @@ async fn wrong_role(
         return Ok(Some(finding(Severity::Error, replica)));
     }
 
-    let is_cluster = info::field(info, "cluster_enabled") == Some("1")
-        || route.capabilities(name, |it| it.is_cluster);
+    let is_cluster = info::is_cluster_member(info) || route.capabilities(name, |it| it.is_cluster);
     if !is_cluster || route.has_shards() {
         return Ok(None);
     }
@@ -248,10 +259,6 @@ async fn serves_any_key(route: &Route, name: &LockName) -> bool {
     true
 }
 
-fn is_under_sentinel(route: &Route) -> bool {
-    route.may_fail_over() && route.sentinel_server().is_some()
-}
-
 /// Finds what keeps the server from granting, releasing or handing over locks.
 async fn find_obstacle(
     route: &Route,
@@ -271,7 +278,9 @@ async fn find_obstacle(
         _ => {}
     }
 
-    let missing = match missing_permissions(route, name).await {
+    let (missing, wait_refusal) =
+        tokio::join!(missing_permissions(route, name), try_wait(route, name));
+    let missing = match missing {
         Ok(missing) => missing,
         Err(fault) if fault.kind() == FaultKind::Refused => return Ok(Some(fault.into())),
         Err(fault) => return Err(fault),
@@ -280,7 +289,18 @@ async fn find_obstacle(
         Permission::Command(verb) => Some(format!("+{verb}")),
         Permission::Key(_) => None,
     };
-    let commands: Vec<String> = missing.into_iter().filter_map(command_rule).collect();
+    let mut commands: Vec<String> = missing.into_iter().filter_map(command_rule).collect();
+    match wait_refusal {
+        Some(fault) if is_denied(&fault) => commands.push("+wait".to_owned()),
+        Some(fault) => {
+            let fix = "remove replicas= from the URL; a failover can then lose the latest locks";
+            return Ok(Some(Finding {
+                message: "it refuses WAIT, so no replica can confirm a lock".to_owned(),
+                ..Finding::from(fault).with_fix(fix)
+            }));
+        }
+        None => {}
+    }
     if commands.is_empty() {
         return match failing_script(route, name).await? {
             None => push_problem(route, name, info).await,
@@ -293,6 +313,22 @@ async fn find_obstacle(
     let finding = Finding::new(Severity::Error, "permissions", message).with_remedy(Remedy::Access);
     let fix = format!("ACL SETUSER {user} {}", commands.join(" "));
     Ok(Some(finding.with_fix(fix)))
+}
+
+/// Returns the server's refusal of `WAIT`, if the URL has `?replicas=N`.
+async fn try_wait(route: &Route, name: &LockName) -> Option<NodeFault> {
+    if !route.needs_replicas() {
+        return None;
+    }
+
+    // It waits for no replica, so it does not block the connection.
+    let wait = Command::new("WAIT").number(0).number(1);
+    let server = route.server(name).await.ok()??;
+    server
+        .execute(wait)
+        .await
+        .err()
+        .filter(faults::is_lasting_refusal)
 }
 
 /// Runs scripts of a lock that change nothing. A server may refuse in a script what it permits
@@ -473,7 +509,7 @@ async fn read_report<F: Future<Output = Result<Reply, NodeFault>>>(
 }
 
 /// Examines each primary of a cluster, because each keeps a part of the locks.
-async fn examine_primaries(shards: Vec<Shard>) -> Vec<Finding> {
+async fn examine_primaries(route: &Route, shards: Vec<Shard>) -> Vec<Finding> {
     let (mut findings, mut of_replicas) = (Vec::new(), Vec::new());
     for (address, server) in shards {
         let found = match read_report(|command| server.execute(command)).await {
@@ -484,7 +520,7 @@ async fn examine_primaries(shards: Vec<Shard>) -> Vec<Finding> {
             }) => {
                 let needed = server.shared.dialler.address.replicas;
                 of_replicas.push((address.clone(), check_replicas(&info, needed)));
-                lock_loss_risks(&info, &replicas_needed, false)
+                lock_loss_risks(&info, &replicas_needed, route)
             }
             // The fault names the server.
             Err(fault) => {
@@ -525,10 +561,10 @@ fn half_in_micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros() / 2).unwrap_or(i64::MAX)
 }
 
-fn check_latency(round_trip: Duration, expiry: Expiry) -> Option<Finding> {
+fn check_latency(round_trip: Duration, timeout: RequestTimeout) -> Option<Finding> {
     // A request may have to subscribe, or to send a script's source.
     const ROUND_TRIPS: u32 = 3;
-    let limit = RequestTimeout::of(expiry, TimeoutFactor::default()).as_duration();
+    let limit = timeout.as_duration();
     let severity = if round_trip >= limit {
         Severity::Error
     } else if round_trip.saturating_mul(ROUND_TRIPS) >= limit {
@@ -540,10 +576,12 @@ fn check_latency(round_trip: Duration, expiry: Expiry) -> Option<Finding> {
     let message = format!(
         "it answers after {round_trip:.0?}, but a request may take only {limit:.0?}, and some need {ROUND_TRIPS} round trips"
     );
-    Some(
-        Finding::new(severity, "slow", message)
-            .with_fix("use a larger timeout factor or a longer expiry"),
-    )
+    let fix = if limit < RequestTimeout::MAX {
+        "use a larger timeout factor or a longer expiry, and give doctor the same --timeout-factor or --expiry"
+    } else {
+        "use a nearer server"
+    };
+    Some(Finding::new(severity, "slow", message).with_fix(fix))
 }
 
 /// Returns why the restart guard withholds a node's vote, if it does.
@@ -602,8 +640,9 @@ mod tests {
     #[test]
     fn a_request_needs_time_for_several_round_trips() {
         let expiry = Expiry::new(Duration::from_secs(8)).unwrap();
+        let timeout = RequestTimeout::of(expiry, Default::default());
         let severity = |millis| {
-            check_latency(Duration::from_millis(millis), expiry).map(|finding| finding.severity)
+            check_latency(Duration::from_millis(millis), timeout).map(|finding| finding.severity)
         };
         assert_eq!(
             [133, 134, 399].map(severity),

@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use super::finding::{Finding, Severity};
 use crate::node::redis::config::address::Failover;
+use crate::node::redis::connection::epoch::PrimaryEpoch;
+use crate::node::redis::dialect::advice;
 use crate::node::redis::dialect::client::Command;
-use crate::node::redis::dialect::info::field;
+use crate::node::redis::dialect::info::{field, is_cluster_member, replica_count};
 use crate::node::redis::dialect::replies::last_text;
 use crate::node::redis::route::Route;
 use crate::node::redis::route::failover::Detector;
@@ -22,6 +24,7 @@ use crate::protocol::words::in_words;
 /// may go on granting, if the server has the failover guard.
 pub(super) fn failover_pause(
     route: &Route,
+    info: &str,
     cut_off: Option<Duration>,
     max_expiry: Expiry,
     restart_guard: bool,
@@ -33,19 +36,40 @@ pub(super) fn failover_pause(
     }
 
     let (cut_off, max_expiry) = (cut_off?, max_expiry.as_duration());
-    let (tuned, setting) = match route.has_shards() {
-        true => (TUNED_CLUSTER, CLUSTER_SETTINGS),
-        false => (TUNED_PRIMARY, PRIMARY_SETTINGS),
-    };
-    let shorter = in_words(pause(tuned, max_expiry));
-    let advice = if cut_off <= tuned {
-        "a lower --max-expiry and --expiry on every client would shorten that".to_owned()
-    } else if shows_settings && route.failover() == Failover::Possible(None) {
-        format!("{setting} would make it {shorter}")
+    let (tuned, change) = if route.has_shards() || is_cluster_member(info) {
+        (TUNED_CLUSTER, advice::set_node_timeout(TUNED_NODE_TIMEOUT))
     } else {
-        format!("{setting}, and then failover={tuned:?} in the URL, would make it {shorter}")
+        (
+            TUNED_PRIMARY,
+            advice::require_replicas(Some(replica_count(info))),
+        )
     };
+
+    let mut advice =
+        "a lower --max-expiry and --expiry on every client would shorten that".to_owned();
+    if cut_off > tuned {
+        let shorter = in_words(pause(tuned, max_expiry));
+        advice += &format!("; or, to make it {shorter}: {change}");
+        if !shows_settings || route.failover() != Failover::Possible(None) {
+            advice += &format!("; then write failover={tuned:?} in the URL");
+        }
+    }
     Some((pause(cut_off, max_expiry), Some(advice)))
+}
+
+/// Returns the longest cut-off time among a cluster's shards, given that of one shard and the longest
+/// `node_timeout`. A time in the URL applies to all shards.
+pub(super) fn longest_cut_off(
+    route: &Route,
+    cut_off: Duration,
+    node_timeout: Option<Duration>,
+) -> Duration {
+    match (route.failover(), node_timeout) {
+        (Failover::Possible(None), Some(timeout)) => {
+            cut_off.max(PrimaryEpoch::cluster_cut_off(timeout))
+        }
+        _ => cut_off,
+    }
 }
 
 /// Includes the default allowance for drift.
@@ -54,7 +78,7 @@ fn pause(cut_off: Duration, max_expiry: Duration) -> Duration {
 }
 
 /// Returns a note if the failover guard relies on a short `cut_off` that the server's settings do not keep.
-/// That time comes from the URL, or from a lowered `min-replicas-max-lag`.
+/// That time comes from the URL.
 pub(super) async fn unbacked_cut_off(
     route: &Route,
     info: &str,
@@ -66,20 +90,19 @@ pub(super) async fn unbacked_cut_off(
         last_text(shown.await).ok()?.parse::<u64>().ok()
     };
 
-    let fix = if route.has_shards() {
+    let fix = if route.has_shards() || is_cluster_member(info) {
         let timeout = Duration::from_millis(setting(Detector::Cluster.setting()).await?);
         (cut_off < timeout).then(|| "write failover=on".to_owned())?
     } else if cut_off < DEFAULT_PRIMARY {
-        // The server shows this field if min-replicas-to-write is set.
+        // The server shows this field if both min-replicas settings are above zero.
         let needs_replicas = field(info, "min_slaves_good_slaves").is_some();
         let lag = setting("min-replicas-max-lag").await;
         if needs_replicas && lag.is_none_or(|lag| lag.saturating_add(2) <= cut_off.as_secs()) {
             return None;
         }
         let time = cut_off.max(TUNED_PRIMARY);
-        format!(
-            "write failover={DEFAULT_PRIMARY:?}; or set {PRIMARY_SETTINGS}, and write failover={time:?}"
-        )
+        let change = advice::require_replicas(Some(replica_count(info)));
+        format!("write failover={DEFAULT_PRIMARY:?}; or {change}; then write failover={time:?}")
     } else {
         return None;
     };
@@ -92,9 +115,10 @@ pub(super) async fn unbacked_cut_off(
 }
 
 /// Returns a finding if a failover may take longer than a lease lasts. `None` also if the servers
-/// do not show their settings.
+/// do not show their settings. `node_timeout` is the longest one among a cluster's members.
 pub(crate) async fn slow_failover(
     route: &Route,
+    node_timeout: Option<Duration>,
     expiry: Expiry,
     max_expiry: Expiry,
     has_pause: bool,
@@ -102,8 +126,8 @@ pub(crate) async fn slow_failover(
     let (detector, silence, cut_off) = route.failover_settings().await?;
     check_expiry(
         detector,
-        silence,
-        cut_off,
+        silence.max(node_timeout.unwrap_or_default()),
+        longest_cut_off(route, cut_off, node_timeout),
         expiry.as_duration(),
         max_expiry.as_duration(),
         has_pause,
@@ -147,19 +171,19 @@ fn check_expiry(
         Detector::Sentinels => (
             Duration::from_secs(2),
             TUNED_PRIMARY,
-            format!("{PRIMARY_SETTINGS}, set {SENTINEL_SETTINGS}"),
+            TUNE_SENTINELS.to_owned(),
         ),
         Detector::Cluster => (
-            Duration::from_secs(1),
+            TUNED_NODE_TIMEOUT,
             TUNED_CLUSTER,
-            CLUSTER_SETTINGS.to_owned(),
+            advice::set_node_timeout(TUNED_NODE_TIMEOUT),
         ),
         Detector::Provider => {
             let message = format!("{message} plus twice the duration of the failover");
             let mut fix = format!("use at least {}", option(least, cut_off));
             if cut_off > TUNED_PRIMARY {
                 fix += &format!(
-                    "; or set {PRIMARY_SETTINGS}, and then write failover={TUNED_PRIMARY:?} in the URL"
+                    "; or {TUNE_PRIMARY}; then write failover={TUNED_PRIMARY:?} in the URL"
                 );
             }
             return note(message, fix);
@@ -170,9 +194,9 @@ fn check_expiry(
     let fix = if silence > tuned_silence || cut_off > tuned_cut_off {
         let tuned_expiry = detector.least_expiry(tuned_silence, tuned_cut_off);
         format!(
-            "set {settings}, and use {}; or use {}",
-            option(tuned_expiry, tuned_cut_off),
-            option(least, cut_off)
+            "use {}; or {settings}; then use {}",
+            option(least, cut_off),
+            option(tuned_expiry, tuned_cut_off)
         )
     } else {
         format!("use {}", option(least, cut_off))
@@ -180,15 +204,13 @@ fn check_expiry(
     note(message, fix)
 }
 
-/// The lag has no effect unless the primary needs a replica. A promoted replica then needs another one.
-const PRIMARY_SETTINGS: &str =
-    "min-replicas-to-write 1 and min-replicas-max-lag 1 on a primary and two replicas";
-const CLUSTER_SETTINGS: &str = "cluster-node-timeout 1000";
+/// These two leave the commands to the page, because `doctor`'s line on the pause has them already.
+const TUNE_PRIMARY: &str = "follow docs/reference/failovers.md#require-replicas, which needs two replicas, and stops \
+     all writes while too few are up";
+const TUNE_SENTINELS: &str = "follow docs/reference/failovers.md#settings-for-the-servers, which needs two replicas, stops \
+     all writes while too few are up, and fails over after a stall of 2s";
 
-/// With a shorter time, the sentinels sometimes replace the new primary too. After a split vote, they wait
-/// for twice `failover-timeout`, which is six minutes by default.
-const SENTINEL_SETTINGS: &str =
-    "down-after-milliseconds 2000 and failover-timeout 10000 on the sentinels";
+const TUNED_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a former primary may go on granting, with those settings.
 const TUNED_PRIMARY: Duration = Duration::from_secs(3);
@@ -221,10 +243,11 @@ mod tests {
             Some("use --expiry 10s")
         );
         assert_eq!(
-            found(Detector::Cluster, 5, 6, 8).as_deref(),
-            Some(
-                "set cluster-node-timeout 1000, and use --expiry 10s; or use --expiry 30s and --max-expiry 30s \
-                 (a failover then pauses new locks for 36 s)"
+            found(Detector::Cluster, 5, 6, 8).unwrap(),
+            format!(
+                "use --expiry 30s and --max-expiry 30s (a failover then pauses new locks for 36 s); \
+                 or {}; then use --expiry 10s",
+                advice::set_node_timeout(seconds(1))
             )
         );
         assert_eq!(

@@ -140,6 +140,10 @@ impl Cluster {
         }
     }
 
+    pub(crate) fn membership(&self) -> &Membership {
+        &self.membership
+    }
+
     pub(crate) fn account(&self) -> &Account {
         &self.membership.url.account
     }
@@ -584,8 +588,7 @@ impl Cluster {
                 }
             }
 
-            let mut hosts = self.membership.seeds();
-            hosts.extend(self.membership.all_but(&hosts));
+            let hosts = self.membership.all_hosts();
             let query = self
                 .lookups
                 .scope(self.membership.first_map(&hosts, &|_| true));

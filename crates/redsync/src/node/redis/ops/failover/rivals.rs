@@ -20,6 +20,7 @@ use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::predecessor::Predecessor;
 use crate::node::redis::connection::promotion::parse_owner;
 use crate::node::redis::connection::sentinel::LEFT_WITHIN;
+use crate::node::redis::dialect::advice;
 use crate::node::redis::wire::Command;
 use crate::node::{Claim, Extended, NodeFault};
 use crate::protocol::Instant;
@@ -87,11 +88,15 @@ impl FailoverGuard<'_> {
 
             // A holder has half of its expiry to outlast a failover (see `doctor::failover_time`), so
             // the error advises twice the time that this one takes.
-            let least = predecessor.map(|it| 2 * (it.observed().unseen + rivals_for));
+            let least = predecessor
+                .as_ref()
+                .map(|it| 2 * (it.observed().unseen + rivals_for));
             let fault = with_least_expiry(fault, claim, least);
 
             if is_silent && self.route.sentinel_server().is_some() {
-                fault.with_fix(PERHAPS_PAUSED)
+                let replicas = predecessor.and_then(|it| Some(it.first_info.as_ref()?.replicas));
+                let advice = advice::require_replicas(replicas);
+                fault.with_fix(format!("{PERHAPS_PAUSED}, then {advice}"))
             } else {
                 fault
             }
@@ -267,4 +272,4 @@ pub(super) struct PredecessorStatus {
 }
 
 const PERHAPS_PAUSED: &str = "the former primary does not answer: if CLIENT PAUSE is the cause, as in the pre-stop \
-                              hook of Bitnami's chart, set min-replicas-to-write 1 and min-replicas-max-lag 1";
+                              hook of Bitnami's chart";
