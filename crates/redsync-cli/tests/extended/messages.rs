@@ -275,11 +275,15 @@ fn nodes_that_fail_for_one_reason_share_one_sentence() {
         let outcome = machine.redsync(command.split(' '));
 
         outcome.exits(69);
-        outcome.stderr_has(&format!(
-            " {} and {} have the same error (cannot connect: connection refused)\n",
-            servers[1].url(),
-            servers[2].url()
-        ));
+        // The nodes are listed in the order of their failures.
+        let has_sentence = [(1, 2), (2, 1)].iter().any(|&(first, second)| {
+            outcome.stderr.contains(&format!(
+                " {} and {} have the same error (cannot connect: connection refused)\n",
+                servers[first].url(),
+                servers[second].url()
+            ))
+        });
+        assert!(has_sentence, "{outcome}");
     }
 }
 
