@@ -130,9 +130,10 @@ fn a_replica_exits_with_69() {
     let note = "  note: it has replicas: if one takes over this address, it may grant a lock that is still held\n    \
                 fix: if a provider or a proxy moves this address, add ?failover=on to the URL; under Sentinel, write \
                 redis+sentinel://\n  note: after a failover, it may still grant locks until it notices\n    \
-                fix: only with two replicas, run CONFIG SET min-replicas-to-write 1, CONFIG SET \
+                fix: only once it has two replicas, run CONFIG SET min-replicas-to-write 1, CONFIG SET \
                 min-replicas-max-lag 1 and CONFIG REWRITE on every server; all writes then stop while \
-                no replica follows the primary (docs/reference/failovers.md#require-replicas)\n";
+                no replica follows the primary, as for some seconds after a failover \
+                (docs/reference/failovers.md#require-replicas)\n";
     assert_eq!(
         (code, text),
         (

@@ -17,7 +17,7 @@ fn doctor_gives_the_pause_and_what_shortens_it_without_a_finding() {
             "?failover=on",
             22_100,
             "for 22 s; a lower --max-expiry and --expiry on every client would shorten that; or, to \
-             make it 13 s: only with two replicas",
+             make it 13 s: only once it has two replicas",
         ),
         (
             "?failover=5s",

@@ -186,7 +186,10 @@ async fn with_the_advice_for_three_replicas_only_one_side_of_a_partition_writes(
     let url = servers[0].url() + "?failover=on";
     let fix = fix_for(&url, "failover").await;
     assert_contains(&examine(&url, true).await.shorter_pause.unwrap(), &[&fix]);
+    follow(&fix.replace("write 2", "write 1"), &servers);
+    assert_contains(&fix_for(&url, "unbacked_cut_off").await, &[&fix]);
     let application = Bystander::during(&servers[0], || follow(&fix, &servers));
+    assert_lacks(&url, "unbacked_cut_off").await;
     application.await_copy_on(&servers[1]);
     let join_second = |number: usize| {
         servers[number].command(&["REPLICAOF", "127.0.0.1", &servers[1].port().to_string()])
@@ -266,7 +269,7 @@ async fn a_server_without_wait_is_told_to_ask_for_no_replicas() {
 
     let fix = fix_for(&(server.url() + "?replicas=1"), "refused").await;
 
-    assert_contains(&fix, &["remove replicas="]);
+    assert_contains(&fix, &["replace replicas=N with failover=on"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,12 +7,13 @@
 use std::time::Duration;
 
 /// A server that starts with `appendonly yes` and has no append-only file yet ignores its snapshot.
-pub(crate) const TURN_ON_PERSISTENCE: &str = "run CONFIG SET appendonly yes and CONFIG SET appendfsync always on it, which slows every \
-     write; change its configuration only after INFO persistence shows no rewrite running or \
-     scheduled, and aof_last_bgrewrite_status:ok, or a restart erases its data \
+pub(crate) const TURN_ON_PERSISTENCE: &str = "run CONFIG SET appendonly yes and CONFIG SET appendfsync always on every server, which slows \
+     every write; change a server's configuration only after its INFO persistence shows \
+     aof_enabled:1, no rewrite running or scheduled, and aof_last_bgrewrite_status:ok, or a \
+     restart erases its data \
      (docs/reference/servers.md#turn-on-persistence)";
 
-pub(crate) const SYNC_EVERY_WRITE: &str = "run CONFIG SET appendfsync always and CONFIG REWRITE on it, which slows every write \
+pub(crate) const SYNC_EVERY_WRITE: &str = "run CONFIG SET appendfsync always and CONFIG REWRITE on every server, which slows every write \
      (docs/reference/servers.md#turn-on-persistence)";
 
 pub(crate) const TURN_OFF_EVICTION: &str = "keep the locks on another server; or give it and its replicas more memory, and run CONFIG \
@@ -30,7 +31,7 @@ pub(crate) fn require_replicas(replicas: Option<usize>) -> String {
             "with two replicas or more, and N as half of them, rounded up",
             "N".to_owned(),
         ),
-        Some(0..=2) => ("only with two replicas", "1".to_owned()),
+        Some(0..=2) => ("only once it has two replicas", "1".to_owned()),
         Some(count) => ("as it has over two replicas", count.div_ceil(2).to_string()),
     };
     let too_few = match needed.as_str() {
@@ -40,7 +41,8 @@ pub(crate) fn require_replicas(replicas: Option<usize>) -> String {
     format!(
         "{condition}, run CONFIG SET min-replicas-to-write {needed}, CONFIG SET \
          min-replicas-max-lag 1 and CONFIG REWRITE on every server; all writes then stop while \
-         {too_few} the primary (docs/reference/failovers.md#require-replicas)"
+         {too_few} the primary, as for some seconds after a failover \
+         (docs/reference/failovers.md#require-replicas)"
     )
 }
 

@@ -150,7 +150,7 @@ pub(crate) async fn examine(
                 findings.push(restart_finding(withheld, permit_info.as_deref()));
             }
         }
-        findings.extend(unbacked_cut_off(route, &info, cut_off).await);
+        findings.extend(unbacked_cut_off(route, &info, &replicas_needed, cut_off).await);
         findings.extend(hidden_replicas(route, &info));
         findings.extend(node_timeouts.differences(route.failover()));
     }
@@ -293,7 +293,7 @@ async fn find_obstacle(
     match wait_refusal {
         Some(fault) if is_denied(&fault) => commands.push("+wait".to_owned()),
         Some(fault) => {
-            let fix = "remove replicas= from the URL; a failover can then lose the latest locks";
+            let fix = "replace replicas=N with failover=on in the URL";
             return Ok(Some(Finding {
                 message: "it refuses WAIT, so no replica can confirm a lock".to_owned(),
                 ..Finding::from(fault).with_fix(fix)

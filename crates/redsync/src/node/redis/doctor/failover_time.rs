@@ -78,10 +78,11 @@ fn pause(cut_off: Duration, max_expiry: Duration) -> Duration {
 }
 
 /// Returns a note if the failover guard relies on a short `cut_off` that the server's settings do not keep.
-/// That time comes from the URL.
+/// `replicas_needed` is its `min-replicas-to-write`, or empty if that is unknown.
 pub(super) async fn unbacked_cut_off(
     route: &Route,
     info: &str,
+    replicas_needed: &str,
     cut_off: Option<Duration>,
 ) -> Option<Finding> {
     let cut_off = cut_off?;
@@ -97,7 +98,11 @@ pub(super) async fn unbacked_cut_off(
         // The server shows this field if both min-replicas settings are above zero.
         let needs_replicas = field(info, "min_slaves_good_slaves").is_some();
         let lag = setting("min-replicas-max-lag").await;
-        if needs_replicas && lag.is_none_or(|lag| lag.saturating_add(2) <= cut_off.as_secs()) {
+        let stops_in_time = lag.is_none_or(|lag| lag.saturating_add(2) <= cut_off.as_secs());
+        let needs_too_few = replicas_needed
+            .parse()
+            .is_ok_and(|needed: usize| needed < replica_count(info).div_ceil(2));
+        if needs_replicas && stops_in_time && !needs_too_few {
             return None;
         }
         let time = cut_off.max(TUNED_PRIMARY);

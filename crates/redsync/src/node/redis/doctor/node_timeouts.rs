@@ -73,7 +73,12 @@ impl NodeTimeouts {
             return None;
         }
 
-        let (usual, _) = self.0.iter().max_by_key(|(_, members)| members.len())?;
+        // In a tie, the operator is probably halfway through lowering it.
+        let (usual, _) = self
+            .0
+            .iter()
+            .rev()
+            .max_by_key(|(_, members)| members.len())?;
         let unusual: Vec<String> = self
             .0
             .iter()
