@@ -2,11 +2,11 @@
 
 use redsync::Redsync;
 use redsync::redis::Credentials;
-use redsync_testkit::{RedisServer, ms, secs, servers};
+use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
 use tokio::time::{Instant, sleep};
 
 use crate::support::network::{Condition, Network, simulate};
-use crate::support::{assert_contains, assert_free, assert_taken, cluster};
+use crate::support::{DEADLINE, assert_contains, assert_free, assert_taken, cluster};
 
 #[test]
 fn a_new_client_goes_on_if_the_first_address_closes_without_a_reply() {
@@ -163,6 +163,33 @@ fn the_name_of_sentinels_or_of_a_cluster_leads_past_a_server_that_is_frozen_or_c
             });
         }
     }
+}
+
+#[test]
+fn a_holder_keeps_its_lock_if_the_first_address_leads_to_the_demoted_primary() {
+    let old = RedisServer::start();
+    let new = RedisServer::builder().replica_of(&old).start();
+    let servers = [old, new];
+    simulate(async |network| {
+        assert_free(&client(network, &servers, "?failover=on").mutex("first")).await;
+        servers[0].age_markers();
+        let locks = network
+            .builder()
+            .urls("redis://localhost?failover=on")
+            .build()
+            .unwrap();
+        let guard = locks.mutex("name").lock().await.unwrap();
+
+        wait_until("the replica has the lock", DEADLINE, || {
+            servers[1].get("name").is_some()
+        });
+        servers[1].command(&["REPLICAOF", "NO", "ONE"]);
+        servers[0].command(&["REPLICAOF", "127.0.0.1", &servers[1].port().to_string()]);
+        network.set_open(&servers[0], Condition::Closing);
+        sleep(secs(10)).await;
+
+        assert!(guard.is_valid());
+    });
 }
 
 /// Returns a client of a name with one address for each of `servers`.

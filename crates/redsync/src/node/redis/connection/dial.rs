@@ -441,6 +441,12 @@ impl Dialler {
         let product = server_info.as_ref().map(|server_info| server_info.product);
         capabilities.has_left_database = follow_scripts(open, product, account).await?;
         let is_replica = server_info.as_ref().is_some_and(ServerInfo::is_replica);
+        if let Some(server_info) = &server_info
+            && is_replica
+        {
+            // Holders need this proof of a demotion, even if the dial goes on to another address.
+            self.predecessors.record_replica(server_info.run_id());
+        }
         let may_use_replica = self.address.failover == Failover::Off;
         *capabilities.was_replica.get_mut() = is_replica && !may_use_replica;
 
@@ -482,8 +488,7 @@ impl Dialler {
         sentinels: Option<Sentinels>,
         cut_off: Option<Duration>,
     ) -> Result<PrimaryEpoch, NodeFault> {
-        if let Some(replica) = server_info.as_ref().filter(|it| it.is_replica()) {
-            self.predecessors.record_replica(replica.run_id());
+        if server_info.as_ref().is_some_and(ServerInfo::is_replica) {
             let fault = NodeFault::unreachable(
                 "the server there is a replica now; its primary may have just changed",
             );
