@@ -142,6 +142,34 @@ fn a_removed_half_of_a_cluster_is_not_believed_if_the_host_of_the_url_contradict
     });
 }
 
+#[test]
+fn the_probe_of_a_former_primary_does_not_wait_for_the_other_address_of_its_name() {
+    let ((primary, replica), dead) = (primary_and_replica(), RedisServer::start());
+    // Without an address in the slot map, the client uses the name that it has asked.
+    let announce =
+        |kind| primary.accepts(&["CONFIG", "SET", "cluster-preferred-endpoint-type", kind]);
+    simulate(async |network| {
+        network.set_localhost(&[&primary, &dead]);
+        network.set(&dead, Condition::Silent);
+        announce("unknown-endpoint");
+        assert_free(&network.client(&url_of(&primary)).mutex("first")).await;
+        primary.age_markers();
+        let locks = network.builder().urls(url_of(&primary)).build().unwrap();
+        let guard = locks.mutex("name").lock().await.unwrap();
+        announce("ip");
+
+        wait_until("the replica has the lock", DEADLINE, || {
+            replica.keys().contains(&"name".to_owned())
+        });
+        replica.command(&["CLUSTER", "FAILOVER", "TAKEOVER"]);
+        wait_until("the primary is demoted", DEADLINE, || {
+            primary.info("replication").contains("role:slave")
+        });
+
+        guard.extend().await.unwrap();
+    });
+}
+
 fn url_of(member: &RedisServer) -> String {
     format!("redis+cluster://localhost:{}", member.port())
 }

@@ -366,7 +366,10 @@ impl Dialler {
     /// that this client has used is useless only as a replica. A silent one never is.
     fn is_useless(&self, greeted: &Result<Greeted, NodeFault>, addresses: &Addresses) -> bool {
         match greeted {
-            Ok(greeted) => greeted.grants_no_locks,
+            // A name from sentinels or from a cluster stands for one server, whatever its role is.
+            Ok(greeted) => {
+                greeted.grants_no_locks && matches!(self.address.target, Target::Server(_))
+            }
             Err(_) => !addresses.has_reply() && addresses.accepted() != *self.used_address.lock(),
         }
     }

@@ -55,7 +55,7 @@ impl Route {
         };
 
         Some(Address {
-            target: Target::Server(endpoint),
+            target: Target::Member(endpoint),
             failover: Failover::Never,
             replicas: 0,
             ..address
