@@ -192,6 +192,39 @@ fn a_holder_keeps_its_lock_if_the_first_address_leads_to_the_demoted_primary() {
     });
 }
 
+#[test]
+fn a_second_address_that_knows_nothing_does_not_beat_the_first() {
+    let (primary, member) = (RedisServer::start(), cluster());
+    member.command(&["CONFIG", "SET", "cluster-announce-ip", "127.0.0.1"]);
+    let without_slots = RedisServer::builder()
+        .config("cluster-enabled", "yes")
+        .start();
+    let sentinel = RedisServer::builder()
+        .sentinel_of("127.0.0.1", primary.port())
+        .start();
+    for (url, first) in [
+        ("redis+sentinel://localhost/main?failover=off", &sentinel),
+        ("redis+cluster://localhost?failover=off", &member),
+    ] {
+        for condition in [Condition::Frozen, Condition::Closing] {
+            simulate(async |network| {
+                network.set_localhost(&[first, &without_slots]);
+                network.set(first, condition);
+                let mutex = network.client(url).mutex("name");
+                let call = match condition {
+                    Condition::Frozen => tokio::spawn(mutex.lock_now()),
+                    _ => tokio::spawn(mutex.lock()),
+                };
+
+                sleep(ms(300)).await;
+                network.heal();
+
+                call.await.unwrap().unwrap().unlock().await.unwrap();
+            });
+        }
+    }
+}
+
 /// Returns a client of a name with one address for each of `servers`.
 fn client(network: &Network, servers: &[RedisServer], query: &str) -> Redsync {
     network.set_localhost(&servers.iter().collect::<Vec<_>>());

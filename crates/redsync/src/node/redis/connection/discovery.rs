@@ -107,7 +107,7 @@ fn ask_any_address<'a>(
                 tokio::select! {
                     biased;
                     ended = &mut first => break ended,
-                    asked = asking => return if asked.is_ok() { asked } else { first.await },
+                    asked = asking => return if is_useful(&asked) { asked } else { first.await },
                 }
             }
         };
@@ -115,11 +115,25 @@ fn ask_any_address<'a>(
         if ended.is_ok() || addresses.has_reply() {
             return ended;
         }
-        match others.or_else(|| addresses.others().map(ask_others)) {
-            Some(asking) => asking.await.or(ended),
-            None => ended,
-        }
+        let Some(asking) = others.or_else(|| addresses.others().map(ask_others)) else {
+            return ended;
+        };
+        let asked = asking.await;
+        if is_useful(&asked) { asked } else { ended }
     })
+}
+
+/// Returns false if a server has failed, has refused the commands, or knows nothing, like a member
+/// that has not joined its cluster yet.
+fn is_useful(asked: &Result<Established, NodeFault>) -> bool {
+    let has_content = |answer: &Value| match answer {
+        Value::Error(_) | Value::Nil => false,
+        Value::Array(items) => !items.is_empty(),
+        Value::Int(_) | Value::Text(_) => true,
+    };
+    asked
+        .as_ref()
+        .is_ok_and(|it| it.answers.iter().any(has_content))
 }
 
 /// The unanswered requests of one command to several servers, each with its server's index.
