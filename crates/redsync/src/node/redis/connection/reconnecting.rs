@@ -220,15 +220,16 @@ impl ReconnectingConnection {
                     } if Instant::now() < *retry_at => {
                         return Err(fault.clone());
                     }
-                    // An attempt in another runtime that exceeds its limit may be stalled, so this caller
-                    // starts a new one. An attempt in this runtime ends by its own timeout.
+                    // An attempt that exceeds its limit may be stalled, so this caller starts a new one. In
+                    // its own runtime it does so only once, and then waits for that attempt's timeout.
                     State::Connecting {
                         attempt,
                         failed,
                         since,
                         ..
                     } if attempt.is_running()
-                        && (since.elapsed() < limit() || attempt.is_in_this_runtime()) =>
+                        && (since.elapsed() < limit()
+                            || (has_tried && attempt.is_in_this_runtime())) =>
                     {
                         (attempt.done.clone(), failed.clone())
                     }
