@@ -21,6 +21,7 @@ use support::{
     DEADLINE, Held, assert_contains, assert_taken, client_for, client_on, default_client, driven,
 };
 use tracing::field::{Field, Visit};
+use tracing::instrument::WithSubscriber;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Instrument, Level, Metadata, Subscriber};
 use tracing_core::span::Current;
@@ -248,6 +249,61 @@ fn blocking_work_runs_in_the_span_of_its_call() {
         );
         assert!(!mutex.run_blocking(work).await.unwrap());
     });
+}
+
+/// A subscriber for one request, which is always inside a span. Like `tracing-subscriber`, it must be
+/// the thread's default when that span is left or dropped. It calls its function at the drop.
+struct Scoped(&'static Metadata<'static>, fn());
+
+impl Subscriber for Scoped {
+    fn enabled(&self, _: &Metadata<'_>) -> bool {
+        false
+    }
+
+    fn current_span(&self) -> Current {
+        Current::new(Id::from_u64(1), self.0)
+    }
+
+    fn exit(&self, _: &Id) {
+        let is_default = tracing::dispatcher::get_default(|it| it.is::<Self>());
+        assert!(is_default || std::thread::panicking());
+    }
+
+    fn try_close(&self, span: Id) -> bool {
+        self.exit(&span);
+        self.1();
+        false
+    }
+
+    fn new_span(&self, _: &Attributes<'_>) -> Id {
+        Id::from_u64(1)
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+    fn event(&self, _: &Event<'_>) {}
+    fn enter(&self, _: &Id) {}
+}
+
+#[test]
+fn blocking_work_leaves_its_span_under_that_span_s_subscriber_and_keeps_no_lock() {
+    for (on_close, panics) in [
+        ((|| ()) as fn(), false),
+        (|| panic!("in the subscriber"), true),
+    ] {
+        log_of(|| async {
+            let (_clock, redsync) = driven();
+            let span = tracing::info_span!(target: "redsync_test", "request");
+            let mutex = redsync.mutex("name");
+            let call = async move { mutex.run_blocking(|_| ()).await };
+
+            let scoped = Scoped(span.metadata().unwrap(), on_close);
+            let ended = tokio::spawn(call.with_subscriber(scoped)).await;
+
+            assert_eq!(ended.is_err(), panics);
+            assert!(redsync.mutex("name").try_lock().await.unwrap().is_some());
+        });
+    }
 }
 
 #[test]
