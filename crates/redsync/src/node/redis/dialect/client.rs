@@ -60,6 +60,13 @@ pub trait Client: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// The same as for [`execute`](Client::execute). The node then subscribes again later.
     fn subscribe<'a>(&'a self, channel: &'a str, messages: Messages) -> Answer<'a, bool>;
 
+    /// As [`execute`](Client::execute), but called only by the node, so no code of the program lies in
+    /// between. Only `RedisRs` implements it.
+    #[doc(hidden)]
+    fn execute_for_node(&self, command: Command) -> Answer<'_, Reply> {
+        self.execute(command)
+    }
+
     /// As [`Node::connecting`](crate::node::Node::connecting). Only `RedisRs` implements it.
     #[doc(hidden)]
     fn connecting(&self) -> Option<Answer<'_, ()>> {

@@ -167,7 +167,7 @@ impl Route {
                 Ok(()) => {
                     // If the request is overdue, this command follows a reply.
                     Overdue::report_progress();
-                    client.execute(command)
+                    client.execute_for_node(command)
                 }
                 Err(fault) => Box::pin(std::future::ready(Err(fault))),
             }),

@@ -176,13 +176,16 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
     }
 
     async fn send(&self, command: Command) -> Result<Reply, NodeFault> {
-        let reply = async {
-            match &self.source {
-                Source::Fixed(connection) => to_answer(request(connection.clone(), &command).await),
-                Source::Function(function) => function.send(command).await,
-            }
-        };
-        Overdue::multiplexed(reply).await
+        match &self.source {
+            Source::Fixed(connection) => to_answer(request(connection.clone(), &command).await),
+            Source::Function(function) => function.send(command).await,
+        }
+    }
+
+    /// Sends `command`, and restores the subscriptions meanwhile. The command does not wait for them, or a
+    /// later command could overtake it.
+    async fn send_and_subscribe(&self, command: Command) -> Result<Reply, NodeFault> {
+        tokio::join!(biased; self.subscribe_again(), self.send(command)).1
     }
 
     /// Subscribes to all channels again if the connection has broken since.
@@ -295,11 +298,16 @@ impl RedisRsPushes {
 
 impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
     fn execute(&self, command: Command) -> Answer<'_, Reply> {
-        Box::pin(async move {
-            // The command does not wait for the subscriptions, or a later command could overtake
-            // it.
-            tokio::join!(biased; self.subscribe_again(), self.send(command)).1
-        })
+        Box::pin(self.send_and_subscribe(command))
+    }
+
+    fn execute_for_node(&self, command: Command) -> Answer<'_, Reply> {
+        // `from_fn` replaces a hung connection by itself.
+        if matches!(self.source, Source::Function(_)) || is_multiplexed::<C>() {
+            Box::pin(Overdue::multiplexed(self.send_and_subscribe(command)))
+        } else {
+            self.execute(command)
+        }
     }
 
     fn subscribe<'a>(&'a self, channel: &'a str, messages: Messages) -> Answer<'a, bool> {
@@ -339,6 +347,12 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
             Source::Function(function) => function.connecting(),
         }
     }
+}
+
+/// Returns true for the redis crate's own connections, which are all multiplexed. A program's type may
+/// be a pool. This goes by the type's name, because most of them need a feature that redsync leaves off.
+fn is_multiplexed<C>() -> bool {
+    std::any::type_name::<C>().starts_with("redis::")
 }
 
 async fn request(mut connection: impl ConnectionLike, command: &Command) -> RedisResult<Value> {
@@ -429,5 +443,17 @@ impl fmt::Debug for RedisRsPushes {
             "RedisRsPushes({} channels)",
             self.0.lock().channels.len()
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_connections_of_the_redis_crate_count_as_multiplexed() {
+        assert!(is_multiplexed::<MultiplexedConnection>());
+        assert!(is_multiplexed::<redis::aio::ConnectionManager>());
+        assert!(!is_multiplexed::<Mutex<MultiplexedConnection>>());
     }
 }

@@ -98,7 +98,8 @@ impl Route {
             };
 
             let mut answers = [const { String::new() }; 3];
-            let sent = join_all(ServerInfo::commands().map(|command| client.execute(command)));
+            let sent =
+                join_all(ServerInfo::commands().map(|command| client.execute_for_node(command)));
             for (answer, reply) in answers.iter_mut().zip(sent.await) {
                 *answer = replies::text(reply)?;
             }
