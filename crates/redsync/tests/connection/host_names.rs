@@ -225,6 +225,23 @@ fn a_second_address_that_knows_nothing_does_not_beat_the_first() {
     }
 }
 
+#[test]
+fn a_waiter_waits_for_the_first_address_if_the_second_has_another_password() {
+    let servers = [
+        RedisServer::start(),
+        RedisServer::builder().password("other").start(),
+    ];
+    simulate(async |network| {
+        network.set(&servers[0], Condition::Closing);
+        let waiter = tokio::spawn(client(network, &servers, "").mutex("name").lock());
+
+        sleep(secs(2)).await;
+        network.heal();
+
+        waiter.await.unwrap().unwrap().unlock().await.unwrap();
+    });
+}
+
 /// Returns a client of a name with one address for each of `servers`.
 fn client(network: &Network, servers: &[RedisServer], query: &str) -> Redsync {
     network.set_localhost(&servers.iter().collect::<Vec<_>>());

@@ -334,6 +334,7 @@ impl Dialler {
     }
 
     /// Greets the server at the name's first address. If that is useless, tries the others in their order.
+    /// If they are no better, the outcome is that of the first, whose server may only be starting.
     async fn greet_first_usable(
         &self,
         endpoint: &Endpoint,
@@ -350,12 +351,12 @@ impl Dialler {
                 addresses = addresses.others()?;
                 let next = self.greet(endpoint, &addresses, better_than).await;
                 if !self.is_useless(&next, &addresses) {
-                    return addresses.has_reply().then_some(next);
+                    return next.ok();
                 }
             }
         };
         match self.lookups.timeout(OTHER_ADDRESSES_TIMEOUT, search).await {
-            Some(Some(next)) if next.is_ok() || first.is_err() => next,
+            Some(Some(next)) => Ok(next),
             _ => first,
         }
     }
