@@ -21,7 +21,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use self::connections::{Connections, State};
+use self::connections::{Connections, Next, Task};
 pub(crate) use self::replacement::{DEMOTED, LOGGED_OUT, SUBSCRIBED};
 pub(crate) use self::unguarded::Follower;
 use super::capabilities::Capabilities;
@@ -83,8 +83,7 @@ struct Attempt {
     task: AbortHandle,
 }
 
-impl Attempt {
-    /// False if the task's runtime has ended.
+impl Task for Attempt {
     fn is_running(&self) -> bool {
         self.done.has_changed().is_ok()
     }
@@ -213,35 +212,15 @@ impl ReconnectingConnection {
         loop {
             let (mut connecting, failed) = {
                 let mut connections = self.shared.connections.lock();
-                match connections.state() {
-                    State::Up(connection) => return Ok(Arc::clone(connection)),
-                    State::Down {
-                        fault, retry_at, ..
-                    } if Instant::now() < *retry_at => {
-                        return Err(fault.clone());
-                    }
-                    // An attempt that exceeds its limit may be stalled, so this caller starts a new one. In
-                    // its own runtime it does so only once, and then waits for that attempt's timeout.
-                    State::Connecting {
-                        attempt,
-                        failed,
-                        since,
-                        ..
-                    } if attempt.is_running()
-                        && (since.elapsed() < limit()
-                            || (has_tried && attempt.is_in_this_runtime())) =>
-                    {
-                        (attempt.done.clone(), failed.clone())
-                    }
-                    // This caller's own attempt is gone too: its runtime is ending and drops new
-                    // tasks.
-                    State::Connecting { attempt, .. }
-                        if has_tried && attempt.is_in_this_runtime() =>
-                    {
+                match connections.next(has_tried, limit(), Instant::now()) {
+                    Next::Use(connection) => return Ok(Arc::clone(connection)),
+                    Next::Fail(fault) => return Err(fault.clone()),
+                    Next::Join(attempt, failed) => (attempt.done.clone(), failed.cloned()),
+                    Next::Cancel => {
                         connections.cancel();
                         return Err(NodeFault::unreachable("the runtime is shutting down"));
                     }
-                    State::Idle | State::Down { .. } | State::Connecting { .. } => {
+                    Next::Begin => {
                         has_tried = true;
                         let attempt = self.shared.start_attempt();
                         (

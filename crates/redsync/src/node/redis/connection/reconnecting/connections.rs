@@ -13,6 +13,15 @@ use crate::node::NodeFault;
 
 /// The connections to one server. `C` is a connection, and `A` an attempt to open one.
 ///
+/// | state | a caller that needs a connection | what ends the state |
+/// | --- | --- | --- |
+/// | `Idle` | begins a dial | `begin`: `Connecting` |
+/// | `Connecting` | joins the dial, or replaces a stalled one | `opened`: `Up`; `failed`: `Down`; `cancel`: `Idle` |
+/// | `Up` | uses the connection | `give_up`: `Idle`, or `Down` if that happens too often |
+/// | `Down` | fails during the backoff, and then begins a dial | `begin`: `Connecting` |
+///
+/// If a silent connection has `answered` before another has opened, any state becomes `Up`.
+///
 /// No method closes a connection. It returns those that it no longer needs, so that the caller can drop
 /// them after unlocking.
 pub(super) struct Connections<C, A> {
@@ -44,6 +53,25 @@ pub(super) enum State<C, A> {
         failures: u32,
         retry_at: Instant,
     },
+}
+
+/// What a caller that needs a connection does next.
+pub(super) enum Next<'a, C, A> {
+    Use(&'a Arc<C>),
+    Fail(&'a NodeFault),
+    /// It waits for this attempt. If the previous one has just failed, it waits only briefly.
+    Join(&'a A, Option<&'a NodeFault>),
+    /// It gives up, because its runtime is ending and drops new tasks.
+    Cancel,
+    Begin,
+}
+
+/// The task of an attempt, as one caller sees it.
+pub(super) trait Task {
+    /// False if its runtime has dropped it.
+    fn is_running(&self) -> bool;
+
+    fn is_in_this_runtime(&self) -> bool;
 }
 
 /// Why a connection should be given up.
@@ -94,6 +122,38 @@ impl<C, A> Connections<C, A> {
             (silent, _) => silent.clone()?,
         };
         (now - given_up <= time).then_some(connection)
+    }
+
+    /// Decides for a caller that needs a connection. It `has_tried` once it has begun an attempt.
+    ///
+    /// An attempt that is older than `limit` may be stalled, so the caller replaces it. In its own runtime
+    /// it does so only once, and then waits for that attempt's timeout.
+    pub(super) fn next(&self, has_tried: bool, limit: Duration, now: Instant) -> Next<'_, C, A>
+    where
+        A: Task,
+    {
+        match &self.state {
+            State::Up(connection) => Next::Use(connection),
+            State::Down {
+                fault, retry_at, ..
+            } if now < *retry_at => Next::Fail(fault),
+            State::Idle | State::Down { .. } => Next::Begin,
+            State::Connecting {
+                attempt,
+                since,
+                failed,
+                ..
+            } => {
+                let may_replace = !has_tried || !attempt.is_in_this_runtime();
+                let is_stalled = now - *since >= limit;
+                match (attempt.is_running(), may_replace) {
+                    (true, true) if is_stalled => Next::Begin,
+                    (true, _) => Next::Join(attempt, failed.as_ref()),
+                    (false, true) => Next::Begin,
+                    (false, false) => Next::Cancel,
+                }
+            }
+        }
     }
 
     /// Records that an attempt begins. Returns the fault of the previous one, if that is recent.
@@ -319,6 +379,45 @@ mod tests {
         ];
         for (events, expected) in table {
             assert_eq!(state_after(events), expected, "{events}");
+        }
+    }
+
+    #[test]
+    fn a_caller_replaces_an_attempt_in_its_own_runtime_only_once() {
+        impl Task for &str {
+            fn is_running(&self) -> bool {
+                self.starts_with("runs")
+            }
+
+            fn is_in_this_runtime(&self) -> bool {
+                self.ends_with(" here")
+            }
+        }
+
+        // The steps of a caller before and after it has tried. The limit is 3 s.
+        for (task, seconds, expected) in [
+            ("runs here", 2, ["join", "join"]),
+            ("runs here", 3, ["begin", "join"]),
+            ("runs elsewhere", 2, ["join", "join"]),
+            ("runs elsewhere", 3, ["begin", "begin"]),
+            ("dropped here", 0, ["begin", "cancel"]),
+            ("dropped elsewhere", 0, ["begin", "begin"]),
+        ] {
+            let (mut connections, began) = (Connections::<(), _>::new(), Instant::now());
+            connections.begin(task, began);
+            let now = began + Duration::from_secs(seconds);
+
+            let steps = [false, true].map(|has_tried| {
+                match connections.next(has_tried, Duration::from_secs(3), now) {
+                    Next::Use(_) => "use",
+                    Next::Fail(_) => "fail",
+                    Next::Join(..) => "join",
+                    Next::Cancel => "cancel",
+                    Next::Begin => "begin",
+                }
+            });
+
+            assert_eq!(steps, expected, "{task} after {seconds} s");
         }
     }
 
