@@ -93,7 +93,7 @@ async fn search(
             Goal::TwoTrips => {
                 let limit = old.time_per_trip.send_replace(Duration::ZERO);
                 // The first round trip may only have met a stall.
-                if limit.is_zero() || identify(&old).await.0 < limit {
+                if limit.is_zero() || measure(&old).await.round_trip < limit {
                     return None;
                 }
                 limit
@@ -138,16 +138,12 @@ impl Shared {
             return None;
         }
 
-        let ((old_time, old_id), (new_time, new_id)) =
-            tokio::join!(identify(old), identify(&new.connection));
-        let is_fast = new_time < limit && new_time < old_time + old_time / 2 + NOISE;
-
-        // SAFETY RULE (protocol §5): the address may lead to another server by now, which lacks the
-        // client's leases. Prefer the run id that the old connection reports now. The id from its
-        // handshake may be outdated, if a proxy has changed servers since.
-        let old_id = old_id.or_else(|| Some(self.history.last()?.run_id().to_owned()));
-        let is_same_server = old_id.as_ref().is_none_or(String::is_empty) || old_id == new_id;
-        (is_fast && is_same_server).then_some(new)
+        let (mut of_old, of_new) = tokio::join!(measure(old), measure(&new.connection));
+        // The id from the handshake comes second, because a proxy may have changed servers since.
+        if of_old.run_id.is_none() {
+            of_old.run_id = self.history.last().map(|it| it.run_id().to_owned());
+        }
+        of_new.may_replace(&of_old, limit).then_some(new)
     }
 
     /// Returns false if `old` is no longer in use. Nothing is recorded of `new` then.
@@ -166,9 +162,30 @@ impl Shared {
     }
 }
 
-/// Asks for the server's run id. Returns how long a round trip took, and the id if the server shows it.
+/// What one request has shown of a connection.
+struct Measurement {
+    round_trip: Duration,
+    /// `None` or empty if the server does not show it.
+    run_id: Option<String>,
+}
+
+impl Measurement {
+    /// Returns true if this connection is faster than `limit`, is not much slower than `old`, and leads to
+    /// the same server.
+    ///
+    /// SAFETY RULE (protocol §5): the address may lead to another server by now, which lacks the
+    /// client's leases.
+    fn may_replace(&self, old: &Self, limit: Duration) -> bool {
+        let tolerated = old.round_trip + old.round_trip / 2 + NOISE;
+        let is_same_server =
+            old.run_id.as_ref().is_none_or(String::is_empty) || old.run_id == self.run_id;
+        is_same_server && self.round_trip < limit.min(tolerated)
+    }
+}
+
+/// Asks for the server's run id, and times that request.
 #[inline(never)]
-fn identify(connection: &Connection) -> Cold<'_, (Duration, Option<String>)> {
+fn measure(connection: &Connection) -> Cold<'_, Measurement> {
     let ask = async |command| match timeout(CONNECT_TIMEOUT, connection.wire.send(&command)).await {
         Ok(Ok(Value::Text(text))) => String::from_utf8(text).ok(),
         _ => None,
@@ -177,13 +194,19 @@ fn identify(connection: &Connection) -> Cold<'_, (Duration, Option<String>)> {
         let began = Instant::now();
         let info = ask(Command::new("INFO").arg("server")).await;
         if let Some(id) = field(&info.unwrap_or_default(), "run_id") {
-            return (began.elapsed(), Some(id.to_owned()));
+            return Measurement {
+                round_trip: began.elapsed(),
+                run_id: Some(id.to_owned()),
+            };
         }
 
         // A proxy may pass on only commands with a key.
         let began = Instant::now();
         let id = ask(scripts::RUN_ID.by_source(&[PROBE_KEY])).await;
-        (began.elapsed(), id)
+        Measurement {
+            round_trip: began.elapsed(),
+            run_id: id,
+        }
     })
 }
 
@@ -193,3 +216,30 @@ const NOISE: Duration = Duration::from_millis(20);
 /// The old connection stays open for this long. Its last requests arrive meanwhile, and it delivers
 /// pushes until the waiters have subscribed again.
 const DRAIN: Duration = Duration::from_secs(3);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_fast_connection_to_the_same_server_replaces_the_old_one() {
+        let measured = |(millis, run_id): (u64, Option<&str>)| Measurement {
+            round_trip: Duration::from_millis(millis),
+            run_id: run_id.map(str::to_owned),
+        };
+        let (a, b) = (Some("a"), Some("b"));
+        for (old, new, expected) in [
+            ((600, a), (399, a), true),
+            ((600, a), (400, a), false),
+            ((100, a), (169, a), true),
+            ((100, a), (170, a), false),
+            ((600, a), (1, b), false),
+            ((600, a), (1, None), false),
+            ((600, Some("")), (1, b), true),
+            ((600, None), (1, b), true),
+        ] {
+            let replaces = measured(new).may_replace(&measured(old), Duration::from_millis(400));
+            assert_eq!(replaces, expected, "{old:?} by {new:?}");
+        }
+    }
+}
