@@ -135,7 +135,7 @@ impl Future for Exchange<'_> {
         };
 
         if overdue.is_none() {
-            this.shared.late_mark.record_timely(this.since);
+            this.shared.slowness.record_timely(this.since);
         }
         this.stage = Stage::Answered;
         Poll::Ready(this.shared.on_reply(&this.connection, this.since, reply))

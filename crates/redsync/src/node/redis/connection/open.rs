@@ -3,10 +3,8 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use super::capabilities::Capabilities;
@@ -14,7 +12,7 @@ use super::epoch::PrimaryEpoch;
 use super::promotion::OldestMarker;
 use super::reconnecting::Follower;
 use super::replicas::Rounds;
-use super::silence::Silence;
+use super::silence::{MissedWaits, Silence};
 use crate::clock::node::{Instant, NodeClock};
 use crate::node::fault::is_transient;
 use crate::node::redis::dialect::pushes::Channels;
@@ -27,11 +25,10 @@ use crate::sync::Mutex;
 pub(crate) struct Connection {
     pub(crate) wire: Arc<Multiplexer>,
     pub(super) silence: Silence,
-    /// The longest wait of a request that has timed out, since the client last looked for a better
-    /// connection.
-    pub(super) longest_timeout: watch::Sender<Duration>,
-    /// The same for a call that had no time left for its second round trip: half of the call's time.
-    pub(super) time_per_trip: watch::Sender<Duration>,
+    /// The waits of requests that have timed out.
+    pub(super) missed_replies: MissedWaits,
+    /// Half of the time of each call that had no time left for its second round trip.
+    pub(super) missed_second_trips: MissedWaits,
     /// When the client last asked whether its server has been promoted.
     pub(super) role_asked_at: Mutex<Option<Instant>>,
     pub(crate) capabilities: Capabilities,
@@ -73,8 +70,8 @@ impl Connection {
         Self {
             wire,
             silence: Silence::new(NodeClock::coarse_now()),
-            longest_timeout: watch::Sender::default(),
-            time_per_trip: watch::Sender::default(),
+            missed_replies: MissedWaits::default(),
+            missed_second_trips: MissedWaits::default(),
             role_asked_at: Mutex::default(),
             capabilities,
             channels,

@@ -31,10 +31,9 @@ use super::open::Connection;
 use super::predecessor::Predecessors;
 use super::replicas::Replicas;
 use super::sentinel;
-use super::silence::Watchers;
+use super::silence::Slowness;
 use super::uptime::UptimeReadings;
-use crate::clock::node::{Instant, NodeClock};
-use crate::node::late_mark::LateMark;
+use crate::clock::node::Instant;
 use crate::node::latency::LatencyEstimate;
 use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
@@ -58,8 +57,7 @@ pub(crate) struct ReconnectingConnection {
 pub(crate) struct Shared {
     pub(crate) dialler: Arc<Dialler>,
     connections: Mutex<Connections<Connection, Attempt>>,
-    pub(super) late_mark: LateMark,
-    watchers: Watchers,
+    pub(super) slowness: Slowness,
     /// The INFO of the current and the previous server. Updated before a connection is used.
     history: ServerHistory,
     readings: UptimeReadings,
@@ -131,8 +129,7 @@ impl ReconnectingConnection {
         let shared = Shared {
             dialler: Arc::new(dialler),
             connections: Mutex::new(Connections::new()),
-            late_mark: LateMark::default(),
-            watchers: Watchers::default(),
+            slowness: Slowness::default(),
             history: ServerHistory::default(),
             readings: UptimeReadings::default(),
             was_genuine: AtomicBool::new(false),
@@ -270,7 +267,7 @@ impl ReconnectingConnection {
 
     /// True if requests time out although the server answers them.
     pub(crate) fn is_late(&self) -> bool {
-        self.shared.late_mark.is_marked(NodeClock::coarse_now())
+        self.shared.slowness.is_late()
     }
 
     /// True if the server may fail over.

@@ -67,7 +67,7 @@ impl ReconnectingConnection {
             if let Some(refusal) = self.refresh_epoch(&mut connection, Role::Owner).await? {
                 return Ok(refusal);
             }
-            second_trip = Some(SecondTrip::begin(&connection, began));
+            second_trip = Some(SecondTrip::begin(&connection.missed_second_trips, began));
         }
         if connection.capabilities.was_replica.load(Ordering::Relaxed) {
             // Boxed, like all rare steps here, because each guarded lock allocates this future.

@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use super::open::Connection;
 use crate::clock::node::NodeClock;
 use crate::node::late_mark::LateMark;
 use crate::protocol::Instant;
@@ -19,10 +19,10 @@ use crate::sync::Mutex;
 /// A request that has got no reply in time.
 #[derive(Clone, Copy)]
 pub(super) struct Timeout {
-    pub(super) sent: Instant,
-    pub(super) now: Instant,
+    sent: Instant,
+    now: Instant,
     /// How long the reply of a slow server may take.
-    pub(super) patience: Duration,
+    patience: Duration,
     /// About the expiry of the request's lock.
     pub(super) expiry: Duration,
 }
@@ -44,6 +44,10 @@ impl Timeout {
             expiry: patience.unwrap_or(by_default) * PATIENCES_PER_EXPIRY,
         })
     }
+
+    pub(super) fn waited(&self) -> Duration {
+        self.now.saturating_since(self.sent)
+    }
 }
 
 /// The rest of a call that has spent its first round trip on the marker's script.
@@ -52,16 +56,13 @@ impl Timeout {
 /// show how fast a connection must be. If this is dropped before its end, the client therefore looks
 /// for a connection that is fast enough for both round trips.
 pub(super) struct SecondTrip<'a> {
-    connection: &'a Connection,
+    missed: &'a MissedWaits,
     call_began: Instant,
 }
 
 impl<'a> SecondTrip<'a> {
-    pub(super) fn begin(connection: &'a Connection, call_began: Instant) -> Self {
-        Self {
-            connection,
-            call_began,
-        }
+    pub(super) fn begin(missed: &'a MissedWaits, call_began: Instant) -> Self {
+        Self { missed, call_began }
     }
 
     pub(super) fn end(self) {
@@ -73,22 +74,61 @@ impl Drop for SecondTrip<'_> {
     fn drop(&mut self) {
         let per_trip = NodeClock::coarse_now().saturating_since(self.call_began) / 2;
         if per_trip >= SHORTEST_TIMEOUT {
-            self.connection
-                .time_per_trip
-                .send_modify(|it| *it = per_trip.max(*it));
+            self.missed.record(per_trip);
         }
     }
 }
 
-/// The tasks that keep a server's silent connections open: the first, which a slow server answers
-/// first, and the last, which alone can be used again. A stalled server would collect any number.
+/// The longest of a connection's waits that have run out, since the client last looked for a better
+/// connection.
 #[derive(Default)]
-pub(super) struct Watchers(Mutex<[Option<AbortHandle>; 2]>);
+pub(super) struct MissedWaits(watch::Sender<Duration>);
 
-impl Watchers {
-    pub(super) fn add(&self, task: AbortHandle) {
+impl MissedWaits {
+    pub(super) fn record(&self, waited: Duration) {
+        self.0
+            .send_modify(|longest| *longest = waited.max(*longest));
+    }
+
+    pub(super) fn take_longest(&self) -> Option<Duration> {
+        Some(self.0.send_replace(Duration::ZERO)).filter(|longest| !longest.is_zero())
+    }
+
+    /// The value is zero while there are none.
+    pub(super) fn subscribe(&self) -> watch::Receiver<Duration> {
+        self.0.subscribe()
+    }
+}
+
+/// The evidence that a server is slow, and not dead. It outlasts the server's connections.
+#[derive(Default)]
+pub(super) struct Slowness {
+    late_mark: LateMark,
+    /// The tasks that keep its silent connections open: the first, which a slow server answers
+    /// first, and the last, which alone can be used again. A stalled server would collect any number.
+    watchers: Mutex<[Option<AbortHandle>; 2]>,
+}
+
+impl Slowness {
+    /// True if requests time out although the server answers them.
+    pub(super) fn is_late(&self) -> bool {
+        self.late_mark.is_marked(NodeClock::coarse_now())
+    }
+
+    #[inline]
+    pub(super) fn record_timely(&self, sent: Instant) {
+        self.late_mark.record_timely(sent);
+    }
+
+    /// Records that the server has answered after this `timeout`.
+    pub(super) fn record_late(&self, timeout: Timeout) {
+        self.late_mark
+            .record_late(timeout.sent, NodeClock::coarse_now(), timeout.patience);
+    }
+
+    pub(super) fn add_watcher(&self, task: AbortHandle) {
         let replaced = {
-            let [first, last] = &mut *self.0.lock();
+            let [first, last] = &mut *self.watchers.lock();
             if first.as_ref().is_none_or(AbortHandle::is_finished) {
                 *first = last.take();
             }
@@ -131,7 +171,7 @@ impl Silence {
 
     /// Records a timeout on a connection that has had so many `replies`. Returns true if the
     /// connection seems dead.
-    pub(super) fn record_timeout(&self, timeout: Timeout, replies: u64, server: &LateMark) -> bool {
+    pub(super) fn record_timeout(&self, timeout: Timeout, replies: u64, server: &Slowness) -> bool {
         let Timeout {
             sent,
             now,
@@ -139,7 +179,7 @@ impl Silence {
             ..
         } = timeout;
         let timeouts = self.timeouts.fetch_add(1, Relaxed) + 1;
-        if !server.is_marked(now) {
+        if !server.late_mark.is_marked(now) {
             let used = Instant::from_nanos(self.used.load(Relaxed));
             let was_idle = sent.saturating_since(used) >= IDLE;
             let is_long_silent = used <= sent && now.saturating_since(sent) >= LONG_SILENCE;
@@ -151,9 +191,9 @@ impl Silence {
         let (_, since) = *awaited.get_or_insert((replies, sent));
         let seems_dead = now.saturating_since(since) >= patience;
         if seems_dead {
-            server.record_silence(sent);
+            server.late_mark.record_silence(sent);
         } else {
-            server.record_late(sent, now, patience);
+            server.late_mark.record_late(sent, now, patience);
         }
         seems_dead
     }
@@ -197,14 +237,16 @@ mod tests {
 
     /// Takes the send time of each request that times out, and the count of replies by then.
     fn verdicts_on_slow_server<const N: usize>(timeouts: [(u64, u64); N]) -> [bool; N] {
-        let (server, silence) = (LateMark::default(), Silence::new(at(0)));
-        server.record_late(at(0), at(600), timeout(0).patience);
+        let (server, silence) = (Slowness::default(), Silence::new(at(0)));
+        server
+            .late_mark
+            .record_late(at(0), at(600), timeout(0).patience);
         timeouts.map(|(sent, replies)| silence.record_timeout(timeout(sent), replies, &server))
     }
 
     #[test]
     fn a_reply_between_two_short_timeouts_keeps_the_connection() {
-        let (server, silence) = (LateMark::default(), Silence::new(at(0)));
+        let (server, silence) = (Slowness::default(), Silence::new(at(0)));
         let seems_dead = |sent| {
             let timeout = Timeout::new(at(sent), at(sent + 50), None).unwrap();
             silence.record_timeout(timeout, 0, &server)

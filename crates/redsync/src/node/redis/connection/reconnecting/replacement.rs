@@ -13,7 +13,7 @@ use super::Shared;
 use super::connections::{Reason, State};
 use super::unguarded::follow_sentinels;
 use super::upgrade::upgrade_when_needed;
-use crate::clock::node::{Instant, NodeClock};
+use crate::clock::node::Instant;
 use crate::node::NodeFault;
 use crate::node::redis::connection::dial::{Dialled, MAX_FAILED_SUBSCRIPTIONS};
 use crate::node::redis::connection::open::Connection;
@@ -88,16 +88,13 @@ impl Shared {
         connection: &Arc<Connection>,
         timeout: Timeout,
     ) {
-        let waited = timeout.now.saturating_since(timeout.sent);
-        connection
-            .longest_timeout
-            .send_modify(|it| *it = waited.max(*it));
+        connection.missed_replies.record(timeout.waited());
 
         let replies = connection.wire.replies();
         if !self.connections.lock().uses(connection)
             || !connection
                 .silence
-                .record_timeout(timeout, replies, &self.late_mark)
+                .record_timeout(timeout, replies, &self.slowness)
         {
             return;
         }
@@ -111,15 +108,11 @@ impl Shared {
                 _ = tokio::time::timeout(timeout.expiry, reply).await;
             }
             if let Some(shared) = shared.upgrade().filter(|_| silent.wire.replies() > replies) {
-                shared.late_mark.record_late(
-                    timeout.sent,
-                    NodeClock::coarse_now(),
-                    timeout.patience,
-                );
+                shared.slowness.record_late(timeout);
                 shared.take_back(&silent);
             }
         });
-        self.watchers.add(watcher.abort_handle());
+        self.slowness.add_watcher(watcher.abort_handle());
     }
 
     /// Uses a connection again that has ended its silence.

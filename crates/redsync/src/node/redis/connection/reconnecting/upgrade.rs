@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
-use crate::clock::node::{Instant, NodeClock};
+use crate::clock::node::Instant;
 use crate::node::CONNECT_TIMEOUT;
 use crate::node::redis::config::lookups::Lookups;
 use crate::node::redis::connection::dial::{Dialled, PROBE_KEY};
@@ -28,8 +28,8 @@ pub(super) fn upgrade_when_needed(
     connection: &Arc<Connection>,
 ) -> Cold<'static, Option<()>> {
     let has_flaws = connection.capabilities.flaws > 0;
-    let timeouts = connection.longest_timeout.subscribe();
-    let missed_trips = connection.time_per_trip.subscribe();
+    let timeouts = connection.missed_replies.subscribe();
+    let missed_trips = connection.missed_second_trips.subscribe();
     let (shared, connection) = (Arc::downgrade(shared), Arc::downgrade(connection));
 
     Box::pin(async move {
@@ -83,17 +83,16 @@ async fn search(
 
         let limit = match goal {
             Goal::Faster => {
-                let limit = old.longest_timeout.send_replace(Duration::ZERO);
-                let is_late = shared.late_mark.is_marked(NodeClock::coarse_now());
-                if limit.is_zero() || !(is_late || old.silence.has_timed_out()) {
+                let limit = old.missed_replies.take_longest()?;
+                if !shared.slowness.is_late() && !old.silence.has_timed_out() {
                     return None;
                 }
                 limit
             }
             Goal::TwoTrips => {
-                let limit = old.time_per_trip.send_replace(Duration::ZERO);
+                let limit = old.missed_second_trips.take_longest()?;
                 // The first round trip may only have met a stall.
-                if limit.is_zero() || measure(&old).await.round_trip < limit {
+                if measure(&old).await.round_trip < limit {
                     return None;
                 }
                 limit
