@@ -23,18 +23,6 @@ impl NodeClock {
         SystemClock.now()
     }
 
-    /// Returns the time by a cheap clock, which shows how long a request had gone unanswered when it
-    /// was dropped. Never use it for validity.
-    #[cfg(feature = "redis")]
-    #[inline]
-    pub(crate) fn coarse_now() -> protocol::Instant {
-        #[cfg(feature = "_simulated-network")]
-        if let Some(now) = crate::simulated_network::read_clock(Clock::now) {
-            return now;
-        }
-        crate::sys::coarse_now()
-    }
-
     /// Returns the time by the clock of tokio's timers, which may stop while the machine is suspended.
     #[inline]
     pub(crate) fn instant() -> Instant {
@@ -43,6 +31,28 @@ impl NodeClock {
             return Instant(now.into_std());
         }
         Instant(std::time::Instant::now())
+    }
+}
+
+/// A reading of a cheap clock, which shows how long a request has gone unanswered. That clock may stop
+/// during a suspend, so its readings must not be compared with those of [`NodeClock::now`].
+#[cfg(feature = "redis")]
+#[derive(Clone, Copy)]
+pub(crate) struct CoarseInstant(pub(crate) protocol::Instant);
+
+#[cfg(feature = "redis")]
+impl CoarseInstant {
+    #[inline]
+    pub(crate) fn now() -> Self {
+        #[cfg(feature = "_simulated-network")]
+        if let Some(now) = crate::simulated_network::read_clock(Clock::now) {
+            return Self(now);
+        }
+        Self(crate::sys::coarse_now())
+    }
+
+    pub(crate) fn elapsed(self) -> Duration {
+        Self::now().0.saturating_since(self.0)
     }
 }
 

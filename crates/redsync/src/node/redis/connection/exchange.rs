@@ -12,12 +12,11 @@ use std::time::Duration;
 use super::open::Connection;
 use super::reconnecting::Shared;
 use super::silence::Timeout;
-use crate::clock::node::NodeClock;
+use crate::clock::node::CoarseInstant;
 use crate::node::overdue::Overdue;
 use crate::node::redis::dialect::client::{Command, Reply};
 use crate::node::redis::wire::{Pending, Value};
 use crate::node::{Answer, NodeFault};
-use crate::protocol;
 
 /// The future of a command's reply.
 pub(crate) enum Executing<'a> {
@@ -49,7 +48,7 @@ impl Future for Executing<'_> {
 pub(crate) struct Exchange<'a> {
     shared: &'a Arc<Shared>,
     connection: Arc<Connection>,
-    since: protocol::Instant,
+    since: CoarseInstant,
     stage: Stage,
 }
 
@@ -72,7 +71,7 @@ impl<'a> Exchange<'a> {
         Self {
             shared,
             connection,
-            since: NodeClock::coarse_now(),
+            since: CoarseInstant::now(),
             stage: Stage::Unsent(command),
         }
     }
@@ -86,14 +85,14 @@ impl<'a> Exchange<'a> {
         Self {
             shared,
             connection,
-            since: NodeClock::coarse_now(),
+            since: CoarseInstant::now(),
             stage: Stage::Sent(reply),
         }
     }
 
     /// Returns false if the server had no time to answer.
     fn report_timeout(&self, patience: Option<Duration>) -> bool {
-        let timeout = Timeout::new(self.since, NodeClock::coarse_now(), patience);
+        let timeout = Timeout::new(self.since, CoarseInstant::now(), patience);
         timeout
             .inspect(|timeout| self.shared.on_timeout(&self.connection, *timeout))
             .is_some()

@@ -13,7 +13,7 @@ use super::promotion::OldestMarker;
 use super::reconnecting::Follower;
 use super::replicas::Rounds;
 use super::silence::{MissedWaits, Silence};
-use crate::clock::node::{Instant, NodeClock};
+use crate::clock::node::{CoarseInstant, Instant};
 use crate::node::fault::is_transient;
 use crate::node::redis::dialect::pushes::Channels;
 use crate::node::redis::dialect::scripts;
@@ -69,7 +69,7 @@ impl Connection {
     ) -> Self {
         Self {
             wire,
-            silence: Silence::new(NodeClock::coarse_now()),
+            silence: Silence::new(CoarseInstant::now()),
             missed_replies: MissedWaits::default(),
             missed_second_trips: MissedWaits::default(),
             role_asked_at: Mutex::default(),
@@ -90,7 +90,7 @@ impl Connection {
     /// Counts the connection's age and idle time from now, because it has only just become usable.
     pub(super) fn restart_timers(&mut self) {
         self.since = Instant::now();
-        self.silence = Silence::new(NodeClock::coarse_now());
+        self.silence = Silence::new(CoarseInstant::now());
     }
 
     /// Loads `script` into the server's cache, once. The caller's next request follows without a

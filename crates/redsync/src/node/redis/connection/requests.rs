@@ -16,7 +16,7 @@ use super::exchange::{Exchange, Executing};
 use super::open::Connection;
 use super::sentinel::Sentinels;
 use super::silence::SecondTrip;
-use crate::clock::node::NodeClock;
+use crate::clock::node::{CoarseInstant, NodeClock};
 use crate::node::overdue::{Cutoff, Overdue};
 use crate::node::redis::config::address::Target;
 use crate::node::redis::dialect::client::{Command, Effect};
@@ -63,7 +63,7 @@ impl ReconnectingConnection {
 
         let mut second_trip = None;
         if self.has_stale_epoch(&connection) {
-            let began = NodeClock::coarse_now();
+            let began = CoarseInstant::now();
             if let Some(refusal) = self.refresh_epoch(&mut connection, Role::Owner).await? {
                 return Ok(refusal);
             }

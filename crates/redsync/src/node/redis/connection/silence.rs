@@ -3,6 +3,8 @@
 //! The two look the same until a reply arrives. So at first a short silence is enough to give a
 //! connection up. If that connection then answers, its server counts as *late*, and may stay silent
 //! for as long as a request's patience. [`LateMark`] says when that ends.
+//!
+//! All instants in this file come from the coarse clock.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
@@ -11,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use crate::clock::node::NodeClock;
+use crate::clock::node::CoarseInstant;
 use crate::node::late_mark::LateMark;
 use crate::protocol::Instant;
 use crate::sync::Mutex;
@@ -30,7 +32,11 @@ pub(super) struct Timeout {
 impl Timeout {
     /// Returns `None` if the server had no time to answer. Only an overdue request states its
     /// `patience`. For any other, it is what the default options give for such a timeout.
-    pub(super) fn new(sent: Instant, now: Instant, patience: Option<Duration>) -> Option<Self> {
+    pub(super) fn new(
+        CoarseInstant(sent): CoarseInstant,
+        CoarseInstant(now): CoarseInstant,
+        patience: Option<Duration>,
+    ) -> Option<Self> {
         let waited = now.saturating_since(sent);
         if waited < SHORTEST_TIMEOUT {
             return None;
@@ -57,11 +63,11 @@ impl Timeout {
 /// for a connection that is fast enough for both round trips.
 pub(super) struct SecondTrip<'a> {
     missed: &'a MissedWaits,
-    call_began: Instant,
+    call_began: CoarseInstant,
 }
 
 impl<'a> SecondTrip<'a> {
-    pub(super) fn begin(missed: &'a MissedWaits, call_began: Instant) -> Self {
+    pub(super) fn begin(missed: &'a MissedWaits, call_began: CoarseInstant) -> Self {
         Self { missed, call_began }
     }
 
@@ -72,7 +78,7 @@ impl<'a> SecondTrip<'a> {
 
 impl Drop for SecondTrip<'_> {
     fn drop(&mut self) {
-        let per_trip = NodeClock::coarse_now().saturating_since(self.call_began) / 2;
+        let per_trip = self.call_began.elapsed() / 2;
         if per_trip >= SHORTEST_TIMEOUT {
             self.missed.record(per_trip);
         }
@@ -112,18 +118,18 @@ pub(super) struct Slowness {
 impl Slowness {
     /// True if requests time out although the server answers them.
     pub(super) fn is_late(&self) -> bool {
-        self.late_mark.is_marked(NodeClock::coarse_now())
+        self.late_mark.is_marked(CoarseInstant::now().0)
     }
 
     #[inline]
-    pub(super) fn record_timely(&self, sent: Instant) {
+    pub(super) fn record_timely(&self, CoarseInstant(sent): CoarseInstant) {
         self.late_mark.record_timely(sent);
     }
 
     /// Records that the server has answered after this `timeout`.
     pub(super) fn record_late(&self, timeout: Timeout) {
         self.late_mark
-            .record_late(timeout.sent, NodeClock::coarse_now(), timeout.patience);
+            .record_late(timeout.sent, CoarseInstant::now().0, timeout.patience);
     }
 
     pub(super) fn add_watcher(&self, task: AbortHandle) {
@@ -149,7 +155,7 @@ pub(super) struct Silence {
 }
 
 impl Silence {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(super) fn new(CoarseInstant(now): CoarseInstant) -> Self {
         Self {
             timeouts: AtomicU32::new(0),
             used: AtomicU64::new(now.as_nanos()),
@@ -159,7 +165,7 @@ impl Silence {
 
     /// Records the reply to a request that was `sent` then. Returns true if it follows a timeout.
     #[inline]
-    pub(super) fn record_reply(&self, sent: Instant) -> bool {
+    pub(super) fn record_reply(&self, CoarseInstant(sent): CoarseInstant) -> bool {
         self.used.store(sent.as_nanos(), Relaxed);
         self.timeouts.load(Relaxed) > 0 && self.timeouts.swap(0, Relaxed) > 0
     }
@@ -227,8 +233,8 @@ const LONG_SILENCE: Duration = Duration::from_millis(300);
 mod tests {
     use super::*;
 
-    fn at(millis: u64) -> Instant {
-        Instant::default() + Duration::from_millis(millis)
+    fn at(millis: u64) -> CoarseInstant {
+        CoarseInstant(Instant::default() + Duration::from_millis(millis))
     }
 
     fn timeout(sent: u64) -> Timeout {
@@ -240,7 +246,7 @@ mod tests {
         let (server, silence) = (Slowness::default(), Silence::new(at(0)));
         server
             .late_mark
-            .record_late(at(0), at(600), timeout(0).patience);
+            .record_late(at(0).0, at(600).0, timeout(0).patience);
         timeouts.map(|(sent, replies)| silence.record_timeout(timeout(sent), replies, &server))
     }
 

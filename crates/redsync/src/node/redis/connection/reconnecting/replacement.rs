@@ -13,7 +13,8 @@ use super::Shared;
 use super::connections::{Reason, State};
 use super::unguarded::follow_sentinels;
 use super::upgrade::upgrade_when_needed;
-use crate::clock::node::Instant;
+use crate::clock::node::{CoarseInstant, Instant};
+use crate::events;
 use crate::node::NodeFault;
 use crate::node::redis::connection::dial::{Dialled, MAX_FAILED_SUBSCRIPTIONS};
 use crate::node::redis::connection::open::Connection;
@@ -22,7 +23,6 @@ use crate::node::redis::dialect::faults::{disconnect_fault, is_for_subscriptions
 use crate::node::redis::wire::{ErrorReply, RequestError, Value};
 use crate::runtime::cold;
 use crate::runtime::connection_owners::ConnectionOwner;
-use crate::{events, protocol};
 
 impl Shared {
     /// Updates the connection's health from the outcome of a request. `since` is its send time.
@@ -30,7 +30,7 @@ impl Shared {
     pub(crate) fn on_reply(
         &self,
         connection: &Arc<Connection>,
-        since: protocol::Instant,
+        since: CoarseInstant,
         reply: Result<Value, RequestError>,
     ) -> Result<Value, NodeFault> {
         match reply {

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{ReconnectingConnection, Shared};
-use crate::clock::node::{Instant, NodeClock};
+use crate::clock::node::{CoarseInstant, Instant};
 use crate::node::redis::connection::epoch::PrimaryEpoch;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::dialect::client::Reply;
@@ -142,7 +142,7 @@ impl Shared {
             ]);
             let mut answers = [const { String::new() }; 3];
             for (answer, reply) in answers.iter_mut().zip(pending) {
-                let value = self.on_reply(connection, NodeClock::coarse_now(), reply.await)?;
+                let value = self.on_reply(connection, CoarseInstant::now(), reply.await)?;
                 match Reply::read(value, account) {
                     Err(fault) if !is_lasting_refusal(&fault) => return Err(fault),
                     reply => *answer = replies::text(reply)?,
@@ -150,7 +150,7 @@ impl Shared {
             }
 
             // The statistics are optional, so a proxy may refuse them in any words.
-            let stats = self.on_reply(connection, NodeClock::coarse_now(), stats.await)?;
+            let stats = self.on_reply(connection, CoarseInstant::now(), stats.await)?;
             let stats = replies::text(Reply::read(stats, account)).unwrap_or_default();
 
             Ok(ServerInfo::read(&answers, Instant::now()).map(|it| it.with_command_stats(&stats)))
