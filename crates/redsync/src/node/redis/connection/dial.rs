@@ -8,7 +8,7 @@ use std::collections::{HashSet, VecDeque};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -24,6 +24,7 @@ use super::open::Connection;
 use super::predecessor::Predecessors;
 use super::reconnecting::Follower;
 use super::sentinel::Sentinels;
+use super::subscriptions::SubscriptionHistory;
 use crate::clock::node::Instant;
 use crate::node::fault::is_transient;
 use crate::node::latency::LatencyEstimate;
@@ -58,9 +59,6 @@ const MAX_PARALLEL_DIALS: usize = 3;
 /// to report what is wrong with the first.
 const OTHER_ADDRESSES_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// Some proxies close the connection at SUBSCRIBE. A single such disconnect may be a coincidence.
-pub(crate) const MAX_FAILED_SUBSCRIPTIONS: u32 = 2;
-
 /// Connects to one server.
 pub(crate) struct Dialler {
     pub(crate) address: Address,
@@ -74,11 +72,7 @@ pub(crate) struct Dialler {
     pub(super) named_primary: Mutex<Option<HostAndPort>>,
     /// The address of the last connection that was used, unless that led to a replica.
     pub(super) used_address: Mutex<Option<SocketAddr>>,
-    /// How many subscriptions in a row have broken their connection. Once this reaches
-    /// [`MAX_FAILED_SUBSCRIPTIONS`], waiters poll the server.
-    pub(crate) failed_subscriptions: AtomicU32,
-    /// The last subscription, and the test of its pushes if there was one.
-    pub(super) last_subscription: Mutex<Vec<Command>>,
+    pub(super) subscriptions: SubscriptionHistory,
     /// True once a connection has led to a genuine Redis or Valkey.
     pub(super) expects_genuine: AtomicBool,
     /// Present for a member of a cluster.
@@ -120,8 +114,7 @@ impl Dialler {
             is_connected: AtomicBool::new(false),
             named_primary: Mutex::default(),
             used_address: Mutex::default(),
-            failed_subscriptions: AtomicU32::new(0),
-            last_subscription: Mutex::default(),
+            subscriptions: SubscriptionHistory::default(),
             expects_genuine: AtomicBool::new(false),
             membership: None,
             lookups: Lookups::default(),
@@ -286,8 +279,7 @@ impl Dialler {
             grants_no_locks,
         } = self.greet_first_usable(&endpoint, better_than).await?;
 
-        let subscriptions_fail = capabilities.has_pushes
-            && self.failed_subscriptions.load(Ordering::Relaxed) >= MAX_FAILED_SUBSCRIPTIONS;
+        let subscriptions_fail = capabilities.has_pushes && self.subscriptions.keeps_failing();
         let gives_up_pushes = subscriptions_fail && better_than.is_none();
         if gives_up_pushes {
             capabilities.has_pushes = false;
@@ -527,7 +519,7 @@ impl Dialler {
     /// it, or if it then refuses a script.
     async fn test_subscription(&self, open: &mut RawConnection) -> Result<(), NodeFault> {
         let probe = scripts::PROBE.by_source(&[PROBE_KEY]);
-        let subscribe = self.last_subscription.lock().clone();
+        let subscribe = self.subscriptions.last_commands();
         for command in subscribe.iter().chain([&probe]) {
             let reply = open.request(command).await;
             let reply = reply.map_err(|error| disconnect_before_use(&error))?;
@@ -537,7 +529,7 @@ impl Dialler {
                 ));
             }
         }
-        self.failed_subscriptions.store(0, Ordering::Relaxed);
+        self.subscriptions.record_recovery();
         Ok(())
     }
 }

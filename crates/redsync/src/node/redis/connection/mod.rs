@@ -7,7 +7,7 @@
 //! replication, and `lax_servers` for servers that accept writes which they should refuse.
 //! `exchange` is the future of one request. `uptime` shares readings of the uptime. `databases`
 //! handles a server whose scripts ignore `SELECT`. `membership` keeps a client in its own cluster.
-//! `addresses` serves a host name with several addresses.
+//! `addresses` serves a host name with several addresses. `subscriptions` remembers those that fail.
 
 mod addresses;
 pub(crate) mod capabilities;
@@ -29,4 +29,5 @@ pub(crate) mod requests;
 pub(crate) mod sentinel;
 mod silence;
 pub(crate) mod stream;
+pub(crate) mod subscriptions;
 pub(crate) mod uptime;

@@ -17,14 +17,14 @@ use super::open::Connection;
 use super::sentinel::Sentinels;
 use super::silence::SecondTrip;
 use crate::clock::node::{CoarseInstant, NodeClock};
-use crate::node::overdue::{Cutoff, Overdue};
+use crate::node::NodeFault;
+use crate::node::overdue::Overdue;
 use crate::node::redis::config::address::Target;
 use crate::node::redis::dialect::client::{Command, Effect};
 use crate::node::redis::dialect::faults::unless_transient;
 use crate::node::redis::dialect::pushes::echo_command;
 use crate::node::redis::dialect::slots::has_moved;
 use crate::node::redis::wire::Value;
-use crate::node::{Applied, NodeFault};
 use crate::protocol::LockName;
 use crate::runtime::cold::Cold;
 
@@ -307,7 +307,8 @@ impl ReconnectingConnection {
         let subscribing = || -> Cold<'_, _> {
             Box::pin(async {
                 let subscribe = Command::new(verb).arg(channel);
-                *self.shared.dialler.last_subscription.lock() = vec![subscribe.clone()];
+                let history = &self.shared.dialler.subscriptions;
+                history.record_subscription(&subscribe);
                 let begin =
                     |command| Exchange::begin(&self.shared, Arc::clone(&connection), command);
                 // Tests whether `PUBLISH` in a script counts this subscriber.
@@ -316,27 +317,13 @@ impl ReconnectingConnection {
                         return Ok(None);
                     }
                     let echo = echo_command(name, channel);
-                    self.shared
-                        .dialler
-                        .last_subscription
-                        .lock()
-                        .push(echo.clone());
+                    history.record_test_of_pushes(&echo);
                     let echo = begin(echo).await?;
                     unless_transient(echo, self.account()).map(Some)
                 };
                 let (reply, echo) = tokio::join!(biased; begin(subscribe), proving);
 
-                let failed = &self.shared.dialler.failed_subscriptions;
-                match &reply {
-                    Ok(_) => {
-                        _ = failed.compare_exchange(1, 0, Ordering::Relaxed, Ordering::Relaxed);
-                    }
-                    Err(fault) => {
-                        let may_be_cause =
-                            fault.applied() == Applied::Unknown && Cutoff::of(fault).is_none();
-                        failed.fetch_add(may_be_cause.into(), Ordering::Relaxed);
-                    }
-                }
+                history.record_outcome(&reply);
                 match unless_transient(reply?, self.account())? {
                     // The slot may come back to this server.
                     reply if connection.capabilities.is_cluster && has_moved(&reply) => Err(

@@ -4,7 +4,6 @@
 //! A connection is replaced if it breaks, if it leaves requests unanswered, or if its server refuses
 //! to write. A task waits for the next reply on a silent connection, which may then be taken back.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use tokio::runtime;
@@ -16,7 +15,7 @@ use super::upgrade::upgrade_when_needed;
 use crate::clock::node::{CoarseInstant, Instant};
 use crate::events;
 use crate::node::NodeFault;
-use crate::node::redis::connection::dial::{Dialled, MAX_FAILED_SUBSCRIPTIONS};
+use crate::node::redis::connection::dial::Dialled;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::silence::Timeout;
 use crate::node::redis::dialect::faults::{disconnect_fault, is_for_subscriptions_only, lacks_lua};
@@ -61,9 +60,7 @@ impl Shared {
                     // The next handshake refuses the server, so it grants no more leases.
                     Value::Error(error) if lacks_lua(error) => self.replace(connection, None),
                     Value::Error(error) if is_for_subscriptions_only(error) => {
-                        self.dialler
-                            .failed_subscriptions
-                            .store(MAX_FAILED_SUBSCRIPTIONS, Ordering::Relaxed);
+                        self.dialler.subscriptions.record_refusal();
                         self.replace(connection, None);
                         let message = "it refuses lock commands on a connection with a \
                                        subscription; waiters poll it from now on";
