@@ -49,7 +49,7 @@ use crate::sync::Mutex;
 
 /// While an attempt gets no reply, another starts in parallel at this interval. After packet loss,
 /// the first attempt may never complete although the server is back.
-pub(crate) const DIAL_AGAIN: Duration = Duration::from_millis(500);
+pub(super) const DIAL_AGAIN: Duration = Duration::from_millis(500);
 
 /// The maximum number of parallel attempts, because each needs memory for a server's first replies.
 /// The first attempt and the latest ones keep running.
@@ -60,12 +60,12 @@ const MAX_PARALLEL_DIALS: usize = 3;
 const OTHER_ADDRESSES_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Connects to one server.
-pub(crate) struct Dialler {
-    pub(crate) address: Address,
+pub(super) struct Dialler {
+    pub(super) address: Address,
     /// The listeners for the server's messages.
-    pub(crate) pushes: Arc<Pushes>,
+    pub(super) pushes: Arc<Pushes>,
     /// For a member of a cluster: those of its slots in which callers have waited.
-    pub(crate) awaited_slots: Mutex<HashSet<u16>>,
+    pub(super) awaited_slots: Mutex<HashSet<u16>>,
     /// True if the server has accepted a connection during the current attempt.
     is_connected: AtomicBool,
     /// The server that the sentinels have named in the latest attempt.
@@ -77,15 +77,15 @@ pub(crate) struct Dialler {
     pub(super) expects_genuine: AtomicBool,
     /// Present for a member of a cluster.
     pub(super) membership: Option<Arc<Membership>>,
-    pub(crate) lookups: Lookups,
-    pub(crate) predecessors: Arc<Predecessors>,
+    pub(super) lookups: Lookups,
+    pub(super) predecessors: Arc<Predecessors>,
 }
 
 /// A new connection, a signal that it has closed, and the server's INFO.
-pub(crate) struct Dialled {
-    pub(crate) connection: Arc<Connection>,
-    pub(crate) is_gone: watch::Receiver<bool>,
-    pub(crate) server_info: Option<ServerInfo>,
+pub(super) struct Dialled {
+    pub(super) connection: Arc<Connection>,
+    pub(super) is_gone: watch::Receiver<bool>,
+    pub(super) server_info: Option<ServerInfo>,
     /// The address of its server, unless that is a replica that grants no locks.
     pub(super) primary_address: Option<SocketAddr>,
 }
@@ -102,7 +102,7 @@ struct Greeted {
 }
 
 impl Dialler {
-    pub(crate) fn new(
+    pub(super) fn new(
         address: Address,
         pushes: Arc<Pushes>,
         predecessors: Arc<Predecessors>,
@@ -133,7 +133,7 @@ impl Dialler {
     }
 
     /// Adds to `fault` which server has failed, unless the URL shows that.
-    pub(crate) fn name_server(&self, fault: NodeFault) -> NodeFault {
+    pub(super) fn name_server(&self, fault: NodeFault) -> NodeFault {
         let (who, server) = match &self.address.target {
             // The key is the cause, wherever it is.
             _ if fault.code() == Some("WRONGTYPE") => return fault,
@@ -151,7 +151,7 @@ impl Dialler {
 
     /// Connects. The fault names the server.
     #[inline(never)]
-    pub(crate) fn connect(self: &Arc<Self>) -> Cold<'_, Result<Dialled, NodeFault>> {
+    pub(super) fn connect(self: &Arc<Self>) -> Cold<'_, Result<Dialled, NodeFault>> {
         Box::pin(async move {
             self.is_connected.store(false, Ordering::Relaxed);
             *self.named_primary.lock() = None;

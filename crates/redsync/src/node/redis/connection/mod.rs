@@ -12,7 +12,7 @@
 mod addresses;
 pub(crate) mod capabilities;
 mod databases;
-pub(crate) mod dial;
+mod dial;
 pub(crate) mod discovery;
 mod driver;
 pub(crate) mod epoch;

@@ -55,7 +55,7 @@ pub(crate) struct ReconnectingConnection {
 }
 
 pub(crate) struct Shared {
-    pub(crate) dialler: Arc<Dialler>,
+    pub(super) dialler: Arc<Dialler>,
     connections: Mutex<Connections<Connection, Attempt>>,
     pub(super) slowness: Slowness,
     /// The INFO of the current and the previous server. Updated before a connection is used.
@@ -244,6 +244,28 @@ impl ReconnectingConnection {
                 }
             }
         }
+    }
+
+    pub(crate) fn address(&self) -> &Address {
+        &self.shared.dialler.address
+    }
+
+    pub(crate) fn predecessors(&self) -> &Predecessors {
+        &self.shared.dialler.predecessors
+    }
+
+    /// Adds to `fault` which server has failed, unless the URL shows that.
+    pub(crate) fn name_server(&self, fault: NodeFault) -> NodeFault {
+        self.shared.dialler.name_server(fault)
+    }
+
+    /// Makes each reconnect to this member of a cluster wake the callers that wait in `slot`.
+    pub(crate) fn watch_slot(&self, slot: u16) {
+        self.shared.dialler.awaited_slots.lock().insert(slot);
+    }
+
+    pub(crate) fn forget_slot(&self, slot: u16) {
+        self.shared.dialler.awaited_slots.lock().remove(&slot);
     }
 
     /// Returns the user's account on the server.

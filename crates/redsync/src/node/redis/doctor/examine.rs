@@ -518,7 +518,7 @@ async fn examine_primaries(route: &Route, shards: Vec<Shard>) -> Vec<Finding> {
                 replicas_needed,
                 ..
             }) => {
-                let needed = server.shared.dialler.address.replicas;
+                let needed = server.address().replicas;
                 of_replicas.push((address.clone(), check_replicas(&info, needed)));
                 lock_loss_risks(&info, &replicas_needed, route)
             }

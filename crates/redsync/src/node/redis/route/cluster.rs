@@ -112,7 +112,7 @@ impl Topology {
         let former = std::mem::replace(present, owner);
         self.half_moved.remove(&slot);
         if let Some(server) = former.as_deref().and_then(|it| self.servers.get(it)) {
-            server.shared.dialler.awaited_slots.lock().remove(&slot);
+            server.forget_slot(slot);
         }
         if let Some(sighting) = self.records.sighting(slot) {
             sighting.record_change(former.as_deref().cloned(), present.as_deref());

@@ -25,7 +25,7 @@ impl Route {
     /// Returns what the URL says about failovers.
     pub(crate) fn failover(&self) -> Failover {
         match &self.server {
-            Server::Single(server) => server.shared.dialler.address.failover,
+            Server::Single(server) => server.address().failover,
             Server::Cluster(cluster) => cluster.failover(),
             Server::Client { .. } => Failover::Never,
         }
@@ -43,7 +43,7 @@ impl Route {
     }
 
     pub(crate) fn sentinel_address(&self) -> Option<&Address> {
-        Some(&self.sentinel_server()?.shared.dialler.address)
+        Some(self.sentinel_server()?.address())
     }
 
     /// Returns how to reach a former primary. `None` if its address has moved to its successor.
@@ -66,7 +66,7 @@ impl Route {
     /// are known. If not, `may_query` decides whether the sentinels are asked for them.
     pub(crate) fn least_expiry(&self, may_query: impl FnOnce() -> bool) -> Option<Duration> {
         let predecessors: &Predecessors = match &self.server {
-            Server::Single(server) => &server.shared.dialler.predecessors,
+            Server::Single(server) => server.predecessors(),
             Server::Cluster(cluster) => &cluster.predecessors,
             Server::Client { .. } => return None,
         };
@@ -104,7 +104,7 @@ impl Route {
     /// primary that is cut off may go on granting.
     pub(crate) async fn failover_settings(&self) -> Option<(Detector, Duration, Duration)> {
         let (detector, silence, connection) = match &self.server {
-            Server::Single(server) => match &server.shared.dialler.address.target {
+            Server::Single(server) => match &server.address().target {
                 Target::SentinelPrimary(watched) => (
                     Detector::Sentinels,
                     query_down_after(watched).await?,

@@ -289,8 +289,7 @@ impl Route {
 
     /// Adds to `fault` which server keeps the lock `name`, unless the URL shows that.
     pub(crate) fn name_server(&self, name: &LockName, fault: NodeFault) -> NodeFault {
-        let named =
-            |it: &ReconnectingConnection| Some(it.shared.dialler.name_server(fault.clone()));
+        let named = |it: &ReconnectingConnection| Some(it.name_server(fault.clone()));
         self.with_known_server(name, named).unwrap_or(fault)
     }
 

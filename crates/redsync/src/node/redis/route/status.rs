@@ -75,7 +75,7 @@ impl Route {
 
     /// Returns the address, if one server keeps all locks.
     pub(crate) fn address(&self) -> Option<&Address> {
-        Some(&self.single()?.shared.dialler.address)
+        Some(self.single()?.address())
     }
 
     /// Returns the latest INFO without a request, if one server keeps all locks.

@@ -39,7 +39,7 @@ impl Route {
                 Server::Cluster(cluster) => {
                     let slot = slot_of(name.as_str().as_bytes());
                     let (address, server) = cluster.server(Some(slot)).await?;
-                    server.shared.dialler.awaited_slots.lock().insert(slot);
+                    server.watch_slot(slot);
                     let channel = keys::channel_in_slot(client, slot);
                     let subscribing = server.subscribe(name, "SSUBSCRIBE", &channel);
                     let is_subscribed = cluster
