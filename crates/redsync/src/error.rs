@@ -232,6 +232,9 @@ pub enum NodeError {
         /// True if the primary had answered, and only its replicas had not.
         #[doc(hidden)]
         awaits_replicas: bool,
+        /// The node's position in the client's list.
+        #[doc(hidden)]
+        index: usize,
     },
     /// The node failed or refused. Go's redsync: `RedisError`.
     #[non_exhaustive]
@@ -447,11 +450,12 @@ impl NodeError {
         }
     }
 
-    pub(crate) const fn timeout(node: String, after: Duration) -> Self {
+    pub(crate) const fn timeout(index: usize, node: String, after: Duration) -> Self {
         Self::Timeout {
             node,
             after,
             awaits_replicas: false,
+            index,
         }
     }
 

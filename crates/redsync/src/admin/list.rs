@@ -111,7 +111,7 @@ impl Redsync {
             let node = node.clone();
             let engine = self.engine.clone();
             let search = search.clone();
-            scans.spawn(async move { (index, scan(&*node, &engine, &search).await) });
+            scans.spawn(async move { (index, scan(index, &*node, &engine, &search).await) });
         }
 
         let mut votes = Votes {
@@ -194,6 +194,7 @@ impl Redsync {
 
 /// Reads the locks of one node, page by page. The flag is false if the scan stopped early.
 async fn scan(
+    index: usize,
     node: &dyn Node,
     engine: &Engine,
     search: &Search,
@@ -207,7 +208,7 @@ async fn scan(
         let page = engine
             .reply_by(deadline, node.list(search, &cursor))
             .await
-            .ok_or_else(|| NodeError::timeout(node.to_string(), timeout))?
+            .ok_or_else(|| NodeError::timeout(index, node.to_string(), timeout))?
             .map_err(|source| NodeError::failed(node.to_string(), source))?;
 
         locks.extend(page.locks);

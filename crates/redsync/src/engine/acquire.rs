@@ -133,7 +133,7 @@ impl TokenState {
             return Ok(());
         }
         let node = self.engine.node_name(index);
-        Err(NodeError::timeout(node, self.config.trusted()))
+        Err(NodeError::timeout(index, node, self.config.trusted()))
     }
 }
 

@@ -271,7 +271,7 @@ impl<T> Answers<T> {
     fn time_out(&mut self) {
         for at in 0..self.requests.len() {
             let (index, request) = &mut self.requests[at];
-            let error = NodeError::timeout(self.engine.node_name(*index), self.timeout);
+            let error = NodeError::timeout(*index, self.engine.node_name(*index), self.timeout);
             let Request::Open(reply) = replace(request, Request::Returned(Err(error.clone())))
             else {
                 continue;
@@ -536,7 +536,7 @@ mod tests {
                     Holder::new("other", TimeLeft::Unknown),
                 )),
                 Reply::Gone => Err(NodeError::not_held(node)),
-                Reply::Nothing => Err(NodeError::timeout(node, Duration::from_secs(1))),
+                Reply::Nothing => Err(NodeError::timeout(0, node, Duration::from_secs(1))),
             });
         }
         count
@@ -610,7 +610,7 @@ mod tests {
     #[test]
     fn a_count_is_decided_once_the_kind_of_failure_is_certain() {
         let mut count = Count::new(Operation::Lock, Quorum::of(5).unwrap());
-        let silent = || NodeError::timeout("node".into(), Duration::ZERO);
+        let silent = || NodeError::timeout(0, "node".into(), Duration::ZERO);
         count.add(Err(silent()));
         count.add(Err(silent()));
         count.add(Err(NodeError::taken(

@@ -122,7 +122,8 @@ impl Engine {
                     .max();
 
                 let Some(left) = left.filter(|left| limit.is_first() && !left.is_zero()) else {
-                    let timed_out = |index: usize| NodeError::timeout(self.node_name(index), after);
+                    let timed_out =
+                        |index: usize| NodeError::timeout(index, self.node_name(index), after);
                     let errors = missing.map(timed_out).collect();
                     return Err(self.no_quorum(name.cloned(), Operation::Lock, errors));
                 };
@@ -221,16 +222,12 @@ impl Engine {
 
         if is_connected() {
             // Another caller may have reconnected already.
-            let has_new_connection = |label: &str| {
-                let mut latencies = self.nodes.iter().zip(&self.latencies);
-                let waited = self.clock.now().saturating_since(sent);
-                latencies.any(|(node, latency)| {
-                    latency.has_connected_within(waited) && node.to_string() == label
-                })
-            };
+            let waited = self.clock.now().saturating_since(sent);
             return nodes.iter().any(|node| match node {
                 NodeError::Failed { source, .. } => source.kind() == FaultKind::Disconnected,
-                NodeError::Timeout { node, .. } => has_new_connection(node),
+                NodeError::Timeout { index, .. } => {
+                    self.latencies[*index].has_connected_within(waited)
+                }
                 _ => false,
             });
         }

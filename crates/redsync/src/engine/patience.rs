@@ -143,7 +143,7 @@ impl Engine {
                 Some(Err(fault)) if Cutoff::of(&fault) != Some(Cutoff::DuringWait) => {
                     Err(NodeError::failed(node, fault))
                 }
-                _ => Err(NodeError::timeout(node, now.saturating_since(sent))),
+                _ => Err(NodeError::timeout(index, node, now.saturating_since(sent))),
             }
         }))
     }

@@ -498,7 +498,7 @@ mod tests {
     fn only_a_local_store_s_timeout_suspects_the_disk() {
         for (node, is_local) in [("sqlite:///locks", true), ("redis://a", false)] {
             let message =
-                NodeError::timeout(node.into(), std::time::Duration::from_secs(1)).to_string();
+                NodeError::timeout(0, node.into(), std::time::Duration::from_secs(1)).to_string();
             assert_eq!(message.contains("disk may be busy"), is_local, "{message}");
         }
     }
@@ -536,7 +536,7 @@ mod tests {
             wait: Some(Duration::from_secs(seconds)),
             prolonged_by: None,
         };
-        let late = |node: &str| NodeError::timeout(node.into(), Duration::from_secs(1));
+        let late = |node: &str| NodeError::timeout(0, node.into(), Duration::from_secs(1));
         let nodes = [
             restarted("a", 7),
             late("b"),

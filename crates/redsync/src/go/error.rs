@@ -52,7 +52,7 @@ impl Error {
             // The process has stalled after the last reply, so all grants are too old.
             error::Error::ValidityExhausted { took, .. } => engine
                 .all_nodes()
-                .map(|node| error::NodeError::timeout(engine.node_name(node), took))
+                .map(|node| error::NodeError::timeout(node, engine.node_name(node), took))
                 .collect(),
             other => return Self::Other(other),
         };

@@ -106,7 +106,21 @@ pub(crate) enum Refusal {
     Transient,
     /// The server lacks the command.
     Unsupported,
+    /// The server lacks the commands of a cluster, because it is in none.
+    ClusterDisabled,
     Other,
+}
+
+/// Where on the server an error reply has arisen.
+#[cfg(feature = "redis")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// The command that the client has sent.
+    Command,
+    /// A command in a script, which may have written before.
+    Script,
+    /// A script's first write, for lack of memory. Only before Redis 7.0 is that an error of the script.
+    FirstWrite,
 }
 
 /// Why a request to a node failed. Says whether the node may have applied the request, and keeps
@@ -127,7 +141,7 @@ pub struct NodeFault {
     #[cfg(feature = "redis")]
     is_reply_too_large: bool,
     #[cfg(feature = "redis")]
-    refusal: Option<Refusal>,
+    refusal: Option<(Refusal, Origin)>,
     code: Option<Box<str>>,
     message: Box<Message>,
     source: Option<Arc<dyn Error + Send + Sync>>,
@@ -259,7 +273,7 @@ impl NodeFault {
     }
 
     #[cfg(feature = "redis")]
-    pub(crate) fn with_refusal(self, refusal: Refusal) -> Self {
+    pub(crate) fn with_refusal(self, refusal: (Refusal, Origin)) -> Self {
         Self {
             refusal: Some(refusal),
             ..self
@@ -268,7 +282,7 @@ impl NodeFault {
 
     /// Returns what the server's error meant, if this library has read the reply itself.
     #[cfg(feature = "redis")]
-    pub(crate) const fn refusal(&self) -> Option<Refusal> {
+    pub(crate) const fn refusal(&self) -> Option<(Refusal, Origin)> {
         self.refusal
     }
 

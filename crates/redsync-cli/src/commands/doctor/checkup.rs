@@ -201,6 +201,8 @@ pub(crate) struct Checkup {
     pub(crate) withheld_for: Option<Duration>,
     failover_pause: Option<Duration>,
     shorter_pause: Option<String>,
+    /// True if the restart guard would mend one of its findings.
+    pub(crate) advises_restart_guard: bool,
     /// The worst first.
     findings: Vec<Finding>,
     /// For the text output: version, uptime, and so on.
@@ -237,6 +239,7 @@ impl Checkup {
             withheld_for: examination.withheld_for,
             failover_pause: examination.failover_pause,
             shorter_pause: examination.shorter_pause,
+            advises_restart_guard: examination.advises_restart_guard,
             findings: examination.findings,
             facts: facts.into_iter().flatten().collect(),
             json_facts,
@@ -276,6 +279,7 @@ impl Checkup {
             withheld_for: None,
             failover_pause: None,
             shorter_pause: None,
+            advises_restart_guard: false,
             findings: full.into_iter().chain(shared).collect(),
             facts: facts.into_iter().flatten().collect(),
             json_facts: json!({ "mode": mode, "free_bytes": free }),
@@ -291,6 +295,7 @@ impl Checkup {
             withheld_for: None,
             failover_pause: None,
             shorter_pause: None,
+            advises_restart_guard: false,
             findings: vec![finding],
             facts: Vec::new(),
             json_facts: json!({}),
@@ -316,14 +321,6 @@ impl Checkup {
     /// Returns true if the node grants locks that count, now or once `withheld_for` is over.
     pub(crate) fn keeps_locks(&self) -> bool {
         self.severity() < Some(Severity::Error)
-    }
-
-    /// Returns true if the restart guard would mend one of its findings.
-    pub(crate) fn forgets_locks(&self) -> bool {
-        let forgetting = self.findings.iter().filter(|it| it.kind == "forgets_locks");
-        forgetting
-            .filter_map(|it| it.fix.as_ref())
-            .any(|fix| fix.contains("turn the restart guard on"))
     }
 
     /// Returns the line on what a failover of this node would cost, if it can have one.

@@ -112,7 +112,7 @@ pub(crate) async fn doctor(
     this_machine.extend(suspect_lines);
     this_machine.extend(prefix::mistake(given));
 
-    let advises_guard = nodes.iter().any(Checkup::forgets_locks);
+    let advises_guard = nodes.iter().any(|node| node.advises_restart_guard);
 
     nodes.sort_by_key(|node| Reverse(node.severity()));
     if report.json || !report.quiet || has_warnings {

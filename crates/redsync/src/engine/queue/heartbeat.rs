@@ -272,7 +272,7 @@ impl Request {
                         return self.poll(context);
                     }
                     let node = self.engine.node_name(self.index);
-                    Err(NodeError::timeout(node, self.timeout).explained_by(report))
+                    Err(NodeError::timeout(self.index, node, self.timeout).explained_by(report))
                 }
             },
             Stage::Overdue(rest) => ready!(rest.as_mut().poll(context)),

@@ -236,7 +236,7 @@ impl Waiter {
                 (Some(error), _) => Err(error.clone()),
                 _ if state.is_granted_on(index) => Ok(()),
                 (None, Some(holder)) => Err(NodeError::taken(node(), holder.clone())),
-                (None, None) => Err(NodeError::timeout(node(), waited)),
+                (None, None) => Err(NodeError::timeout(index, node(), waited)),
             };
             nodes.extend(vote.as_ref().err().cloned());
             count.add(vote);

@@ -4,8 +4,7 @@
 
 use std::io;
 
-use crate::node::fault::Refusal;
-use crate::node::fault::is_transient;
+use crate::node::fault::{Origin, Refusal, is_transient};
 use crate::node::redis::config::account::Account;
 use crate::node::redis::wire::{ErrorReply, KEYLESS, RequestError, Value};
 use crate::node::{NodeFault, Remedy};
@@ -444,7 +443,7 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
         _ if is_unknown && detail.to_ascii_uppercase().contains("HELLO") => {
             ("Redis 6 or later is needed".into(), Some(Remedy::Node))
         }
-        _ if detail.contains("cluster support disabled") => (
+        _ if refusal == Refusal::ClusterDisabled => (
             Message::new("this server is not part of a cluster").with_fix("write redis://HOST"),
             Some(Remedy::Node),
         ),
@@ -470,7 +469,7 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
         quoting.push_fix(fix);
     }
     let fault = NodeFault::refused_with(code, &quoting)
-        .with_refusal(refusal)
+        .with_refusal((refusal, find_origin(&detail[..end])))
         .with_acl_command(has_acl_command);
     match remedy {
         Some(remedy) => fault.with_remedy(remedy),
@@ -528,11 +527,37 @@ pub(crate) fn is_denied_without_reason(fault: &NodeFault) -> bool {
     refusal(fault) == Refusal::Denied
 }
 
-/// Returns the class of `fault`. A fault from a program's own client has only its message to go by.
+pub(crate) fn is_cluster_disabled(fault: &NodeFault) -> bool {
+    refusal(fault) == Refusal::ClusterDisabled
+}
+
+pub(crate) fn origin(fault: &NodeFault) -> Origin {
+    class_of(fault).1
+}
+
 fn refusal(fault: &NodeFault) -> Refusal {
-    fault
-        .refusal()
-        .unwrap_or_else(|| classify(fault.code().unwrap_or_default(), &fault.to_string()))
+    class_of(fault).0
+}
+
+/// Returns the class of `fault`. A fault from a program's own client has only its message to go by.
+fn class_of(fault: &NodeFault) -> (Refusal, Origin) {
+    fault.refusal().unwrap_or_else(|| {
+        let detail = fault.to_string();
+        (
+            classify(fault.code().unwrap_or_default(), &detail),
+            find_origin(&detail),
+        )
+    })
+}
+
+fn find_origin(detail: &str) -> Origin {
+    if detail.contains("-OOM ") {
+        Origin::FirstWrite
+    } else if detail.contains("script") {
+        Origin::Script
+    } else {
+        Origin::Command
+    }
 }
 
 fn classify(code: &str, detail: &str) -> Refusal {
@@ -549,6 +574,8 @@ fn classify(code: &str, detail: &str) -> Refusal {
         }
     } else if is_unavailable(code, detail) {
         Refusal::Transient
+    } else if detail.contains("cluster support disabled") {
+        Refusal::ClusterDisabled
     } else if code == KEYLESS || says_unsupported(&format!("{code} {detail}")) {
         Refusal::Unsupported
     } else {
@@ -622,6 +649,19 @@ mod tests {
                 );
             }
             assert_eq!(refusal(&NodeFault::refused(code, detail)), class);
+        }
+    }
+
+    #[test]
+    fn the_origin_of_an_error_does_not_depend_on_its_wording_here() {
+        let account = Account::new(Some("scripts"), Some("script"), None);
+        for (code, detail, expected) in [
+            ("NOPERM", "no permissions to access a key", Origin::Command),
+            ("NOPERM", "ACL failure in script: a key", Origin::Script),
+            ("ERR", "@user_script: 9: -OOM command", Origin::FirstWrite),
+        ] {
+            assert_eq!(origin(&refused(code, detail, &account)), expected);
+            assert_eq!(origin(&NodeFault::refused(code, detail)), expected);
         }
     }
 

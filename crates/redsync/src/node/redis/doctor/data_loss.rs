@@ -107,6 +107,11 @@ pub(super) fn unguarded_restart(route: &Route, info: &str, fsync: &str) -> Optio
     })
 }
 
+/// Without an uptime, the restart guard would refuse every lock on a server that cannot fail over.
+pub(super) fn supports_restart_guard(info: &str) -> bool {
+    info::parse_uptime(info).is_some()
+}
+
 /// Finds what a restart makes the server forget. `fsync` is empty if it is unknown.
 fn persistence_risk(info: &str, fsync: &str) -> Option<Finding> {
     let (severity, message, on_server) = match (info::field(info, "aof_enabled"), fsync) {
@@ -131,10 +136,10 @@ fn persistence_risk(info: &str, fsync: &str) -> Option<Finding> {
         ),
     };
 
-    // Without an uptime, the guard would refuse every lock.
-    let on_client = match info::parse_uptime(info) {
-        Some(_) => "turn the restart guard on",
-        None => "use fencing tokens, as the restart guard cannot work here",
+    let on_client = if supports_restart_guard(info) {
+        "turn the restart guard on"
+    } else {
+        "use fencing tokens, as the restart guard cannot work here"
     };
     let fix = match on_server {
         Some(on_server) => format!("{on_client}; or {on_server}"),

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use super::confirmations::{check_replicas, check_shards};
 use super::data_loss::{
-    finding, hidden_replicas, lock_loss_risks, unguarded_failover, unguarded_restart,
+    finding, hidden_replicas, lock_loss_risks, supports_restart_guard, unguarded_failover,
+    unguarded_restart,
 };
 use super::failover_time::{failover_pause, longest_cut_off, slow_failover, unbacked_cut_off};
 use super::finding::{Finding, Severity};
@@ -66,6 +67,9 @@ pub struct Examination {
     /// Notes that `redsync doctor` shows only with `--verbose`.
     #[doc(hidden)]
     pub details: Vec<Finding>,
+    /// True if a fix says to turn the restart guard on. `redsync doctor` then says how.
+    #[doc(hidden)]
+    pub advises_restart_guard: bool,
 }
 
 /// Implements [`RedisNode::examine`](crate::redis::RedisNode::examine).
@@ -101,6 +105,7 @@ pub(crate) async fn examine(
     let mut findings = Vec::new();
     let mut withheld_for = None;
     let mut node_timeout = None;
+    let mut advises_restart_guard = false;
     if let Some(wrong) = wrong_role(route, &name, &info).await? {
         // The operator has to name another server, so other findings do not matter.
         findings.push(wrong);
@@ -140,7 +145,10 @@ pub(crate) async fn examine(
         }
 
         if !restart_guard {
-            findings.extend(unguarded_restart(route, &info, &fsync));
+            let risk = unguarded_restart(route, &info, &fsync);
+            advises_restart_guard =
+                risk.is_some() && (route.may_fail_over() || supports_restart_guard(&info));
+            findings.extend(risk);
         } else if let Some(withheld) = withheld(uptime.unwrap_or(Uptime::Unknown), max_expiry) {
             withheld_for = withheld.wait;
             // If the server refuses the marker script, an earlier finding explains the unknown
@@ -175,6 +183,7 @@ pub(crate) async fn examine(
         failover_pause: pause.as_ref().map(|(pause, _)| *pause),
         shorter_pause: pause.and_then(|(_, advice)| advice),
         details,
+        advises_restart_guard,
         server: Product::from_info(&info).with_version(&info),
         run_id: info::field(&info, "run_id")
             .filter(|id| info::is_identity(id))

@@ -5,8 +5,10 @@
 //! wrong key.
 
 use super::permissions::with_missing_permissions;
+use crate::node::fault::Origin;
 use crate::node::redis::connection::open::Preloaded;
 use crate::node::redis::dialect::client::Reply;
+use crate::node::redis::dialect::faults::origin;
 use crate::node::redis::dialect::keys::Key;
 use crate::node::redis::dialect::scripts::Script;
 use crate::node::redis::route::Route;
@@ -72,14 +74,12 @@ fn may_follow_a_write(route: &Route, fault: &NodeFault) -> bool {
             "ASK" | "BUSY" | "CLUSTERDOWN" | "CROSSSLOT" | "FENCE" | "LOADING" | "MASTERDOWN"
             | "MISCONF" | "MOVED" | "NOAUTH" | "NOREPLICAS" | "READONLY" | "TRYAGAIN" | "WRONGTYPE",
         ) => false,
-        // The denial of a command in a script names the script.
-        Some("NOPERM") => fault.to_string().contains("script"),
+        Some("NOPERM") => origin(fault) != Origin::Command,
         // Redis lets a script finish once it has written.
         Some("OOM") => route
             .known_info()
             .is_some_and(|known| !known.product.has_code_of_redis()),
-        // Before Redis 7.0, that refusal is a part of the script's error.
-        Some(_) => !fault.to_string().contains("-OOM "),
+        Some(_) => origin(fault) != Origin::FirstWrite,
     }
 }
 

@@ -30,7 +30,7 @@ use crate::node::redis::connection::membership::Membership;
 use crate::node::redis::connection::predecessor::Predecessors;
 use crate::node::redis::connection::reconnecting::ReconnectingConnection;
 use crate::node::redis::dialect::client::{Command, Effect, Reply};
-use crate::node::redis::dialect::faults::is_command_refusal;
+use crate::node::redis::dialect::faults::{is_cluster_disabled, is_command_refusal};
 use crate::node::redis::dialect::pushes::Pushes;
 use crate::node::redis::dialect::slots::{
     HostAndPort, Redirected, SLOTS, SlotMap, has_moved, redirection, slot_of, slots_command,
@@ -672,10 +672,7 @@ fn parse_redirect<'a>(reply: &'a Value, from: &HostAndPort) -> Option<(&'a str, 
 fn no_slots(answers: Replies) -> NodeFault {
     if let Some(fault) = most_useful_fault(answers) {
         // Some providers call a database clustered although it has no cluster API.
-        let has_advice = fault
-            .message()
-            .fix()
-            .is_some_and(|fix| fix.contains("redis://"));
+        let has_advice = is_cluster_disabled(&fault);
         if fault.code() == Some("ERR") && is_command_refusal(&fault) && !has_advice {
             return fault
                 .with_fix("if it refuses CLUSTER SLOTS, write redis://HOST or rediss://HOST");

@@ -229,6 +229,8 @@ impl Drop for ReplaceOnDrop {
     }
 }
 
+/// Any refusal to write counts, because a new connection asks the sentinels or DNS for the primary, and
+/// has a backoff. `from_fn` has neither, and counts only `READONLY`.
 fn is_demotion(error: &ErrorReply) -> bool {
     DEMOTED.contains(&error.code())
         // Before Redis 7.0, the error of a command in a script is a part of the script's error.

@@ -290,6 +290,9 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Drop for ProbeOnDrop<'_,
     }
 }
 
+/// Only a replica's refusal counts, unlike on the node's own connections. A server that is loading or
+/// lacks replicas would make the client take ten connections a second from the program's pool.
+///
 /// Before Redis 7.0, the error of a command in a script is a part of the script's error.
 fn is_demotion(code: &str, details: Option<&str>) -> bool {
     code == "READONLY" || details.is_some_and(|details| details.contains("-READONLY "))
