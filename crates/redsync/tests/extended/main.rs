@@ -12,6 +12,7 @@ mod connection {
     mod secrets;
     mod slow_networks;
     mod slow_servers;
+    mod timing_rules;
     mod upgrades;
 }
 

@@ -231,6 +231,19 @@ async fn a_call_without_a_limit_fails_after_one_expiry_if_a_late_node_hangs() {
     assert!((secs(8)..ms(8_500)).contains(&began.elapsed()));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_call_waits_for_a_late_node_if_a_failing_one_leaves_no_other_majority() {
+    let (locks, nodes) = client(3);
+    nodes[0].hangs(Kind::ALL);
+    slow_down(&nodes[1..2], ms(600));
+    let _first = locks.mutex("first").lock().await.unwrap();
+    let began = Instant::now();
+
+    let _guard = locks.mutex("name").lock().await.unwrap();
+
+    assert_eq!(began.elapsed(), ms(600));
+}
+
 fn client(count: usize) -> (Redsync, Vec<Scripted>) {
     let calendar = Calendar::new();
     let nodes = calendar.nodes(count);

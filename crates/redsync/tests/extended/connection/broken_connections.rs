@@ -331,38 +331,6 @@ async fn a_thousand_callers(redsync: &Redsync) {
     }
 }
 
-/// On a busy machine, the client may take a late answer for a broken connection, and replace it.
-#[track_caller]
-fn assert_one_or_few(connections: usize) {
-    assert!((1..=5).contains(&connections), "{connections} connections");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_callers_share_a_new_connection_after_a_reset() {
-    let route = Route::open().await;
-    let before = route.proxy.connections();
-    route.proxy.reset();
-
-    a_thousand_callers(&route.redsync).await;
-    // The request may wait behind a thousand releases.
-    try_patiently(&route.redsync)
-        .await
-        .1
-        .expect("the client has a new connection");
-
-    assert_one_or_few(route.proxy.connections() - before);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_callers_share_the_first_connection() {
-    let route = Route::open().await;
-    let before = route.proxy.connections();
-
-    a_thousand_callers(&crate::support::client_for([route.proxy.url()])).await;
-
-    assert_one_or_few(route.proxy.connections() - before);
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_thousand_callers_make_one_connection_each_half_second_to_a_silent_server() {
     let route = Route::open().await;

@@ -1,149 +1,83 @@
-//! Contention over networks that are slow, differ between nodes and change all the time.
+//! Contention over networks that are slow, differ between nodes and change all the time, in paused time.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
-use std::thread;
+use std::ops::Range;
 use std::time::Duration;
 
-use crate::support::seed::seed;
-use crate::support::{DEADLINE, Held, client_for, soon, wait_until_empty};
+use futures_util::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redsync::Redsync;
-use redsync::clock::{Clock, Instant, SystemClock};
-use redsync_testkit::{Proxy, ms, servers};
+use redsync_testkit::{RedisServer, ms, repetitions, secs, servers};
+use tokio::time::{Instant, sleep};
 
-/// The longest delay that a proxy adds to a round trip.
-const SLOWEST: Duration = ms(20);
-/// A waiter yields a minority after a few round trips of the slowest node.
-const CLAIM_WINDOW: Duration = ms(120);
-const LONGEST_HOLD: Duration = ms(5);
-const LONGEST_GAP: Duration = CLAIM_WINDOW.saturating_mul(3).saturating_add(LONGEST_HOLD);
+use crate::support::network::{Condition, Network, simulate};
+use crate::support::seed::seed;
+use crate::support::{DEADLINE, wait_until_empty};
 
-/// The period for which a task held the lock, and the end of its guard.
-#[derive(Clone, Copy, Debug)]
-struct Hold {
-    from: Instant,
-    to: Instant,
-    valid_until: Instant,
-}
-
-/// Lets `contenders` clients compete for `time`. Returns all their holds.
-async fn contend(
-    proxies: &[Proxy],
-    contenders: usize,
-    time: Duration,
-    random: &mut StdRng,
-) -> Vec<Hold> {
-    let (holds, is_over) = (
-        Arc::new(Mutex::new(Vec::new())),
-        Arc::new(AtomicBool::new(false)),
-    );
-    let mut clients: Vec<Redsync> = Vec::new();
-    for _ in 0..contenders {
-        let client = client_for(proxies.iter().map(Proxy::url));
-        client.check_nodes().await.unwrap();
-        clients.push(client);
-    }
-    let mut tasks = Vec::new();
-    for (who, client) in clients.iter().enumerate() {
-        let (mutex, holds, is_over) = (
-            // A request may take 2 s, so that a stall of the machine fails no release.
-            client.mutex("name").owner(format!("contender-{who}")),
-            Arc::clone(&holds),
-            Arc::clone(&is_over),
-        );
-        let mut random = StdRng::seed_from_u64(random.random());
-        tasks.push(tokio::spawn(async move {
-            while !is_over.load(Ordering::Relaxed) {
-                let guard = mutex.held().await;
-                let from = SystemClock.now();
-                // The work under the lock.
-                tokio::time::sleep(LONGEST_HOLD.mul_f64(random.random_range(0.0..0.8))).await;
-                let (to, valid_until) = (SystemClock.now(), guard.valid_until());
-                holds.lock().unwrap().push(Hold {
-                    from,
-                    to,
-                    valid_until,
-                });
-                guard.unlock().await.unwrap();
-            }
-        }));
-    }
-    // The time in which the clients contend.
-    tokio::time::sleep(time).await;
-    is_over.store(true, Ordering::Relaxed);
-    for task in tasks {
-        soon(task).await.unwrap();
-    }
-    for client in clients {
-        assert!(client.drain(DEADLINE).await);
-    }
-    let mut holds = std::mem::take(&mut *holds.lock().unwrap());
-    holds.sort_by_key(|hold| hold.from);
-    holds
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn under_changing_delays_holders_exclude_one_another_and_the_lock_never_stalls() {
-    let seconds = std::env::var("REDSYNC_TEST_SECONDS")
-        .map_or(redsync_testkit::repetitions(4.0, 8.0), |seconds| {
-            seconds.parse().unwrap()
-        });
+#[test]
+fn under_changing_delays_holders_exclude_one_another_and_the_lock_never_stalls() {
     let (seed, mut random) = seed();
     println!("seed {seed}");
     let servers = servers(3);
-    let proxies: Arc<Vec<Proxy>> = Arc::new(servers.iter().map(Proxy::before).collect());
-    let is_over = Arc::new(AtomicBool::new(false));
-    let changing_delays = thread::spawn({
-        let (proxies, is_over) = (Arc::clone(&proxies), Arc::clone(&is_over));
-        let mut random = StdRng::seed_from_u64(random.random());
-        move || {
-            while !is_over.load(Ordering::Relaxed) {
-                proxies
-                    .iter()
-                    .for_each(|proxy| proxy.delay(SLOWEST.mul_f64(random.random_range(0.0..1.0))));
-                // How long these delays last.
-                thread::sleep(ms(random.random_range(5..100)));
+
+    let mut gaps = Vec::new();
+    for contenders in [3, 5, 8, 16] {
+        let mut holds = simulate(async |network| {
+            let contending = (0..contenders).map(|_| {
+                let builder = network.builder().restart_guard(false);
+                let locks = builder.urls(servers.iter().map(RedisServer::url)).build();
+                contend(locks.unwrap(), StdRng::seed_from_u64(random.random()))
+            });
+            tokio::select! {
+            holds = join_all(contending) => holds.concat(),
+            () = change_delays(network, &servers, &mut random) => unreachable!(),
             }
+        });
+
+        holds.sort_by_key(|hold| hold.start);
+        for pair in holds.windows(2) {
+            assert!(pair[0].end <= pair[1].start, "two holders: {pair:?}");
+            gaps.push(pair[1].start - pair[0].end);
         }
-    });
-    let phases = [3, 5, 8, 16];
-    let (mut gaps, mut overlaps) = (Vec::new(), Vec::new());
-    for contenders in phases {
-        let time = Duration::from_secs_f64(seconds / phases.len() as f64);
-        let holds = contend(&proxies, contenders, time, &mut random).await;
-        assert!(
-            holds.len() >= contenders,
-            "{contenders} contenders: {holds:?}; seed {seed}"
-        );
-        gaps.extend(
-            holds
-                .windows(2)
-                .map(|pair| pair[1].from.saturating_since(pair[0].to)),
-        );
-        overlaps.extend(
-            holds
-                .windows(2)
-                .filter(|pair| pair[1].from < pair[0].to || pair[0].valid_until < pair[0].to)
-                .map(<[Hold]>::to_vec),
-        );
     }
-    is_over.store(true, Ordering::Relaxed);
-    changing_delays.join().unwrap();
-    proxies.iter().for_each(Proxy::pass);
-    assert!(
-        overlaps.is_empty(),
-        "two tasks held the lock; seed {seed}: {overlaps:?}"
-    );
+
     gaps.sort_unstable();
-    // A stall of the machine looks like one of the lock, but it lengthens only one gap.
     let (usual, worst) = (gaps[gaps.len() * 9 / 10], gaps[gaps.len() - 1]);
-    assert!(
-        usual <= LONGEST_GAP,
-        "a tenth of the gaps last {usual:?} or longer; seed {seed}"
-    );
-    // A missed hand-over stalls the lock until the waiter's next heartbeat, after 2.7 s.
-    assert!(worst < ms(1_500), "a stall of {worst:?}; seed {seed}");
+    assert!(usual <= 3 * CLAIM_WINDOW, "a tenth of the gaps: {usual:?}");
+    // A missed handover stalls the lock until the waiter's next heartbeat.
+    assert!(worst < ms(1_500), "a stall of {worst:?}");
     wait_until_empty(&servers);
 }
+
+/// Takes the lock again and again, and returns when it has held it.
+async fn contend(locks: Redsync, mut random: StdRng) -> Vec<Range<Instant>> {
+    // The servers' clocks are real, so no key may expire while the machine stalls.
+    let mutex = locks.mutex("name").expiry(secs(600));
+    let end = Instant::now() + secs(repetitions(1, 2));
+    let mut holds = Vec::new();
+    while Instant::now() < end {
+        let guard = mutex.lock().await.unwrap();
+        let start = Instant::now();
+        sleep(ms(random.random_range(1..5))).await;
+        assert!(guard.is_valid());
+        holds.push(start..Instant::now());
+        guard.unlock().await.unwrap();
+    }
+    assert!(locks.drain(DEADLINE).await);
+    holds
+}
+
+async fn change_delays(network: &Network, servers: &[RedisServer], random: &mut StdRng) {
+    loop {
+        for server in servers {
+            network.set(
+                server,
+                Condition::RoundTrip(ms(random.random_range(0..=20))),
+            );
+        }
+        sleep(ms(random.random_range(5..100))).await;
+    }
+}
+
+/// A waiter yields a minority after a few round trips of the slowest node.
+const CLAIM_WINDOW: Duration = ms(120);

@@ -7,6 +7,7 @@ use redsync::{Guard, Redsync};
 use redsync_testkit::{Proxy, RedisServer, ms, secs, servers, wait_until};
 use tokio::time::sleep;
 
+use crate::support::network::{Condition, Network, simulate};
 use crate::support::{DEADLINE, cluster, default_client, soon};
 
 #[derive(Clone, Copy, Debug)]
@@ -16,6 +17,28 @@ enum Kind {
     StableAddress,
     Sentinel,
     Cluster,
+}
+
+impl Kind {
+    /// Returns the servers, of which the first keeps locks, and the URLs.
+    fn start(self) -> (Vec<RedisServer>, Vec<String>) {
+        let mut servers = match self {
+            Self::Three => servers(3),
+            Self::Cluster => vec![cluster()],
+            _ => servers(1),
+        };
+        let urls = match self {
+            Self::One | Self::Three => servers.iter().map(RedisServer::url).collect(),
+            Self::StableAddress => vec![servers[0].url() + "?failover=on"],
+            Self::Sentinel => {
+                let sentinel = RedisServer::builder().sentinel_of("127.0.0.1", servers[0].port());
+                servers.push(sentinel.start());
+                vec![format!("redis+sentinel://{}/main", servers[1].address())]
+            }
+            Self::Cluster => vec![format!("redis+cluster://{}", servers[0].address())],
+        };
+        (servers, urls)
+    }
 }
 
 /// Where a server may fail over, a renewal takes two round trips.
@@ -29,33 +52,33 @@ fn slow_servers_cost_no_lock_and_few_requests_or_connections() {
         (Kind::Sentinel, ms(600)),
         (Kind::Cluster, ms(900)),
     ];
-    std::thread::scope(|scope| {
-        for (kind, round_trip) in table {
-            scope.spawn(move || hold_and_wait(kind, round_trip));
-        }
-    });
+    for (kind, round_trip) in table {
+        let (servers, urls) = kind.start();
+        simulate(async |network| hold_and_wait(network, &servers, &urls, round_trip).await);
+    }
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn hold_and_wait(kind: Kind, round_trip: Duration) {
-    let deployment = Deployment::start(kind).await;
-    let locks = &deployment.locks;
+async fn hold_and_wait(
+    network: &Network,
+    servers: &[RedisServer],
+    urls: &[String],
+    round_trip: Duration,
+) {
+    // If the server may fail over, the first client writes the marker.
+    network.client(&urls[0]).inspect("name").await.unwrap();
+    if !servers[0].keys().is_empty() {
+        servers[0].age_markers();
+    }
+    let locks = network.builder().urls(urls).build().unwrap();
     let lock = |name: usize| locks.mutex(name.to_string()).lock();
     let held = join_all((0..HOLDERS).map(lock)).await;
     let mut guards: Vec<_> = held.into_iter().map(Result::unwrap).collect();
     let waiter = tokio::spawn(lock(HOLDERS - 1));
-    let load = || {
-        let connections = deployment.proxies.iter().map(Proxy::connections).max();
-        (
-            deployment.servers[0].command_count("pexpire"),
-            connections.unwrap(),
-        )
-    };
+    let load = || (servers[0].command_count("pexpire"), network.dials());
 
-    for proxy in &deployment.proxies {
-        proxy.delay(round_trip);
+    for server in servers {
+        network.set(server, Condition::RoundTrip(round_trip));
     }
-    // The subject is what happens over whole expiries.
     sleep(EXPIRY).await;
     let before = load();
     sleep(EXPIRY).await;
@@ -64,25 +87,25 @@ async fn hold_and_wait(kind: Kind, round_trip: Duration) {
     guards.push(lock(HOLDERS).await.unwrap());
     guards.push(waiter.await.unwrap().unwrap());
 
-    let row = format!("{kind:?} at {round_trip:?}: {before:?}, then {after:?}");
+    let row = format!("{urls:?} at {round_trip:?}: {before:?}, then {after:?}");
     assert!(guards.iter().all(Guard::is_valid), "{row}");
     assert!(after.0 - before.0 <= 3 * 3 * HOLDERS as u64, "{row}");
-    assert!(after.1 - before.1 <= 2, "{row}");
+    assert!(after.1 - before.1 <= 2 * servers.len(), "{row}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_survives_a_dead_connection_to_a_server_that_has_proved_slow() {
     let Deployment {
         locks,
-        proxies,
-        servers: _servers,
-    } = Deployment::start(Kind::One).await;
+        proxy,
+        server: _server,
+    } = Deployment::start();
     let guard = locks.mutex("name").lock().await.unwrap();
-    proxies[0].delay(ms(600));
+    proxy.delay(ms(600));
     await_renewal(&guard);
 
-    proxies[0].pass();
-    proxies[0].half_open();
+    proxy.pass();
+    proxy.half_open();
 
     await_renewal(&guard);
     await_renewal(&guard);
@@ -90,7 +113,7 @@ async fn a_holder_survives_a_dead_connection_to_a_server_that_has_proved_slow() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renewal_on_the_client_s_own_connection_may_take_nearly_half_of_the_expiry() {
-    let deployment = Deployment::start(Kind::One).await;
+    let deployment = Deployment::start();
     let guard = deployment
         .locks
         .mutex("name")
@@ -100,7 +123,7 @@ async fn a_renewal_on_the_client_s_own_connection_may_take_nearly_half_of_the_ex
         .unwrap();
     let before = guard.valid_until();
 
-    deployment.proxies[0].delay(secs(5));
+    deployment.proxy.delay(secs(5));
 
     wait_until("a renewal counts", 2 * DEADLINE, || {
         guard.valid_until() > before
@@ -111,23 +134,22 @@ async fn a_renewal_on_the_client_s_own_connection_may_take_nearly_half_of_the_ex
 async fn an_overdue_renewal_sends_no_script_after_the_caller_has_changed_the_expiry() {
     let Deployment {
         locks,
-        proxies,
-        servers,
-    } = Deployment::start(Kind::One).await;
+        proxy,
+        server,
+    } = Deployment::start();
     let guard = locks.mutex("name").lock().await.unwrap();
     await_renewal(&guard);
-    let server = &servers[0];
     // The first connection holds the renewal back until the caller has used a second one.
-    proxies[0].hold();
-    proxies[0].delay_new(ms(0));
+    proxy.hold();
+    proxy.delay_new(ms(0));
     await_renewal(&guard);
     guard.extend_by(secs(60)).await.unwrap();
     server.command(&["SCRIPT", "FLUSH"]);
 
-    proxies[0].pass();
+    proxy.pass();
 
     wait_until("the first connection ends", DEADLINE, || {
-        proxies[0].open_connections() == 1
+        proxy.open_connections() == 1
     });
     assert!(server.pttl("name") > 8_000);
 }
@@ -136,24 +158,24 @@ async fn an_overdue_renewal_sends_no_script_after_the_caller_has_changed_the_exp
 async fn a_silent_connection_is_not_taken_back_once_another_has_opened() {
     let Deployment {
         locks,
-        proxies,
-        servers,
-    } = Deployment::start(Kind::One).await;
+        proxy,
+        server,
+    } = Deployment::start();
     let warm = locks.mutex("warm").expiry(secs(600)).timeout_factor(0.25);
     let _warm = warm.lock().await.unwrap();
     let successor = RedisServer::start();
-    let sets = servers[0].command_count("set");
-    proxies[0].hold();
-    proxies[0].lead_to(&successor);
-    proxies[0].delay_new(ms(0));
+    let sets = server.command_count("set");
+    proxy.hold();
+    proxy.lead_to(&successor);
+    proxy.delay_new(ms(0));
     let _first = locks.mutex("first").lock().await.unwrap();
 
-    proxies[0].pass();
+    proxy.pass();
     wait_until("the former server answers", DEADLINE, || {
-        servers[0].command_count("set") > sets
+        server.command_count("set") > sets
     });
     wait_until("one connection ends", DEADLINE, || {
-        proxies[0].open_connections() == 1
+        proxy.open_connections() == 1
     });
 
     let _second = locks.mutex("second").lock().await.unwrap();
@@ -190,17 +212,17 @@ async fn a_node_that_was_still_connecting_at_a_timeout_does_not_vote_twice() {
 async fn a_server_that_holds_writes_back_collects_few_silent_connections() {
     let Deployment {
         locks,
-        proxies,
-        servers,
-    } = Deployment::start(Kind::One).await;
-    servers[0].command(&["CLIENT", "PAUSE", "600000", "WRITE"]);
+        proxy,
+        server,
+    } = Deployment::start();
+    server.command(&["CLIENT", "PAUSE", "600000", "WRITE"]);
 
-    while proxies[0].connections() < 12 {
+    while proxy.connections() < 12 {
         locks.mutex("name").try_lock().await.unwrap_err();
     }
 
     // Requests that still await their replies keep their own connections open.
-    let open = proxies[0].open_connections();
+    let open = proxy.open_connections();
     assert!(open <= 9, "{open} connections");
 }
 
@@ -211,50 +233,21 @@ fn await_renewal(guard: &Guard) {
     });
 }
 
-/// Servers, each behind a proxy, and a client with the default timeouts.
+/// A server behind a proxy, and a client with the default timeouts.
 struct Deployment {
     locks: Redsync,
-    proxies: Vec<Proxy>,
-    servers: Vec<RedisServer>,
+    proxy: Proxy,
+    server: RedisServer,
 }
 
 impl Deployment {
-    async fn start(kind: Kind) -> Self {
-        let mut servers = match kind {
-            Kind::Three => servers(3),
-            Kind::Cluster => vec![cluster()],
-            _ => servers(1),
-        };
-        let mut proxies: Vec<_> = servers.iter().map(Proxy::before).collect();
-        let port = proxies[0].port();
-        let urls = match kind {
-            Kind::One | Kind::Three => proxies.iter().map(Proxy::url).collect(),
-            Kind::StableAddress => vec![format!("{}?failover=on", proxies[0].url())],
-            Kind::Sentinel => {
-                servers.push(
-                    RedisServer::builder()
-                        .sentinel_of("127.0.0.1", port)
-                        .start(),
-                );
-                proxies.push(Proxy::before(&servers[1]));
-                vec![format!("redis+sentinel://{}/main", proxies[1].address())]
-            }
-            Kind::Cluster => {
-                servers[0].command(&["CONFIG", "SET", "cluster-announce-port", &port.to_string()]);
-                vec![format!("redis+cluster://{}", proxies[0].address())]
-            }
-        };
-
-        if !matches!(kind, Kind::One | Kind::Three) {
-            // The first client writes the marker.
-            let first = default_client(urls.clone());
-            soon(async { while first.inspect("name").await.is_err() {} }).await;
-            servers[0].age_markers();
-        }
+    fn start() -> Self {
+        let server = RedisServer::start();
+        let proxy = Proxy::before(&server);
         Self {
-            locks: default_client(urls),
-            proxies,
-            servers,
+            locks: default_client(proxy.url()),
+            proxy,
+            server,
         }
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use redis::aio::ConnectionManagerConfig;
 use redsync::redis::{RedisNode, RedisRs, RedisRsPushes};
 use redsync::{Guard, Redsync};
-use redsync_testkit::{Front, Proxy, Quirk, RedisServer, Stopwatch, ms, secs, wait_until};
-use tokio::time::{sleep, timeout};
+use redsync_testkit::{Front, Proxy, Quirk, RedisServer, ms, secs, wait_until};
+use tokio::time::timeout;
 
 use crate::support::{DEADLINE, Held, client_for, patient_builder, soon};
 
@@ -120,40 +120,6 @@ async fn a_grant_on_a_replaced_connection_does_not_count_after_a_loss_of_data() 
     proxy.pass();
 
     assert!(!matches!(delayed.await, Ok(Some(_))));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_waiter_trusts_a_promoted_server_after_one_expiry() {
-    for (query, is_read_only) in [
-        ("", "yes"),
-        ("?failover=off", "yes"),
-        ("?failover=off", "no"),
-    ] {
-        let (server, primary) = (RedisServer::start(), RedisServer::start());
-        let replica = RedisServer::builder().config("replica-read-only", is_read_only);
-        let replica = replica.replica_of(&primary).start();
-        let proxy = Proxy::before(&server);
-        let _holder = hold(&client_for([server.url()]), "name").await;
-        let locks = patient_builder()
-            .urls([proxy.url() + query])
-            .build()
-            .unwrap();
-        let waiter = tokio::spawn(locks.mutex("name").expiry(secs(4)).lock());
-        wait_until("it waits", DEADLINE, || server.waiting("name") == 1);
-        proxy.lead_to(&replica);
-        proxy.reset();
-        // After a few refusals, the client keeps its connection to the replica for a while.
-        for _ in 0..4 {
-            _ = locks.mutex("other").try_lock().await;
-            sleep(ms(100)).await;
-        }
-
-        let promotion = Stopwatch::start();
-        replica.command(&["REPLICAOF", "NO", "ONE"]);
-
-        let _guard = timeout(TWO_LOOKS, waiter).await.unwrap().unwrap().unwrap();
-        assert!(promotion.elapsed() >= secs(4), "{query}");
-    }
 }
 
 async fn hold(locks: &Redsync, name: &str) -> Guard {
