@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use redsync::node::Node;
 use redsync::redis::RedisNode;
 use redsync_testkit::{RedisServer, ms, secs};
-use tokio::time::{advance, sleep};
+use tokio::time::{advance, sleep, timeout};
 
 use crate::support::network::{Condition, simulate};
 
@@ -56,5 +56,24 @@ fn a_call_ends_although_the_process_stalls_during_each_dial() {
         }
 
         assert!(call.is_finished());
+    });
+}
+
+#[test]
+fn a_program_that_computes_between_its_calls_keeps_the_dial_that_has_begun() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        network.set(&server, Condition::RoundTrip(ms(100)));
+        let node = RedisNode::open(&server.url()).unwrap();
+        timeout(ms(150), node.connecting(None).unwrap())
+            .await
+            .unwrap_err();
+
+        advance(secs(4)).now_or_never();
+
+        timeout(ms(150), node.connecting(None).unwrap())
+            .await
+            .unwrap()
+            .unwrap();
     });
 }

@@ -77,11 +77,16 @@ pub(crate) struct Shared {
 struct Attempt {
     /// Closed when the task has finished.
     done: watch::Receiver<()>,
+    has_begun: Arc<AtomicBool>,
     runtime: runtime::Id,
     task: AbortHandle,
 }
 
 impl Task for Attempt {
+    fn has_begun(&self) -> bool {
+        self.has_begun.load(Ordering::Relaxed)
+    }
+
     fn is_running(&self) -> bool {
         self.done.has_changed().is_ok()
     }
@@ -307,13 +312,15 @@ impl Shared {
         }
 
         let (finished, done) = watch::channel(());
-        let connecting = Arc::clone(self).connect(finished);
+        let has_begun = Arc::default();
+        let connecting = Arc::clone(self).connect(Arc::clone(&has_begun), finished);
         let task = cold::spawn(LatencyEstimate::scope(
             LatencyEstimate::current(),
             connecting,
         ));
         Attempt {
             done,
+            has_begun,
             runtime,
             task: task.abort_handle(),
         }
@@ -321,7 +328,8 @@ impl Shared {
 
     /// Connects, and stores the outcome in the state. Dropping `finished` wakes the waiting
     /// callers.
-    async fn connect(self: Arc<Self>, finished: watch::Sender<()>) {
+    async fn connect(self: Arc<Self>, has_begun: Arc<AtomicBool>, finished: watch::Sender<()>) {
+        has_begun.store(true, Ordering::Relaxed);
         let began = Instant::now();
         let connected = self.dialler.connect().await;
         if connected.is_ok() {

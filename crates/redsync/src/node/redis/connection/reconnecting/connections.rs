@@ -68,6 +68,9 @@ pub(super) enum Next<'a, C, A> {
 
 /// The task of an attempt, as one caller sees it.
 pub(super) trait Task {
+    /// False while it waits for its first poll, as it does in the queue of a busy worker.
+    fn has_begun(&self) -> bool;
+
     /// False if its runtime has dropped it.
     fn is_running(&self) -> bool;
 
@@ -126,8 +129,8 @@ impl<C, A> Connections<C, A> {
 
     /// Decides for a caller that needs a connection. It `has_tried` once it has begun an attempt.
     ///
-    /// An attempt that is older than `limit` may be stalled, so the caller replaces it. In its own runtime
-    /// it does so only once, and then waits for that attempt's timeout.
+    /// An attempt that is older than `limit` may be stalled, so the caller replaces it. In the caller's own
+    /// runtime, one that has begun ends by its timeout, and the caller replaces another only once.
     pub(super) fn next(&self, has_tried: bool, limit: Duration, now: Instant) -> Next<'_, C, A>
     where
         A: Task,
@@ -145,7 +148,8 @@ impl<C, A> Connections<C, A> {
                 ..
             } => {
                 let may_replace = !has_tried || !attempt.is_in_this_runtime();
-                let is_stalled = now - *since >= limit;
+                let ends_by_itself = attempt.is_in_this_runtime() && attempt.has_begun();
+                let is_stalled = now - *since >= limit && !ends_by_itself;
                 match (attempt.is_running(), may_replace) {
                     (true, true) if is_stalled => Next::Begin,
                     (true, _) => Next::Join(attempt, failed.as_ref()),
@@ -384,20 +388,11 @@ mod tests {
 
     #[test]
     fn a_caller_replaces_an_attempt_in_its_own_runtime_only_once() {
-        impl Task for &str {
-            fn is_running(&self) -> bool {
-                self.starts_with("runs")
-            }
-
-            fn is_in_this_runtime(&self) -> bool {
-                self.ends_with(" here")
-            }
-        }
-
         // The steps of a caller before and after it has tried. The limit is 3 s.
         for (task, seconds, expected) in [
-            ("runs here", 2, ["join", "join"]),
-            ("runs here", 3, ["begin", "join"]),
+            ("runs here", 3, ["join", "join"]),
+            ("queued here", 2, ["join", "join"]),
+            ("queued here", 3, ["begin", "join"]),
             ("runs elsewhere", 2, ["join", "join"]),
             ("runs elsewhere", 3, ["begin", "begin"]),
             ("dropped here", 0, ["begin", "cancel"]),
@@ -418,6 +413,20 @@ mod tests {
             });
 
             assert_eq!(steps, expected, "{task} after {seconds} s");
+        }
+    }
+
+    impl Task for &str {
+        fn has_begun(&self) -> bool {
+            self.starts_with("runs")
+        }
+
+        fn is_running(&self) -> bool {
+            !self.starts_with("dropped")
+        }
+
+        fn is_in_this_runtime(&self) -> bool {
+            self.ends_with(" here")
         }
     }
 
