@@ -233,12 +233,38 @@ fn a_waiter_waits_for_the_first_address_if_the_second_has_another_password() {
     ];
     simulate(async |network| {
         network.set(&servers[0], Condition::Closing);
+        let tried = client(network, &servers, "").mutex("name").try_lock().await;
+        assert_contains(&tried.unwrap_err(), &["closed", "requires a password"]);
         let waiter = tokio::spawn(client(network, &servers, "").mutex("name").lock());
 
         sleep(secs(2)).await;
         network.heal();
 
         waiter.await.unwrap().unwrap().unlock().await.unwrap();
+    });
+}
+
+#[test]
+fn a_client_goes_on_past_a_replica_of_the_name_that_a_cluster_announces() {
+    let (member, other) = (cluster(), RedisServer::start());
+    let replica = RedisServer::builder().replica_of(&other).start();
+    // Redis 6 cannot announce a name.
+    member.accepts(&[
+        "CONFIG",
+        "SET",
+        "cluster-announce-hostname",
+        "localhost",
+        "cluster-preferred-endpoint-type",
+        "hostname",
+    ]);
+    simulate(async |network| {
+        network.set_localhost(&[&replica, &member]);
+
+        assert_locks_on(
+            &network.client(&format!("redis+cluster://{}", member.address())),
+            &member,
+        )
+        .await;
     });
 }
 

@@ -53,7 +53,7 @@ impl Failover {
 #[derive(Clone)]
 pub(crate) enum Target {
     Server(Endpoint),
-    /// A server that others have named: a cluster's member, or a former primary.
+    /// A primary at the address that its cluster announces.
     Member(Endpoint),
     /// The primary that the sentinels name. The client queries them before each connection.
     SentinelPrimary(Box<SentinelPrimary>),

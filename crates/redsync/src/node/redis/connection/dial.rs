@@ -75,6 +75,8 @@ pub(super) struct Dialler {
     pub(super) subscriptions: SubscriptionHistory,
     /// True once a connection has led to a genuine Redis or Valkey.
     pub(super) expects_genuine: AtomicBool,
+    /// True for the probe of a former primary.
+    pub(super) expects_replica: bool,
     /// Present for a member of a cluster.
     pub(super) membership: Option<Arc<Membership>>,
     pub(super) lookups: Lookups,
@@ -116,6 +118,7 @@ impl Dialler {
             used_address: Mutex::default(),
             subscriptions: SubscriptionHistory::default(),
             expects_genuine: AtomicBool::new(false),
+            expects_replica: false,
             membership: None,
             lookups: Lookups::default(),
             predecessors,
@@ -343,12 +346,16 @@ impl Dialler {
                 addresses = addresses.others()?;
                 let next = self.greet(endpoint, &addresses, better_than).await;
                 if !self.is_useless(&next, &addresses) {
-                    return next.ok();
+                    return addresses.has_reply().then_some(next);
                 }
             }
         };
         match self.lookups.timeout(OTHER_ADDRESSES_TIMEOUT, search).await {
-            Some(Some(next)) => Ok(next),
+            Some(Some(Ok(next))) => Ok(next),
+            Some(Some(Err(other))) => first.map_err(|fault| {
+                let remark = format!(" (at its other address: {})", other.message().cause());
+                fault.reworded(|message| message.followed_by(remark))
+            }),
             _ => first,
         }
     }
@@ -358,12 +365,13 @@ impl Dialler {
     /// SAFETY RULE (protocol §5): a port forwarder also closes while its server restarts. So an address
     /// that this client has used is useless only as a replica. A silent one never is.
     fn is_useless(&self, greeted: &Result<Greeted, NodeFault>, addresses: &Addresses) -> bool {
+        let was_used = addresses.accepted() == *self.used_address.lock();
+        // Sentinels and clusters give the successor of a demoted primary another name.
+        let is_announced = !matches!(self.address.target, Target::Server(_));
+        let is_former_primary = self.expects_replica || (is_announced && was_used);
         match greeted {
-            // A name from sentinels or from a cluster stands for one server, whatever its role is.
-            Ok(greeted) => {
-                greeted.grants_no_locks && matches!(self.address.target, Target::Server(_))
-            }
-            Err(_) => !addresses.has_reply() && addresses.accepted() != *self.used_address.lock(),
+            Ok(greeted) => greeted.grants_no_locks && !is_former_primary,
+            Err(_) => !addresses.has_reply() && !was_used,
         }
     }
 

@@ -116,7 +116,9 @@ impl ReconnectingConnection {
 
     /// Creates the connection to a server that is expected to be unfit or gone. It emits no events.
     pub(crate) fn unreported(address: Address) -> Self {
-        Self::from_dialler(Dialler::new(address, Arc::default(), Arc::default()), false)
+        let mut dialler = Dialler::new(address, Arc::default(), Arc::default());
+        dialler.expects_replica = true;
+        Self::from_dialler(dialler, false)
     }
 
     fn from_dialler(dialler: Dialler, is_reported: bool) -> Self {

@@ -55,7 +55,7 @@ impl Route {
         };
 
         Some(Address {
-            target: Target::Member(endpoint),
+            target: Target::Server(endpoint),
             failover: Failover::Never,
             replicas: 0,
             ..address
