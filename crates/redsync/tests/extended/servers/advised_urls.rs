@@ -96,7 +96,10 @@ fn providers_of(service: &str) -> Vec<Provider> {
         "twemproxy" => vec![Twemproxy],
         "Envoy" => vec![Envoy],
         "Predixy" => vec![Predixy],
-        "miniredis" => vec![Miniredis, Fakeredis],
+        "miniredis" => vec![Miniredis],
+        "fakeredis" => vec![Fakeredis],
+        // They pass bytes on, and have no URL of their own.
+        "HAProxy" => Vec::new(),
         _ => panic!("no imitation of {service}"),
     }
 }
