@@ -351,25 +351,3 @@ async fn a_thousand_callers_make_one_connection_each_half_second_to_a_silent_ser
         "{made} connections in {took:?}"
     );
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn callers_do_not_flood_a_resetting_server_with_connections() {
-    let route = Route::open().await;
-    let before = route.proxy.connections();
-    route.proxy.reset_each_new();
-    route.proxy.reset();
-
-    let began = Instant::now();
-    while began.elapsed() < OUTAGE {
-        a_thousand_callers(&route.redsync).await;
-    }
-
-    let (made, took) = (route.proxy.connections() - before, began.elapsed());
-    // The pauses grow to 500 ms, less up to half as jitter. The first five are shorter.
-    let most = 6 + took.as_millis() / (DIAL_INTERVAL / 2).as_millis();
-    println!("{made} connections in {took:?}");
-    assert!(
-        (1..=most).contains(&(made as u128)),
-        "{made} connections in {took:?}"
-    );
-}

@@ -41,6 +41,21 @@ fn a_server_that_refuses_connections_gets_two_to_four_dials_a_second() {
 }
 
 #[test]
+fn callers_do_not_flood_a_resetting_server_with_connections() {
+    once_connected(async |network, server, locks| {
+        network.set(server, Condition::Closing);
+        keep_trying(locks, 2).await;
+        let before = network.dials();
+
+        join_all((0..20).map(|_| keep_trying(locks, 4))).await;
+
+        // At most four attempts a second. Each tries three kinds of handshake, and then TLS.
+        let dials = network.dials() - before;
+        assert!((1..=4 * 17).contains(&dials), "{dials}");
+    });
+}
+
+#[test]
 fn a_second_dial_makes_up_for_one_whose_packets_are_lost() {
     let server = RedisServer::start();
     simulate(async |network| {
