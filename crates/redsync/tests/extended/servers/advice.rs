@@ -329,7 +329,7 @@ async fn with_the_advice_for_sentinels_a_holder_outlasts_a_crash() {
     let (advice, _) = section.split_once("# Tune a cluster").unwrap();
     let servers = (0..3).map(|number| watched.server(number));
     let application = Bystander::during(watched.server(0), || {
-        follow(advice, servers.chain(watched.sentinels()))
+        follow(advice, servers.chain(watched.sentinels()));
     });
     (1..3).for_each(|number| application.await_copy_on(watched.server(number)));
 
@@ -435,7 +435,7 @@ async fn with_a_second_replica_the_new_primary_grants_locks() {
 
     assert_lacks(&servers[0].url(), "one_replica").await;
     let application = Bystander::during(&servers[0], || {
-        follow("CONFIG SET min-replicas-to-write 1", &servers)
+        follow("CONFIG SET min-replicas-to-write 1", &servers);
     });
     application.await_copy_on(&servers[1]);
     promote_second(&servers);

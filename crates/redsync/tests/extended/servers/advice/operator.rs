@@ -17,14 +17,14 @@ pub(super) fn follow(advice: &str, servers: impl IntoIterator<Item = impl Borrow
         for start in 0..words.len() {
             match (&words[start..], is_sentinel) {
                 (["CONFIG", "SET", name, value, ..], false) => {
-                    _ = server.command(&["CONFIG", "SET", name, value])
+                    _ = server.command(&["CONFIG", "SET", name, value]);
                 }
                 (["CONFIG", "REWRITE", ..], false) => _ = server.command(&["CONFIG", "REWRITE"]),
                 (["SENTINEL", "SET", "NAME", name, value, ..], true) => {
-                    _ = server.command(&["SENTINEL", "SET", "mymaster", name, value])
+                    _ = server.command(&["SENTINEL", "SET", "mymaster", name, value]);
                 }
                 ([word, ..], false) if word.contains("aof_last_bgrewrite_status:ok") => {
-                    await_rewrite(server)
+                    await_rewrite(server);
                 }
                 _ => {}
             }
