@@ -170,6 +170,9 @@ pub(crate) enum Command {
     /// `run` then stops its command. A holder that does not renew never finds out. redsync prints a
     /// fencing token: any write with a smaller one comes from a former holder.
     ///
+    /// Check the name before you use --force. redsync cannot tell another library's lock from your
+    /// application's data, and would delete that data.
+    ///
     /// redsync waits for every node, so that the lock is also released on distant ones. If a node
     /// hangs, it gives up after a fortieth of the expiry, or about 2s at most.
     Unlock(UnlockArgs),

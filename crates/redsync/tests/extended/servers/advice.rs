@@ -47,6 +47,9 @@ async fn with_noeviction_a_full_server_keeps_its_locks() {
         follow(&fix.replace("SIZE", "100mb"), [&server]);
         application.assert_unharmed(&server);
         guard.unlock().await.unwrap();
+        server.stop();
+        server.restart();
+        application.assert_unharmed(&server);
         assert_free(&long(&server.url())).await;
     }
 }

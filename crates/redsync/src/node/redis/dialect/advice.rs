@@ -47,10 +47,14 @@ pub(crate) fn require_replicas(replicas: Option<usize>) -> String {
 }
 
 /// Says how to give a cluster this `cluster-node-timeout`.
+///
+/// By default, a replica that has had no primary for ten timeouts and one ping period never takes over.
 pub(crate) fn set_node_timeout(timeout: Duration) -> String {
+    let longest_outage = timeout.as_secs() * 10 + 10;
     format!(
         "run CONFIG SET cluster-node-timeout {} and CONFIG REWRITE on every member; a stall of \
-         {timeout:?} then causes a failover, which interrupts writes \
+         {timeout:?} then causes a failover, which interrupts writes, and no replica takes over \
+         once the cluster has been down for {longest_outage}s \
          (docs/reference/failovers.md#tune-a-cluster)",
         timeout.as_millis()
     )

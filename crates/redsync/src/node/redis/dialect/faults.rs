@@ -348,8 +348,8 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
         ),
         "OOM" => (
             Message::new("the server is out of memory").with_fix(
-                "keep the locks on another server, or raise its maxmemory with CONFIG SET \
-                 maxmemory SIZE if its machine has that much memory to spare",
+                "keep the locks on another server; or, if the machines have the memory, run \
+                 CONFIG SET maxmemory SIZE and CONFIG REWRITE on it and its replicas",
             ),
             None,
         ),
@@ -376,7 +376,7 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
         "DENIED" => (
             Message::new("the server refuses other machines (protected mode)").with_fix(
                 "connect from its own machine, or set a password on it with CONFIG SET requirepass \
-                 PASSWORD, which locks out every client and replica that lacks it",
+                 PASSWORD and CONFIG REWRITE, which locks out every client and replica that lacks it",
             ),
             Some(Remedy::Access),
         ),
@@ -424,8 +424,8 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
         ),
         _ if detail.contains("max number of clients") => (
             Message::new("the server has reached its client limit").with_fix(
-                "close connections that you do not need, or raise its maxclients with CONFIG SET \
-                 maxclients NUMBER, which takes more memory",
+                "close connections that you do not need, or run CONFIG SET maxclients NUMBER and \
+                 CONFIG REWRITE on it and its replicas, which takes more memory",
             ),
             None,
         ),

@@ -213,7 +213,8 @@ fn check_expiry(
 const TUNE_PRIMARY: &str = "follow docs/reference/failovers.md#require-replicas, which needs two replicas, and stops \
      all writes while too few are up";
 const TUNE_SENTINELS: &str = "follow docs/reference/failovers.md#settings-for-the-servers, which needs two replicas, stops \
-     all writes while too few are up, and fails over after a stall of 2s";
+     all writes while too few are up, and fails over after a stall of 2s, but never if the \
+     sentinels are down for 20s too";
 
 const TUNED_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
