@@ -189,6 +189,32 @@ fn cluster() -> RedisServer {
     server
 }
 
+#[test]
+fn a_client_leaves_a_demoted_member_for_the_other_address_of_its_name() {
+    let ((primary, replica), successor) = (primary_and_replica(), cluster());
+    // Without an address in the slot map, the client uses the name that it has asked.
+    for server in [&primary, &successor] {
+        let setting = "cluster-preferred-endpoint-type";
+        server.accepts(&["CONFIG", "SET", setting, "unknown-endpoint"]);
+    }
+    simulate(async |network| {
+        network.set_localhost(&[&primary, &successor]);
+        let locks = network.client(&url_of(&primary));
+        assert_free(&locks.mutex("name")).await;
+        replica.command(&["CLUSTER", "FAILOVER", "TAKEOVER"]);
+        wait_until("the primary is demoted", DEADLINE, || {
+            primary.info("replication").contains("role:slave")
+        });
+        let [greetings] = successor.command_counts(["hello"]);
+
+        network.set_open(&primary, Condition::Closing);
+        sleep(secs(1)).await;
+        _ = locks.mutex("name").try_lock().await;
+
+        assert!(successor.command_counts(["hello"])[0] > greetings);
+    });
+}
+
 fn primary_and_replica() -> (RedisServer, RedisServer) {
     let (primary, replica) = (cluster(), member());
     let (port, id) = (

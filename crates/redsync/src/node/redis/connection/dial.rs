@@ -365,13 +365,9 @@ impl Dialler {
     /// SAFETY RULE (protocol §5): a port forwarder also closes while its server restarts. So an address
     /// that this client has used is useless only as a replica. A silent one never is.
     fn is_useless(&self, greeted: &Result<Greeted, NodeFault>, addresses: &Addresses) -> bool {
-        let was_used = addresses.accepted() == *self.used_address.lock();
-        // Sentinels and clusters give the successor of a demoted primary another name.
-        let is_announced = !matches!(self.address.target, Target::Server(_));
-        let is_former_primary = self.expects_replica || (is_announced && was_used);
         match greeted {
-            Ok(greeted) => greeted.grants_no_locks && !is_former_primary,
-            Err(_) => !addresses.has_reply() && !was_used,
+            Ok(greeted) => greeted.grants_no_locks && !self.expects_replica,
+            Err(_) => !addresses.has_reply() && addresses.accepted() != *self.used_address.lock(),
         }
     }
 
