@@ -16,7 +16,7 @@ use redsync::redis::{Client, Command, RedisNode, RedisRs};
 use redsync_testkit::{RedisServer, ms, secs};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::soon;
+use crate::support::{patient_builder, soon};
 
 /// The number of each connection that has got a command other than TIME, with the command.
 type Log = Arc<Mutex<Vec<(usize, String)>>>;
@@ -242,4 +242,34 @@ async fn a_call_that_fails_hangs_or_panics_is_followed_by_another() {
         assert_eq!(pool.log(), "1 SECOND");
         assert!(began.elapsed() < secs(11));
     }
+}
+
+#[tokio::test]
+async fn a_try_succeeds_although_the_server_has_closed_the_idle_connection() {
+    let server = RedisServer::start();
+    let client = redis::Client::open(server.url()).unwrap();
+    let node = RedisNode::with_client(RedisRs::from_fn("pool", move || {
+        let client = client.clone();
+        let config = redis::AsyncConnectionConfig::new()
+            .set_connection_timeout(None)
+            .set_response_timeout(None);
+        async move {
+            client
+                .get_multiplexed_async_connection_with_config(&config)
+                .await
+        }
+    }));
+    let locks = patient_builder().nodes(node).build().unwrap();
+    locks
+        .mutex("first")
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
+
+    server.command(&["CLIENT", "KILL", "TYPE", "normal"]);
+
+    let _guard = locks.mutex("second").lock_now().await.unwrap();
 }

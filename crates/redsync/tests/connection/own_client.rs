@@ -1,12 +1,17 @@
 //! `RedisNode` works with the user's own Redis client.
 
+use std::fmt;
+use std::future::ready;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::support::in_flight::counting_node;
 use crate::support::own_client::PlainClient;
 use crate::support::{Held, assert_contains, assert_taken, connect_urls, patient_builder};
-use redsync::node::Node;
-use redsync::redis::RedisNode;
+use redsync::node::{Answer, Node, NodeFault};
+use redsync::redis::{Client, Command, Messages, RedisNode, Reply};
 use redsync::{ErrorKind, LockName, Redsync};
 use redsync_testkit::{RedisServer, ms, secs};
 use tokio::time::timeout;
@@ -109,4 +114,50 @@ async fn a_custom_client_reads_the_uptime_in_one_round_trip() {
     node.uptime(&name).await.unwrap();
 
     assert_eq!(in_flight.most(), 3);
+}
+
+#[tokio::test]
+async fn a_test_of_pushes_that_a_busy_server_has_refused_is_repeated() {
+    let server = RedisServer::start();
+    server.set("name", "another", Some(600_000));
+    let client = PlainClient::connect(&server.address()).await.unwrap();
+    let echoes = Arc::new(AtomicUsize::new(0));
+    let node = RedisNode::with_client(BusyAtEcho(client, Arc::clone(&echoes)));
+    let mutex = patient_builder().nodes(node).build().unwrap().mutex("name");
+
+    let waiting = async {
+        while echoes.load(Relaxed) < 2 {
+            mutex.clone().wait(ms(100)).lock().await.unwrap_err();
+        }
+    };
+
+    timeout(DEADLINE, waiting).await.unwrap();
+}
+
+/// Refuses the script that tests whether pushes arrive, and counts its calls.
+#[derive(Debug)]
+struct BusyAtEcho(PlainClient, Arc<AtomicUsize>);
+
+impl Client for BusyAtEcho {
+    fn execute(&self, command: Command) -> Answer<'_, Reply> {
+        let is_echo = |part: &[u8]| {
+            part.trim_ascii()
+                .starts_with(b"return redis.call('PUBLISH'")
+        };
+        if !command.parts().any(is_echo) {
+            return self.0.execute(command);
+        }
+        self.1.fetch_add(1, Relaxed);
+        Box::pin(ready(Err(NodeFault::refused("BUSY", "a script runs"))))
+    }
+
+    fn subscribe<'a>(&'a self, _: &'a str, _: Messages) -> Answer<'a, bool> {
+        Box::pin(ready(Ok(true)))
+    }
+}
+
+impl fmt::Display for BusyAtEcho {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("server")
+    }
 }

@@ -1,7 +1,7 @@
 //! When a client dials, gives a connection up, takes it back or closes it, in paused time.
 
 use futures_util::future::join_all;
-use redsync::{Error, Redsync};
+use redsync::{Error, Redsync, Remedy};
 use redsync_testkit::{RedisServer, ms, secs};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -41,6 +41,26 @@ fn a_server_that_refuses_connections_gets_two_to_four_dials_a_second() {
 }
 
 #[test]
+fn clients_reconnect_within_half_a_second_of_the_server_s_return() {
+    once_connected(async |network, server, locks| {
+        for _ in 0..20 {
+            network.set(server, Condition::Refusing);
+            keep_trying(locks, 2).await;
+            let before = network.dials();
+            while network.dials() == before {
+                sleep(ms(10)).await;
+                lock_and_release(locks).await.unwrap_err();
+            }
+
+            network.heal();
+            sleep(ms(500)).await;
+
+            lock_and_release(locks).await.unwrap();
+        }
+    });
+}
+
+#[test]
 fn callers_do_not_flood_a_resetting_server_with_connections() {
     once_connected(async |network, server, locks| {
         network.set(server, Condition::Closing);
@@ -52,6 +72,22 @@ fn callers_do_not_flood_a_resetting_server_with_connections() {
         // At most four attempts a second. Each tries three kinds of handshake, and then TLS.
         let dials = network.dials() - before;
         assert!((1..=4 * 17).contains(&dials), "{dials}");
+    });
+}
+
+#[test]
+fn a_missing_database_is_not_taken_for_a_changed_password() {
+    let other = RedisServer::builder().config("databases", "1").start();
+    once_connected(async |network, server, _| {
+        let locks = network.client(&format!("redis://localhost:{}/1", server.port()));
+        lock_and_release(&locks).await.unwrap();
+
+        network.set_localhost(&[&other]);
+        network.set_open(server, Condition::Closing);
+        sleep(secs(1)).await;
+
+        let error = lock_and_release(&locks).await.unwrap_err();
+        assert_eq!(error.remedy(), Some(Remedy::Node), "{error}");
     });
 }
 
@@ -157,6 +193,28 @@ fn a_lock_waits_only_briefly_for_a_silent_sentinel() {
             assert!((ms(200)..ms(250)).contains(&took), "{query}: {took:?}");
         });
     }
+}
+
+#[test]
+fn polls_reuse_their_connections_to_a_slow_sentinel() {
+    let server = RedisServer::start();
+    let [quick, slow] = [(); 2].map(|()| {
+        RedisServer::builder()
+            .sentinel_of("127.0.0.1", server.port())
+            .start()
+    });
+    simulate(async |network| {
+        let hosts = format!("{},{}", quick.address(), slow.address());
+        let locks = network.client(&format!("redis+sentinel://{hosts}/main"));
+        network.set(&slow, Condition::RoundTrip(ms(600)));
+        let _guard = locks.mutex("name").lock().await.unwrap();
+        sleep(secs(10)).await;
+        let before = network.dials();
+
+        sleep(secs(20)).await;
+
+        assert_eq!(network.dials(), before);
+    });
 }
 
 #[test]

@@ -191,6 +191,47 @@ async fn an_extension_on_a_new_shard_counts_only_once_the_former_owner_knows_of_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_extension_counts_on_a_new_shard_while_the_former_owner_claims_the_slot() {
+    let mut cluster = settled().await;
+    let new = cluster.add_primary();
+    await_old_process(cluster.server(new));
+    let (locks, guard) = holder(&cluster).await;
+    let slot = cluster.slot_of(NAME);
+    cluster.move_slot(slot, new);
+    let former = cluster.server(0);
+    former.pause();
+    // The client reads the slot map from another member.
+    locks.check_nodes().await.unwrap();
+    former.resume();
+
+    former.command(&["FLUSHALL"]);
+    former.command(&["CLUSTER", "RESET", "HARD"]);
+    former.command(&["CLUSTER", "ADDSLOTS", &slot.to_string()]);
+
+    assert_contains(&guard.extend().await.unwrap_err(), &["took over"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_connects_while_the_marker_moves_writes_a_new_one_afterwards() {
+    let cluster = settled().await;
+    let marker = marker_on(cluster.server(0));
+    let moving = cluster.begin_move(cluster.slot_of(&marker), 1);
+    moving.move_key(&marker);
+    let mutex = connect(&cluster).await.mutex(NAME);
+    _ = mutex.try_lock().await;
+
+    moving.finish();
+
+    let is_marker = |key: &String| key.ends_with(":redsync:marker");
+    soon(async {
+        while !cluster.server(0).keys().iter().any(is_marker) {
+            _ = mutex.try_lock().await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_holder_keeps_its_lock_while_and_after_its_primary_s_marker_moves() {
     let cluster = settled().await;
     let (_, guard) = holder(&cluster).await;

@@ -652,6 +652,7 @@ const UNGUARDED: &str = "UNGUARDED";
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::resharding::Primary;
 
     #[test]
     fn only_the_script_s_refusal_shows_which_server_is_a_replica() {
@@ -676,6 +677,20 @@ mod tests {
         assert!(is_demoted_after(
             "READONLY this server is a replica, with the run id aa"
         ));
+    }
+
+    #[test]
+    fn a_predecessor_is_found_only_by_both_its_run_and_its_history() {
+        let epoch = epoch(Duration::ZERO);
+        let known = Predecessors::default();
+        known.record_sight(&epoch, b"aa:bb:0 1", NodeClock::now());
+
+        let found = [("aa", "bb"), ("aa", "cc"), ("cc", "bb")].map(|(run, history)| {
+            let (run, history) = (run.into(), history.into());
+            known.find(&Primary { run, history }).is_some()
+        });
+
+        assert_eq!(found, [true, false, false]);
     }
 
     fn epoch(cut_off: Duration) -> PrimaryEpoch {
