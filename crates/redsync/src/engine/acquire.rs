@@ -48,8 +48,7 @@ impl TokenState {
                     .await
                     .unwrap_or_else(|_| SharedWitness::known_generation(&*node));
                 let acquired = node.acquire(&state.config.claim).await?;
-                let needs_uptime = matches!(acquired, Acquired::Granted(_))
-                    && state.config.settings.restart_policy.is_guard();
+                let needs_uptime = state.needs_uptime_after(&acquired);
                 let uptime = uptime_if(needs_uptime, &*node, &state.config.claim.name).await?;
                 Ok(Vote {
                     reply: acquired,
@@ -89,6 +88,15 @@ impl TokenState {
         votes.result(&config.claim.name)
     }
 
+    /// Returns true if the node's uptime decides what its `reply` means.
+    #[inline]
+    fn needs_uptime_after(&self, reply: &Acquired) -> bool {
+        match reply {
+            Acquired::Granted(_) => self.config.settings.restart_policy.is_guard(),
+            Acquired::Taken(holder) => self.is_other_candidate(holder, self.drawn),
+        }
+    }
+
     /// Records one node's reply to request `number`, and returns its vote.
     #[inline]
     fn record_acquire_reply(
@@ -120,7 +128,9 @@ impl TokenState {
                 inner.must_yield |= must_yield;
                 inner.leases.refused(index, number, now);
                 drop(inner);
-                Err(NodeError::taken(self.engine.node_name(index), holder))
+                let withheld = self.withheld_refusal(index, &holder, uptime, self.drawn);
+                Err(withheld
+                    .unwrap_or_else(|| NodeError::taken(self.engine.node_name(index), holder)))
             }
         }
     }
@@ -140,7 +150,7 @@ impl TokenState {
 /// A node's reply to a request for a lease, with the facts that decide whether it counts.
 pub(super) struct Vote<T = Acquired> {
     pub(super) reply: T,
-    /// Read only after a grant, and only with the restart guard.
+    /// Read only with the restart guard, after a grant or a refusal in favour of a candidate.
     pub(super) uptime: Uptime,
     /// The server's generation before the request. It changes with each restart.
     pub(super) generation: u64,

@@ -31,6 +31,7 @@
 pub(crate) mod acquire;
 pub(crate) mod broadcast;
 pub(crate) mod caller;
+pub(crate) mod candidates;
 pub(crate) mod connect;
 pub(crate) mod ending;
 pub(crate) mod fence;
@@ -54,6 +55,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use crate::clock::{Clock, timeout_at};
+use crate::engine::candidates::Candidates;
 use crate::engine::ending::background::PendingReleases;
 use crate::engine::ending::orphans::OrphanedReleases;
 use crate::engine::holding::renewer::Renewer;
@@ -97,6 +99,7 @@ pub(crate) struct Engine {
     pub(crate) waiters: OnceLock<Weak<Waiters>>,
     pub(crate) defaults: Defaults,
     pub(crate) custom_tokens: RepeatDetector,
+    pub(crate) candidates: Candidates,
     /// True once the first call has described the metrics again. The program may have installed its
     /// recorder after it built the client.
     pub(crate) is_described: AtomicBool,

@@ -11,6 +11,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::engine::Engine;
+use crate::engine::candidates::Candidate;
 use crate::engine::holding::by_caller::FailedExtensions;
 use crate::engine::holding::loss::LossWakers;
 use crate::engine::holding::renewal::RenewalState;
@@ -48,6 +49,8 @@ pub(crate) struct TokenState {
 /// dropped after unlocking, because their destructors may lock it again.
 pub(super) struct Inner {
     pub(super) leases: Leases,
+    /// Present with the restart guard, until the token holds the lock.
+    pub(super) candidate: Option<Candidate>,
     /// The fence, if the caller asked for one and the nodes agree on it.
     pub(super) fence: Option<Fence>,
     /// A waiter proposes the later of this and its ticket as the fence.
@@ -85,6 +88,7 @@ impl TokenState {
     pub(crate) fn new(engine: Arc<Engine>, config: AttemptConfig) -> Arc<Self> {
         let inner = Ordered::new(Inner {
             leases: Leases::new(engine.quorum, config.settings.restart_policy.quarantine()),
+            candidate: None,
             fence: None,
             proposed_fence: Ticket::from_micros(0),
             renewal: RenewalState::new(config.timing.expiry),
@@ -127,7 +131,12 @@ impl TokenState {
     #[inline]
     pub(crate) fn step(&self, course: &mut Course, verdict: Verdict) -> Step {
         let now = self.engine.clock.now();
-        course.step(&mut self.lock().leases, verdict, now)
+        let inner = &mut *self.lock();
+        let step = course.step(&mut inner.leases, verdict, now);
+        if matches!(step, Step::Hold(_)) {
+            inner.candidate = None;
+        }
+        step
     }
 
     /// Returns the error for leases that ended before the caller got them.
@@ -241,15 +250,18 @@ impl TokenState {
             .leases
             .granted(index, number, fence, uptime, now);
 
-        granted.map_err(|Withheld { wait }| {
-            let node = &self.engine.nodes[index];
-            events::withheld(&self.config.claim.name, node, wait);
-            NodeError::Withheld {
-                node: node.to_string(),
-                wait,
-                prolonged_by: self.config.settings.long_quarantine_option(),
-            }
-        })
+        granted.map_err(|withheld| self.withheld(index, withheld))
+    }
+
+    /// Reports that node `index` cannot vote yet, and returns its error.
+    pub(super) fn withheld(&self, index: usize, Withheld { wait }: Withheld) -> NodeError {
+        let node = &self.engine.nodes[index];
+        events::withheld(&self.config.claim.name, node, wait);
+        NodeError::Withheld {
+            node: node.to_string(),
+            wait,
+            prolonged_by: self.config.settings.long_quarantine_option(),
+        }
     }
 
     /// Returns the uptime that decides whether a grant from node `index` counts: `uptime` under the

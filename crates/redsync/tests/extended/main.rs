@@ -21,6 +21,7 @@ mod failover {
     mod first_replica;
     mod missing_server_features;
     mod other_clusters;
+    mod overlapping_calls;
     mod planned;
     mod resharding;
     mod sentinels;

@@ -253,6 +253,9 @@ impl Release {
 
         let mut inner = self.state.lock();
         inner.leases.released(index, &released);
+        if let (Some(candidate), Released::Released) = (&inner.candidate, &released) {
+            candidate.withdraw(self.state.engine.clock.now());
+        }
         let has_queued = inner.queue_visit.is_some();
         let waiters = inner.waiters.clone();
         drop(inner);

@@ -220,6 +220,7 @@ impl Request {
 
         let node = Arc::clone(&engine.nodes[index]);
         let client = engine.client.clone();
+        let first = parts.first().map(|(entry, _)| entry.clone());
         let answer = Box::pin(async move {
             let generation = SharedWitness::generation_before_request(&*node, has_witness).await?;
             let entered = match kind {
@@ -237,7 +238,12 @@ impl Request {
                 .iter()
                 .any(|placed| matches!(placed, Placed::Granted(_)));
             let name = &places[0].claim.name;
-            let uptime = uptime_if(has_restart_guard && has_granted, &*node, name).await?;
+            let needs_uptime = (has_restart_guard && has_granted)
+                || first.is_some_and(|entry| {
+                    let state = &entry.waiter.state;
+                    state.is_other_candidate(&entered.holder, entry.sent)
+                });
+            let uptime = uptime_if(needs_uptime, &*node, name).await?;
             Ok(Vote {
                 reply: entered,
                 uptime,

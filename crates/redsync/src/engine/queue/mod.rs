@@ -223,6 +223,11 @@ impl Queue {
             timetable.answered(index, &entered.holder, now);
         });
 
+        let withheld_refusal = request.parts.first().and_then(|(entry, _)| {
+            let state = &entry.waiter.state;
+            state.withheld_refusal(index, &entered.holder, uptime, entry.sent)
+        });
+
         let view = &mut self.views.lock()[index];
         view.holder = Some(entered.holder);
         view.poll_interval = entered.ask_within;
@@ -231,7 +236,7 @@ impl Queue {
             .any(|(_, withheld)| matches!(withheld, NodeError::Withheld { wait: None, .. }));
         if !is_uptime_unknown {
             view.failing = None;
-            view.withheld = None;
+            view.withheld = withheld_refusal;
         }
 
         for (entry, withheld) in withheld_votes {

@@ -95,8 +95,10 @@ impl Attempt {
 
         let waits = if_taken == IfTaken::Queue;
         let course = Course::new(engine.quorum, waits, config.claim.fence.is_some());
+        let state = TokenState::new(Arc::clone(engine), config);
+        state.become_candidate();
         Ok(Self {
-            guard: Guard::new(TokenState::new(Arc::clone(engine), config)),
+            guard: Guard::new(state),
             course,
             result: None,
             if_taken,

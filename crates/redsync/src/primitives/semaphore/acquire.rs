@@ -100,6 +100,11 @@ impl PermitAcquisition {
         door.is_fenced = false;
         door.outage_limit = slot.expiry();
         door.restart_policy.share_witness(&slot.restart_policy);
+        if slot.restart_policy.is_guard() {
+            // Otherwise a caller would hold the door while it waits for new servers, and the next one
+            // would report a full semaphore.
+            door.restart_policy = slot.restart_policy.clone();
+        }
         door.role = Role::Door {
             call: Arc::clone(&call.unfinished),
             inbox: None,
