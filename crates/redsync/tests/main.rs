@@ -45,6 +45,7 @@ mod fencing {
 
 mod go {
     mod behaviour;
+    mod broken_connections;
     mod results;
 }
 

@@ -37,6 +37,9 @@ pub(crate) struct Settings {
     pub(crate) wait_mode: WaitMode,
     pub(crate) replies: Replies,
     pub(crate) confirm_grants: bool,
+    /// True if an extension or a release is repeated once on a node whose connection breaks. Without
+    /// renewal, a pool's connection is idle for long, and the server may have closed it.
+    pub(crate) repeats_after_break: bool,
     pub(crate) restart_policy: RestartPolicy,
     max_expiry: Option<Expiry>,
     timing: Timing,
@@ -81,6 +84,7 @@ impl Settings {
                 Replies::All
             },
             confirm_grants: options.confirm_grants.unwrap_or(defaults.confirm_grants),
+            repeats_after_break: false,
             restart_policy: match choice {
                 Some(false) => RestartPolicy::Ignore,
                 None => RestartPolicy::Detect(quarantine(), SharedWitness::default()),

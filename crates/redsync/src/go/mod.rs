@@ -41,7 +41,10 @@
 //! | a majority refuses, or some refuse and none fails | [`Error::Taken`] |
 //! | otherwise | [`Error::NoQuorum`], with an entry for each server that refused or failed |
 //!
-//! A call that fails returns at once. It does not wait for a server to come back.
+//! A call that fails returns at once. It does not wait for a server to come back. But if a connection
+//! turns out to be broken, as after the server has closed an idle one, the call connects again and
+//! repeats its request once. It repeats none that has timed out. If a repeated `unlock` does not find
+//! its key, the first may have deleted it, so that server counts as failed.
 //!
 //! # Limits
 //!

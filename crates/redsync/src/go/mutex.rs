@@ -152,6 +152,7 @@ impl Mutex {
         };
         let mut settings = Settings::new(self.name.clone()?, options, &self.engine.defaults)?;
         settings.replies = Replies::MajorityOrAll;
+        settings.repeats_after_break = true;
         Ok(Arc::new(settings))
     }
 }

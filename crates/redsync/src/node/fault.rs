@@ -134,6 +134,8 @@ pub struct NodeFault {
     kind: FaultKind,
     remedy: Option<Remedy>,
     has_acl_command: bool,
+    /// True if a program's own client has stopped waiting for the reply.
+    is_timeout: bool,
     /// In milliseconds; see [`rivals_for`](Self::rivals_for).
     rivals_for: Option<u32>,
     /// Set if the client has ended the request, because it was overdue.
@@ -202,6 +204,7 @@ impl NodeFault {
             kind,
             remedy: None,
             has_acl_command: false,
+            is_timeout: false,
             rivals_for: None,
             overdue: None,
             code: None,
@@ -250,6 +253,16 @@ impl NodeFault {
             has_acl_command,
             ..self
         }
+    }
+
+    #[cfg(feature = "redis-rs")]
+    pub(crate) fn with_timeout(self, is_timeout: bool) -> Self {
+        Self { is_timeout, ..self }
+    }
+
+    /// True if the connection has broken, as opposed to being slow or silent.
+    pub(crate) fn is_broken_connection(&self) -> bool {
+        self.kind == FaultKind::Disconnected && !self.is_timeout && self.overdue.is_none()
     }
 
     /// True if the message contains an `ACL SETUSER` command that grants the missing permission.

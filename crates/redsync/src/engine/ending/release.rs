@@ -17,7 +17,7 @@ use crate::engine::patience::Patience;
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, LossReason, RequestKind};
-use crate::node::{Claim, Node, Released};
+use crate::node::{Answer, Claim, Node, NodeFault, Released};
 use crate::protocol::{Expiry, Instant};
 use crate::runtime::cold::Cold;
 
@@ -146,20 +146,45 @@ impl TokenState {
             async move {
                 let Claim { name, token, .. } = &state.config.claim;
                 let mut release = node.release(name, token, state.config.options().succession);
-                poll_fn(|context| {
+                let released = poll_fn(|context| {
                     // The first poll sends the request.
                     let released = release.as_mut().poll(context);
                     if let Some(follow_up) = follow_up.take() {
                         follow_up();
                     }
                     released
-                })
-                .await
+                });
+                match released.await {
+                    Err(fault) if state.config.settings.repeats_after_break => {
+                        state.repeat_release(&*node, fault).await
+                    }
+                    released => released,
+                }
             }
         };
         let timeout = self.config.timing.timeout;
         self.engine
             .broadcast(RequestKind::Release, nodes, timeout, send)
+    }
+
+    /// Sends a release again if its `fault` is a broken connection. If the node then lacks the lease, the
+    /// first release may have worked. So that is no loss, and the fault stays.
+    #[inline(never)]
+    fn repeat_release<'a>(&'a self, node: &'a dyn Node, fault: NodeFault) -> Answer<'a, Released> {
+        Box::pin(async move {
+            if !fault.is_broken_connection() {
+                return Err(fault);
+            }
+
+            let Claim { name, token, .. } = &self.config.claim;
+            match node
+                .release(name, token, self.config.options().succession)
+                .await
+            {
+                Ok(Released::Released) => Ok(Released::Released),
+                Ok(_) | Err(_) => Err(fault),
+            }
+        })
     }
 
     /// Sends the release again while some node may have the token: the node may have been out of

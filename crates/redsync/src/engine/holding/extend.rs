@@ -12,7 +12,7 @@ use crate::engine::settings::AttemptConfig;
 use crate::engine::state::{Inner, TokenState};
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
-use crate::node::{Claim, Extended, IfFree};
+use crate::node::{Claim, Extended, IfFree, Node, NodeFault};
 use crate::protocol::leases::{RequestNumber, Standing};
 use crate::protocol::{Instant, failover};
 
@@ -106,11 +106,15 @@ impl TokenState {
         self: &Arc<Self>,
         extension: &Arc<ExtensionRequest>,
     ) -> QuorumCall<Extended, impl OnReply<Extended> + use<>> {
-        let answers = self.send_extend(
-            extension.voters.clone(),
-            &extension.config,
-            extension.if_free,
-        );
+        let answers = if extension.config.settings.repeats_after_break {
+            self.send_extend_or_repeat(extension)
+        } else {
+            self.send_extend(
+                extension.voters.clone(),
+                &extension.config,
+                extension.if_free,
+            )
+        };
         let answers = match extension.if_late {
             IfLate::Fail => answers,
             IfLate::Wait(patience) => answers.with_patience(Some(patience)),
@@ -149,6 +153,35 @@ impl TokenState {
                     extended
                 }
             })
+    }
+
+    /// Prepares an extension that is repeated once on each node whose connection breaks. Both requests
+    /// share one timeout, and the validity counts from the first.
+    ///
+    /// SAFETY RULE (protocol §3): the node may still apply the first request, even after a later
+    /// extension with a longer expiry. So it counts as lost, whatever the reply to the second is.
+    fn send_extend_or_repeat(
+        self: &Arc<Self>,
+        extension: &Arc<ExtensionRequest>,
+    ) -> Answers<Extended> {
+        let send = |node: Arc<dyn Node>| {
+            let (state, extension) = (Arc::clone(self), Arc::clone(extension));
+            let mut nodes = self.engine.nodes.iter();
+            let index = nodes.position(|other| Arc::ptr_eq(other, &node));
+            async move {
+                let extend = || node.extend(&extension.config.claim, extension.if_free);
+                match (extend().await, index) {
+                    (Err(fault), Some(index)) if fault.is_broken_connection() => {
+                        state.lock().leases.lost(index, extension.number);
+                        extend().await.map_err(NodeFault::perhaps_applied)
+                    }
+                    (extended, _) => extended,
+                }
+            }
+        };
+        let (voters, timeout) = (extension.voters.clone(), extension.config.timing.timeout);
+        self.engine
+            .broadcast(RequestKind::Extend, voters, timeout, send)
     }
 
     /// Makes `claim` propose the agreed fence, which restores a counter that a node has lost.

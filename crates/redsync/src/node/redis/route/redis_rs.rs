@@ -125,7 +125,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
     ///
     /// It calls `connect` at the first request. It calls it again after the connection has broken, has
     /// answered `READONLY`, or has had requests and no reply for 2 s. The request that finds this out
-    /// fails, because no command is sent twice. If a server hangs for longer, an attempt to lock may
+    /// fails, because this client sends no command twice. If a server hangs for longer, an attempt to lock may
     /// still reach it afterwards, and its key then stays for one expiry.
     ///
     /// The redis crate ends each request after 500 ms by default. For a slower server, create the
@@ -387,7 +387,7 @@ fn to_fault(error: &RedisError) -> NodeFault {
         ),
         None if error.is_connection_refusal() => NodeFault::unreachable(error.to_string()),
         // The server may have got the command.
-        None => NodeFault::disconnected(error.to_string()),
+        None => NodeFault::disconnected(error.to_string()).with_timeout(error.is_timeout()),
     }
 }
 
