@@ -15,6 +15,7 @@ mod connection {
     mod hung_server;
     mod one_connection;
     mod own_client;
+    mod own_client_permissions;
     mod random_faults;
     mod redis_rs;
     mod sent_once;

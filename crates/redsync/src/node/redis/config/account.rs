@@ -14,6 +14,8 @@ use crate::protocol::words::Message;
 #[derive(Clone, Default)]
 pub(crate) struct Account {
     user: Option<String>,
+    /// True if the program's own client has logged in, as any user.
+    is_unknown: bool,
     /// The user of the first login, which the program's function may have chosen.
     logged_in: Arc<OnceLock<String>>,
     /// The password in every form that a server may quote: plain, percent-encoded, escaped.
@@ -38,9 +40,18 @@ impl Account {
 
         Self {
             user: user.map(str::to_owned),
+            is_unknown: false,
             logged_in: Arc::default(),
             secrets,
             database: 0,
+        }
+    }
+
+    /// Returns the account of a program's own client.
+    pub(crate) fn unknown() -> Self {
+        Self {
+            is_unknown: true,
+            ..Self::default()
         }
     }
 
@@ -65,7 +76,18 @@ impl Account {
 
     /// Returns the user for messages, as one word of `ACL SETUSER`.
     pub(crate) fn acl_user(&self) -> Cow<'_, str> {
+        if self.is_unknown {
+            return Cow::Borrowed("USER");
+        }
         crate::node::redis::config::acl::quote_user(self.user())
+    }
+
+    /// Returns the user as the subject of a message.
+    pub(crate) fn subject(&self) -> String {
+        if self.is_unknown {
+            return "the connection's user".to_owned();
+        }
+        format!("user {}", self.acl_user())
     }
 
     /// True if the user is not `default`. Such a user may lack permissions.

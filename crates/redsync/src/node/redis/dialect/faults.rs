@@ -329,7 +329,7 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
     let said = format!("{code} {}", account.redact(&detail[..end]));
     let said = clean(said.trim(), QUOTED);
 
-    let user = account.acl_user();
+    let (user, subject) = (account.acl_user(), account.subject());
     let is_unknown = detail.to_ascii_lowercase().starts_with("unknown command");
     let mut has_acl_command = false;
     let (message, remedy) = match code {
@@ -385,7 +385,7 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             let database = account.database;
             (
                 Message::new(format!(
-                    "user {user} lacks a permission to use database {database}"
+                    "{subject} lacks a permission to use database {database}"
                 ))
                 .with_fix(format!(
                     "append the databases that it must keep, because this replaces the list: ACL \
@@ -395,7 +395,7 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             )
         }
         _ if is_denial(code, detail) => {
-            let mut message = Message::new(format!("user {user} lacks a permission"));
+            let mut message = Message::new(format!("{subject} lacks a permission"));
             if let Some(command) = denied_command(detail) {
                 has_acl_command = true;
                 message = message

@@ -317,8 +317,8 @@ async fn find_obstacle(
         };
     }
 
-    let user = route.account().acl_user();
-    let message = format!("user {user} lacks permissions to take and release locks");
+    let (user, subject) = (route.account().acl_user(), route.account().subject());
+    let message = format!("{subject} lacks permissions to take and release locks");
     let finding = Finding::new(Severity::Error, "permissions", message).with_remedy(Remedy::Access);
     let fix = format!("ACL SETUSER {user} {}", commands.join(" "));
     Ok(Some(finding.with_fix(fix)))
@@ -377,7 +377,7 @@ fn note_on_proxy(route: &Route, name: &LockName, info: &str) -> Option<Finding> 
     let (is_genuine, has_pushes) = route.capabilities(name, |capabilities| {
         (capabilities.is_genuine, capabilities.has_pushes)
     });
-    if is_genuine || !route.knows_capabilities() {
+    if is_genuine || route.is_own_client() {
         return None;
     }
 

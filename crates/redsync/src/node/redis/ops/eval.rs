@@ -45,23 +45,36 @@ pub(crate) async fn run_script(
     keys: &[Key<'_>],
     with_arguments: Arguments<'_>,
 ) -> Result<Reply, NodeFault> {
-    let reply = evaluate(route, name, script, keys, with_arguments).await;
-    match (reply, keys) {
-        (Err(fault), [lease, queue, ..]) if fault.code() == Some("WRONGTYPE") => {
-            Err(name_wrong_type(route, fault, *lease, *queue).await)
-        }
-        (Err(mut fault), _) => {
-            // SAFETY RULE (protocol §5): a script that fails is not rolled back.
-            if script.may_grant() && may_follow_a_write(route, &fault) {
-                fault = fault.perhaps_applied();
-            }
-            if fault.remedy().is_some() {
-                fault = with_missing_permissions(route, name, fault).await;
-            }
-            Err(fault)
-        }
-        (reply, _) => reply,
+    match evaluate(route, name, script, keys, with_arguments).await {
+        Err(fault) => Err(explain(route, name, script, keys, fault).await),
+        reply => reply,
     }
+}
+
+/// Returns the `fault` of a script with what it lacks: the wrong key, the missing permissions, or that
+/// the script may have written.
+#[inline(never)]
+pub(crate) fn explain<'a>(
+    route: &'a Route,
+    name: &'a LockName,
+    script: &'static Script,
+    keys: &'a [Key<'a>],
+    mut fault: NodeFault,
+) -> Cold<'a, NodeFault> {
+    Box::pin(async move {
+        if let (Some("WRONGTYPE"), [lease, queue, ..]) = (fault.code(), keys) {
+            return name_wrong_type(route, fault, *lease, *queue).await;
+        }
+
+        // SAFETY RULE (protocol §5): a script that fails is not rolled back.
+        if script.may_grant() && may_follow_a_write(route, &fault) {
+            fault = fault.perhaps_applied();
+        }
+        if fault.remedy().is_some() {
+            fault = with_missing_permissions(route, name, fault).await;
+        }
+        fault
+    })
 }
 
 /// Returns true unless a script's error is known to precede its first write.

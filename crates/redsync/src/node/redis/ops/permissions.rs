@@ -297,8 +297,8 @@ fn permission_fault(route: &Route, name: &LockName, missing: &[Permission]) -> N
     }
 
     let rules = rules.join(" ");
-    let user = route.account().acl_user();
-    let message = format!("user {user} lacks permissions to take and release this lock (NOPERM)");
+    let (user, subject) = (route.account().acl_user(), route.account().subject());
+    let message = format!("{subject} lacks permissions to take and release this lock (NOPERM)");
     let fault = NodeFault::refused("NOPERM", message)
         .with_fix(format!("add: ACL SETUSER {user} {rules}"))
         .with_remedy(Remedy::Access)

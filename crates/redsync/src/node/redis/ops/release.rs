@@ -8,17 +8,18 @@ use std::time::Duration;
 
 use super::batch::add_to_batch;
 use super::compare_delete::{Remaining, compare_delete};
-use super::eval::{run_on_primary, run_script};
+use super::eval::{evaluate, explain, run_on_primary, run_script};
 use super::hints::Hints;
 use super::queue::RepeatedCalls;
 use crate::node::redis::connection::open::Preloaded;
 use crate::node::redis::dialect::client::Reply;
+use crate::node::redis::dialect::faults::is_denied;
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::replies::{holder_with_time, unexpected};
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Effect};
-use crate::node::{NodeFault, Released, Succession};
+use crate::node::{Answer, NodeFault, Released, Succession};
 use crate::protocol::{LockName, Token};
 
 pub(crate) async fn release_lease(
@@ -85,7 +86,11 @@ pub(crate) async fn release_by_script(
     };
     let arguments = |command| with_arguments(command, token, succession);
 
-    let mut reply = run_on_primary(route, name, script, keys, &arguments).await?;
+    let mut reply = if route.is_own_client() && !token.is_shared() {
+        release_on_own_client(route, name, token, succession).await?
+    } else {
+        run_on_primary(route, name, script, keys, &arguments).await?
+    };
     // One call removes a limited number of dead waiters. If more are left, the script adds
     // `UNFINISHED` to its reply and must be called again. Only the first call's reply, minus
     // `UNFINISHED`, shows whether the token held the lease.
@@ -109,6 +114,35 @@ pub(crate) async fn release_by_script(
         Reply::Array(holder) => Ok(Released::HeldByAnother(holder_with_time(&holder)?)),
         reply => Err(unexpected("the release script", &reply)),
     }
+}
+
+/// Runs the release script, and returns its reply. If the server denies it, only deletes the lease.
+///
+/// redsync does not know the user of a program's own client, so it has checked no permissions before the
+/// grant. A user that was set up for another library may have access to no other key than the lease.
+#[inline(never)]
+fn release_on_own_client<'a>(
+    route: &'a Route,
+    name: &'a LockName,
+    token: &'a Token,
+    succession: Succession,
+) -> Answer<'a, Reply> {
+    Box::pin(async move {
+        let keys = Keys::new(name).all();
+        let arguments = |command| with_arguments(command, token, succession);
+        let fault = match evaluate(route, name, &scripts::RELEASE, &keys, &arguments).await {
+            Err(fault) => fault,
+            reply => return reply,
+        };
+
+        if is_denied(&fault) {
+            let delete = scripts::DELETE.by_source(&[Keys::new(name).lease()]);
+            if let Ok(Reply::Int(1)) = route.execute(delete.arg(token.as_str())).await {
+                return Ok(Reply::Int(RELEASED));
+            }
+        }
+        Err(explain(route, name, &scripts::RELEASE, &keys, fault).await)
+    })
 }
 
 /// See [`Node::recall`](crate::node::Node::recall).

@@ -279,11 +279,11 @@ impl Route {
     }
 
     pub(crate) fn account(&self) -> &Account {
-        static ANONYMOUS: LazyLock<Account> = LazyLock::new(Account::default);
+        static UNKNOWN: LazyLock<Account> = LazyLock::new(Account::unknown);
         match &self.server {
             Server::Single(server) => server.account(),
             Server::Cluster(cluster) => cluster.account(),
-            Server::Client { .. } => &ANONYMOUS,
+            Server::Client { .. } => &UNKNOWN,
         }
     }
 

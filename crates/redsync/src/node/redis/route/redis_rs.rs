@@ -383,7 +383,7 @@ fn to_fault(error: &RedisError) -> NodeFault {
         Some(code) => refused(
             code,
             error.detail().unwrap_or_default(),
-            &Account::default(),
+            &Account::unknown(),
         ),
         None if error.is_connection_refusal() => NodeFault::unreachable(error.to_string()),
         // The server may have got the command.
@@ -414,7 +414,7 @@ fn to_reply(value: Value) -> Result<Reply, NodeFault> {
         Value::ServerError(error) => Err(refused(
             error.code(),
             error.details().unwrap_or_default(),
-            &Account::default(),
+            &Account::unknown(),
         )),
         // The confirmation of a subscription.
         Value::Push { .. } => Ok(Reply::Nil),

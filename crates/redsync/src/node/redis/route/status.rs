@@ -25,9 +25,9 @@ impl Route {
             .unwrap_or_else(|| read(&Capabilities::unknown()))
     }
 
-    /// Returns false for the program's own client, whose handshake redsync never sees.
-    pub(crate) const fn knows_capabilities(&self) -> bool {
-        !matches!(self.server, Server::Client { .. })
+    /// Returns true for the program's own client, whose login and handshake redsync never sees.
+    pub(crate) const fn is_own_client(&self) -> bool {
+        matches!(self.server, Server::Client { .. })
     }
 
     /// For the program's own client, returns whether scripts run in the database of its commands.

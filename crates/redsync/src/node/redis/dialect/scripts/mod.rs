@@ -38,6 +38,7 @@ scripts! {
     ACQUIRE_FENCED, Grants: "acquire_fenced.lua";
     ACQUIRE_SHARED, Grants: "acquire_shared.lua";
     BATCH, Grants: "batch.lua";
+    DELETE, None: "delete.lua";
     DISPLACE, None: "displace.lua";
     ENTER, Queues: "enter.lua";
     EXTEND, Grants: "extend.lua";

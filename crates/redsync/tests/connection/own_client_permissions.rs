@@ -1,0 +1,62 @@
+//! A program's own client logs in as a user whose rules were written for another library.
+
+use redsync::redis::{RedisNode, RedisRs};
+use redsync::{ErrorKind, Redsync};
+use redsync_testkit::{RedisServer, secs};
+
+use crate::support::{Held, assert_contains, patient_builder};
+
+const NAME: &str = "lock:name";
+
+fn set_rules(server: &RedisServer, rules: &str) {
+    let command = format!("ACL SETUSER shop reset on >secret {rules}");
+    server.command(&command.split(' ').collect::<Vec<_>>());
+}
+
+async fn client(server: &RedisServer, rules: &str) -> Redsync {
+    set_rules(server, rules);
+    let client = redis::Client::open(format!("redis://shop:secret@{}", server.address())).unwrap();
+    let config = redis::AsyncConnectionConfig::new()
+        .set_connection_timeout(None)
+        .set_response_timeout(None);
+    let connection = client.get_multiplexed_async_connection_with_config(&config);
+    let node = RedisNode::with_client(RedisRs::new("server", connection.await.unwrap()));
+    let builder = patient_builder().expiry(secs(600));
+    builder.nodes(node).build().unwrap()
+}
+
+#[tokio::test]
+async fn a_user_with_access_only_to_the_lease_can_release_it() {
+    for rules in ["~lock:* +@all", "~* +@all -zcard", "~* +@all -evalsha"] {
+        let server = RedisServer::start();
+        let guard = client(&server, rules).await.mutex(NAME).held().await;
+
+        guard.unlock().await.unwrap();
+
+        assert_eq!(server.get(NAME), None, "{rules}");
+    }
+}
+
+#[tokio::test]
+async fn the_denial_stays_if_another_token_has_the_lease() {
+    let server = RedisServer::start();
+    let locks = client(&server, "~lock:* +@all").await;
+    let guard = locks.mutex(NAME).held().await;
+    server.set(NAME, "another", Some(600_000));
+
+    let error = guard.unlock().await.unwrap_err();
+
+    assert_eq!(error.kind(), ErrorKind::NoQuorum);
+    assert_eq!(server.get(NAME).as_deref(), Some("another"));
+}
+
+#[tokio::test]
+async fn the_error_names_no_user() {
+    let server = RedisServer::start();
+    let locks = client(&server, "~* +@all -del").await;
+    let guard = locks.mutex(NAME).held().await;
+
+    let error = guard.unlock().await.unwrap_err();
+
+    assert_contains(&error, &["the connection's user", "ACL SETUSER USER +del"]);
+}
