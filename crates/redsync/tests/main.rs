@@ -48,6 +48,7 @@ mod go {
     mod behaviour;
     mod broken_connections;
     mod results;
+    mod version_4;
 }
 
 mod jobs {

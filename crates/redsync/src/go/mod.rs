@@ -1,4 +1,5 @@
-//! The interface of Go's redsync 2.3.0 (`github.com/cabify/redsync/v2`), name for name.
+//! The interface of Go's redsync 2.3.0 (`github.com/cabify/redsync/v2`), name for name, and the usual
+//! names of version 4 (`github.com/go-redsync/redsync/v4`).
 //!
 //! ```no_run
 //! use redsync::go::{self, Error, Redsync};
@@ -66,7 +67,7 @@
 //! | --- | --- |
 //! | `Unlock` succeeds although the lock has expired or has another holder. | `unlock` follows the rule above. |
 //! | With zero tries, `Lock` succeeds without locking. | `lock` returns [`Error::Other`]. |
-//! | A hung server blocks every call. | After one attempt to connect, a server may be silent for a quarter of the expiry, and for 2 s at most. It is then a `RedisError`. It never delays a call on which a majority has agreed, or which a majority has refused. |
+//! | A hung server blocks every call. | After one attempt to connect, a server may be silent for [a quarter of the expiry](set_timeout_factor), and for 2 s at most. It is then a `RedisError`. It never delays a call on which a majority has agreed, or which a majority has refused. |
 //! | If a majority grants the lock after its validity has ended, the error is empty or wrong. | `lock` returns `NoQuorum`, in which the late servers are `RedisError`s. |
 //! | `NoQuorum` lists the servers in the order of their replies. | It lists them by index. |
 //! | `Extend` and `Unlock` ask every server. | A server that is known to lack the key is not asked, and counts as refusing. |
@@ -82,8 +83,8 @@ mod pool;
 pub use self::error::{Error, NodeError};
 pub use self::mutex::Mutex;
 pub use self::options::{
-    DelayFunc, MutexOption, set_drift_factor, set_expiry, set_retry_delay, set_retry_delay_func,
-    set_tries,
+    DelayFunc, MutexOption, set_drift_factor, set_expiry, set_gen_value_func, set_retry_delay,
+    set_retry_delay_func, set_timeout_factor, set_tries,
 };
 pub use self::pool::Pool;
 

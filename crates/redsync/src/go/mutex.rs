@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::options::SharedDelayFunc;
 use super::{Error, Redsync};
@@ -14,37 +14,46 @@ use crate::engine::settings::Settings;
 use crate::error::{self, ErrorKind};
 use crate::lock::acquire::{Acquiring, attempt};
 use crate::lock::guard::Guard;
-use crate::options::LockOptions;
-use crate::protocol::{Expiry, InvalidOption, LockName};
+use crate::options::{LockOptions, TokenFn};
+use crate::protocol::{self, Expiry, InvalidOption, LockName};
 use crate::wait::{TryLimit, Wait};
 
 /// A distributed lock, which holds its token from [`lock`](Self::lock) until
 /// [`unlock`](Self::unlock). Create it with [`Redsync::new_mutex`], and use it as often as you like.
 ///
 /// **Dropping it does not unlock.** The keys stay until they expire, as in Go. Rust has no `defer`,
-/// so store the result of your work, call `unlock`, and only then return that result.
+/// so store the result of your work, call `unlock`, and only then return that result. If your future
+/// can be cancelled, as a request handler can, do all that in a task of its own.
 pub struct Mutex {
     engine: Arc<Engine>,
-    name: Result<LockName, InvalidOption>,
+    /// An invalid name is kept with its error.
+    name: Result<LockName, (String, InvalidOption)>,
     restart_guard: Option<bool>,
     pub(super) expiry: Duration,
     pub(super) tries: u32,
     pub(super) delay: Option<SharedDelayFunc>,
     pub(super) drift_factor: Option<f64>,
+    pub(super) timeout_factor: f64,
+    pub(super) token_fn: Option<TokenFn>,
     guard: Option<Guard>,
+    /// One moment on the system's clock and on the client's, from the last call that set the validity.
+    clocks: Option<(Instant, protocol::Instant)>,
 }
 
 impl Mutex {
     pub(super) fn new(redsync: &Redsync, name: &str) -> Self {
         Self {
             engine: Arc::clone(&redsync.client.engine),
-            name: LockName::new(name),
+            name: LockName::new(name).map_err(|invalid| (name.to_owned(), invalid)),
             restart_guard: redsync.restart_guard,
             expiry: LockOptions::DEFAULT_EXPIRY,
             tries: DEFAULT_TRIES,
             delay: None,
             drift_factor: None,
+            timeout_factor: DEFAULT_TIMEOUT_FACTOR,
+            token_fn: None,
             guard: None,
+            clocks: None,
         }
     }
 
@@ -63,9 +72,21 @@ impl Mutex {
     /// May be dropped at any point. A background task removes the keys that this call has written.
     #[doc(alias = "Lock")]
     pub async fn lock(&mut self) -> Result<(), Error> {
-        let locked = self.acquire().await;
-        self.guard = Some(locked.map_err(|error| Error::of(&self.engine, error))?);
-        Ok(())
+        self.lock_within(self.tries).await
+    }
+
+    /// Does what [`lock`](Self::lock) does, with one try, whatever [`set_tries`](super::set_tries) says.
+    ///
+    /// # Errors
+    ///
+    /// As for `lock`. So a lock that another mutex holds is [`Error::Taken`].
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `lock`.
+    #[doc(alias = "TryLock")]
+    pub async fn try_lock(&mut self) -> Result<(), Error> {
+        self.lock_within(1).await
     }
 
     /// Resets the lock's expiry. It does not write a key that is missing.
@@ -88,7 +109,9 @@ impl Mutex {
         // Not `Guard::extend`, which waits for servers that are restarting.
         guard.state.reconnect().await;
         let extended = guard.state.extend(expiry).await;
-        extended.map_err(|error| Error::of(&self.engine, error))
+        extended.map_err(|error| Error::of(&self.engine, error))?;
+        self.clocks = Some(read_clocks(&self.engine));
+        Ok(())
     }
 
     /// Releases the lock. Whatever the result, this mutex no longer holds it.
@@ -110,15 +133,57 @@ impl Mutex {
         released.map_err(|error| Error::of(&self.engine, error))
     }
 
-    async fn acquire(&self) -> Result<Guard, error::Error> {
-        let (engine, settings) = (&self.engine, self.settings()?);
+    /// Returns the name as it was given, without the client's prefix.
+    #[doc(alias = "Name")]
+    #[must_use]
+    pub fn name(&self) -> &str {
+        match &self.name {
+            Ok(name) => name.as_str(),
+            Err((name, _)) => name,
+        }
+    }
+
+    /// Returns the token that the lock's key holds, from a successful [`lock`](Self::lock) until
+    /// [`unlock`](Self::unlock).
+    #[doc(alias = "Value")]
+    #[must_use]
+    pub fn value(&self) -> Option<&str> {
+        Some(self.guard.as_ref()?.token().as_str())
+    }
+
+    /// Returns when the lock's validity ends, from a successful [`lock`](Self::lock) until
+    /// [`unlock`](Self::unlock). [`extend`](Self::extend) moves it. It is in the past once the lock has
+    /// expired, or once the servers have refused to extend it.
+    #[doc(alias = "Until", alias = "Valid")]
+    #[must_use]
+    pub fn until(&self) -> Option<Instant> {
+        let guard = self.guard.as_ref()?;
+        let (system_time, client_time) = self.clocks?;
+        let end = system_time + guard.valid_until().saturating_since(client_time);
+        if guard.is_valid() {
+            Some(end)
+        } else {
+            // The system's clock may have stood still while the machine was suspended.
+            Some(end.min(Instant::now()))
+        }
+    }
+
+    async fn lock_within(&mut self, tries: u32) -> Result<(), Error> {
+        let locked = self.acquire(tries).await;
+        self.guard = Some(locked.map_err(|error| Error::of(&self.engine, error))?);
+        self.clocks = Some(read_clocks(&self.engine));
+        Ok(())
+    }
+
+    async fn acquire(&self, tries: u32) -> Result<Guard, error::Error> {
+        let (engine, settings) = (&self.engine, self.settings(tries)?);
         let mut acquiring = Acquiring::begin(engine, &settings.name, engine.enter_runtime()?);
         let ticket = || engine.draw_ticket(engine.clock.now());
 
         let locked = loop {
             acquiring.tries += 1;
             let tried = attempt(engine, &settings, ticket, IfTaken::Fail, TryLimit::None).await;
-            if acquiring.tries == self.tries || !tried.as_ref().is_err_and(is_about_servers) {
+            if acquiring.tries == tries || !tried.as_ref().is_err_and(is_about_servers) {
                 break tried;
             }
 
@@ -139,18 +204,20 @@ impl Mutex {
         Ok(guard)
     }
 
-    fn settings(&self) -> Result<Arc<Settings>, InvalidOption> {
+    fn settings(&self, tries: u32) -> Result<Arc<Settings>, InvalidOption> {
         let options = LockOptions {
             expiry: self.expiry,
             drift_factor: self.drift_factor,
-            timeout_factor: Some(TIMEOUT_FACTOR),
-            wait: Wait::tries(self.tries),
+            timeout_factor: Some(self.timeout_factor),
+            token_fn: self.token_fn.clone(),
+            wait: Wait::tries(tries),
             renew: false,
             repair_on_extend: false,
             restart_guard: self.restart_guard,
             ..LockOptions::new()
         };
-        let mut settings = Settings::new(self.name.clone()?, options, &self.engine.defaults)?;
+        let name = self.name.clone().map_err(|(_, invalid)| invalid)?;
+        let mut settings = Settings::new(name, options, &self.engine.defaults)?;
         settings.replies = Replies::MajorityOrAll;
         settings.repeats_after_break = true;
         Ok(Arc::new(settings))
@@ -169,12 +236,17 @@ impl Drop for Mutex {
 impl fmt::Debug for Mutex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Mutex")
-            .field("name", &self.name)
+            .field("name", &self.name())
             .field("expiry", &self.expiry)
             .field("tries", &self.tries)
             .field("guard", &self.guard)
             .finish_non_exhaustive()
     }
+}
+
+/// Reads the system's clock first, so that a delay between the two readings shortens the validity.
+fn read_clocks(engine: &Engine) -> (Instant, protocol::Instant) {
+    (Instant::now(), engine.clock.now())
 }
 
 /// Returns true for the errors that Go retries: those that the servers' replies have caused.
@@ -189,4 +261,4 @@ const DEFAULT_TRIES: u32 = 32;
 const DEFAULT_DELAY: Duration = Duration::from_millis(500);
 
 /// Go has no timeout, so a server gets five times the usual share of the expiry.
-const TIMEOUT_FACTOR: f64 = 0.25;
+const DEFAULT_TIMEOUT_FACTOR: f64 = 0.25;

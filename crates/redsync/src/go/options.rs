@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Mutex;
+use crate::options::TokenFn;
 
 /// An option for [`Redsync::new_mutex`](super::Redsync::new_mutex). Options add up, and if two set
 /// the same value, the last one wins.
@@ -48,26 +49,26 @@ impl fmt::Debug for MutexOption {
 
 /// Sets how long the lock lasts after a `lock` or an `extend`, which is the TTL of its key.
 /// Default: 8 s.
-#[doc(alias = "SetExpiry")]
+#[doc(alias = "SetExpiry", alias = "WithExpiry")]
 pub fn set_expiry(expiry: Duration) -> MutexOption {
     MutexOption::new(move |mutex| mutex.expiry = expiry)
 }
 
 /// Sets how often [`lock`](Mutex::lock) tries to acquire the lock, at least once. Default: 32.
-#[doc(alias = "SetTries")]
+#[doc(alias = "SetTries", alias = "WithTries")]
 pub fn set_tries(tries: u32) -> MutexOption {
     MutexOption::new(move |mutex| mutex.tries = tries)
 }
 
 /// Sets the pause between two tries. Default: 500 ms.
-#[doc(alias = "SetRetryDelay")]
+#[doc(alias = "SetRetryDelay", alias = "WithRetryDelay")]
 pub fn set_retry_delay(delay: Duration) -> MutexOption {
     set_retry_delay_func(move |_| delay)
 }
 
 /// Sets a function that returns the pause before each retry. It gets the number of tries so far,
 /// from 1 on. You can pass a closure, a function or a [`DelayFunc`].
-#[doc(alias = "SetRetryDelayFunc")]
+#[doc(alias = "SetRetryDelayFunc", alias = "WithRetryDelayFunc")]
 pub fn set_retry_delay_func(
     delay: impl Fn(u32) -> Duration + Send + Sync + 'static,
 ) -> MutexOption {
@@ -77,9 +78,27 @@ pub fn set_retry_delay_func(
 
 /// Sets the share of the expiry that is reserved for clocks that run at different speeds, from 0 to
 /// below 1. The client trusts its lock for the rest, minus 2 ms. Default: 0.01.
-#[doc(alias = "SetDriftFactor")]
+#[doc(alias = "SetDriftFactor", alias = "WithDriftFactor")]
 pub fn set_drift_factor(factor: f64) -> MutexOption {
     MutexOption::new(move |mutex| mutex.drift_factor = Some(factor))
+}
+
+/// Sets how long a server may take to reply, as a share of the expiry: above 0, and below 1. The
+/// timeout is at least 50 ms, and at most 2 s. Default: 0.25.
+#[doc(alias = "WithTimeoutFactor")]
+pub fn set_timeout_factor(factor: f64) -> MutexOption {
+    MutexOption::new(move |mutex| mutex.timeout_factor = factor)
+}
+
+/// Sets a function that returns the [value](Mutex::value) of the lock's key, instead of a random token.
+/// It is called for each try, and must return 1 to 512 bytes.
+///
+/// **It must never return the same text twice.** Servers cannot distinguish two mutexes with the same
+/// value, and grant the lock to both.
+#[doc(alias = "WithGenValueFunc")]
+pub fn set_gen_value_func(function: impl Fn() -> String + Send + Sync + 'static) -> MutexOption {
+    let function = TokenFn(Arc::new(function));
+    MutexOption::new(move |mutex| mutex.token_fn = Some(function.clone()))
 }
 
 /// A function for [`set_retry_delay_func`], as a type that you can store or return.

@@ -2,13 +2,13 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
 use redis::AsyncConnectionConfig;
 use redsync::go::{self, Mutex, Redsync};
 use redsync::node::NodeFault;
 use redsync::redis::{RedisNode, RedisRs};
 use redsync_testkit::{Proxy, RedisServer, ms, secs};
-use tokio::time::sleep;
 
 use crate::support::ported::{outcome, scripted_client};
 use crate::support::scripted::{Kind, Scripted};
@@ -99,10 +99,8 @@ async fn the_first_of_two_requests_limits_the_trust_in_a_longer_extension() {
         mutex.extend().await.unwrap();
     }
 
-    // The node might have applied the first request last.
-    sleep(secs(8)).await;
-
-    assert_eq!(outcome(mutex.extend().await), "taken");
+    // The node may still apply the first request.
+    assert!(mutex.until().unwrap() < Instant::now() + secs(8));
 }
 
 #[tokio::test]
