@@ -250,7 +250,8 @@ pub(crate) struct OnceArgs {
     /// CRON has five fields as in a crontab, or six with the seconds first. To set the time zone,
     /// write it first, as in 'TZ=Europe/Berlin 30 2 * * *'. Otherwise redsync uses the TZ variable,
     /// or the system's time zone. Either --schedule or --every is required. L as the day of month
-    /// means its last day.
+    /// means its last day. As the day of week, mon#1 means the month's first Monday, and friL its
+    /// last Friday.
     #[arg(long, value_name = "CRON")]
     pub(crate) schedule: Option<String>,
     /// Run once per period, instead of on a schedule

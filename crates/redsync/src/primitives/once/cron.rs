@@ -1,4 +1,4 @@
-//! Parses the five or six time fields of a crontab line, and finds the next date and time that they
+//! Parses the five to seven time fields of a crontab line, and finds the next date and time that they
 //! match.
 //!
 //! Each field becomes a bit set. The search goes day by day, and knows nothing about time zones.
@@ -15,6 +15,7 @@ pub(super) struct Cron {
     hours: u64,
     days: u64,
     months: u64,
+    /// One byte for each kind of weekday: every one, the first to the fifth of its month, and the last.
     weekdays: u64,
     /// True if a date must match both the day of month and the day of week. In cron, that applies
     /// if one of them begins with `*`.
@@ -51,6 +52,13 @@ impl Cron {
             [second, minute, hour, day, month, weekday] => {
                 [second, minute, hour, day, month, weekday]
             }
+            [second, minute, hour, day, month, weekday, "*"] => {
+                [second, minute, hour, day, month, weekday]
+            }
+            [_, _, _, _, _, _, year] if names_year(year) || year.starts_with(['*', '?']) => {
+                let cause = format!("the year is {year:?}, but a schedule applies to every year");
+                return Err(Message::new(cause).with_fix("leave out the year, or write * for it"));
+            }
             _ => {
                 let cause = match words.len() {
                     1 => "it has 1 field".to_owned(),
@@ -65,6 +73,7 @@ impl Cron {
         Self::from_fields(fields).map_err(|reason| {
             let remark = match words.len() {
                 6 => " (the first of six fields is the second)",
+                7 => " (the first of seven fields is the second)",
                 _ => "",
             };
             Message::new(reason).followed_by(remark)
@@ -82,7 +91,7 @@ impl Cron {
             days: DAY.parse(day)?,
             months: MONTH.parse(month)?,
             // Sunday is both 0 and 7.
-            weekdays: weekdays | weekdays >> 7,
+            weekdays: weekdays | (weekdays >> 7 & 1),
             needs_both_days: is_star(day) || is_star(weekday),
             is_fixed: !is_star(minute) && !is_star(hour),
         })
@@ -116,7 +125,16 @@ impl Cron {
 
         let is_last_day = date.day() == date.days_in_month();
         let day = contains(self.days, date.day()) || (is_last_day && contains(self.days, LAST_DAY));
-        let weekday = contains(self.weekdays, date.weekday().to_sunday_zero_offset());
+        let is_weekday_in = |week: i8| {
+            contains(
+                self.weekdays,
+                8 * week + date.weekday().to_sunday_zero_offset(),
+            )
+        };
+        let is_last_week = date.day() + 7 > date.days_in_month();
+        let weekday = is_weekday_in(EVERY_WEEK)
+            || is_weekday_in((date.day() + 6) / 7)
+            || (is_last_week && is_weekday_in(LAST_WEEK));
         if self.needs_both_days {
             day && weekday
         } else {
@@ -159,6 +177,10 @@ impl Cron {
 /// The bit for `L` among the days of the month, which start at 1.
 const LAST_DAY: i8 = 0;
 
+/// The bytes of [`Cron::weekdays`] before and after those for `#1` to `#5`.
+const EVERY_WEEK: i8 = 0;
+const LAST_WEEK: i8 = 6;
+
 /// The 29th of February falls on the same weekday again after 40 years at most.
 pub(super) const LONGEST_GAP_DAYS: i64 = 41 * 366;
 
@@ -169,9 +191,32 @@ fn has_loose_comma(word: &str) -> bool {
 /// Returns true if these fields are valid in AWS's six-field form: minute, hour, day of month,
 /// month, day of week and year. Read with the second in front, a daily job would run every hour.
 fn is_in_aws_form(hour: &str, day: &str, weekday: &str, year: &str) -> bool {
-    let first_year = year.split([',', '-', '/']).next().unwrap_or_default();
-    let is_year = year == "*" || first_year.parse::<u16>().is_ok_and(|year| year >= 1970);
-    HOUR.parse(hour).is_ok() && (day == "?") != (weekday == "?") && is_year
+    HOUR.parse(hour).is_ok()
+        && (day == "?") != (weekday == "?")
+        && (year == "*" || names_year(year))
+}
+
+/// Returns true if `field` begins with a year, as `2027` and `2027-2030` do.
+fn names_year(field: &str) -> bool {
+    let first = field.split([',', '-', '/']).next().unwrap_or_default();
+    first.parse::<u16>().is_ok_and(|year| year >= 1970)
+}
+
+/// Splits `mon#1` or `friL` into the weekday and its week of the month. `None` for other forms.
+fn split_week(text: &str) -> Result<Option<(&str, i8)>, String> {
+    let (weekday, week) = match (text.split_once('#'), text.strip_suffix(['L', 'l'])) {
+        (Some((weekday, week)), _) => match week.parse() {
+            Ok(week @ 1..=5) => (weekday, week),
+            _ => return Err("the number after # must be from 1 to 5".to_owned()),
+        },
+        (None, Some(weekday)) => (weekday, LAST_WEEK),
+        (None, None) => return Ok(None),
+    };
+
+    if weekday.is_empty() || weekday.contains(['-', '/', '*', '?']) {
+        return Err("# and L must follow a single day, as in mon#1 or friL".to_owned());
+    }
+    Ok(Some((weekday, week)))
 }
 
 /// Returns the end of the message about a wrong number of fields, for the likely mistakes.
@@ -270,6 +315,14 @@ impl Field {
         if self.name == DAY.name && text.eq_ignore_ascii_case("L") {
             return Ok(1 << LAST_DAY);
         }
+        if self.name == DAY.name && text.ends_with(['W', 'w']) {
+            return Err("W, the nearest weekday, is not supported".to_owned());
+        }
+        if self.name == WEEKDAY.name
+            && let Some((weekday, week)) = split_week(text)?
+        {
+            return Ok(1 << (self.value(weekday)? % 7) << (8 * week));
+        }
 
         let (range, step) = text
             .split_once('/')
@@ -323,5 +376,54 @@ impl Field {
                     or_name.unwrap_or_default()
                 )
             })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns each month of 400 years, after which the calendar repeats: its year, its number, and the
+    /// weekday of each of its days, with Sunday as 0. It does not use jiff.
+    fn months() -> Vec<(i16, i8, Vec<usize>)> {
+        // 1 January 2000 was a Saturday.
+        let mut weekdays = (0..7).cycle().skip(6);
+        let mut months = Vec::new();
+        for year in 2000..2400 {
+            let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+            let february = if is_leap { 29 } else { 28 };
+            let lengths = [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
+            for (month, length) in (1..).zip(lengths) {
+                months.push((year, month, weekdays.by_ref().take(length).collect()));
+            }
+        }
+        months
+    }
+
+    #[test]
+    fn the_nth_and_the_last_weekday_are_right_for_400_years() {
+        let months = months();
+        for (number, week) in (0..=7).flat_map(|number| (0..=5).map(move |week| (number, week))) {
+            let field = match week {
+                0 => format!("{number}L"),
+                _ => format!("{}#{week}", WEEKDAYS[number % 7]),
+            };
+            let cron = Cron::parse(&["0", "0", "*", "*", &field]).unwrap();
+
+            let mut from = DateTime::constant(2000, 1, 1, 0, 0, 0, 0);
+            for (year, month, weekdays) in &months {
+                let mut days = (1..).zip(weekdays).filter(|(_, it)| **it == number % 7);
+                let due = match week {
+                    0 => days.last(),
+                    _ => days.nth(week - 1),
+                };
+                if let Some((day, _)) = due {
+                    let found = cron.next_match(from).unwrap();
+                    let date = (found.year(), found.month(), found.day());
+                    assert_eq!(date, (*year, *month, day), "{field}");
+                    from = found.tomorrow().unwrap();
+                }
+            }
+        }
     }
 }

@@ -35,14 +35,15 @@ impl Redsync {
     ///
     /// The schedule uses crontab syntax: `30 2 * * *` or `@daily`, optionally with seconds in
     /// front. Its time zone comes from a prefix such as `TZ=Europe/Berlin `, or else from the
-    /// variable `TZ`, or else from the system. `L` is the last day of the month. Sunday is 0 or 7.
+    /// variable `TZ`, or else from the system. `L` is the last day of the month, `mon#1` its first
+    /// Monday, and `friL` its last Friday. Sunday is 0 or 7.
     ///
     /// A call normally counts for the most recent scheduled time. If it comes just before the next
     /// scheduled time, it counts for that one instead. The margin is 30 s or a tenth of the gap
     /// between the two times, whichever is shorter.
     ///
     /// The job runs under the lock `name`. An invalid name or schedule is an error when the job
-    /// first begins. Each attempt leaves its outcome on the nodes, where [`job`](Redsync::job)
+    /// first begins, and also from [`is_done`](Once::is_done), which checks it at startup. Each attempt leaves its outcome on the nodes, where [`job`](Redsync::job)
     /// reads it.
     #[doc(alias = "cron")]
     pub fn once_at(&self, name: impl AsRef<str>, schedule: impl AsRef<str>) -> Once {
