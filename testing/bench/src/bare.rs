@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use redis::aio::MultiplexedConnection;
+use redis::cluster::ClusterClient;
+use redis::cluster_async::ClusterConnection;
 
 /// The baseline: redsync's commands through one multiplexed connection for each server.
 #[derive(Clone)]
@@ -48,19 +50,8 @@ impl Bare {
 
     /// Sends one pair to all servers at once, and waits for all answers.
     pub(crate) async fn pair(&self, name: &str) -> redis::RedisResult<()> {
-        // As long as redsync's tokens. The same for all tasks, because each task has its own lock
-        // name.
-        let token = "0123456789abcdef0123456789abcdef01234567@bench:12345";
-        let mut set = redis::cmd("SET");
-        set.arg(name)
-            .arg(token)
-            .arg("NX")
-            .arg("GET")
-            .arg("PX")
-            .arg(8000);
+        let [set, release] = commands_of_pair(name, &self.release);
         self.everywhere(&set).await?;
-        let mut release = redis::cmd("EVALSHA");
-        release.arg(&*self.release).arg(1).arg(name).arg(token);
         self.everywhere(&release).await
     }
 
@@ -76,4 +67,46 @@ impl Bare {
         }
         Ok(())
     }
+}
+
+/// The baseline on a cluster: the same commands through the redis crate's client for clusters.
+#[derive(Clone)]
+pub(crate) struct BareCluster {
+    connection: ClusterConnection,
+    release: Arc<str>,
+}
+
+impl BareCluster {
+    pub(crate) async fn connect(members: &[String]) -> redis::RedisResult<Self> {
+        let client = ClusterClient::new(members.to_vec())?;
+        let mut connection = client.get_async_connection().await?;
+        let release = redis::Script::new(RELEASE);
+        release.load_async(&mut connection).await?;
+        Ok(Self {
+            connection,
+            release: release.get_hash().into(),
+        })
+    }
+
+    pub(crate) async fn pair(&self, name: &str) -> redis::RedisResult<()> {
+        let mut connection = self.connection.clone();
+        for command in commands_of_pair(name, &self.release) {
+            command.exec_async(&mut connection).await?;
+        }
+        Ok(())
+    }
+}
+
+fn commands_of_pair(name: &str, release_hash: &str) -> [redis::Cmd; 2] {
+    // As long as redsync's tokens. The same for all tasks, because each task has its own lock name.
+    let token = "0123456789abcdef0123456789abcdef01234567@bench:12345";
+    let (mut set, mut release) = (redis::cmd("SET"), redis::cmd("EVALSHA"));
+    set.arg(name)
+        .arg(token)
+        .arg("NX")
+        .arg("GET")
+        .arg("PX")
+        .arg(8000);
+    release.arg(release_hash).arg(1).arg(name).arg(token);
+    [set, release]
 }

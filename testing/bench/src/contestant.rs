@@ -9,7 +9,7 @@ use redsync::Redsync;
 use redsync_testkit::RedisServer;
 use rslock::LockManager;
 
-use crate::bare::Bare;
+use crate::bare::{Bare, BareCluster};
 use crate::driver::Driver;
 use crate::load::{Load, Round, cpu_time};
 
@@ -28,6 +28,7 @@ enum Client {
     NewNames(Redsync),
     Rslock(LockManager),
     Bare(Bare),
+    BareCluster(BareCluster),
     Driver(Driver),
 }
 
@@ -85,6 +86,19 @@ impl Contestant {
             name: "floor".into(),
             client: Client::Bare(Bare::connect(urls).await?),
         })
+    }
+
+    /// rslock and the baseline, each with its client for clusters.
+    pub(crate) async fn on_cluster(members: &[String]) -> redis::RedisResult<[Self; 2]> {
+        let rslock = Self {
+            name: "rslock".into(),
+            client: Client::Rslock(LockManager::new_cluster(members.to_vec())?),
+        };
+        let floor = Self {
+            name: "floor".into(),
+            client: Client::BareCluster(BareCluster::connect(members).await?),
+        };
+        Ok([rslock, floor])
     }
 
     /// A library of another language.
@@ -188,6 +202,7 @@ impl Client {
                 manager.unlock(&lock).await;
             }
             Self::Bare(bare) => bare.pair(name).await?,
+            Self::BareCluster(bare) => bare.pair(name).await?,
             Self::Driver(_) => return Err("a driver has its own tasks".into()),
         }
         Ok(())

@@ -4,6 +4,7 @@ use std::error::Error;
 
 use clap::ValueEnum;
 use redsync::Redsync;
+use redsync::inspect::Search;
 use redsync_testkit::{RedisServer, Sentinels, secs, wait_until};
 
 /// The kind of URL.
@@ -13,7 +14,7 @@ pub(crate) enum Guard {
     On,
     /// A primary with a replica, under three sentinels
     Sentinel,
-    /// A cluster of one primary, which other clients can use without following redirections
+    /// A cluster of three primaries, without replicas
     Cluster,
 }
 
@@ -22,7 +23,7 @@ impl Guard {
         match self {
             Self::On => "failover=on",
             Self::Sentinel => "Sentinel",
-            Self::Cluster => "cluster",
+            Self::Cluster => "three shards",
         }
     }
 }
@@ -34,7 +35,7 @@ pub(crate) struct Guarded {
 }
 
 enum Servers {
-    One(Box<RedisServer>),
+    Primaries(Vec<RedisServer>),
     Watched(Sentinels),
 }
 
@@ -43,37 +44,73 @@ impl Guarded {
         let (url, servers) = match guard {
             Guard::On => {
                 let server = RedisServer::start();
-                (server.url() + "?failover=on", Servers::One(server.into()))
+                (
+                    server.url() + "?failover=on",
+                    Servers::Primaries(vec![server]),
+                )
             }
             Guard::Sentinel => {
                 let sentinels = Sentinels::builder().replicas(1).unhurried(secs(30)).start();
                 (sentinels.url("mymaster"), Servers::Watched(sentinels))
             }
             Guard::Cluster => {
-                let server = RedisServer::builder()
-                    .config("cluster-enabled", "yes")
-                    .start();
-                server.command(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
-                wait_until("the cluster serves", secs(30), || {
-                    let state = server.command(&["CLUSTER", "INFO"]);
-                    state.text().contains("cluster_state:ok")
-                });
-                let url = format!("redis+cluster://{}", server.address());
-                (url, Servers::One(server.into()))
+                let shards = start_shards();
+                let url = format!("redis+cluster://{}", shards[0].address());
+                (url, Servers::Primaries(shards))
             }
         };
 
         let guarded = Self { url, servers };
-        // This writes the marker.
-        Redsync::connect(&guarded.url).await?.inspect("x").await?;
-        guarded.primary().age_markers();
+        // This writes each primary's marker.
+        let locks = Redsync::connect(&guarded.url).await?;
+        locks.list(&Search::matching("x")?).await?;
+        guarded
+            .primaries()
+            .iter()
+            .for_each(RedisServer::age_markers);
         Ok(guarded)
     }
 
-    pub(crate) fn primary(&self) -> &RedisServer {
+    pub(crate) fn primaries(&self) -> &[RedisServer] {
         match &self.servers {
-            Servers::One(server) => server,
-            Servers::Watched(sentinels) => sentinels.server(0),
+            Servers::Primaries(servers) => servers,
+            Servers::Watched(sentinels) => std::slice::from_ref(sentinels.server(0)),
         }
     }
+}
+
+/// Unlike the testkit's cluster, these servers have no replicas and no log, which would compete with the
+/// contestants for the processors.
+fn start_shards() -> Vec<RedisServer> {
+    let mut shards: Vec<RedisServer> = Vec::new();
+    for [first, last] in [["0", "5460"], ["5461", "10922"], ["10923", "16383"]] {
+        let server = RedisServer::builder()
+            .config("cluster-enabled", "yes")
+            .start();
+        server.command(&["CLUSTER", "ADDSLOTSRANGE", first, last]);
+
+        // Its own line has the form `ID HOST:PORT@BUS …`.
+        let members = server.command(&["CLUSTER", "NODES"]);
+        let bus = members
+            .text()
+            .split(['@', ' ', ','])
+            .nth(2)
+            .unwrap_or_default();
+        for other in &shards {
+            other.command(&[
+                "CLUSTER",
+                "MEET",
+                "127.0.0.1",
+                &server.port().to_string(),
+                bus,
+            ]);
+        }
+        shards.push(server);
+    }
+
+    wait_until("the cluster serves", secs(30), || {
+        let mut states = shards.iter().map(|it| it.command(&["CLUSTER", "INFO"]));
+        states.all(|state| state.text().contains("cluster_state:ok"))
+    });
+    shards
 }

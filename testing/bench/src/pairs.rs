@@ -32,8 +32,8 @@ pub(crate) struct Options {
     /// The comparison
     #[arg(long, value_enum, default_value = "floor")]
     beside: Baseline,
-    /// Measure these URLs with the failover guard instead, beside a plain URL, rslock and the bare redis
-    /// crate on the same primary
+    /// Measure these URLs with the failover guard instead, beside rslock and the bare redis crate on
+    /// the same primaries
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = ["nodes", "delay", "beside"])]
     guards: Vec<Guard>,
     #[command(flatten)]
@@ -182,19 +182,22 @@ async fn measure_guarded(options: &Options, report: &mut Report) -> Result<(), B
     )?;
     for &guard in &options.guards {
         let guarded = Guarded::start(guard).await?;
-        let plain = [guarded.primary().url()];
+        let plain = [guarded.primaries()[0].url()];
         let locks = Redsync::connect(&guarded.url).await?;
-        let contestants = [
-            Contestant::run(&locks),
-            Contestant::dropped(&locks),
-            Contestant::redsync("plain URL", &Redsync::connect(&plain).await?),
-            Contestant::rslock(&plain),
-            Contestant::floor(&plain).await?,
-        ];
+        let mut contestants = vec![Contestant::run(&locks), Contestant::dropped(&locks)];
+        if guard == Guard::Cluster {
+            contestants.extend(Contestant::on_cluster(&plain).await?);
+        } else {
+            contestants.extend([
+                Contestant::redsync("plain URL", &Redsync::connect(&plain).await?),
+                Contestant::rslock(&plain),
+                Contestant::floor(&plain).await?,
+            ]);
+        }
         for &tasks in &options.tasks {
             let cells = [("guard", json!(guard.name())), ("tasks", json!(tasks))];
             let contest = Contest {
-                servers: std::slice::from_ref(guarded.primary()),
+                servers: guarded.primaries(),
                 contestants: &contestants.iter().collect::<Vec<_>>(),
             };
             let names = tasks * NAMES_PER_TASK;
