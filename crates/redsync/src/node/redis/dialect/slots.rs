@@ -4,6 +4,7 @@
 //!
 //! Source: Redis Cluster specification, "Key distribution model" and "Hash tags".
 
+use std::cell::RefCell;
 use std::sync::LazyLock;
 
 use crate::node::redis::wire::{Command, Value};
@@ -11,10 +12,26 @@ use crate::node::redis::wire::{Command, Value};
 /// The number of slots.
 pub(crate) const SLOTS: u16 = 16_384;
 
-/// Returns the slot of a key.
+/// Returns the slot of a key. Each layer of a request asks for it, so a thread remembers its last answer.
 #[inline(never)]
 pub(crate) fn slot_of(key: &[u8]) -> u16 {
-    crc16(hashed(key)) % SLOTS
+    thread_local! {
+        /// A key, its length and its slot. It has no destructor, so it works while the thread ends.
+        static LAST: RefCell<([u8; 128], usize, u16)> = const { RefCell::new(([0; 128], 0, 0)) };
+    }
+
+    LAST.with_borrow_mut(|(bytes, length, last_slot)| {
+        if bytes[..*length] == *key {
+            return *last_slot;
+        }
+
+        let slot = crc16(hashed(key)) % SLOTS;
+        if let Some(room) = bytes.get_mut(..key.len()) {
+            room.copy_from_slice(key);
+            (*length, *last_slot) = (key.len(), slot);
+        }
+        slot
+    })
 }
 
 /// Returns the part of a key that determines its slot.
