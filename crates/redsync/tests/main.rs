@@ -33,6 +33,7 @@ mod failover {
     mod replicas;
     mod restarted_nodes;
     mod restarted_single_server;
+    mod shared_marker_read;
     mod stable_address;
     mod thawed_primary;
     mod unconfirmed_grants;

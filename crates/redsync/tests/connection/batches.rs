@@ -335,27 +335,6 @@ async fn requests_that_travel_together_notice_that_the_server_has_lost_its_data(
     all(working).await;
 }
 
-#[tokio::test]
-async fn each_of_many_simultaneous_extensions_reads_the_marker() {
-    let server = RedisServer::start();
-    let node = connect_to(&format!("{}?failover=0s", server.url())).await;
-    for number in 0..MANY {
-        let Claim { name, token, .. } = claim(number);
-        server.set(name.as_str(), token.as_str(), None);
-    }
-    let before = server.command_count("get");
-    let extend = |number| {
-        let node = Arc::clone(&node);
-        async move { node.extend(&claim(number), IfFree::Leave).await.unwrap() }
-    };
-
-    all(at_once(0..MANY, extend)).await;
-
-    // One read of the lease, and one of the marker.
-    let reads = server.command_count("get") - before;
-    assert!(reads >= 2 * MANY as u64, "{reads}");
-}
-
 async fn wait_until_busy(server: &RedisServer) {
     while server.command_count("set") < 1_000 {
         tokio::time::sleep(ms(1)).await;

@@ -5,8 +5,8 @@
 //! protocol §10). It shares the fate of the leases: a promoted replica has its predecessor's
 //! marker, and FLUSHALL removes it. `marker.lua` reads it, and starts a new epoch if it is missing
 //! or names another primary. The client runs that script when it connects, and then about once a
-//! second while it sends requests. After each request that may grant or extend a lease, it reads
-//! the key in the same write; see `ReconnectingConnection::exchange_with_epoch`.
+//! second while it sends requests. After requests that may grant or extend a lease, it reads
+//! the key in the same write; see `requests`.
 //!
 //! The marker's text is `RUN_ID:REPLICATION_ID:ELECTIONS STAMP`, with the stamp in microseconds. A
 //! server can be promoted again with the same ids, so the script also compares *counters* of the
@@ -691,6 +691,15 @@ mod tests {
         });
 
         assert_eq!(found, [true, false, false]);
+    }
+
+    impl PrimaryEpoch {
+        pub(crate) fn with_old_marker(text: &str) -> Self {
+            let epoch = epoch(Duration::ZERO);
+            let reply = Value::Array(vec![Value::Text(text.into()), Value::Int(1_000_000)]);
+            epoch.record_refresh(&reply, NodeClock::now());
+            epoch
+        }
     }
 
     fn epoch(cut_off: Duration) -> PrimaryEpoch {

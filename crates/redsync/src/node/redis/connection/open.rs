@@ -137,6 +137,17 @@ impl Connection {
         } = &self.capabilities;
         self.epoch.is_some() || *checks_each_grant || was_replica.load(Ordering::Relaxed)
     }
+
+    /// Returns the epoch, if grants need no other check than its own.
+    ///
+    /// SAFETY RULE (protocol §10): only then may a grant share its read of the marker, or join a batch.
+    pub(super) fn epoch_as_only_check(&self) -> Option<&PrimaryEpoch> {
+        let capabilities = &self.capabilities;
+        if capabilities.has_lax_scripts || capabilities.was_replica.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.epoch.as_ref()
+    }
 }
 
 /// The scripts whose first call must not fail with NOSCRIPT.

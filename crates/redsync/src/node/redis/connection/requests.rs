@@ -2,8 +2,8 @@
 //! is sent twice.
 //!
 //! If the server may fail over, each request that may grant or extend a lease is followed by a
-//! check of the primary's epoch; see `epoch`. `lax_servers` adds two more checks of such
-//! requests.
+//! check of the primary's epoch; see `epoch`. Usually the requests of one write share that check.
+//! `lax_servers` adds two more checks of such requests.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ use crate::node::redis::dialect::client::{Command, Effect};
 use crate::node::redis::dialect::faults::unless_transient;
 use crate::node::redis::dialect::pushes::echo_command;
 use crate::node::redis::dialect::slots::has_moved;
-use crate::node::redis::wire::Value;
-use crate::protocol::LockName;
+use crate::node::redis::wire::{Pending, Value};
+use crate::protocol::{Instant, LockName};
 use crate::runtime::cold::Cold;
 
 use super::reconnecting::ReconnectingConnection;
@@ -68,6 +68,16 @@ impl ReconnectingConnection {
                 return Ok(refusal);
             }
             second_trip = Some(SecondTrip::begin(&connection.missed_second_trips, began));
+        } else if let Some(epoch) = connection.epoch_as_only_check() {
+            Overdue::check_send()?;
+            let sent = NodeClock::now();
+            let replies = connection
+                .wire
+                .send_with_check(&command, epoch.read_command());
+            let (value, shown) = self.await_both(&connection, replies).await;
+            return self
+                .check_epoch(&connection, epoch, Role::Owner, (value?, shown), sent)
+                .await;
         }
         if connection.capabilities.was_replica.load(Ordering::Relaxed) {
             // Boxed, like all rare steps here, because each guarded lock allocates this future.
@@ -85,6 +95,42 @@ impl ReconnectingConnection {
             trip.end();
         }
         reply
+    }
+
+    /// Returns true if a grant may join a batch on `connection`, with a read of the marker behind it.
+    pub(crate) fn may_batch_with_marker(&self, connection: &Arc<Connection>) -> bool {
+        connection.epoch_as_only_check().is_some() && !self.has_stale_epoch(connection)
+    }
+
+    /// Returns the first of the `replies` to a grant in a batch and to the read of the marker, which were
+    /// `sent` at that time.
+    #[inline(never)]
+    pub(crate) fn await_batch_with_marker(
+        &self,
+        connection: Arc<Connection>,
+        replies: [Pending; 2],
+        sent: Instant,
+    ) -> Executing<'_> {
+        Executing::Boxed(Box::pin(async move {
+            let (value, shown) = self.await_both(&connection, replies).await;
+            let mut value = value?;
+            // SAFETY RULE (protocol §10): nil may be a replica's refusal, so it is no sight of the primary.
+            if let Some(epoch) = connection.epoch.as_ref().filter(|_| value != Value::Nil) {
+                value = self
+                    .check_epoch(&connection, epoch, Role::Owner, (value, shown), sent)
+                    .await?;
+            }
+            self.shared.read(value)
+        }))
+    }
+
+    async fn await_both(
+        &self,
+        connection: &Arc<Connection>,
+        [first, second]: [Pending; 2],
+    ) -> (Result<Value, NodeFault>, Result<Value, NodeFault>) {
+        let exchange = |reply| Exchange::sent(&self.shared, Arc::clone(connection), reply);
+        tokio::join!(biased; exchange(first), exchange(second))
     }
 
     /// Follows an ASK redirection: sends `command` to the member of a cluster that is importing its
@@ -228,8 +274,8 @@ impl ReconnectingConnection {
         });
     }
 
-    /// Sends a request that may grant or extend a lease, and reads the marker key in the same
-    /// write.
+    /// Sends a request that may grant or extend a lease, and a read of the marker for it alone, in the
+    /// same write.
     ///
     /// SAFETY RULE (protocol §10): the server reads the marker after the grant. If it loses data in
     /// between, the marker differs.
@@ -240,7 +286,6 @@ impl ReconnectingConnection {
         role: Role,
         request: impl FnOnce() -> F,
     ) -> Result<Value, NodeFault> {
-        let begin = |command| Exchange::begin(&self.shared, Arc::clone(connection), command);
         let sent = NodeClock::now();
         let read_marker = async {
             Overdue::check_send()?;
@@ -251,15 +296,29 @@ impl ReconnectingConnection {
             let requests = pin!(async { tokio::join!(biased; request(), read_marker) });
             connection.wire.in_one_write(requests).await
         };
-        let value = value?;
+        self.check_epoch(connection, epoch, role, (value?, shown), sent)
+            .await
+    }
 
+    /// Returns the `value` that a request has got, once the marker that the server has `shown` after it
+    /// is recorded. `sent` is when the caller sent that request.
+    async fn check_epoch(
+        &self,
+        connection: &Arc<Connection>,
+        epoch: &PrimaryEpoch,
+        role: Role,
+        (value, shown): (Value, Result<Value, NodeFault>),
+        sent: Instant,
+    ) -> Result<Value, NodeFault> {
         // After READONLY, the marker script's error identifies the server that has become a
         // replica.
         if !epoch.is_confirmed_by(&shown)
             || matches!(&value, Value::Error(error) if error.code() == "READONLY")
         {
             let asked = NodeClock::now();
-            let reply = begin(epoch.refresh_command()).await.unwrap_or(Value::Nil);
+            let refresh = epoch.refresh_command();
+            let reply = Exchange::begin(&self.shared, Arc::clone(connection), refresh).await;
+            let reply = reply.unwrap_or(Value::Nil);
             epoch.record_refresh(&reply, asked);
             if has_moved(&reply) {
                 self.relocate_marker(connection, epoch, role, &reply);
@@ -369,3 +428,73 @@ enum Role {
 /// How often the client looks for a slot for the marker while there is none.
 const RELOCATE_INTERVAL: Duration = Duration::from_millis(250);
 const RELOCATE_INTERVAL_DURING_MOVE: Duration = Duration::from_secs(8);
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
+
+    use super::*;
+    use crate::node::redis::config::address;
+    use crate::node::redis::connection::capabilities::Capabilities;
+    use crate::node::redis::connection::open::ConnectionDriver;
+    use crate::node::redis::wire::Multiplexer;
+
+    /// Returns a node, a guarded connection to it, and the server's end of that.
+    fn connect(
+        capabilities: Capabilities,
+    ) -> (ReconnectingConnection, Arc<Connection>, DuplexStream) {
+        let (client, server) = duplex(4096);
+        let (wire, driver) = Multiplexer::new(Box::new(client), Box::new(|_| ()));
+        let driver = ConnectionDriver(tokio::spawn(driver).abort_handle());
+        let mut connection = Connection::new(wire, driver, capabilities, Arc::default());
+        connection.epoch = Some(PrimaryEpoch::with_old_marker("a:b:0 1"));
+
+        let address = address::parse("redis://localhost").unwrap();
+        let node = ReconnectingConnection::new(address, Arc::default());
+        (node, Arc::new(connection), server)
+    }
+
+    /// Returns for how long the primary counts as unseen after a batch has got this `reply`, a minute
+    /// after it was sent. Returns `None` if it was never seen.
+    async fn unseen_after(reply: &str) -> Option<Duration> {
+        let (node, connection, mut server) = connect(Capabilities::default());
+        let commands = ["EVALSHA", "GET"].map(Command::new);
+        let replies = connection.wire.send_all(commands.each_ref());
+        let bytes = format!("{reply}\r\n+a:b:0 1\r\n");
+        server.write_all(bytes.as_bytes()).await.unwrap();
+        let sent = NodeClock::now() - MINUTE;
+        node.await_batch_with_marker(Arc::clone(&connection), replies, sent)
+            .await
+            .unwrap();
+
+        let predecessor = connection.epoch.as_ref()?.predecessor()?;
+        Some(predecessor.observed().unseen)
+    }
+
+    #[tokio::test]
+    async fn a_batch_that_has_not_served_a_request_is_no_sight_of_the_primary() {
+        assert_eq!(unseen_after("_").await, None);
+    }
+
+    #[tokio::test]
+    async fn a_sight_counts_from_when_its_own_request_was_sent() {
+        assert!(unseen_after(":1").await.unwrap() >= MINUTE);
+    }
+
+    #[tokio::test]
+    async fn a_grant_that_needs_another_check_shares_no_read_of_the_marker() {
+        for (has_lax_scripts, was_replica) in [(false, false), (true, false), (false, true)] {
+            let (_, connection, _) = connect(Capabilities {
+                has_lax_scripts,
+                was_replica: was_replica.into(),
+                ..Capabilities::default()
+            });
+
+            let shares = connection.epoch_as_only_check().is_some();
+
+            assert_eq!(shares, !has_lax_scripts && !was_replica);
+        }
+    }
+
+    const MINUTE: Duration = Duration::from_secs(60);
+}

@@ -11,11 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use crate::clock::node::NodeClock;
 use crate::node::fault::is_transient;
 use crate::node::overdue::Overdue;
 use crate::node::redis::connection::capabilities::Probe;
+use crate::node::redis::connection::epoch::PrimaryEpoch;
 use crate::node::redis::connection::exchange::{Exchange, Executing};
 use crate::node::redis::connection::open::{Connection, Preloaded};
+use crate::node::redis::connection::reconnecting::ReconnectingConnection;
 use crate::node::redis::dialect::scripts::BATCH;
 use crate::node::redis::dialect::{keys, scripts};
 use crate::node::redis::route::Route;
@@ -32,7 +35,7 @@ pub(crate) fn add_to_batch<'a>(
     effect: Effect,
     add: impl FnOnce(Command, Command) -> (Command, Command),
 ) -> Option<Executing<'a>> {
-    let (server, connection) = route.plain_connection(effect)?;
+    let (server, connection) = connection_for_batch(route, effect)?;
     if !connection.has_preloaded(Preloaded::Batch) {
         if !connection.wire.is_busy() {
             return None;
@@ -42,13 +45,30 @@ pub(crate) fn add_to_batch<'a>(
 
     Overdue::check_send().ok()?;
     let begin = |is_uncached| BATCH.head(is_uncached || connection.capabilities.needs_sources);
-    let reply = connection.wire.send_in_batch(name.as_str(), begin, add)?;
+    let epoch = connection.epoch.as_ref().filter(|_| effect != Effect::None);
+    let sent = epoch.map(|_| NodeClock::now());
+    let read_marker = epoch.map(PrimaryEpoch::read_command);
+    let (reply, marker) = connection
+        .wire
+        .send_in_batch(name.as_str(), begin, add, read_marker)?;
 
-    Some(Executing::Direct(Exchange::sent(
-        &server.shared,
-        connection,
-        reply,
-    )))
+    Some(match marker.zip(sent) {
+        Some((marker, sent)) => server.await_batch_with_marker(connection, [reply, marker], sent),
+        None => Executing::Direct(Exchange::sent(&server.shared, connection, reply)),
+    })
+}
+
+/// Returns the connection, if a request with `effect` may join a batch there. The only check that can
+/// follow a batch is the read of the marker.
+fn connection_for_batch(
+    route: &Route,
+    effect: Effect,
+) -> Option<(&ReconnectingConnection, Arc<Connection>)> {
+    let (server, connection) = route.plain_connection()?;
+    let may_join = effect == Effect::None
+        || !connection.checks_grants()
+        || (connection.wire.is_busy() && server.may_batch_with_marker(&connection));
+    may_join.then_some((server, connection))
 }
 
 /// Returns true if the server has proved that it stores all keys. Starts that proof when the
@@ -60,7 +80,7 @@ pub(crate) fn is_unsharded(route: &Route, name: &LockName) -> bool {
         probe => return probe == Probe::Passed,
     }
 
-    if let Some((_, connection)) = route.plain_connection(Effect::Grants)
+    if let Some((_, connection)) = connection_for_batch(route, Effect::Grants)
         && connection
             .capabilities
             .unsharded

@@ -24,7 +24,7 @@ use crate::node::redis::dialect::info::DeleteIf;
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::slots::{has_moved, slot_of};
 use crate::node::redis::route::Route;
-use crate::node::redis::wire::{Command, Effect, Value};
+use crate::node::redis::wire::{Command, Value};
 use crate::node::{Answer, Applied, NodeFault};
 use crate::protocol::{LockName, Token};
 
@@ -46,7 +46,7 @@ pub(crate) async fn compare_delete(
     if !hints.is_uncontended() || route.capabilities(name, |it| it.delete_if.is_none()) {
         return Ok(Remaining::Everything);
     }
-    match route.plain_connection(Effect::None) {
+    match route.plain_connection() {
         Some((server, connection)) => delete_on(server, connection, hints, name, token).await,
         None => delete_in_cluster(route, hints, name, token).await,
     }

@@ -36,7 +36,7 @@ use crate::node::redis::dialect::client::Client;
 use crate::node::redis::dialect::info::ServerHistory;
 use crate::node::redis::dialect::pushes::{Channels, Pushes};
 use crate::node::redis::dialect::slots::slot_of;
-use crate::node::redis::wire::{Command, Effect};
+use crate::node::redis::wire::Command;
 use crate::node::{InvalidUrl, NodeFault, Remedy};
 use crate::protocol::LockName;
 use crate::sync::Mutex;
@@ -255,17 +255,12 @@ impl Route {
         self.with_known_server(name, |server| server.silent_connection(time))
     }
 
-    /// Returns the open connection, if a request with `effect` may be written to it directly.
-    /// Returns `None` in a cluster or behind a proxy, where each request belongs to a shard, and
-    /// for a grant that needs a check, such as the epoch check.
-    pub(crate) fn plain_connection(
-        &self,
-        effect: Effect,
-    ) -> Option<(&ReconnectingConnection, Arc<Connection>)> {
+    /// Returns the open connection, if any request may be written to it directly. Returns `None` in a
+    /// cluster or behind a proxy, where each request belongs to a shard.
+    pub(crate) fn plain_connection(&self) -> Option<(&ReconnectingConnection, Arc<Connection>)> {
         let server = self.single()?;
         let connection = server.current()?;
-        let is_direct = connection.capabilities.has_all_keys()
-            && (effect == Effect::None || !connection.checks_grants());
+        let is_direct = connection.capabilities.has_all_keys();
         is_direct.then_some((server, connection))
     }
 

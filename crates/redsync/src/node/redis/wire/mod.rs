@@ -172,26 +172,51 @@ impl Multiplexer {
         slots.map(|slot| Pending(PendingState::Slot(Arc::clone(self), slot)))
     }
 
+    /// Sends a request, and returns its reply and that to `check`. All requests of one write share that
+    /// command, which follows the last of them.
+    pub(crate) fn send_with_check(
+        self: &Arc<Self>,
+        command: &Command,
+        check: &Command,
+    ) -> [Pending; 2] {
+        let mut state = self.state.lock();
+        if state.broken.is_some() || state.needs_keys {
+            drop(state);
+            return self.send_all([command, check]);
+        }
+
+        let slots = [state.requests.add(command), state.requests.add_check(check)];
+        if !self.holds_back() {
+            self.write_or_wake(state, 1);
+        }
+        slots.map(|slot| Pending(PendingState::Slot(Arc::clone(self), slot)))
+    }
+
     /// Sends a request about the lock `name` in a batch: one call of a script for many callers.
     /// `None` if so few requests are in flight that a single one is faster.
     ///
     /// `join` appends the request to the common keys and arguments. `new` begins the call, by the
     /// script's source if the server has lost the script. A reply of nil means that the request
-    /// must be sent individually.
+    /// must be sent individually. With a `check`, it also returns the reply to that, as
+    /// [`send_with_check`](Self::send_with_check) does.
     pub(crate) fn send_in_batch(
         self: &Arc<Self>,
         name: &str,
         new: impl FnOnce(bool) -> Command,
         join: impl FnOnce(Command, Command) -> (Command, Command),
-    ) -> Option<Pending> {
+        check: Option<&Command>,
+    ) -> Option<(Pending, Option<Pending>)> {
         let mut state = self.state.lock();
         if state.callers() < FEW_CALLERS || state.broken.is_some() {
             return None;
         }
 
         let slot = state.requests.add_to_batch(name, new, join);
+        let check_slot = check.map(|check| state.requests.add_check(check));
         self.write_or_wake(state, 1);
-        Some(Pending(PendingState::Slot(Arc::clone(self), slot)))
+
+        let pending = |slot| Pending(PendingState::Slot(Arc::clone(self), slot));
+        Some((pending(slot), check_slot.map(pending)))
     }
 
     /// Writes the caller's `new` requests, or leaves them to the driver.

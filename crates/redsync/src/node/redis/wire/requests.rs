@@ -4,8 +4,12 @@
 //! order. So a queue identifies the recipient of the next reply. A batch is one call of a script
 //! for several requests; it stays open until the next write. Only a `SET` of a lock that is not in
 //! the batch may overtake it. Any other request closes the batch first.
+//!
+//! A *check* is a command whose reply several requests need. It also stays open until the next write,
+//! and then follows all of them.
 
 use std::collections::VecDeque;
+use std::iter::repeat_n;
 use std::mem::{replace, take};
 use std::ops::Range;
 use std::task::{Poll, Waker};
@@ -27,6 +31,11 @@ pub(super) struct Requests {
     batch: Option<Batch>,
     /// The keys and the arguments of the open batch.
     call: (Command, Command),
+    /// The command of every check on this connection.
+    check: Option<Command>,
+    /// The slots that wait for checks, in order. The last `open_checks` of them wait for the open one.
+    checked: VecDeque<usize>,
+    open_checks: usize,
     /// True once the client has asked for a subscription.
     has_subscribed: bool,
     /// True if a batch got NOSCRIPT, and the server has not received the script's source since.
@@ -62,6 +71,8 @@ enum Recipient {
     /// A subscription, which is confirmed by a push.
     Subscriber(usize),
     Batch(Vec<usize>),
+    /// A check, with the number of slots that get its reply.
+    Check(usize),
 }
 
 /// Where a caller finds its reply.
@@ -126,6 +137,41 @@ impl Requests {
         slot
     }
 
+    /// Returns a slot for the reply to `check`, which the server gets after all requests so far. `check`
+    /// must always be the same command.
+    pub(super) fn add_check(&mut self, check: &Command) -> usize {
+        self.check.get_or_insert_with(|| check.clone());
+        let slot = self.allocate_follower();
+        self.checked.push_back(slot);
+        self.open_checks += 1;
+
+        // If the socket is full, a reply must not wait for a long backlog of later requests.
+        if self.open_checks >= MAX_BATCH {
+            self.close();
+        }
+        slot
+    }
+
+    /// Appends the open batch, and then the open check.
+    ///
+    /// SAFETY RULE (protocol §10): a check follows every request whose caller gets its reply.
+    #[inline]
+    fn close(&mut self) {
+        self.close_batch();
+        if self.open_checks > 0 {
+            self.append_check();
+        }
+    }
+
+    #[inline(never)]
+    fn append_check(&mut self) {
+        if let Some(check) = self.check.take() {
+            let recipient = Recipient::Check(take(&mut self.open_checks));
+            self.append(|out| check.write(out), recipient);
+            self.check = Some(check);
+        }
+    }
+
     #[inline]
     fn close_batch(&mut self) {
         if let Some(batch) = self.batch.take() {
@@ -167,8 +213,7 @@ impl Requests {
     /// Returns a slot for a copy of the reply with this `number`, unless it has arrived already.
     pub(super) fn follow(&mut self, number: u64) -> Option<usize> {
         self.outstanding().contains(&number).then(|| {
-            self.waiting += 1;
-            let slot = self.slots.insert(Slot::Waiting(None));
+            let slot = self.allocate_follower();
             self.followers.push((number, slot));
             slot
         })
@@ -194,7 +239,7 @@ impl Requests {
 
     /// Takes the bytes that are to be written, and leaves the empty buffer `spare`.
     pub(super) fn take_unwritten(&mut self, spare: Vec<u8>) -> Vec<u8> {
-        self.close_batch();
+        self.close();
         self.unwritten = 0;
         replace(&mut self.out, spare)
     }
@@ -226,6 +271,7 @@ impl Requests {
 
         match recipient {
             Recipient::One(slot) | Recipient::Subscriber(slot) => self.fill(slot, Ok(value), woken),
+            Recipient::Check(count) => self.fill_checks(count, Ok(value), woken),
             Recipient::Batch(slots) => {
                 if matches!(&value, Value::Error(error) if error.code() == "NOSCRIPT") {
                     self.has_lost_script = true;
@@ -262,7 +308,7 @@ impl Requests {
     /// Fails all requests. Those that end after the first `written` bytes never reached the server
     /// as a whole, so it has not applied them.
     pub(super) fn fail(&mut self, written: u64, broken: &RequestError, woken: &mut Vec<Waker>) {
-        self.close_batch();
+        self.close();
         self.out.clear();
         for (_, slot) in take(&mut self.followers) {
             self.fill(slot, Err(broken.clone()), woken);
@@ -277,6 +323,7 @@ impl Requests {
                 Recipient::One(slot) | Recipient::Subscriber(slot) => {
                     self.fill(slot, Err(broken), woken);
                 }
+                Recipient::Check(count) => self.fill_checks(count, Err(broken), woken),
                 Recipient::Batch(slots) => {
                     for slot in slots {
                         self.fill(slot, Err(broken.clone()), woken);
@@ -287,9 +334,28 @@ impl Requests {
     }
 
     fn allocate_slot(&mut self) -> usize {
-        self.waiting += 1;
         self.unwritten += 1;
+        self.allocate_follower()
+    }
+
+    /// Returns a slot for a reply that needs no request of its own.
+    fn allocate_follower(&mut self) -> usize {
+        self.waiting += 1;
         self.slots.insert(Slot::Waiting(None))
+    }
+
+    #[inline(never)]
+    fn fill_checks(
+        &mut self,
+        count: usize,
+        reply: Result<Value, RequestError>,
+        woken: &mut Vec<Waker>,
+    ) {
+        for reply in repeat_n(reply, count) {
+            if let Some(slot) = self.checked.pop_front() {
+                self.fill(slot, reply, woken);
+            }
+        }
     }
 
     fn fill(&mut self, slot: usize, reply: Result<Value, RequestError>, woken: &mut Vec<Waker>) {

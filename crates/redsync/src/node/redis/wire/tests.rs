@@ -171,8 +171,14 @@ async fn requests_about_one_lock_keep_their_order_and_others_may_overtake_a_batc
         .collect();
     server.read(FEW_CALLERS).await;
     let batch = |name: &'static str| {
-        wire.send_in_batch(name, begin, |keys, arguments| (keys.arg(name), arguments))
-            .unwrap()
+        wire.send_in_batch(
+            name,
+            begin,
+            |keys, arguments| (keys.arg(name), arguments),
+            None,
+        )
+        .unwrap()
+        .0
     };
     let (first, second) = (batch("a"), batch("b"));
     let other = wire.send(&command("SET", &["c"]));
@@ -192,6 +198,26 @@ async fn requests_about_one_lock_keep_their_order_and_others_may_overtake_a_batc
 }
 
 #[tokio::test]
+async fn each_write_ends_with_one_check_whose_outcome_only_its_own_requests_get() {
+    let (wire, mut server) = Server::start(4096);
+    let check = command("GET", &["marker"]);
+    let send = |name| wire.send_with_check(&command("SET", &[name]), &check);
+
+    let earlier = ["a", "b"].map(send);
+    assert_eq!(server.read(3).await, ["SET a", "SET b", "GET marker"]);
+    let [value, later] = send("c");
+    assert_eq!(server.read(2).await, ["SET c", "GET marker"]);
+    server.say("+a\r\n+b\r\n+old\r\n+c\r\n").await;
+    drop(server.stream);
+
+    for [_, shown] in earlier {
+        assert_eq!(shown.await.unwrap(), text("old"));
+    }
+    assert_eq!(value.await.unwrap(), text("c"));
+    assert!(later.await.unwrap_err().is_sent);
+}
+
+#[tokio::test]
 async fn a_server_that_has_lost_the_script_gets_its_source() {
     let (wire, mut server) = Server::start(4096);
     for (sent, reply, expected) in [
@@ -202,8 +228,13 @@ async fn a_server_that_has_lost_the_script_gets_its_source() {
             .map(|_| wire.send(&command("PING", &[])))
             .collect();
         server.read(FEW_CALLERS).await;
-        let batch = wire
-            .send_in_batch("a", begin, |keys, arguments| (keys.arg("a"), arguments))
+        let (batch, _) = wire
+            .send_in_batch(
+                "a",
+                begin,
+                |keys, arguments| (keys.arg("a"), arguments),
+                None,
+            )
             .unwrap();
         assert_eq!(server.read(1).await, [sent]);
         server.say(&("+PONG\r\n".repeat(FEW_CALLERS) + reply)).await;
