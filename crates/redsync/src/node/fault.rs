@@ -136,17 +136,23 @@ pub struct NodeFault {
     has_acl_command: bool,
     /// True if a program's own client has stopped waiting for the reply.
     is_timeout: bool,
-    /// In milliseconds; see [`rivals_for`](Self::rivals_for).
-    rivals_for: Option<u32>,
     /// Set if the client has ended the request, because it was overdue.
     pub(super) overdue: Option<Cutoff>,
     #[cfg(feature = "redis")]
     is_reply_too_large: bool,
     #[cfg(feature = "redis")]
     refusal: Option<(Refusal, Origin)>,
+    details: Box<Details>,
+}
+
+/// The large parts of a fault. They are boxed, because each request's result has room for one.
+#[derive(Clone)]
+struct Details {
     code: Option<Box<str>>,
-    message: Box<Message>,
+    message: Message,
     source: Option<Arc<dyn Error + Send + Sync>>,
+    /// In milliseconds; see [`NodeFault::rivals_for`].
+    rivals_for: Option<u32>,
 }
 
 impl NodeFault {
@@ -181,11 +187,10 @@ impl NodeFault {
 
     /// As [`refused`](Self::refused), for a message that may have a fix.
     pub(crate) fn refused_with(code: &str, message: &Message) -> Self {
-        Self {
-            // The code is the first word of the node's reply, so it is untrusted text too.
-            code: Some(clean(code, Self::CODE_CHARS).into()),
-            ..Self::new(FaultKind::Refused, Applied::No, message)
-        }
+        let mut fault = Self::new(FaultKind::Refused, Applied::No, message);
+        // The code is the first word of the node's reply, so it is untrusted text too.
+        fault.details.code = Some(clean(code, Self::CODE_CHARS).into());
+        fault
     }
 
     /// The node sent a reply that does not fit the request. It may have applied the request.
@@ -198,22 +203,24 @@ impl NodeFault {
     }
 
     fn new(kind: FaultKind, applied: Applied, message: &Message) -> Self {
-        let message = Box::new(message.cleaned(Self::MESSAGE_CHARS));
+        let details = Box::new(Details {
+            code: None,
+            message: message.cleaned(Self::MESSAGE_CHARS),
+            source: None,
+            rivals_for: None,
+        });
         Self {
             applied,
             kind,
             remedy: None,
             has_acl_command: false,
             is_timeout: false,
-            rivals_for: None,
             overdue: None,
-            code: None,
-            message,
             #[cfg(feature = "redis")]
             is_reply_too_large: false,
             #[cfg(feature = "redis")]
             refusal: None,
-            source: None,
+            details,
         }
     }
 
@@ -230,11 +237,9 @@ impl NodeFault {
 
     /// Returns the fault with the error that caused it.
     #[must_use]
-    pub fn with_source(self, source: impl Error + Send + Sync + 'static) -> Self {
-        Self {
-            source: Some(Arc::new(source)),
-            ..self
-        }
+    pub fn with_source(mut self, source: impl Error + Send + Sync + 'static) -> Self {
+        self.details.source = Some(Arc::new(source));
+        self
     }
 
     /// Returns the fault with [`Applied::Unknown`]: the node may have applied the request although
@@ -305,26 +310,22 @@ impl NodeFault {
     }
 
     /// Returns the fault with `reword` applied to its message.
-    pub(crate) fn reworded(self, reword: impl FnOnce(Message) -> Message) -> Self {
-        Self {
-            message: Box::new(reword(*self.message).cleaned(Self::MESSAGE_CHARS)),
-            ..self
-        }
+    pub(crate) fn reworded(mut self, reword: impl FnOnce(Message) -> Message) -> Self {
+        self.details.message = reword(self.details.message).cleaned(Self::MESSAGE_CHARS);
+        self
     }
 
     /// Returns what [`Display`](fmt::Display) prints.
     pub(crate) fn message(&self) -> Message {
-        Message::clone(&self.message)
+        self.details.message.clone()
     }
 
     /// Marks an extension that failed only because other servers may still grant the lock, for at
     /// most `left` from now.
     #[cfg(feature = "redis")]
-    pub(crate) fn with_rivals_for(self, left: Duration) -> Self {
-        Self {
-            rivals_for: u32::try_from(left.as_micros().div_ceil(1_000)).ok(),
-            ..self
-        }
+    pub(crate) fn with_rivals_for(mut self, left: Duration) -> Self {
+        self.details.rivals_for = u32::try_from(left.as_micros().div_ceil(1_000)).ok();
+        self
     }
 
     /// Returns how much longer other servers, such as a former primary, may grant the lock instead
@@ -333,7 +334,8 @@ impl NodeFault {
     /// After that time, no grant to another client counts until the failed extension would have
     /// expired. This holds only if the extension's expiry is at most `max_expiry`.
     pub(crate) fn rivals_for(&self) -> Option<Duration> {
-        self.rivals_for
+        self.details
+            .rivals_for
             .map(|millis| Duration::from_millis(millis.into()))
     }
 
@@ -355,7 +357,7 @@ impl NodeFault {
 
     /// Returns the node's own error code, such as `READONLY`, if it answered with one.
     pub fn code(&self) -> Option<&str> {
-        self.code.as_deref()
+        self.details.code.as_deref()
     }
 
     /// Returns true if the node has refused for a transient reason; see [`is_transient`].
@@ -376,7 +378,7 @@ pub(crate) fn is_transient(code: &str) -> bool {
 /// Shows one line for a person, without the source's text.
 impl fmt::Display for NodeFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.message, f)
+        fmt::Display::fmt(&self.details.message, f)
     }
 }
 
@@ -390,9 +392,9 @@ impl fmt::Debug for NodeFault {
                 ("applied", &self.applied),
                 ("kind", &self.kind),
                 ("remedy", &self.remedy),
-                ("code", &self.code),
+                ("code", &self.details.code),
                 ("message", &self.to_string()),
-                ("source", &self.source),
+                ("source", &self.details.source),
             ],
         )
     }
@@ -400,7 +402,8 @@ impl fmt::Debug for NodeFault {
 
 impl Error for NodeFault {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
-        self.source
+        self.details
+            .source
             .as_ref()
             .map(|source| &**source as &(dyn Error + 'static))
     }
