@@ -5,7 +5,6 @@
 //! node's uptime, as it would after a grant. This only chooses the call's error.
 
 use std::collections::{HashMap, VecDeque};
-use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
 use crate::engine::state::TokenState;
@@ -119,9 +118,15 @@ fn digest(name: &LockName, token: &str) -> u64 {
     } else {
         token
     };
-    let mut hasher = DefaultHasher::new();
-    hasher.write(text.as_bytes());
-    hasher.finish()
+    // It runs for each guarded lock, so it takes eight bytes at a time. The factor is any large odd number.
+    let mix = |digest: u64, word: u64| {
+        (digest.rotate_left(29) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+    };
+    let (words, rest) = text.as_bytes().as_chunks();
+    let words = words.iter().copied().map(u64::from_le_bytes);
+    words
+        .chain(rest.iter().copied().map(u64::from))
+        .fold(0, mix)
 }
 
 const MAX_WITHDRAWN: usize = 1024;

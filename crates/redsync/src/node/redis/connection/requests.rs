@@ -50,15 +50,17 @@ impl ReconnectingConnection {
     #[inline(never)]
     fn execute_with_checks(&self, command: Command) -> Executing<'_> {
         Executing::Boxed(Box::pin(async move {
-            self.shared.read(self.exchange(command).await?)
+            self.shared.read(self.exchange(&command).await?)
         }))
     }
 
     /// As [`execute`](Self::execute), but returns an error reply as a value, not as a fault.
-    pub(crate) async fn exchange(&self, command: Command) -> Result<Value, NodeFault> {
+    pub(crate) async fn exchange(&self, command: &Command) -> Result<Value, NodeFault> {
         let mut connection = self.connection().await?;
         if command.effect() == Effect::None {
-            return Exchange::begin(&self.shared, connection, command).await;
+            Overdue::check_send()?;
+            let reply = connection.wire.send(command);
+            return Exchange::sent(&self.shared, connection, reply).await;
         }
 
         let mut second_trip = None;
@@ -73,7 +75,7 @@ impl ReconnectingConnection {
             let sent = NodeClock::now();
             let replies = connection
                 .wire
-                .send_with_check(&command, epoch.read_command());
+                .send_with_check(command, epoch.read_command());
             let (value, shown) = self.await_both(&connection, replies).await;
             return self
                 .check_epoch(&connection, epoch, Role::Owner, (value?, shown), sent)
@@ -83,7 +85,7 @@ impl ReconnectingConnection {
             // Boxed, like all rare steps here, because each guarded lock allocates this future.
             Box::pin(self.refuse_replica(&connection)).await?;
         }
-        let request = || self.exchange_if_writable(&connection, command);
+        let request = || self.exchange_if_writable(&connection, command.clone());
         let reply = match &connection.epoch {
             Some(epoch) => {
                 self.exchange_with_epoch(&connection, epoch, Role::Owner, request)

@@ -175,7 +175,7 @@ impl Cluster {
             let (address, server) = self.server(slot).await?;
             let (sent, known_info) = (NodeClock::now(), server.known_info());
             let answer = {
-                let exchange = pin!(server.exchange(command.clone()));
+                let exchange = pin!(server.exchange(&command));
                 self.unless_replaced(slot, &address, exchange).await
             };
             let value = match answer {

@@ -18,7 +18,7 @@ use super::keys::Key;
 /// A script's source, and the SHA-1 by which the server knows it.
 pub(crate) struct Script {
     source: String,
-    hash: String,
+    hash: [u8; 40],
     effect: Effect,
 }
 
@@ -76,8 +76,11 @@ impl Script {
     fn new(effect: Effect, file: &str) -> Self {
         let mut source = String::new();
         assemble(file, &mut source);
+        let mut hash = [0; 40];
+        let digest = sha1_smol::Sha1::from(&source).digest();
+        hash.copy_from_slice(digest.to_string().as_bytes());
         Self {
-            hash: sha1_smol::Sha1::from(&source).digest().to_string(),
+            hash,
             source,
             effect,
         }
@@ -96,9 +99,9 @@ impl Script {
     /// Returns the start of a call, up to the number of keys.
     pub(crate) fn head(&self, needs_source: bool) -> Command {
         let (verb, script) = if needs_source {
-            ("EVAL", &self.source)
+            ("EVAL", self.source.as_bytes())
         } else {
-            ("EVALSHA", &self.hash)
+            ("EVALSHA", self.hash.as_slice())
         };
         Command::with_room(verb, 2, script.len()).arg(script)
     }
@@ -111,7 +114,7 @@ impl Script {
     /// Returns the command that runs the script from its source, which also caches it. The caller
     /// adds the arguments.
     pub(crate) fn by_source(&self, keys: &[Key<'_>]) -> Command {
-        call_command("EVAL", &self.source, keys).with_effect(self.effect)
+        call_command("EVAL", self.source.as_bytes(), keys).with_effect(self.effect)
     }
 }
 
@@ -139,12 +142,16 @@ fn parse_include(line: &str) -> Option<(&'static str, &str)> {
     Some((included, names))
 }
 
-// Inlined, so that the verb is a constant.
+// Inlined, so that the verb and the length of a hash are constants.
 #[inline(always)]
-fn call_command(verb: &str, script: &str, keys: &[Key<'_>]) -> Command {
+fn call_command(verb: &str, script: &[u8], keys: &[Key<'_>]) -> Command {
     // Room for a token and a few numbers.
     const ARGUMENTS: (usize, usize) = (5, 120);
-    let bytes: usize = keys.iter().flatten().map(|part| part.len()).sum();
+    // The keys of a lock are its name with a suffix.
+    const SUFFIX: usize = 24;
+    let bytes = keys.first().map_or(0, |[start, name, _]| {
+        keys.len() * (start.len() + name.len() + SUFFIX)
+    });
     let command = Command::with_room(
         verb,
         2 + keys.len() + ARGUMENTS.0,
