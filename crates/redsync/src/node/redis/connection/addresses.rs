@@ -1,8 +1,8 @@
-//! Tracks which addresses of a host name one attempt to connect has left (protocol §5).
+//! Tracks which addresses of a host name one dial has left (protocol §5).
 //!
 //! SAFETY RULE: two addresses, such as those of `localhost`, may lead to two servers, and all clients
-//! should choose the same. So each attempt starts at the first address, and no client remembers a
-//! preference. `dial` and `discovery` decide when an attempt goes on to the others.
+//! should choose the same. So each dial starts at the first address, and no client remembers a
+//! preference. `dial` and `discovery` decide when a dial goes on to the others.
 
 use std::net::SocketAddr;
 

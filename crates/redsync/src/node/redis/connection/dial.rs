@@ -1,7 +1,7 @@
 //! Opens a connection and prepares it for requests.
 //!
-//! An attempt finds the server, performs the handshake, reads INFO, loads the release script and,
-//! if the server may fail over, reads its epoch. While an attempt gets no reply, further ones start
+//! A dial finds the server, performs the handshake, reads INFO, loads the release script and,
+//! if the server may fail over, reads its epoch. While a dial gets no reply, further ones start
 //! in parallel.
 
 use std::collections::{HashSet, VecDeque};
@@ -47,15 +47,15 @@ use crate::node::{CONNECT_TIMEOUT, NodeFault};
 use crate::runtime::cold::Cold;
 use crate::sync::Mutex;
 
-/// While an attempt gets no reply, another starts in parallel at this interval. After packet loss,
-/// the first attempt may never complete although the server is back.
+/// While a dial gets no reply, another starts in parallel at this interval. After packet loss,
+/// the first dial may never complete although the server is back.
 pub(super) const DIAL_AGAIN: Duration = Duration::from_millis(500);
 
-/// The maximum number of parallel attempts, because each needs memory for a server's first replies.
-/// The first attempt and the latest ones keep running.
+/// The maximum number of parallel dials, because each needs memory for a server's first replies.
+/// The first dial and the latest ones keep running.
 const MAX_PARALLEL_DIALS: usize = 3;
 
-/// The time for a name's other addresses, if its first is useless. After that, the attempt still has time
+/// The time for a name's other addresses, if its first is useless. After that, the dial still has time
 /// to report what is wrong with the first.
 const OTHER_ADDRESSES_TIMEOUT: Duration = Duration::from_millis(1_500);
 
@@ -66,9 +66,9 @@ pub(super) struct Dialler {
     pub(super) pushes: Arc<Pushes>,
     /// For a member of a cluster: those of its slots in which callers have waited.
     pub(super) awaited_slots: Mutex<HashSet<u16>>,
-    /// True if the server has accepted a connection during the current attempt.
+    /// True if the server has accepted a connection since the client began to connect.
     is_connected: AtomicBool,
-    /// The server that the sentinels have named in the latest attempt.
+    /// The server that the sentinels have named in the latest dial.
     pub(super) named_primary: Mutex<Option<HostAndPort>>,
     /// The address of the last connection that was used, unless that led to a replica.
     pub(super) used_address: Mutex<Option<SocketAddr>>,
@@ -174,7 +174,7 @@ impl Dialler {
         })
     }
 
-    /// Starts attempts in parallel until one of them finishes, or until the timeout. They connect to
+    /// Starts dials in parallel until one of them finishes, or until the timeout. They connect to
     /// `named` without asking the sentinels, if it is given.
     pub(super) async fn dial_until_answered(
         self: &Arc<Self>,
@@ -182,23 +182,23 @@ impl Dialler {
     ) -> Result<Dialled, NodeFault> {
         let in_time = async {
             let mut dialling = JoinSet::new();
-            let mut attempts = VecDeque::<AbortHandle>::with_capacity(MAX_PARALLEL_DIALS);
+            let mut dials = VecDeque::<AbortHandle>::with_capacity(MAX_PARALLEL_DIALS);
             loop {
-                if attempts.len() == MAX_PARALLEL_DIALS
-                    && let Some(attempt) = attempts.remove(1)
+                if dials.len() == MAX_PARALLEL_DIALS
+                    && let Some(second) = dials.remove(1)
                 {
-                    // The first attempt goes on, in case the server is far away.
-                    attempt.abort();
+                    // The first dial goes on, in case the server is far away.
+                    second.abort();
                 }
 
-                // Only the first attempt's steps count as progress, because a frozen server accepts
+                // Only the first dial's steps count as progress, because a frozen server accepts
                 // every connection.
                 let dial = LatencyEstimate::scope(
-                    LatencyEstimate::current().filter(|_| attempts.is_empty()),
+                    LatencyEstimate::current().filter(|_| dials.is_empty()),
                     Arc::clone(self).dial(named.cloned(), None),
                 );
                 let dial: Cold<'static, _> = Box::pin(self.lookups.scope(dial));
-                attempts.push_back(dialling.spawn(dial));
+                dials.push_back(dialling.spawn(dial));
 
                 let again = tokio::time::sleep(DIAL_AGAIN);
                 let mut again = pin!(again);
@@ -209,7 +209,7 @@ impl Dialler {
                             Ok(dialled) => return dialled,
                             Err(error)
                                 if error.is_cancelled()
-                                    && attempts.len() == MAX_PARALLEL_DIALS => {}
+                                    && dials.len() == MAX_PARALLEL_DIALS => {}
                             Err(_) => {
                                 return Err(NodeFault::unreachable("the runtime is shutting down"));
                             }
@@ -251,7 +251,7 @@ impl Dialler {
         Err(NodeFault::unreachable(message))
     }
 
-    /// Makes one attempt to connect, to `named` or else to the URL's server. With `better_than`, it has to
+    /// Dials once, to `named` or else to the URL's server. With `better_than`, it has to
     /// improve on a connection with that handshake, and tests whether subscriptions work again.
     #[inline(never)]
     pub(super) fn dial(

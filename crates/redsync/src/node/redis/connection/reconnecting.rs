@@ -56,14 +56,14 @@ pub(crate) struct ReconnectingConnection {
 
 pub(crate) struct Shared {
     pub(super) dialler: Arc<Dialler>,
-    connections: Mutex<Connections<Connection, Attempt>>,
+    connections: Mutex<Connections<Connection, Connector>>,
     pub(super) slowness: Slowness,
     /// The INFO of the current and the previous server. Updated before a connection is used.
     history: ServerHistory,
     readings: UptimeReadings,
     /// True if the latest connection led to a genuine Redis or Valkey.
     was_genuine: AtomicBool,
-    /// How long the last successful attempt to connect took.
+    /// How long the last successful connector took.
     last_connect_duration: Mutex<Option<Duration>>,
     /// The engine's estimate for this node. It learns of each new connection, also of one that a
     /// release or a waiter opens outside of its scope.
@@ -74,7 +74,7 @@ pub(crate) struct Shared {
 }
 
 /// A task that is connecting.
-struct Attempt {
+struct Connector {
     /// Closed when the task has finished.
     done: watch::Receiver<()>,
     has_begun: Arc<AtomicBool>,
@@ -82,7 +82,7 @@ struct Attempt {
     task: AbortHandle,
 }
 
-impl Task for Attempt {
+impl Task for Connector {
     fn has_begun(&self) -> bool {
         self.has_begun.load(Ordering::Relaxed)
     }
@@ -165,7 +165,7 @@ impl ReconnectingConnection {
         ))
     }
 
-    /// Waits for a connection for as long as a healthy server may need. The attempt goes on after
+    /// Waits for a connection for as long as a healthy server may need. The connector goes on after
     /// that.
     pub(crate) async fn connect(&self) -> Result<(), NodeFault> {
         let usual = *self.shared.last_connect_duration.lock();
@@ -208,7 +208,7 @@ impl ReconnectingConnection {
         Box::pin(async { Overdue::ends(self.connect_or_join()).await? })
     }
 
-    /// Starts an attempt to connect, or joins the one that is under way.
+    /// Starts a connector, or joins the one that is under way.
     async fn connect_or_join(&self) -> Result<Arc<Connection>, NodeFault> {
         let mut has_tried = false;
         let limit = || CONNECT_TIMEOUT + DIAL_AGAIN + self.shared.dialler.lookups.allowance();
@@ -219,17 +219,17 @@ impl ReconnectingConnection {
                 match connections.next(has_tried, limit(), Instant::now()) {
                     Next::Use(connection) => return Ok(Arc::clone(connection)),
                     Next::Fail(fault) => return Err(fault.clone()),
-                    Next::Join(attempt, failed) => (attempt.done.clone(), failed.cloned()),
+                    Next::Join(connector, failed) => (connector.done.clone(), failed.cloned()),
                     Next::Cancel => {
                         connections.cancel();
                         return Err(NodeFault::unreachable("the runtime is shutting down"));
                     }
                     Next::Begin => {
                         has_tried = true;
-                        let attempt = self.shared.start_attempt();
+                        let connector = self.shared.start_connector();
                         (
-                            attempt.done.clone(),
-                            connections.begin(attempt, Instant::now()),
+                            connector.done.clone(),
+                            connections.begin(connector, Instant::now()),
                         )
                     }
                 }
@@ -306,7 +306,7 @@ impl ReconnectingConnection {
 }
 
 impl Shared {
-    fn start_attempt(self: &Arc<Self>) -> Attempt {
+    fn start_connector(self: &Arc<Self>) -> Connector {
         let runtime = Handle::current().id();
         connection_owners::register(runtime, Arc::<Self>::downgrade(self));
         if let Some(latency) = LatencyEstimate::current() {
@@ -320,7 +320,7 @@ impl Shared {
             LatencyEstimate::current(),
             connecting,
         ));
-        Attempt {
+        Connector {
             done,
             has_begun,
             runtime,
@@ -339,9 +339,9 @@ impl Shared {
         }
 
         let mut connections = self.connections.lock();
-        // If this task was stalled for long, another attempt has superseded it.
-        let is_ours = |attempt: &Attempt| attempt.done.same_channel(&finished.subscribe());
-        if !connections.state().attempt().is_some_and(is_ours) {
+        // If this task was stalled for long, another connector has superseded it.
+        let is_ours = |connector: &Connector| connector.done.same_channel(&finished.subscribe());
+        if !connections.state().connector().is_some_and(is_ours) {
             return;
         }
 

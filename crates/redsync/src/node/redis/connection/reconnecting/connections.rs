@@ -11,7 +11,8 @@ use std::time::Duration;
 use crate::clock::node::Instant;
 use crate::node::NodeFault;
 
-/// The connections to one server. `C` is a connection, and `A` an attempt to open one.
+/// The connections to one server. `C` is a connection, and `A` a *connector*: a task that dials
+/// until it has opened one, or gives up.
 ///
 /// | state | a caller that needs a connection | what ends the state |
 /// | --- | --- | --- |
@@ -40,11 +41,11 @@ pub(super) enum State<C, A> {
     /// No request yet, or the last connection was given up.
     Idle,
     Connecting {
-        attempt: A,
+        connector: A,
         since: Instant,
-        /// The fault of the previous attempt, if that has failed a moment ago.
+        /// The fault of the previous connector, if that has failed a moment ago.
         failed: Option<NodeFault>,
-        /// How many attempts in a row have failed before.
+        /// How many connectors in a row have failed before.
         failures: u32,
     },
     Up(Arc<C>),
@@ -59,14 +60,14 @@ pub(super) enum State<C, A> {
 pub(super) enum Next<'a, C, A> {
     Use(&'a Arc<C>),
     Fail(&'a NodeFault),
-    /// It waits for this attempt. If the previous one has just failed, it waits only briefly.
+    /// It waits for this connector. If the previous one has just failed, it waits only briefly.
     Join(&'a A, Option<&'a NodeFault>),
     /// It gives up, because its runtime is ending and drops new tasks.
     Cancel,
     Begin,
 }
 
-/// The task of an attempt, as one caller sees it.
+/// The task of a connector, as one caller sees it.
 pub(super) trait Task {
     /// False while it waits for its first poll, as it does in the queue of a busy worker.
     fn has_begun(&self) -> bool;
@@ -127,9 +128,9 @@ impl<C, A> Connections<C, A> {
         (now - given_up <= time).then_some(connection)
     }
 
-    /// Decides for a caller that needs a connection. It `has_tried` once it has begun an attempt.
+    /// Decides for a caller that needs a connection. It `has_tried` once it has begun a connector.
     ///
-    /// An attempt that is older than `limit` may be stalled, so the caller replaces it. In the caller's own
+    /// A connector that is older than `limit` may be stalled, so the caller replaces it. In the caller's own
     /// runtime, one that has begun ends by its timeout, and the caller replaces another only once.
     pub(super) fn next(&self, has_tried: bool, limit: Duration, now: Instant) -> Next<'_, C, A>
     where
@@ -142,17 +143,17 @@ impl<C, A> Connections<C, A> {
             } if now < *retry_at => Next::Fail(fault),
             State::Idle | State::Down { .. } => Next::Begin,
             State::Connecting {
-                attempt,
+                connector,
                 since,
                 failed,
                 ..
             } => {
-                let may_replace = !has_tried || !attempt.is_in_this_runtime();
-                let ends_by_itself = attempt.is_in_this_runtime() && attempt.has_begun();
+                let may_replace = !has_tried || !connector.is_in_this_runtime();
+                let ends_by_itself = connector.is_in_this_runtime() && connector.has_begun();
                 let is_stalled = now - *since >= limit && !ends_by_itself;
-                match (attempt.is_running(), may_replace) {
+                match (connector.is_running(), may_replace) {
                     (true, true) if is_stalled => Next::Begin,
-                    (true, _) => Next::Join(attempt, failed.as_ref()),
+                    (true, _) => Next::Join(connector, failed.as_ref()),
                     (false, true) => Next::Begin,
                     (false, false) => Next::Cancel,
                 }
@@ -160,8 +161,8 @@ impl<C, A> Connections<C, A> {
         }
     }
 
-    /// Records that an attempt begins. Returns the fault of the previous one, if that is recent.
-    pub(super) fn begin(&mut self, attempt: A, now: Instant) -> Option<NodeFault> {
+    /// Records that a connector begins. Returns the fault of the previous one, if that is recent.
+    pub(super) fn begin(&mut self, connector: A, now: Instant) -> Option<NodeFault> {
         let (failed, failures) = match &self.state {
             State::Down {
                 fault,
@@ -174,7 +175,7 @@ impl<C, A> Connections<C, A> {
             _ => (None, 0),
         };
         self.state = State::Connecting {
-            attempt,
+            connector,
             since: now,
             failed: failed.clone(),
             failures,
@@ -182,12 +183,12 @@ impl<C, A> Connections<C, A> {
         failed
     }
 
-    /// Forgets the attempt, whose runtime is ending.
+    /// Forgets the connector, whose runtime is ending.
     pub(super) fn cancel(&mut self) {
         self.state = State::Idle;
     }
 
-    /// Records that the attempt has failed, and starts a backoff. `jitter` is between 0.5 and 1.
+    /// Records that the connector has failed, and starts a backoff. `jitter` is between 0.5 and 1.
     pub(super) fn failed(&mut self, fault: NodeFault, jitter: f64, now: Instant) {
         let failures = self.state.failures();
         self.state = State::Down {
@@ -200,7 +201,7 @@ impl<C, A> Connections<C, A> {
         };
     }
 
-    /// Uses the connection that the attempt has opened. Returns the silent one.
+    /// Uses the connection that the connector has opened. Returns the silent one.
     ///
     /// SAFETY RULE (protocol §5): that one is never taken back now, because the uptime that the client
     /// knows is that of the new connection's server.
@@ -280,7 +281,7 @@ impl<C, A> Connections<C, A> {
 }
 
 impl<C, A> State<C, A> {
-    /// Returns how many attempts in a row have failed.
+    /// Returns how many connectors in a row have failed.
     pub(super) const fn failures(&self) -> u32 {
         match self {
             Self::Connecting { failures, .. } | Self::Down { failures, .. } => *failures,
@@ -288,9 +289,9 @@ impl<C, A> State<C, A> {
         }
     }
 
-    pub(super) const fn attempt(&self) -> Option<&A> {
+    pub(super) const fn connector(&self) -> Option<&A> {
         match self {
-            Self::Connecting { attempt, .. } => Some(attempt),
+            Self::Connecting { connector, .. } => Some(connector),
             _ => None,
         }
     }
@@ -300,12 +301,12 @@ fn doubled(first: Duration, times: u32) -> Duration {
     first.saturating_mul(1 << times.min(10))
 }
 
-/// The backoff after a failed attempt to connect, during which callers fail at once. It doubles
+/// The backoff after a failed connector, during which callers fail at once. It doubles
 /// with each failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
-/// After this long, a failed attempt to connect says nothing about the next one.
+/// After this long, a failed connector says nothing about the next one.
 const FAILURE_FORGOTTEN: Duration = Duration::from_secs(2);
 
 /// Reconnects are rate-limited: a burst of this many, then one per [`RECONNECT_INTERVAL`]. Some
@@ -387,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_replaces_an_attempt_in_its_own_runtime_only_once() {
+    fn a_caller_replaces_a_connector_in_its_own_runtime_only_once() {
         // The steps of a caller before and after it has tried. The limit is 3 s.
         for (task, seconds, expected) in [
             ("runs here", 3, ["join", "join"]),

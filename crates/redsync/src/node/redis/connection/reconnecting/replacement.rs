@@ -119,9 +119,9 @@ impl Shared {
             return;
         };
 
-        if let Some(attempt) = former.attempt() {
+        if let Some(connector) = former.connector() {
             // That also wakes the callers that wait for it.
-            attempt.task.abort();
+            connector.task.abort();
         }
         if former.failures() > 0 && self.is_reported {
             events::connected(&self.dialler.address.label, former.failures());
@@ -198,7 +198,9 @@ impl ConnectionOwner for Shared {
     fn leave(&self, ending: runtime::Id) {
         let mut connections = self.connections.lock();
         match connections.state() {
-            State::Connecting { attempt, .. } if attempt.runtime == ending => connections.cancel(),
+            State::Connecting { connector, .. } if connector.runtime == ending => {
+                connections.cancel()
+            }
             State::Up(connection) if connection.runtime.id() == ending => {
                 let connection = Arc::clone(connection);
                 drop(connections);
