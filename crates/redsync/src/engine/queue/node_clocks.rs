@@ -15,13 +15,13 @@ use crate::protocol::{Instant, Quorum, Ticket};
 /// The clock estimates of all nodes, and the last ticket that was drawn.
 #[derive(Debug)]
 pub(crate) struct NodeClocks {
-    nodes: Box<[Ordered<NodeClock>]>,
+    nodes: Box<[Ordered<Estimate>]>,
     last: AtomicU64,
 }
 
 /// The estimates for one node, from its replies.
 #[derive(Clone, Copy, Debug, Default)]
-struct NodeClock {
+struct Estimate {
     /// The smoothed round-trip time.
     round_trip: Duration,
     clock: Option<ClockSample>,
@@ -152,7 +152,7 @@ impl NodeClocks {
             .unwrap_or_default()
     }
 
-    fn node(&self, index: usize) -> OrderedGuard<'_, NodeClock> {
+    fn node(&self, index: usize) -> OrderedGuard<'_, Estimate> {
         self.nodes[index].lock()
     }
 }
