@@ -22,7 +22,7 @@ use super::handshake::{Established, Handshake, HandshakeMode, RawConnection};
 use super::membership::Membership;
 use super::open::Connection;
 use super::predecessor::Predecessors;
-use super::reconnecting::Follower;
+use super::reconnecting::SentinelWatch;
 use super::sentinel::Sentinels;
 use super::subscriptions::SubscriptionHistory;
 use crate::clock::node::Instant;
@@ -294,7 +294,10 @@ impl Dialler {
         let (mut connection, is_gone) = self.start_driver(established, capabilities);
         match self.address.failover {
             Failover::Off if matches!(self.address.target, Target::SentinelPrimary(_)) => {
-                connection.follower = endpoint.host_and_port().map(Follower::new).map(Arc::new);
+                connection.sentinel_watch = endpoint
+                    .host_and_port()
+                    .map(SentinelWatch::new)
+                    .map(Arc::new);
             }
             Failover::Never | Failover::Off => {}
             Failover::Possible(cut_off) => {

@@ -10,7 +10,7 @@ use tokio::task::AbortHandle;
 use super::capabilities::Capabilities;
 use super::epoch::PrimaryEpoch;
 use super::promotion::OldestMarker;
-use super::reconnecting::Follower;
+use super::reconnecting::SentinelWatch;
 use super::replicas::Rounds;
 use super::silence::{MissedWaits, Silence};
 use crate::clock::node::{CoarseInstant, Instant};
@@ -40,7 +40,7 @@ pub(crate) struct Connection {
     /// Present if the server may fail over.
     pub(crate) epoch: Option<PrimaryEpoch>,
     /// Present if sentinels name the server, and the URL has `failover=off`.
-    pub(super) follower: Option<Arc<Follower>>,
+    pub(super) sentinel_watch: Option<Arc<SentinelWatch>>,
     pub(super) oldest_marker: OldestMarker,
     /// Used only on a connection for `WAIT`.
     pub(super) rounds: Rounds,
@@ -78,7 +78,7 @@ impl Connection {
             preloaded: Default::default(),
             has_recalled: AtomicBool::new(false),
             epoch: None,
-            follower: None,
+            sentinel_watch: None,
             oldest_marker: OldestMarker::new(),
             rounds: Rounds::default(),
             since: Instant::now(),

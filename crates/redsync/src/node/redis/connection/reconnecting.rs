@@ -23,7 +23,7 @@ use tokio::task::AbortHandle;
 
 use self::connections::{Connections, Next, Task};
 pub(crate) use self::replacement::{DEMOTED, LOGGED_OUT, SUBSCRIBED};
-pub(crate) use self::unguarded::Follower;
+pub(crate) use self::unguarded::SentinelWatch;
 use super::capabilities::Capabilities;
 use super::dial::{DIAL_AGAIN, Dialled, Dialler};
 use super::membership::Membership;

@@ -45,7 +45,7 @@ pub(super) struct Requests {
     /// How many replies have arrived, which is also the number of the next one.
     replies: u64,
     /// Further recipients: the number of a reply, and the slot for a copy of it.
-    followers: Vec<(u64, usize)>,
+    copies: Vec<(u64, usize)>,
     slots: Slab<Slot>,
     /// How many requests have no reply yet.
     waiting: usize,
@@ -141,7 +141,7 @@ impl Requests {
     /// must always be the same command.
     pub(super) fn add_check(&mut self, check: &Command) -> usize {
         self.check.get_or_insert_with(|| check.clone());
-        let slot = self.allocate_follower();
+        let slot = self.allocate_uncounted_slot();
         self.checked.push_back(slot);
         self.open_checks += 1;
 
@@ -213,16 +213,16 @@ impl Requests {
     /// Returns a slot for a copy of the reply with this `number`, unless it has arrived already.
     pub(super) fn follow(&mut self, number: u64) -> Option<usize> {
         self.outstanding().contains(&number).then(|| {
-            let slot = self.allocate_follower();
-            self.followers.push((number, slot));
+            let slot = self.allocate_uncounted_slot();
+            self.copies.push((number, slot));
             slot
         })
     }
 
     #[cold]
-    fn answer_followers(&mut self, value: &Value, woken: &mut Vec<Waker>) {
+    fn copy_reply(&mut self, value: &Value, woken: &mut Vec<Waker>) {
         let is_due = |(number, _): &mut (u64, usize)| *number == self.replies;
-        let due: Vec<_> = self.followers.extract_if(.., is_due).collect();
+        let due: Vec<_> = self.copies.extract_if(.., is_due).collect();
         for (_, slot) in due {
             self.fill(slot, Ok(value.clone()), woken);
         }
@@ -264,8 +264,8 @@ impl Requests {
         let Some(Expected { recipient, .. }) = self.expected.pop_front() else {
             return false;
         };
-        if !self.followers.is_empty() {
-            self.answer_followers(&value, woken);
+        if !self.copies.is_empty() {
+            self.copy_reply(&value, woken);
         }
         self.replies += 1;
 
@@ -310,7 +310,7 @@ impl Requests {
     pub(super) fn fail(&mut self, written: u64, broken: &RequestError, woken: &mut Vec<Waker>) {
         self.close();
         self.out.clear();
-        for (_, slot) in take(&mut self.followers) {
+        for (_, slot) in take(&mut self.copies) {
             self.fill(slot, Err(broken.clone()), woken);
         }
 
@@ -335,11 +335,11 @@ impl Requests {
 
     fn allocate_slot(&mut self) -> usize {
         self.unwritten += 1;
-        self.allocate_follower()
+        self.allocate_uncounted_slot()
     }
 
     /// Returns a slot for a reply that needs no request of its own.
-    fn allocate_follower(&mut self) -> usize {
+    fn allocate_uncounted_slot(&mut self) -> usize {
         self.waiting += 1;
         self.slots.insert(Slot::Waiting(None))
     }

@@ -34,8 +34,8 @@ impl Shared {
     ) -> Result<Value, NodeFault> {
         match reply {
             Ok(value) => {
-                if let Some(follower) = &connection.follower {
-                    follower.activity.notify_one();
+                if let Some(sentinel_watch) = &connection.sentinel_watch {
+                    sentinel_watch.activity.notify_one();
                 }
                 if connection.silence.record_reply(since) {
                     self.take_back(connection);

@@ -31,12 +31,12 @@ impl ReconnectingConnection {
         if self.shared.dialler.address.failover != Failover::Off {
             return None;
         }
-        self.current()?.follower.as_ref()?.delay_lock()
+        self.current()?.sentinel_watch.as_ref()?.delay_lock()
     }
 }
 
 /// What the requests on one connection share with the task that follows the sentinels.
-pub(crate) struct Follower {
+pub(crate) struct SentinelWatch {
     /// The server to which the connection leads.
     server: HostAndPort,
     /// Notified at each reply, and when a new lock needs a poll.
@@ -65,8 +65,8 @@ impl Status {
     }
 }
 
-impl Follower {
-    /// Creates the follower of a connection to the `server` that the sentinels have just named.
+impl SentinelWatch {
+    /// Creates the watch of a connection to the `server` that the sentinels have just named.
     pub(crate) fn new(server: HostAndPort) -> Self {
         let status = Status {
             idle_at: NodeClock::now() + FRESH,
@@ -127,9 +127,9 @@ pub(super) fn follow_sentinels(
     shared: &Arc<Shared>,
     connection: &Arc<Connection>,
 ) -> Cold<'static, Option<()>> {
-    let task = match (&connection.follower, &shared.dialler.address.target) {
-        (Some(follower), Target::SentinelPrimary(watched)) => Some(Following {
-            follower: Arc::clone(follower),
+    let task = match (&connection.sentinel_watch, &shared.dialler.address.target) {
+        (Some(sentinel_watch), Target::SentinelPrimary(watched)) => Some(WatchTask {
+            sentinel_watch: Arc::clone(sentinel_watch),
             watched: SentinelPrimary::clone(watched),
             shared: Arc::downgrade(shared),
             connection: Arc::downgrade(connection),
@@ -143,8 +143,8 @@ pub(super) fn follow_sentinels(
     })
 }
 
-struct Following {
-    follower: Arc<Follower>,
+struct WatchTask {
+    sentinel_watch: Arc<SentinelWatch>,
     watched: SentinelPrimary,
     shared: Weak<Shared>,
     connection: Weak<Connection>,
@@ -152,11 +152,11 @@ struct Following {
     unusable: Option<HostAndPort>,
 }
 
-impl Following {
+impl WatchTask {
     async fn run(mut self) {
         sleep(POLL_INTERVAL).await;
         loop {
-            self.follower.activity.notified().await;
+            self.sentinel_watch.activity.notified().await;
 
             let sentinels = self.watched.sentinels.iter();
             let connections: Vec<_> = sentinels.map(|_| IdleConnections::default()).collect();
@@ -166,7 +166,7 @@ impl Following {
                     return;
                 }
                 polls_left -= 1;
-                if std::pin::pin!(self.follower.activity.notified()).enable() {
+                if std::pin::pin!(self.sentinel_watch.activity.notified()).enable() {
                     polls_left = POLLS_AFTER_REQUEST;
                 }
             }
@@ -177,7 +177,7 @@ impl Following {
     async fn poll(&mut self, connections: &[IdleConnections]) -> bool {
         let (watched, command) = (&self.watched, self.watched.command());
         let next_poll = sleep(POLL_INTERVAL);
-        self.follower.begin_step(Duration::ZERO);
+        self.sentinel_watch.begin_step(Duration::ZERO);
         let login = (&watched.login, &watched.account);
         let mut query = Query::new(connections, &watched.sentinels, login, &command);
         let named = |answers: &_| watched.majority_answer(answers).flatten();
@@ -186,7 +186,7 @@ impl Following {
         let mut has_switched = false;
         match named(&answers.unwrap_or_default()) {
             None => {}
-            Some(named) if named == self.follower.server => self.unusable = None,
+            Some(named) if named == self.sentinel_watch.server => self.unusable = None,
             Some(named) => {
                 let is_first_dial = self.unusable.as_ref() != Some(&named);
                 let delay = if is_first_dial {
@@ -194,12 +194,12 @@ impl Following {
                 } else {
                     Duration::ZERO
                 };
-                self.follower.begin_step(delay);
+                self.sentinel_watch.begin_step(delay);
                 has_switched = self.switch_to(&named).await.is_some();
                 self.unusable = Some(named);
             }
         }
-        self.follower.end_poll();
+        self.sentinel_watch.end_poll();
         if has_switched {
             return true;
         }
