@@ -36,7 +36,7 @@ impl Predecessors {
                     endpoint: epoch.endpoint.clone(),
                     cut_off: epoch.cut_off,
                     first_info: epoch.first_info.clone(),
-                    silence: OnceLock::new(),
+                    down_after: OnceLock::new(),
                     observed,
                 };
                 known.insert(epoch.key().to_owned(), Arc::new(primary));
@@ -87,7 +87,7 @@ pub(crate) struct Predecessor {
     pub(crate) first_info: Option<ServerInfo>,
     /// How long this primary may be unresponsive before the sentinels replace it. It is unset until
     /// the sentinels have reported that value.
-    pub(crate) silence: OnceLock<Duration>,
+    pub(crate) down_after: OnceLock<Duration>,
     /// What the client has observed about this primary, and when that record was last updated. The
     /// record stores how long ago each observation was made, measured from that instant.
     observed: Mutex<(FormerPrimary, Instant)>,

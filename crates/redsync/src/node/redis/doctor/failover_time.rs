@@ -128,10 +128,10 @@ pub(crate) async fn slow_failover(
     max_expiry: Expiry,
     has_pause: bool,
 ) -> Option<Finding> {
-    let (detector, silence, cut_off) = route.failover_settings().await?;
+    let (detector, down_after, cut_off) = route.failover_settings().await?;
     check_expiry(
         detector,
-        silence.max(node_timeout.unwrap_or_default()),
+        down_after.max(node_timeout.unwrap_or_default()),
         longest_cut_off(route, cut_off, node_timeout),
         expiry.as_duration(),
         max_expiry.as_duration(),
@@ -141,13 +141,13 @@ pub(crate) async fn slow_failover(
 
 fn check_expiry(
     detector: Detector,
-    silence: Duration,
+    down_after: Duration,
     cut_off: Duration,
     expiry: Duration,
     max_expiry: Duration,
     has_pause: bool,
 ) -> Option<Finding> {
-    let least = detector.least_expiry(silence, cut_off);
+    let least = detector.least_expiry(down_after, cut_off);
     if least <= expiry {
         return None;
     }
@@ -172,7 +172,7 @@ fn check_expiry(
     let message = format!(
         "if a primary crashes, holders may lose locks with an expiry of less than {least:?}"
     );
-    let (tuned_silence, tuned_cut_off, settings) = match detector {
+    let (tuned_down_after, tuned_cut_off, settings) = match detector {
         Detector::Sentinels => (
             Duration::from_secs(2),
             TUNED_PRIMARY,
@@ -195,9 +195,9 @@ fn check_expiry(
         }
     };
 
-    let message = format!("{message} ({setting} {})", silence.as_millis());
-    let fix = if silence > tuned_silence || cut_off > tuned_cut_off {
-        let tuned_expiry = detector.least_expiry(tuned_silence, tuned_cut_off);
+    let message = format!("{message} ({setting} {})", down_after.as_millis());
+    let fix = if down_after > tuned_down_after || cut_off > tuned_cut_off {
+        let tuned_expiry = detector.least_expiry(tuned_down_after, tuned_cut_off);
         format!(
             "use {}; or {settings}; then use {}",
             option(least, cut_off),
@@ -232,10 +232,10 @@ mod tests {
     #[test]
     fn half_of_the_expiry_covers_the_takeover_and_the_former_primary() {
         let seconds = Duration::from_secs;
-        let found = |detector: Detector, silence, cut_off, expiry| {
+        let found = |detector: Detector, down_after, cut_off, expiry| {
             let found = check_expiry(
                 detector,
-                seconds(silence),
+                seconds(down_after),
                 seconds(cut_off),
                 seconds(expiry),
                 seconds(10),

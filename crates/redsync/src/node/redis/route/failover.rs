@@ -73,21 +73,21 @@ impl Route {
 
         let primary = predecessors.any()?;
         let target = self.sentinel_address().map(|address| &address.target);
-        let (detector, silence) = match (&self.server, target) {
+        let (detector, down_after) = match (&self.server, target) {
             (Server::Cluster(_), _) => (
                 Detector::Cluster,
                 PrimaryEpoch::node_timeout(primary.cut_off),
             ),
-            (_, Some(Target::SentinelPrimary(watched))) => match primary.silence.get() {
-                Some(silence) => (Detector::Sentinels, *silence),
+            (_, Some(Target::SentinelPrimary(watched))) => match primary.down_after.get() {
+                Some(down_after) => (Detector::Sentinels, *down_after),
                 None => {
                     // This fault must not wait for the sentinels. Their reply is kept for the next
                     // one.
                     if may_query() {
                         let watched = watched.clone();
                         cold::spawn(async move {
-                            if let Some(silence) = query_down_after(&watched).await {
-                                _ = primary.silence.set(silence);
+                            if let Some(down_after) = query_down_after(&watched).await {
+                                _ = primary.down_after.set(down_after);
                             }
                         });
                     }
@@ -97,13 +97,13 @@ impl Route {
             _ => (Detector::Provider, primary.observed().unseen),
         };
 
-        Some(detector.least_expiry(silence, primary.cut_off))
+        Some(detector.least_expiry(down_after, primary.cut_off))
     }
 
     /// Queries the servers' settings. Returns the failure detector, its timeout, and for how long a
     /// primary that is cut off may go on granting.
     pub(crate) async fn failover_settings(&self) -> Option<(Detector, Duration, Duration)> {
-        let (detector, silence, connection) = match &self.server {
+        let (detector, down_after, connection) = match &self.server {
             Server::Single(server) => match &server.address().target {
                 Target::SentinelPrimary(watched) => (
                     Detector::Sentinels,
@@ -119,15 +119,15 @@ impl Route {
                     .arg("GET")
                     .arg(Detector::Cluster.setting());
                 let shown = self.execute(command).await;
-                let silence = Duration::from_millis(last_text(shown).ok()?.parse().ok()?);
+                let down_after = Duration::from_millis(last_text(shown).ok()?.parse().ok()?);
                 let connection = cluster.server(None).await.ok()?.1.current()?;
-                (Detector::Cluster, silence, connection)
+                (Detector::Cluster, down_after, connection)
             }
             Server::Client { .. } => return None,
         };
 
         let cut_off = connection.epoch.as_ref()?.present().cut_off;
-        Some((detector, silence, cut_off))
+        Some((detector, down_after, cut_off))
     }
 }
 
@@ -177,17 +177,17 @@ impl Detector {
         }
     }
 
-    /// Returns the shortest expiry that outlasts a failover, in whole seconds. `silence` is how
+    /// Returns the shortest expiry that outlasts a failover, in whole seconds. `down_after` is how
     /// long a primary may be unresponsive before it counts as failed.
     ///
     /// Measured with Redis 7.0: a cluster takes over 2.0 to 2.9 s after a primary has frozen with a
-    /// `silence` of 1 s, 3.2 to 4.5 s with 2 s, and 7.7 to 8.8 s with 5 s. Sentinels take 2.7 to
+    /// `down_after` of 1 s, 3.2 to 4.5 s with 2 s, and 7.7 to 8.8 s with 5 s. Sentinels take 2.7 to
     /// 3.3 s with 1 s, and 4.3 to 5.0 s with 3 s.
-    pub(crate) fn least_expiry(self, silence: Duration, cut_off: Duration) -> Duration {
+    pub(crate) fn least_expiry(self, down_after: Duration, cut_off: Duration) -> Duration {
         let takeover = match self {
-            Self::Sentinels => silence + Duration::from_millis(2_500),
-            Self::Cluster => silence * 3 / 2 + Duration::from_millis(1_500),
-            Self::Provider => silence,
+            Self::Sentinels => down_after + Duration::from_millis(2_500),
+            Self::Cluster => down_after * 3 / 2 + Duration::from_millis(1_500),
+            Self::Provider => down_after,
         };
         Duration::from_secs((2 * (takeover + cut_off)).as_millis().div_ceil(1_000) as u64)
     }
