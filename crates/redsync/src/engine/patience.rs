@@ -16,8 +16,8 @@ use crate::engine::broadcast::NodeResult;
 use crate::engine::settings::Settings;
 use crate::error::NodeError;
 use crate::events::RequestKind;
-use crate::node::late_mark::LateMark;
 use crate::node::overdue::{Cutoff, Overdue};
+use crate::node::recent_lateness::RecentLateness;
 use crate::node::{Answer, NodeFault};
 use crate::protocol::{Instant, RequestTimeout};
 use crate::runtime::cold::Cold;
@@ -111,9 +111,7 @@ impl Engine {
     ) -> Option<Cold<'static, NodeResult<T>>> {
         let (index, sent) = (request.index, request.sent);
         let is_worth_it = matches!(kind, RequestKind::Enter) || self.late_round_trip().is_some();
-        let longest = self.lateness[index]
-            .late_mark
-            .longest_reply(self.clock.now());
+        let longest = self.lateness[index].recent.longest_reply(self.clock.now());
         let Some(longest) = longest.filter(|_| is_worth_it) else {
             let reply = Box::pin(async move { request.reply.await.map(drop) });
             self.watch(TimedOut { index, sent, reply }, patience);
@@ -133,7 +131,7 @@ impl Engine {
             let reply = engine.reply_by(deadline, reply).await;
             let (node, now) = (engine.node_name(index), engine.clock.now());
             if reply.is_none() {
-                engine.lateness[index].late_mark.record_silence(sent);
+                engine.lateness[index].recent.record_silence(sent);
             }
             match reply {
                 Some(Ok(reply)) => {
@@ -194,10 +192,10 @@ impl Engine {
         timeout: Duration,
     ) {
         let lateness = &self.lateness[index];
-        if lateness.late_mark.is_remembered(sent) {
+        if lateness.recent.is_remembered(sent) {
             lateness.last_reply.store(took.as_nanos() as u64, Relaxed);
             if took < timeout {
-                lateness.late_mark.record_timely(sent);
+                lateness.recent.record_timely(sent);
             }
         }
         lateness.is_failing.store(false, Relaxed);
@@ -213,7 +211,7 @@ impl Engine {
 /// Whether one node answers late. All times are in nanoseconds.
 #[derive(Debug, Default)]
 pub(crate) struct Lateness {
-    late_mark: LateMark,
+    recent: RecentLateness,
     /// How long the last reply took, late or not.
     last_reply: AtomicU64,
     /// When the request of the last late reply was sent.
@@ -228,7 +226,7 @@ pub(crate) struct Lateness {
 
 impl Lateness {
     pub(super) fn record_late_reply(&self, sent: Instant, now: Instant, patience: Patience) {
-        self.late_mark.record_late(sent, now, patience.round_trip());
+        self.recent.record_late(sent, now, patience.round_trip());
         self.record_progress(now);
         self.last_late_request.fetch_max(sent.as_nanos(), Relaxed);
         self.last_reply
@@ -248,6 +246,6 @@ impl Lateness {
     }
 
     fn is_late(&self, now: Instant) -> bool {
-        self.late_mark.is_marked(now)
+        self.recent.is_late(now)
     }
 }

@@ -35,7 +35,6 @@
 pub(crate) mod fault;
 pub(crate) mod identities;
 mod into;
-pub(crate) mod late_mark;
 pub(crate) mod latency;
 pub(crate) mod list;
 mod memory;
@@ -43,6 +42,7 @@ pub(crate) mod messages;
 mod open;
 pub(crate) mod overdue;
 pub(crate) mod prefixed;
+pub(crate) mod recent_lateness;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
 #[cfg(feature = "sqlite")]

@@ -2,7 +2,7 @@
 //!
 //! The two look the same until a reply arrives. So at first a short silence is enough to give a
 //! connection up. If that connection then answers, its server counts as *late*, and may stay silent
-//! for as long as a request's patience. [`LateMark`] says when that ends.
+//! for as long as a request's patience. [`RecentLateness`] says when that ends.
 //!
 //! All instants in this file come from the coarse clock.
 
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::clock::node::CoarseInstant;
-use crate::node::late_mark::LateMark;
+use crate::node::recent_lateness::RecentLateness;
 use crate::protocol::Instant;
 use crate::sync::Mutex;
 
@@ -109,7 +109,7 @@ impl MissedWaits {
 /// The evidence that a server is slow, and not dead. It outlasts the server's connections.
 #[derive(Default)]
 pub(super) struct Slowness {
-    late_mark: LateMark,
+    recent: RecentLateness,
     /// The tasks that keep its silent connections open: the first, which a slow server answers
     /// first, and the last, which alone can be used again. A stalled server would collect any number.
     watchers: Mutex<[Option<AbortHandle>; 2]>,
@@ -118,17 +118,17 @@ pub(super) struct Slowness {
 impl Slowness {
     /// True if requests time out although the server answers them.
     pub(super) fn is_late(&self) -> bool {
-        self.late_mark.is_marked(CoarseInstant::now().0)
+        self.recent.is_late(CoarseInstant::now().0)
     }
 
     #[inline]
     pub(super) fn record_timely(&self, CoarseInstant(sent): CoarseInstant) {
-        self.late_mark.record_timely(sent);
+        self.recent.record_timely(sent);
     }
 
     /// Records that the server has answered after this `timeout`.
     pub(super) fn record_late(&self, timeout: Timeout) {
-        self.late_mark
+        self.recent
             .record_late(timeout.sent, CoarseInstant::now().0, timeout.patience);
     }
 
@@ -185,7 +185,7 @@ impl Silence {
             ..
         } = timeout;
         let timeouts = self.timeouts.fetch_add(1, Relaxed) + 1;
-        if !server.late_mark.is_marked(now) {
+        if !server.recent.is_late(now) {
             let used = Instant::from_nanos(self.used.load(Relaxed));
             let was_idle = sent.saturating_since(used) >= IDLE;
             let is_long_silent = used <= sent && now.saturating_since(sent) >= LONG_SILENCE;
@@ -197,9 +197,9 @@ impl Silence {
         let (_, since) = *awaited.get_or_insert((replies, sent));
         let seems_dead = now.saturating_since(since) >= patience;
         if seems_dead {
-            server.late_mark.record_silence(sent);
+            server.recent.record_silence(sent);
         } else {
-            server.late_mark.record_late(sent, now, patience);
+            server.recent.record_late(sent, now, patience);
         }
         seems_dead
     }
@@ -245,7 +245,7 @@ mod tests {
     fn verdicts_on_slow_server<const N: usize>(timeouts: [(u64, u64); N]) -> [bool; N] {
         let (server, silence) = (Slowness::default(), Silence::new(at(0)));
         server
-            .late_mark
+            .recent
             .record_late(at(0).0, at(600).0, timeout(0).patience);
         timeouts.map(|(sent, replies)| silence.record_timeout(timeout(sent), replies, &server))
     }
@@ -271,13 +271,13 @@ mod tests {
     }
 
     #[test]
-    fn a_silence_as_long_as_the_patience_ends_the_mark() {
+    fn a_silence_as_long_as_the_patience_ends_the_lateness() {
         let timeouts = [(1_000, 1), (2_600, 1), (3_000, 0)];
         assert_eq!(verdicts_on_slow_server(timeouts), [false, true, true]);
     }
 
     #[test]
-    fn an_expiry_without_timeouts_ends_the_mark() {
+    fn an_expiry_without_timeouts_ends_the_lateness() {
         assert_eq!(verdicts_on_slow_server([(8_300, 1)]), [true]);
     }
 }

@@ -1,7 +1,7 @@
 //! Remembers that a server answers after the timeout (protocol §3).
 //!
-//! A late reply marks the server as late for a while. That may have been a single stall, so the next
-//! timely reply clears the mark. But if the server is then late again, timely replies no longer do.
+//! After a late reply, the server counts as late for a while. That may have been a single stall, so the
+//! next timely reply ends this. But if the server is then late again, timely replies no longer end it.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,7 +11,7 @@ use crate::protocol::Instant;
 use crate::sync::Mutex;
 
 #[derive(Debug, Default)]
-pub(crate) struct LateMark {
+pub(crate) struct RecentLateness {
     /// When the record is forgotten, in nanoseconds. Replies of a healthy server read nothing else.
     until: AtomicU64,
     record: Mutex<Record>,
@@ -20,26 +20,26 @@ pub(crate) struct LateMark {
 #[derive(Debug, Default)]
 struct Record {
     longest: Duration,
-    mark: Mark,
+    phase: Phase,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Mark {
+enum Phase {
     #[default]
     Once,
-    /// By a request that was sent then.
-    Cleared(Instant),
+    /// The request that was sent at this time has shown that the server is no longer late.
+    Ended(Instant),
     Again,
 }
 
-impl LateMark {
+impl RecentLateness {
     /// If the server counts as late, returns how long its longest recent reply took.
     pub(crate) fn longest_reply(&self, now: Instant) -> Option<Duration> {
         let record = self.is_remembered(now).then(|| self.record.lock())?;
-        (!matches!(record.mark, Mark::Cleared(_))).then_some(record.longest)
+        (!matches!(record.phase, Phase::Ended(_))).then_some(record.longest)
     }
 
-    pub(crate) fn is_marked(&self, now: Instant) -> bool {
+    pub(crate) fn is_late(&self, now: Instant) -> bool {
         self.longest_reply(now).is_some()
     }
 
@@ -49,8 +49,8 @@ impl LateMark {
         if !self.is_remembered(now) {
             *record = Record::default();
         }
-        if matches!(record.mark, Mark::Cleared(at) if at <= sent) {
-            record.mark = Mark::Again;
+        if matches!(record.phase, Phase::Ended(at) if at <= sent) {
+            record.phase = Phase::Again;
         }
         record.longest = record.longest.max(now.saturating_since(sent));
         self.until
@@ -60,16 +60,16 @@ impl LateMark {
     #[inline]
     pub(crate) fn record_timely(&self, sent: Instant) {
         if self.is_remembered(sent) {
-            let mark = &mut self.record.lock().mark;
-            if *mark == Mark::Once {
-                *mark = Mark::Cleared(sent);
+            let phase = &mut self.record.lock().phase;
+            if *phase == Phase::Once {
+                *phase = Phase::Ended(sent);
             }
         }
     }
 
     /// Records that waiting longer has brought no reply. The server may be dead now.
     pub(crate) fn record_silence(&self, sent: Instant) {
-        self.record.lock().mark = Mark::Cleared(sent);
+        self.record.lock().phase = Phase::Ended(sent);
     }
 
     #[inline]
@@ -83,17 +83,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timely_reply_clears_only_the_first_mark_of_an_expiry() {
+    fn a_timely_reply_ends_the_lateness_only_once_in_an_expiry() {
         let at = |seconds| Instant::default() + Duration::from_secs(seconds);
-        let server = LateMark::default();
+        let server = RecentLateness::default();
 
-        let stays_marked = [0, 3, 20].map(|sent| {
+        let stays_late = [0, 3, 20].map(|sent| {
             server.record_late(at(sent), at(sent + 1), Duration::from_secs(2));
-            assert!(server.is_marked(at(sent + 1)));
+            assert!(server.is_late(at(sent + 1)));
             server.record_timely(at(sent + 2));
-            server.is_marked(at(sent + 2))
+            server.is_late(at(sent + 2))
         });
 
-        assert_eq!(stays_marked, [false, true, false]);
+        assert_eq!(stays_late, [false, true, false]);
     }
 }
