@@ -10,7 +10,7 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 #[test]
 fn every_test_that_the_safety_page_names_exists() {
     let code = rust_files().iter().map(read).collect::<String>();
-    let page = read(Path::new(ROOT).join("docs/internals/safety-tests.md"));
+    let page = read(Path::new(ROOT).join("testing/safety-tests.md"));
     let tests: Vec<&str> = quoted(&page).filter(|text| is_test_name(text)).collect();
     assert!(
         tests.len() > 80,
@@ -27,7 +27,7 @@ fn every_test_that_the_safety_page_names_exists() {
         .collect();
     assert!(
         missing.is_empty(),
-        "docs/internals/safety-tests.md names missing tests: {missing:#?}"
+        "testing/safety-tests.md names missing tests: {missing:#?}"
     );
 }
 
@@ -261,6 +261,7 @@ fn pages() -> Vec<PathBuf> {
         "scripts/README.md",
         "testing/README.md",
         "testing/bench/README.md",
+        "testing/safety-tests.md",
     ] {
         pages.push(Path::new(ROOT).join(name));
     }

@@ -1,6 +1,6 @@
 //! The rules that docs/internals/protocol.md marks SAFETY, on nodes with exact delays.
 //!
-//! Each test fails if its rule is broken; `docs/internals/safety-tests.md` lists them.
+//! Each test fails if its rule is broken; `testing/safety-tests.md` lists them.
 
 use std::future::ready;
 use std::sync::Arc;
