@@ -31,7 +31,7 @@ pub(crate) const FILES: Table = &[
     ),
     (
         "/run/lock/redsync/",
-        "The locks taken with --machine. They do not survive a reboot. On macOS and FreeBSD, the \
+        "The locks taken with --machine. They do not survive a reboot. On macOS, the \
          directory is /var/tmp/redsync.",
     ),
 ];
