@@ -69,9 +69,9 @@ fn node(name: &str, pool: deadpool_redis::Pool) -> RedisNode {
 }
 
 #[test]
-fn the_guide_shows_the_function_that_these_tests_use() {
-    let guide = include_str!("../../../docs/guides/from-go.md");
-    let (_, function) = guide.split_once("fn node(").unwrap();
+fn the_manual_shows_the_function_that_these_tests_use() {
+    let page = include_str!("../../../docs/reference/library.md");
+    let (_, function) = page.split_once("fn node(").unwrap();
     let (function, _) = function.split_once("\n\n").unwrap();
 
     assert!(include_str!("main.rs").contains(function));
