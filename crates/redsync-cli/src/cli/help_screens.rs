@@ -1,5 +1,5 @@
 //! Builds the screens of `-h` and `--help`. clap lays out the description and the options, and this
-//! module appends the examples, variables and exit codes from `help`. It runs only when the user
+//! module adds the examples, variables and exit codes from `help`. It runs only when the user
 //! asks for help, so it adds nothing to a normal start.
 
 use std::ffi::OsString;
@@ -123,7 +123,6 @@ fn long_help(command: Command, topic: &Topic) -> Command {
     if command.get_arguments().any(takes_duration) {
         sections.push(format!("{DURATIONS}\n"));
     }
-    sections.push(examples(topic.examples, topic.situation));
     if !topic.reads.is_empty() {
         sections.push(variables(READ_HEADING, topic.reads));
     }
@@ -133,7 +132,15 @@ fn long_help(command: Command, topic: &Topic) -> Command {
     sections.push(exit_codes(topic.exit_codes));
     sections.push(MAN_PAGE.to_owned());
 
-    command.after_long_help(sections.join("\n"))
+    // The options fill many screens, so the examples come before them.
+    let template =
+        "{about-with-newline}\n{usage-heading} {usage}\n\n{before-help}{all-args}{after-help}";
+    let examples = examples(topic.examples, topic.situation);
+
+    command
+        .help_template(template)
+        .before_long_help(examples.trim_end().to_owned())
+        .after_long_help(sections.join("\n"))
 }
 
 /// Puts all options into one list, because headings would take up a third of a short screen.

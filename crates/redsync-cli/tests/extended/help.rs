@@ -37,6 +37,7 @@ fn the_short_help_of_run_shows_the_common_options() {
 #[test]
 fn every_long_help_has_its_sections_in_the_same_order() {
     let order = [
+        "Examples",
         "Arguments",
         "Options",
         "Waiting",
@@ -45,7 +46,6 @@ fn every_long_help_has_its_sections_in_the_same_order() {
         "Signals",
         "Connection",
         "Output",
-        "Examples",
         "Environment",
         "Variables set for the command",
         "Exit codes",
@@ -286,11 +286,14 @@ struct OptionHelp<'a> {
 }
 
 fn options(help: &str) -> Vec<OptionHelp<'_>> {
-    let mut options = Vec::new();
-    for line in help
+    let later_sections = ["Examples", "Environment", "Variables set", "Exit codes"];
+    let lines = help
         .lines()
-        .take_while(|line| !line.starts_with("Examples"))
-    {
+        .skip_while(|line| *line != "Options:")
+        .take_while(|line| !later_sections.iter().any(|title| line.starts_with(title)));
+
+    let mut options = Vec::new();
+    for line in lines {
         if line.starts_with("  -") || line.starts_with("      --") {
             options.push(OptionHelp {
                 name: line.split(' ').find(|word| word.starts_with("--")).unwrap(),
