@@ -8,7 +8,7 @@
 -- ARGV[2]  expiry, milliseconds
 -- ARGV[3]  or a later one, if it is the last: 'record' for a job's run record or note
 -- Reply    nil: granted; {holder's token, milliseconds left or -1}: taken
--- Called by acquire::acquire_by_script.
+-- Called by acquire::scripted::acquire_by_script.
 
 --#include lib/expiry.lua: set_expiring
 

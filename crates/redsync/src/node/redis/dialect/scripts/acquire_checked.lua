@@ -6,7 +6,7 @@
 -- ARGV[5]    present if the lease is exclusive
 -- ARGV[6]    as ARGV[3] of acquire.lua
 -- Reply      as in acquire_shared.lua, or the error NOPERM
--- Called by acquire::acquire_checked.
+-- Called by acquire::scripted::acquire_checked.
 
 --#include lib/permissions.lua: denials
 

@@ -8,7 +8,7 @@
 -- ARGV[3]  the proposed fence
 -- ARGV[4]  retention of the fence counter, milliseconds
 -- Reply    the fence counter: granted; {holder's token, milliseconds left or -1}: taken
--- Called by acquire::acquire_fenced.
+-- Called by acquire::scripted::acquire_fenced.
 
 --#include lib/expiry.lua: set_expiring
 --#include lib/clock.lua: now_micros

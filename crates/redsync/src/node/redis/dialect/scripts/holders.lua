@@ -2,7 +2,7 @@
 --
 -- KEYS   the leases
 -- Reply  for each: the holder's token, or nil
--- Called by holders::read_holders and acquire::set_on_own_client.
+-- Called by holders::read_holders and acquire::cautious_set::set_on_own_client.
 
 local call, reply = redis.call, {}
 for i = 1, #KEYS do
