@@ -4,6 +4,9 @@
 //! due, and spawns a [`Renewal`], which plans the next one when it ends. If the guard's validity
 //! ends first, [`loss`](crate::engine::holding::loss) reports that.
 
+mod limits;
+mod replanning;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +15,7 @@ use crate::engine::holding::by_caller::Promise;
 use crate::engine::holding::late_replies::{IfLate, OverdueRequests};
 use crate::engine::holding::loss::{PendingLoss, wake};
 use crate::engine::state::{Inner, TokenState};
-use crate::error::{Error, NodeError, Operation};
+use crate::error::Error;
 use crate::events;
 use crate::node::IfFree;
 use crate::protocol::leases::Standing;
@@ -43,73 +46,6 @@ impl TokenState {
         self.engine.renewer.add(self);
     }
 
-    /// Gives the guards of one `caller` the same schedule, so that their renewals are sent in one
-    /// batch.
-    pub(crate) fn renew_together(guards: &[Arc<Self>], caller: Caller) {
-        let jitter = random::number();
-        for state in guards {
-            state.lock().renewal.jitter = Some(jitter);
-            state.start_renewing();
-            state.set_caller(caller);
-        }
-
-        let first = guards
-            .iter()
-            .filter_map(|state| state.lock().renewal.renew_at)
-            .min();
-        for state in guards {
-            state.lock().renewal.renew_at = first;
-            state.engine.renewer.reschedule(state);
-        }
-    }
-
-    /// Stops renewing the guard, and reports its end. Call this after it is released or detached.
-    pub(in crate::engine) fn stop_renewing(self: &Arc<Self>) {
-        let was_scheduled = self.engine.renewer.remove(self);
-        let (is_lost, wakers) = {
-            let inner = &mut *self.lock();
-            let is_lost = inner.leases.is_lost();
-            if was_scheduled && !is_lost {
-                inner.expected_until = inner.leases.valid_until();
-            }
-            (is_lost, inner.loss_wakers.take())
-        };
-        wake(wakers);
-
-        if !was_scheduled {
-            return;
-        }
-        if !is_lost {
-            return events::held(|| self.held_for());
-        }
-
-        // The guard is lost, and the renewer has not reported it. The program's `on_lost` runs in a
-        // task of its own, because it may need a mutex that the caller holds. Without a runtime, it
-        // runs here.
-        let pending = PendingLoss(Arc::clone(self));
-        match self.engine.tasks.runtime() {
-            Some(runtime) => drop(cold::spawn_in(&runtime, async move { drop(pending) })),
-            None => drop(pending),
-        }
-    }
-
-    /// Plans a renewal if a shutdown has ended the guard's renewals. It is sent only while a
-    /// [`BlockingWork`](super::work::BlockingWork) exists.
-    pub(crate) fn resume_renewing(self: &Arc<Self>) {
-        if !self.engine.is_shut_down() {
-            return;
-        }
-
-        let now = self.engine.clock.now();
-        {
-            let mut inner = self.lock();
-            if inner.renewal.renew_at.is_none() && inner.renewal.in_flight.is_none() {
-                self.plan_renewal(&mut inner, now);
-            }
-        }
-        self.engine.renewer.reschedule(self);
-    }
-
     /// Plans a renewal after a third of the remaining time, minus a jitter of up to 10 %. The
     /// jitter spreads the renewals of guards that were acquired at the same time.
     fn plan_renewal(&self, inner: &mut Inner, now: Instant) {
@@ -121,98 +57,6 @@ impl TokenState {
         let at = now + pause;
 
         inner.renewal.renew_at = self.renewal_expiry(inner, at).map(|_| at);
-    }
-
-    /// Returns the expiry that a renewal at `now` asks for, or `None` if the guard gets no renewal.
-    ///
-    /// `renew(false)` and `max_hold` limit the caller's work. So they do not apply while the call
-    /// still waits for other locks.
-    fn renewal_expiry(&self, inner: &Inner, now: Instant) -> Option<Expiry> {
-        if self.is_being_collected() {
-            return Some(inner.renewal.expiry);
-        }
-        self.capped_expiry(inner, now)
-    }
-
-    /// Returns true if a renewal that began now would ask for `expiry`.
-    pub(super) fn would_renew_with(&self, expiry: Expiry) -> bool {
-        let now = self.engine.clock.now();
-        !self.has_ended_renewals() && self.renewal_expiry(&self.lock(), now) == Some(expiry)
-    }
-
-    /// Returns true if a shutdown has ended the guard's renewals.
-    pub(super) fn has_ended_renewals(&self) -> bool {
-        self.engine.is_shut_down() && !self.has_blocking_work()
-    }
-
-    /// Records that a majority has confirmed an extension after its timeout.
-    pub(super) fn renewed_late(self: &Arc<Self>) {
-        let now = self.engine.clock.now();
-        let was_failing = {
-            let inner = &mut *self.lock();
-            self.plan_renewal(inner, now);
-            let renewal = &mut inner.renewal;
-            // The outcome of a retry in flight no longer matters, but its reply will count too.
-            let retry = renewal.in_flight.take().map(|_| now);
-            let last_sent = retry.or(renewal.overdue.extension).unwrap_or(now);
-            // So the next reply arrives before the guard is at risk.
-            renewal.renew_by(last_sent + renewal.expiry.as_duration() / 4);
-            renewal.was_late = true;
-            std::mem::take(&mut renewal.is_failing)
-        };
-
-        self.record_extension(&Ok(()));
-        self.validity_changed();
-        if was_failing {
-            events::renewed(&self.config.claim.name, self.remaining(), true);
-        }
-    }
-
-    /// Retries a failed renewal at once, because its reply will not come.
-    pub(super) fn retry_renewal(self: &Arc<Self>) {
-        let now = self.engine.clock.now();
-        {
-            let renewal = &mut self.lock().renewal;
-            if renewal.is_failing {
-                renewal.renew_by(now);
-            }
-        }
-        self.engine.renewer.reschedule(self);
-    }
-
-    pub(super) fn is_being_collected(&self) -> bool {
-        let call = self.config.settings.role.call();
-        call.is_some_and(|call| !call.is_complete())
-    }
-
-    /// Returns the expiry that a renewal at `now` may ask for under `max_hold` and `renew(false)`, or
-    /// `None` if the renewal would not prolong the guard.
-    ///
-    /// Neither option limits what an extension has promised. The guard may trust less than that at
-    /// first, if an older request with a shorter expiry is unanswered. Renewals then make up for it.
-    pub(super) fn capped_expiry(&self, inner: &Inner, now: Instant) -> Option<Expiry> {
-        let Inner {
-            leases, renewal, ..
-        } = inner;
-        let options = self.config.options();
-        let cap = match (options.renew, options.max_hold) {
-            (true, None) => return Some(renewal.expiry),
-            (true, Some(max_hold)) => renewal.promise.end().max(renewal.since + max_hold),
-            (false, _) => renewal.promise.end(),
-        };
-
-        let left = cap.saturating_since(now);
-        if left >= renewal.expiry.as_duration() {
-            return Some(renewal.expiry);
-        }
-
-        let expiry = Expiry::new(left).ok()?;
-        let end = now + self.config.with_expiry(expiry).ok()?.trusted();
-        // A shorter expiry has a smaller drift allowance, so each renewal near the cap would gain a
-        // little. That is not worth a request.
-        let drift = self.config.with_expiry(renewal.expiry).ok()?.timing.drift;
-        let is_worthwhile = end > leases.valid_until()? + drift.as_duration() * 2;
-        is_worthwhile.then_some(expiry)
     }
 
     /// Returns what is due at `now`. A renewal may start up to `early` before its time. If one is
@@ -272,46 +116,34 @@ impl TokenState {
         renewal.run()
     }
 
-    /// Applies what an extension has changed, and plans the next renewal anew.
-    pub(super) fn change_schedule<T>(
-        self: &Arc<Self>,
-        change: impl FnOnce(&mut Inner, Instant) -> T,
-    ) -> T {
-        let now = self.engine.clock.now();
-        let output = {
-            let mut inner = self.lock();
-            let output = change(&mut inner, now);
-            // After a shutdown, an extension by the program still prolongs its work.
-            inner.work.stop_at.take_if(|stop| now < *stop);
-            if inner.renewal.in_flight.is_none() {
-                let planned = inner.renewal.renew_at;
-                self.plan_renewal(&mut inner, now);
-                // Otherwise extensions that fail in a loop would put the renewal off again and again.
-                if let Some(planned) = planned.filter(|_| self.config.options().renew) {
-                    inner.renewal.renew_by(planned);
-                }
+    /// Stops renewing the guard, and reports its end. Call this after it is released or detached.
+    pub(in crate::engine) fn stop_renewing(self: &Arc<Self>) {
+        let was_scheduled = self.engine.renewer.remove(self);
+        let (is_lost, wakers) = {
+            let inner = &mut *self.lock();
+            let is_lost = inner.leases.is_lost();
+            if was_scheduled && !is_lost {
+                inner.expected_until = inner.leases.valid_until();
             }
-            output
+            (is_lost, inner.loss_wakers.take())
         };
+        wake(wakers);
 
-        self.validity_changed();
-        output
-    }
-
-    /// Call this when a node's `denial` of the lease has shortened the guard's validity.
-    pub(super) fn lease_denied(self: &Arc<Self>, denial: &NodeError) {
-        if self.standing() == Standing::Lost {
-            let error = Error::denied(self.name(), Operation::Extend, vec![denial.clone()]);
-            self.record_extension(&Err(error));
+        if !was_scheduled {
+            return;
+        }
+        if !is_lost {
+            return events::held(|| self.held_for());
         }
 
-        self.validity_changed();
-    }
-
-    /// Makes the renewer and the tasks that wait for the loss read the validity again.
-    fn validity_changed(self: &Arc<Self>) {
-        self.engine.renewer.reschedule(self);
-        self.wake_loss_waiters();
+        // The guard is lost, and the renewer has not reported it. The program's `on_lost` runs in a
+        // task of its own, because it may need a mutex that the caller holds. Without a runtime, it
+        // runs here.
+        let pending = PendingLoss(Arc::clone(self));
+        match self.engine.tasks.runtime() {
+            Some(runtime) => drop(cold::spawn_in(&runtime, async move { drop(pending) })),
+            None => drop(pending),
+        }
     }
 
     /// Returns when the guard becomes at risk, which is when less than half of its expiry is left.
