@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tokio::io::DuplexStream;
 
-use crate::clock::TokioClock;
+use crate::clock::{TokioClock, simulated};
 
 /// What takes the place of the resolver and of TCP.
 pub trait Network: Send + Sync {
@@ -33,31 +33,22 @@ pub fn with_network<T>(
     struct Remove;
     impl Drop for Remove {
         fn drop(&mut self) {
-            drop(INSTALLED.take());
+            drop(NETWORK.take());
+            simulated::install(None);
         }
     }
 
-    INSTALLED.set(Some((network, clock)));
+    NETWORK.set(Some(network));
+    simulated::install(Some(clock));
     let _remove = Remove;
     simulation()
 }
 
+/// Returns `None` outside a simulation, and while the thread ends.
 pub(crate) fn network() -> Option<Arc<dyn Network>> {
-    read(|(network, _)| Arc::clone(network))
+    NETWORK.try_with(|it| it.borrow().clone()).ok().flatten()
 }
-
-pub(crate) fn read_clock<T>(reading: impl FnOnce(&TokioClock) -> T) -> Option<T> {
-    read(|(_, clock)| reading(clock))
-}
-
-/// A node also reads the time while its thread ends, when the variable may be gone.
-fn read<T>(reading: impl FnOnce(&Installed) -> T) -> Option<T> {
-    let read = INSTALLED.try_with(|installed| installed.borrow().as_ref().map(reading));
-    read.ok().flatten()
-}
-
-type Installed = (Arc<dyn Network>, TokioClock);
 
 thread_local! {
-    static INSTALLED: RefCell<Option<Installed>> = const { RefCell::new(None) };
+    static NETWORK: RefCell<Option<Arc<dyn Network>>> = const { RefCell::new(None) };
 }

@@ -20,6 +20,8 @@
 mod driven;
 pub(crate) mod node;
 mod runtime;
+#[cfg(feature = "_simulated-network")]
+pub(crate) mod simulated;
 mod system;
 
 use std::collections::BTreeMap;

@@ -17,7 +17,7 @@ impl NodeClock {
     #[inline]
     pub(crate) fn now() -> protocol::Instant {
         #[cfg(feature = "_simulated-network")]
-        if let Some(now) = crate::simulated_network::read_clock(Clock::now) {
+        if let Some(now) = super::simulated::read(Clock::now) {
             return now;
         }
         SystemClock.now()
@@ -27,7 +27,7 @@ impl NodeClock {
     #[inline]
     pub(crate) fn instant() -> Instant {
         #[cfg(feature = "_simulated-network")]
-        if let Some(now) = crate::simulated_network::read_clock(|_| tokio::time::Instant::now()) {
+        if let Some(now) = super::simulated::read(|_| tokio::time::Instant::now()) {
             return Instant(now.into_std());
         }
         Instant(std::time::Instant::now())
@@ -45,7 +45,7 @@ impl CoarseInstant {
     #[inline]
     pub(crate) fn now() -> Self {
         #[cfg(feature = "_simulated-network")]
-        if let Some(now) = crate::simulated_network::read_clock(Clock::now) {
+        if let Some(now) = super::simulated::read(Clock::now) {
             return Self(now);
         }
         Self(crate::sys::coarse_now())
