@@ -1,4 +1,9 @@
-//! Requests a token's leases from all nodes, and records their replies.
+//! Asks all nodes for the lock with one token, and records what they reply (protocol §6).
+//!
+//! Each node either grants a *lease*, which is the lock's key with this token and an expiry, or names the
+//! holder. A grant counts as a vote, unless the node has restarted too recently. The request succeeds as
+//! soon as a majority has voted for it. A background task then records the slower nodes' replies, so that
+//! their leases are renewed and released too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +14,7 @@ use crate::engine::state::TokenState;
 use crate::engine::witness::SharedWitness;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
-use crate::node::{Acquired, Uptime};
+use crate::node::{Acquired, Node, NodeFault, Uptime};
 use crate::protocol::Instant;
 use crate::protocol::leases::RequestNumber;
 
@@ -25,6 +30,9 @@ pub(crate) enum IfTaken {
 
 impl TokenState {
     /// Sends the acquire request to all nodes, and returns as soon as the votes decide it.
+    ///
+    /// Each node has the lock's request timeout, but no more than `at_most`. With a `patience`, a node that
+    /// is known to reply late gets longer.
     pub(crate) async fn request_leases(
         self: &Arc<Self>,
         if_taken: IfTaken,
@@ -37,67 +45,87 @@ impl TokenState {
         // SAFETY RULE (protocol §2): the client reads the clock before it sends the first byte. The
         // guard that undoes the attempt on drop must exist already.
         let sent = engine.clock.now();
+        // From now on, any node may have the lease. The number matches replies to this request.
         let number = self.lock().leases.acquire(config.term(), sent);
 
-        let answers = engine.ask_all(RequestKind::Acquire, timeout, |node| {
-            let state = Arc::clone(self);
-            async move {
-                let has_witness = state.config.settings.restart_policy.witness().is_some();
-                // A try has no second chance, so it goes on although the connection is late.
-                let generation = SharedWitness::generation_before_request(&*node, has_witness)
-                    .await
-                    .unwrap_or_else(|_| SharedWitness::known_generation(&*node));
-                let acquired = node.acquire(&state.config.claim).await?;
-                let needs_uptime = state.needs_uptime_after(&acquired);
-                let uptime = uptime_if(needs_uptime, &*node, &state.config.claim.name).await?;
-                Ok(Vote {
-                    reply: acquired,
-                    uptime,
-                    generation,
-                })
-            }
-        });
-
-        let shared = Arc::clone(self);
-        let on_reply = move |index, result| shared.record_acquire_reply(index, number, result);
+        let answers = engine
+            .ask_all(RequestKind::Acquire, timeout, |node| self.ask(node))
+            // After so long a stall, another attempt is better than a guard that is about to end.
+            .too_late_at(sent + config.trusted() * 3 / 4)
+            .with_patience(patience);
+        let state = Arc::clone(self);
+        let on_reply = move |index, result| state.record_acquire_reply(index, number, result);
         let mut in_flight = InFlight {
             state: self,
             votes: None,
         };
-        let votes = in_flight.votes.insert(
-            answers
-                // A repeated try is better than a guard that is about to end.
-                .too_late_at(sent + config.trusted() * 3 / 4)
-                .with_patience(patience)
-                .quorum_call(Operation::Lock, on_reply),
-        );
+        let votes = in_flight
+            .votes
+            .insert(answers.quorum_call(Operation::Lock, on_reply));
 
-        let options = config.options();
-        // The queue settles a split vote sooner than a slow node would, if there is time to enter it.
-        let may_queue = if_taken != IfTaken::Fail && !options.wait.first_try_may_outlast();
-        if engine.quorum.tolerated() > 0 && options.fail_fast && may_queue {
+        if self.leaves_split_vote_to_queue(if_taken) {
             votes.decide_among_fast_nodes().await;
         } else {
             votes.decide(config.settings.replies).await;
         }
         let role = &config.settings.role;
-        if role.call().is_some() && if_taken != IfTaken::Fail && votes.is_reached() {
-            role.await_needed_reply(|index| votes.wait_for_node(index))
+        if role.is_slot() && if_taken != IfTaken::Fail && votes.is_reached() {
+            role.wait_for_semaphore_node(|index| votes.wait_for_node(index))
                 .await;
         }
         votes.result(&config.claim.name)
     }
 
-    /// Returns true if the node's uptime decides what its `reply` means.
+    /// Asks one node for the lease.
+    #[inline]
+    fn ask(
+        self: &Arc<Self>,
+        node: Arc<dyn Node>,
+    ) -> impl Future<Output = Result<Vote, NodeFault>> + use<> {
+        let state = Arc::clone(self);
+        async move {
+            // Without the restart guard, a *witness* notices if the server restarts while the call waits.
+            // If no connection opens here, the request below still gets its chance.
+            let has_witness = state.config.settings.restart_policy.witness().is_some();
+            let generation = SharedWitness::generation_before_request(&*node, has_witness)
+                .await
+                .unwrap_or_else(|_| SharedWitness::known_generation(&*node));
+
+            let reply = node.acquire(&state.config.claim).await?;
+
+            let needs_uptime = state.needs_uptime_after(&reply);
+            let uptime = uptime_if(needs_uptime, &*node, &state.config.claim.name).await?;
+            Ok(Vote {
+                reply,
+                uptime,
+                generation,
+            })
+        }
+    }
+
+    /// Returns true if the node's uptime decides what its `reply` means. That happens only under the
+    /// restart guard, which distrusts a node until the leases that it may have lost have expired.
     #[inline]
     fn needs_uptime_after(&self, reply: &Acquired) -> bool {
         match reply {
             Acquired::Granted(_) => self.config.settings.restart_policy.is_guard(),
+            // The lease in the way is that of another call of this client, which is still asking. If
+            // the node is too new, that call does not hold the lock, and the error must not say so.
             Acquired::Taken(holder) => self.is_other_candidate(holder, self.drawn),
         }
     }
 
-    /// Records one node's reply to request `number`, and returns its vote.
+    /// Returns true if the caller need not wait for a slow node when the fast ones disagree. It will enter
+    /// the queue, which decides sooner.
+    #[inline]
+    fn leaves_split_vote_to_queue(&self, if_taken: IfTaken) -> bool {
+        let options = self.config.options();
+        let has_time_to_queue = if_taken != IfTaken::Fail && !options.wait.first_try_may_outlast();
+        let can_spare_a_node = self.engine.quorum.tolerated() > 0;
+        can_spare_a_node && options.fail_fast && has_time_to_queue
+    }
+
+    /// Records the reply of node `index` to request `number`. Returns `Ok` if it is a grant that counts.
     #[inline]
     fn record_acquire_reply(
         &self,
@@ -114,7 +142,8 @@ impl TokenState {
         let now = self.engine.clock.now();
         match reply {
             Acquired::Granted(fence) => {
-                self.observe(index, generation, None);
+                self.tell_witness(index, generation, None);
+                // Fails if the node has restarted too recently.
                 self.granted(index, number, fence, uptime, now)?;
                 match self.config.settings.replies {
                     Replies::MajorityOrAll => self.check_in_time(index, now),
@@ -122,15 +151,17 @@ impl TokenState {
                 }
             }
             Acquired::Taken(holder) => {
-                self.observe(index, generation, Some(&holder));
-                let must_yield = self.config.settings.role.yields_to(&holder);
+                self.tell_witness(index, generation, Some(&holder));
+                let must_yield = self.config.settings.role.is_slot_reserved_for(&holder);
                 let mut inner = self.lock();
                 inner.must_yield |= must_yield;
                 inner.leases.refused(index, number, now);
                 drop(inner);
-                let withheld = self.withheld_refusal(index, &holder, uptime, self.drawn);
-                Err(withheld
-                    .unwrap_or_else(|| NodeError::taken(self.engine.node_name(index), holder)))
+
+                match self.withheld_refusal(index, &holder, uptime, self.drawn) {
+                    Some(node_is_too_new) => Err(node_is_too_new),
+                    None => Err(NodeError::taken(self.engine.node_name(index), holder)),
+                }
             }
         }
     }
@@ -150,7 +181,7 @@ impl TokenState {
 /// A node's reply to a request for a lease, with the facts that decide whether it counts.
 pub(super) struct Vote<T = Acquired> {
     pub(super) reply: T,
-    /// Read only with the restart guard, after a grant or a refusal in favour of a candidate.
+    /// For how long the node has kept its leases, if [`TokenState::needs_uptime_after`] asks for that.
     pub(super) uptime: Uptime,
     /// The server's generation before the request. It changes with each restart.
     pub(super) generation: u64,
@@ -160,12 +191,14 @@ pub(super) struct Vote<T = Acquired> {
 /// recorded even if the caller cancels.
 struct InFlight<'a, H: OnReply<Vote>> {
     state: &'a Arc<TokenState>,
+    /// An `Option`, so that `drop` can move it to the task.
     votes: Option<QuorumCall<Vote, H>>,
 }
 
 impl<H: OnReply<Vote>> Drop for InFlight<'_, H> {
     fn drop(&mut self) {
         if let Some(votes) = self.votes.take_if(|votes| votes.is_open()) {
+            // Once a majority has granted, the other replies can wait for a batch of such tasks.
             let is_urgent = !votes.is_reached() || self.state.needs_fence();
             let rest = Arc::clone(self.state).handle_late_grants(votes);
             if is_urgent {

@@ -1,8 +1,10 @@
-//! Sends one request to several nodes at once, and decides as soon as the replies allow it.
+//! Sends one request to several nodes at once, and yields their replies as they arrive.
 //!
-//! [`Answers`] yields each node's reply or timeout as it arrives, and a [`QuorumCall`] counts the
-//! replies as votes. Neither borrows anything, so a background task can wait for the slow nodes
-//! after the caller has its result.
+//! [`Answers`] owns one future for each node, and one timer for all of them. Each node yields exactly one
+//! result: its reply, its fault, or a timeout. A [`QuorumCall`] counts those results as votes. Neither
+//! type borrows anything, so a background task can wait for the slow nodes after the caller has its result.
+//!
+//! A request that reaches its timeout is normally dropped. [`AtTimeout`] has the two exceptions.
 
 mod quorum_call;
 
@@ -81,22 +83,6 @@ impl Engine {
     }
 }
 
-/// Reads how long `node` has kept its leases. Sends nothing unless `matters` is set.
-///
-/// SAFETY RULE (protocol §10): call this after the reply that depends on it. A restart in between
-/// then only lowers the uptime.
-pub(crate) async fn uptime_if(
-    matters: bool,
-    node: &dyn Node,
-    name: &LockName,
-) -> Result<Uptime, NodeFault> {
-    if matters {
-        node.uptime(name).await.map_err(NodeFault::perhaps_applied)
-    } else {
-        Ok(Uptime::Unbroken)
-    }
-}
-
 /// The replies of several nodes to one request, in the order of their arrival.
 pub(crate) struct Answers<T> {
     engine: Arc<Engine>,
@@ -106,72 +92,36 @@ pub(crate) struct Answers<T> {
     started: Instant,
     timeout: Duration,
     timer: RequestTimer,
+    // The methods under "Options" set these.
     may_be_denied: bool,
     may_reuse_handshake: bool,
     at_timeout: AtTimeout<T>,
 }
 
-/// What becomes of a request that reaches its timeout.
-enum AtTimeout<T> {
-    Drop,
-    /// The function is [`Engine::wait_longer`]. It is named only where it is needed, so that it is
-    /// not compiled for each kind of reply.
-    WaitLonger(Patience, WaitLonger<T>),
-    PassOn(Box<dyn Fn(TimedOut<T>) + Send + Sync>),
-}
-
-type WaitLonger<T> =
-    fn(&Arc<Engine>, TimedOut<T>, RequestKind, Patience) -> Option<Cold<'static, NodeResult<T>>>;
-
+/// The request to one node.
 enum Request<T> {
+    /// It waits for its reply, within the timeout.
     Open(Answer<'static, T>),
-    /// A patient request after its timeout.
+    /// It waits on after the timeout, for [`AtTimeout::WaitLonger`]. The future has its own timer.
     Overdue(Cold<'static, NodeResult<T>>),
+    /// It has its result, which the caller has not taken yet.
     Returned(NodeResult<T>),
 }
 
+/// What becomes of a request that reaches its timeout.
+enum AtTimeout<T> {
+    Drop,
+    /// For a call that has time, such as one without a limit: it goes on if its node is known to reply late.
+    WaitLonger(Patience, WaitLonger<T>),
+    /// For a renewal: it counts as a timeout here, but this function goes on waiting for its reply.
+    PassOn(Box<dyn Fn(TimedOut<T>) + Send + Sync>),
+}
+
+/// A pointer to [`Engine::wait_longer`]. A direct call would compile that function for every `T`.
+type WaitLonger<T> =
+    fn(&Arc<Engine>, TimedOut<T>, RequestKind, Patience) -> Option<Cold<'static, NodeResult<T>>>;
+
 impl<T> Answers<T> {
-    /// Marks a request for which users need no permission. The metrics then do not count a denial
-    /// as a node error.
-    pub(crate) const fn may_be_denied(mut self) -> Self {
-        self.may_be_denied = true;
-        self
-    }
-
-    /// Marks a request that a node may answer from its handshake. Such a reply counts as being as slow
-    /// as that was, or a distant node would seem near.
-    pub(crate) const fn may_reuse_handshake(mut self) -> Self {
-        self.may_reuse_handshake = true;
-        self
-    }
-
-    /// Gives up at once after a stall that lasts until `end`.
-    pub(super) const fn too_late_at(mut self, end: Instant) -> Self {
-        self.timer.too_late_at = Some(end);
-        self
-    }
-
-    /// With a `patience`, lets the request outlast its timeout on late nodes.
-    #[inline]
-    pub(crate) fn with_patience(mut self, patience: Option<Patience>) -> Self
-    where
-        T: Send + 'static,
-    {
-        if let Some(patience) = patience {
-            self.at_timeout = AtTimeout::WaitLonger(patience, Engine::wait_longer);
-        }
-        self
-    }
-
-    /// Passes each request that times out to `take`, instead of dropping it.
-    pub(super) fn pass_on_timeouts(
-        mut self,
-        take: impl Fn(TimedOut<T>) + Send + Sync + 'static,
-    ) -> Self {
-        self.at_timeout = AtTimeout::PassOn(Box::new(take));
-        self
-    }
-
     /// Returns the next reply with the index of its node. At the deadline, returns a
     /// [`Timeout`](NodeError::Timeout) for each remaining node. Returns `None` after the last node.
     ///
@@ -192,13 +142,14 @@ impl<T> Answers<T> {
         }
 
         // Polls every request, so the first poll sends all of them before any reply is counted.
-        let (mut is_waiting, mut has_open) = (!self.requests.is_empty(), false);
+        let mut has_new_result = false;
+        let mut needs_timer = false;
         for at in 0..self.requests.len() {
             let (index, request) = &mut self.requests[at];
             let reply = match request {
                 Request::Open(reply) => {
                     let Poll::Ready(reply) = reply.as_mut().poll(context) else {
-                        has_open = true;
+                        needs_timer = true;
                         continue;
                     };
                     reply.map_err(|source| NodeError::failed(self.engine.node_name(*index), source))
@@ -210,12 +161,12 @@ impl<T> Answers<T> {
                 Request::Returned(_) => continue,
             };
             self.record(at, reply);
-            is_waiting = false;
+            has_new_result = true;
         }
-        if !is_waiting {
+        if has_new_result || self.requests.is_empty() {
             return Poll::Ready(self.take_returned());
         }
-        if !has_open {
+        if !needs_timer {
             return Poll::Pending;
         }
 
@@ -225,7 +176,8 @@ impl<T> Answers<T> {
         self.poll_next(context)
     }
 
-    /// Stores the outcome of the request at this position.
+    /// Stores the result of `requests[at]`. Also reports it to the metrics, and to the engine, which learns
+    /// from it how fast the node is.
     #[inline(always)]
     fn record(&mut self, at: usize, reply: NodeResult<T>) {
         let (engine, (index, request)) = (&self.engine, &mut self.requests[at]);
@@ -237,17 +189,18 @@ impl<T> Answers<T> {
             (Ok(_), Request::Open(_)) => {
                 engine.record_reply(*index, self.started, took, self.timeout);
             }
+            // A fault, or no reply within the timeout.
             _ => engine.record_failure(*index),
         }
 
-        let counts =
-            |error: &&NodeError| !self.may_be_denied || error.remedy() != Some(Remedy::Access);
-        let error = reply.as_ref().err().filter(counts);
+        let is_expected_denial =
+            |error: &NodeError| self.may_be_denied && error.remedy() == Some(Remedy::Access);
+        let error = reply.as_ref().err().filter(|it| !is_expected_denial(it));
         events::answered(&*engine.nodes[*index], self.kind, took, error);
         *request = Request::Returned(reply);
     }
 
-    /// Handles the deadline, at which all remaining requests are open.
+    /// Handles the deadline: each open request times out, or becomes overdue.
     #[cold]
     fn time_out(&mut self) {
         for at in 0..self.requests.len() {
@@ -263,6 +216,7 @@ impl<T> Answers<T> {
                 sent: self.started,
                 reply,
             };
+            // When its request is dropped or polled here, the node may report why it has no reply.
             let (rest, report) = Overdue::with_report(|| match &self.at_timeout {
                 AtTimeout::Drop => {
                     drop(timed_out);
@@ -298,5 +252,67 @@ impl<T> Answers<T> {
             (index, Request::Returned(returned)) => Some((index, returned)),
             (_, Request::Open(_) | Request::Overdue(_)) => None,
         }
+    }
+}
+
+/// # Options
+impl<T> Answers<T> {
+    /// If the process has stalled past the timeout, the replies normally get a moment more to be read.
+    /// From `end` on, they do not.
+    pub(super) const fn too_late_at(mut self, end: Instant) -> Self {
+        self.timer.too_late_at = Some(end);
+        self
+    }
+
+    /// With a `patience`, lets the request outlast its timeout on late nodes.
+    #[inline]
+    pub(crate) fn with_patience(mut self, patience: Option<Patience>) -> Self
+    where
+        T: Send + 'static,
+    {
+        if let Some(patience) = patience {
+            self.at_timeout = AtTimeout::WaitLonger(patience, Engine::wait_longer);
+        }
+        self
+    }
+
+    /// Passes each request that times out to `take`, instead of dropping it.
+    pub(super) fn pass_on_timeouts(
+        mut self,
+        take: impl Fn(TimedOut<T>) + Send + Sync + 'static,
+    ) -> Self {
+        self.at_timeout = AtTimeout::PassOn(Box::new(take));
+        self
+    }
+
+    /// Marks a request for which users need no permission. The metrics then do not count a denial
+    /// as a node error.
+    pub(crate) const fn may_be_denied(mut self) -> Self {
+        self.may_be_denied = true;
+        self
+    }
+
+    /// Marks a request that a node may answer from its handshake. Such a reply takes no round trip. So
+    /// at least the node's measured round trip is recorded for it, or a distant node would seem near.
+    pub(crate) const fn may_reuse_handshake(mut self) -> Self {
+        self.may_reuse_handshake = true;
+        self
+    }
+}
+
+/// Reads for how long `node` has kept its leases, which the restart guard needs to know. Sends nothing
+/// unless it `matters`.
+///
+/// SAFETY RULE (protocol §10): call this after the reply that depends on it. A restart in between
+/// then only lowers the uptime.
+pub(crate) async fn uptime_if(
+    matters: bool,
+    node: &dyn Node,
+    name: &LockName,
+) -> Result<Uptime, NodeFault> {
+    if matters {
+        node.uptime(name).await.map_err(NodeFault::perhaps_applied)
+    } else {
+        Ok(Uptime::Unbroken)
     }
 }

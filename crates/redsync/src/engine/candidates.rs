@@ -88,7 +88,7 @@ impl TokenState {
         if !self.config.settings.restart_policy.is_guard() {
             return false;
         }
-        if self.config.settings.role.yields_to(holder) {
+        if self.config.settings.role.is_slot_reserved_for(holder) {
             return true;
         }
 

@@ -278,7 +278,7 @@ impl TokenState {
 
     /// Tells the call's witness, if there is one, that node `index` answered in the given
     /// server generation, and which `holder` was in the way.
-    pub(super) fn observe(&self, index: usize, generation: u64, holder: Option<&Holder>) {
+    pub(super) fn tell_witness(&self, index: usize, generation: u64, holder: Option<&Holder>) {
         if let Some(witness) = self.config.settings.restart_policy.witness() {
             self.lock().generation = generation;
             if let Some(holder) = holder {

@@ -317,8 +317,9 @@ impl<F: MaybeFence> Mutex<F> {
         Self::lock_with(Arc::clone(&self.redsync.waiters), self.settings(), None)
     }
 
-    /// Acquires a lock like [`lock`](Self::lock), with these `settings`. A job passes when it was
-    /// called, and the wait's limit counts from then. Its caller receives the lock only with the turn.
+    /// Acquires a lock like [`lock`](Self::lock), with these `settings`.
+    ///
+    /// `job_called` is set only for a job of `once`. The wait limit then counts from that instant.
     pub(crate) async fn lock_with(
         waiters: Arc<Waiters>,
         settings: Result<Arc<Settings>, Error>,
@@ -338,6 +339,7 @@ impl<F: MaybeFence> Mutex<F> {
                     .mark_if_held_by_caller(error.for_reader(settings.is_shared))
             });
         let guard = acquiring.end(locked)?;
+        // A job's guard reaches the program later, inside its `Turn`.
         if job_called.is_none() {
             guard.state.record_receipt();
         }

@@ -1,4 +1,8 @@
-//! Counts the replies to one request as votes.
+//! Counts the replies to one request as votes, and decides as soon as they allow it.
+//!
+//! A request succeeds when a majority has agreed. If it fails, the error depends on why the other nodes
+//! have not. A node *refuses* if it answers, but has another holder or no lease. It *fails* if it does not
+//! answer, or cannot vote yet. [`Count::result`] has the rule.
 
 use std::mem::take;
 
@@ -43,8 +47,8 @@ impl<T, H: FnMut(usize, NodeResult<T>) -> NodeResult<()> + Send + 'static> OnRep
 pub(crate) enum Replies {
     /// As many as make the result certain.
     Enough,
-    /// Those of a majority that agrees or refuses. Otherwise all, so that the error says of each
-    /// node why it does not count.
+    /// Until a majority has agreed, or a majority has refused. If neither happens, all replies, so that
+    /// the error can say of each node why it does not count.
     MajorityOrAll,
     All,
 }
@@ -77,8 +81,8 @@ impl<T, H: OnReply<T>> QuorumCall<T, H> {
         }
     }
 
-    /// Like [`decide`](Self::decide) with [`Replies::Enough`], but does not wait for slow nodes to
-    /// settle a split vote.
+    /// Like [`decide`](Self::decide) with [`Replies::Enough`]. But if some nodes have refused, none has
+    /// failed, and only much slower ones are left, it does not wait for those.
     pub(crate) async fn decide_among_fast_nodes(&mut self) {
         while !self.is_decided(Replies::Enough) {
             let Answers {
@@ -174,24 +178,24 @@ impl Count {
             Verdict::Reached => true,
             Verdict::Open => false,
             Verdict::OutOfReach => {
-                self.deciding_errors() > tolerated
-                    || self.deciding_errors() + outstanding <= tolerated
+                let is_decisive = self.deciding_errors() > tolerated;
+                let may_become_decisive = self.deciding_errors() + outstanding > tolerated;
+                is_decisive || !may_become_decisive
             }
         }
     }
 
     /// Returns true if a majority has answered that it does not agree.
     fn is_refused(&self) -> bool {
-        let refusals = self.errors.iter().filter(|error| error.is_answer());
-        refusals.count() >= self.tally.quorum().majority()
+        self.refusals() >= self.tally.quorum().majority()
     }
 
-    /// Returns `Ok` if a majority agreed. Otherwise moves the nodes' errors into one error.
+    /// Returns `Ok` if a majority agreed. Otherwise moves the nodes' errors into one error:
     ///
-    /// Acquiring returns "no quorum" if so many nodes failed that no majority could answer, else
-    /// "taken". Extending and releasing return "taken" or "expired" if so many nodes deny the lease
-    /// that it has no majority, whatever the silent nodes would answer. Otherwise they return "no
-    /// quorum", because the state is unknown.
+    /// | request | errors that are *decisive* if they alone rule out a majority | then | otherwise |
+    /// |---|---|---|---|
+    /// | acquire | failures | no quorum | taken |
+    /// | extend, release | refusals | taken, or expired | no quorum: the state is unknown |
     pub(crate) fn result(&mut self, name: &LockName) -> Result<(), Error> {
         if self.verdict() == Verdict::Reached {
             return Ok(());
@@ -212,14 +216,18 @@ impl Count {
         })
     }
 
-    /// Counts the errors that decide the kind of failure: failed nodes when acquiring, denials when
-    /// extending or releasing.
+    /// Counts the errors that decide the kind of failure; see [`result`](Self::result).
     fn deciding_errors(&self) -> usize {
-        let is_lock = self.operation == Operation::Lock;
-        self.errors
-            .iter()
-            .filter(|error| error.is_answer() != is_lock)
-            .count()
+        let refusals = self.refusals();
+        if self.operation == Operation::Lock {
+            self.errors.len() - refusals
+        } else {
+            refusals
+        }
+    }
+
+    fn refusals(&self) -> usize {
+        self.errors.iter().filter(|error| error.is_answer()).count()
     }
 }
 

@@ -191,9 +191,9 @@ impl BackgroundRelease {
         }
         if let Some(progress) = &mut progress {
             if has_answered {
-                progress.confirm();
+                progress.record_answer();
             }
-            progress.decided();
+            progress.record_result();
         }
 
         votes.finish().await;

@@ -1,9 +1,16 @@
 //! Finishes the releases whose runtime ends before they do, as at the end of `main`.
 //!
-//! A runtime that ends drops its tasks, and a dropped [`BackgroundRelease`] moves to the fallback
-//! runtime. The last such task blocks for a moment, so that the locks are free when the runtime has
-//! ended. The exit of the process waits for the releases that are left. Any number of releases
-//! share these waits.
+//! A dropped guard is released by a task, and a runtime that ends drops its tasks. The release is then an
+//! *orphan*, and goes on in redsync's fallback runtime, which has a thread of its own:
+//!
+//! 1. Each dropped task [starts](OrphanedReleases::start) its release there.
+//! 2. The tasks of one runtime share an [`OrphanScope`]. The last one to drop it blocks for a moment, so
+//!    that the locks are free when the runtime has ended.
+//! 3. The exit of the process waits for the releases that are left.
+//!
+//! Each release tells the blocked thread how far it is, by an [`OrphanReport`]. It is *undecided* until
+//! its result is known, and *running* until the last node has replied or timed out. If no majority
+//! answers it, the wait ends with a warning that the lock stays until it expires.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,39 +33,41 @@ use crate::sync::Mutex;
 #[derive(Debug, Default)]
 pub(crate) struct OrphanedReleases {
     scopes: Ordered<Vec<Weak<OrphanScope>>>,
-    /// Without a rank, because the `Condvar` needs its guard. No other mutex is locked under it.
+    /// Not [`Ordered`], because the `Condvar` needs a plain guard. No other mutex is locked under it.
     state: Mutex<State>,
     changed: Condvar,
-    /// True if the program's own wait for the pending releases has timed out. Nothing waits for
-    /// them again.
+    /// True if the program has waited for the releases itself, and that wait has timed out. Nothing waits
+    /// for them again, until a new release begins.
     is_given_up: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// The lock and expiry of each release that no majority has answered.
-    unconfirmed: HashMap<u64, (LockName, Duration)>,
+    /// The lock and the expiry to warn of, by the number of each release that no majority has answered.
+    warnings: HashMap<u64, (LockName, Duration)>,
     last_number: u64,
-    /// How many releases have no outcome yet.
+    /// How many releases do not know their result yet.
     undecided: usize,
     /// How many releases still wait for some node.
-    unfinished: usize,
+    running: usize,
     burst: Option<Burst>,
 }
 
-/// Orphaned releases that follow each other closely. The waits for them share their time limits.
+/// The orphans of one runtime that follow each other closely. Time limits count for the whole burst, so
+/// that a thousand orphans on a silent node delay the program no longer than one does.
 #[derive(Clone, Copy, Debug)]
 struct Burst {
     runtime: Option<runtime::Id>,
     began: Instant,
     /// When a majority last answered.
-    confirmed: Instant,
+    answered_at: Instant,
     /// When the last release started, or the last wait ended.
-    active: Instant,
+    active_at: Instant,
 }
 
 impl OrphanedReleases {
-    /// Returns the scope for a release whose task is spawned in `runtime`.
+    /// Returns the scope for a new release whose task is spawned in `runtime`. All releases of a runtime
+    /// get the same one.
     pub(super) fn scope(self: &Arc<Self>, runtime: Option<runtime::Id>) -> Arc<OrphanScope> {
         self.is_given_up.store(false, Ordering::Relaxed);
 
@@ -71,7 +80,7 @@ impl OrphanedReleases {
                 let scope = Arc::new(OrphanScope {
                     orphaned_releases: Arc::clone(self),
                     runtime,
-                    waits: false.into(),
+                    waits_on_drop: false.into(),
                 });
                 *scopes = alive.iter().chain([&scope]).map(Arc::downgrade).collect();
                 scope
@@ -87,7 +96,7 @@ impl OrphanedReleases {
         self.is_given_up.store(true, Ordering::Relaxed);
     }
 
-    /// Runs `release` in the fallback runtime, because its own runtime has ended and dropped it.
+    /// Runs `release` in the fallback runtime, because its own runtime has `ended` and dropped it.
     pub(super) fn start(
         self: Arc<Self>,
         ended: Option<runtime::Id>,
@@ -95,15 +104,16 @@ impl OrphanedReleases {
     ) {
         let token = Arc::clone(&release.state);
         let expiry = token.config.claim.expiry.as_duration();
-        let unreported = release.on_outcome.is_some().then(|| (token.name(), expiry));
+        // A release that has reported its result only goes on for the slower nodes, and needs no warning.
+        let warning = release.on_outcome.is_some().then(|| (token.name(), expiry));
         let Some(fallback) = fallback_runtime() else {
-            if let Some((name, expiry)) = &unreported {
+            if let Some((name, expiry)) = &warning {
                 events::unsent(name, *expiry);
             }
             return;
         };
 
-        let number = self.state.lock().add(ended, unreported);
+        let number = self.state.lock().add(ended, warning);
         exit::wait_for(Arc::<Self>::downgrade(&self));
         let progress = OrphanReport {
             orphaned_releases: self,
@@ -111,18 +121,20 @@ impl OrphanedReleases {
             is_decided: false,
         };
 
-        let running = token.engine.tasks.count_task();
+        let counted_task = token.engine.tasks.count_task();
         let sending = async move {
+            // The connections of that runtime have ended with it.
             if let Some(ended) = ended {
                 connection_owners::evict(ended);
             }
             token.engine.connect(Some(&token.config.claim.name)).await;
             release.send(Some(progress)).await;
+            // Repeats it on the nodes that may still have the lease.
             release.follow_up().await;
         };
         cold::spawn_in(
             fallback,
-            running.during(async { _ = tokio::time::timeout(ORPHAN_TIMEOUT, sending).await }),
+            counted_task.during(async { _ = tokio::time::timeout(ORPHAN_TIMEOUT, sending).await }),
         );
     }
 
@@ -145,13 +157,13 @@ impl OrphanedReleases {
         }
 
         if let Some(burst) = &mut state.burst {
-            burst.active = Instant::now();
+            burst.active_at = Instant::now();
         }
         // If even the exit would wait no longer, report the releases that may not have arrived.
         if time_left(&state, MAX_WAIT).is_none() {
-            let unconfirmed = std::mem::take(&mut state.unconfirmed);
+            let warnings = std::mem::take(&mut state.warnings);
             drop(state);
-            for (name, expiry) in unconfirmed.into_values() {
+            for (name, expiry) in warnings.into_values() {
                 events::unsent(&name, expiry);
             }
         }
@@ -166,65 +178,67 @@ impl Unfinished for OrphanedReleases {
 
 impl State {
     /// Counts a new orphaned release, and returns its number.
-    fn add(
-        &mut self,
-        runtime: Option<runtime::Id>,
-        unreported: Option<(LockName, Duration)>,
-    ) -> u64 {
+    fn add(&mut self, runtime: Option<runtime::Id>, warning: Option<(LockName, Duration)>) -> u64 {
         let now = Instant::now();
         self.burst = Some(match self.burst {
-            Some(burst) if burst.runtime == runtime && now < burst.active + SILENCE_TIMEOUT => {
+            Some(burst) if burst.runtime == runtime && now < burst.active_at + SILENCE_TIMEOUT => {
                 Burst {
-                    active: now,
+                    active_at: now,
                     ..burst
                 }
             }
             _ => Burst {
                 runtime,
                 began: now,
-                confirmed: now,
-                active: now,
+                answered_at: now,
+                active_at: now,
             },
         });
 
         self.last_number += 1;
         self.undecided += 1;
-        self.unfinished += 1;
-        if let Some(lock) = unreported {
-            self.unconfirmed.insert(self.last_number, lock);
+        self.running += 1;
+        if let Some(warning) = warning {
+            self.warnings.insert(self.last_number, warning);
         }
         self.last_number
     }
 
+    /// Returns how much longer to wait, or `None` if the wait is over.
     fn time_left(&self, at_most: Duration) -> Option<Duration> {
         let burst = self.burst?;
-        let end = match (self.undecided, self.unfinished) {
-            (_, 0) => return None,
-            // A hanging minority delays the whole burst once, not each release.
-            (0, _) => burst.began + SILENCE_TIMEOUT,
-            _ => (burst.confirmed + SILENCE_TIMEOUT).min(burst.began + at_most),
+        if self.running == 0 {
+            return None;
+        }
+
+        let end = if self.undecided > 0 {
+            // The wait goes on for as long as the nodes keep answering.
+            (burst.answered_at + SILENCE_TIMEOUT).min(burst.began + at_most)
+        } else {
+            // Only a slow minority is left. It delays the whole burst once, and not each release.
+            burst.began + SILENCE_TIMEOUT
         };
         end.checked_duration_since(Instant::now())
     }
 }
 
-/// Shared by the unfinished releases of one runtime.
+/// Shared by the release tasks of one runtime, so that only the last of them blocks when it ends.
 pub(super) struct OrphanScope {
     orphaned_releases: Arc<OrphanedReleases>,
     pub(super) runtime: Option<runtime::Id>,
-    waits: AtomicBool,
+    waits_on_drop: AtomicBool,
 }
 
 impl OrphanScope {
     /// Makes the drop of the last reference wait for the orphaned releases.
     pub(super) fn wait_on_drop(&self) {
-        self.waits.store(true, Ordering::Relaxed);
+        self.waits_on_drop.store(true, Ordering::Relaxed);
     }
 }
 
 impl Drop for OrphanScope {
     fn drop(&mut self) {
-        if *self.waits.get_mut() {
+        if *self.waits_on_drop.get_mut() {
             self.orphaned_releases.wait(SILENCE_TIMEOUT);
         }
     }
@@ -240,16 +254,16 @@ pub(super) struct OrphanReport {
 
 impl OrphanReport {
     /// Records that a majority has answered.
-    pub(super) fn confirm(&self) {
+    pub(super) fn record_answer(&self) {
         let mut state = self.orphaned_releases.state.lock();
-        state.unconfirmed.remove(&self.number);
+        state.warnings.remove(&self.number);
         if let Some(burst) = &mut state.burst {
-            burst.confirmed = Instant::now();
+            burst.answered_at = Instant::now();
         }
     }
 
-    /// Records that the outcome is certain.
-    pub(super) fn decided(&mut self) {
+    /// Records that the result is known, whether a majority has answered or not.
+    pub(super) fn record_result(&mut self) {
         let mut state = self.orphaned_releases.state.lock();
         if !self.is_decided {
             self.is_decided = true;
@@ -263,11 +277,11 @@ impl OrphanReport {
 
 impl Drop for OrphanReport {
     fn drop(&mut self) {
-        self.decided();
+        self.record_result();
 
         let mut state = self.orphaned_releases.state.lock();
-        state.unfinished -= 1;
-        if state.unfinished == 0 {
+        state.running -= 1;
+        if state.running == 0 {
             self.orphaned_releases.changed.notify_all();
         }
     }

@@ -1,8 +1,14 @@
 //! Schedules the renewals of one guard (protocol §8).
 //!
-//! Each guard plans its next renewal. At that time the [`Renewer`](crate::engine::holding::renewer::Renewer) asks it what is
-//! due, and spawns a [`Renewal`], which plans the next one when it ends. If the guard's validity
-//! ends first, [`loss`](crate::engine::holding::loss) reports that.
+//! A guard is *valid* for as long as a majority of its leases certainly lasts. It is renewed in a cycle:
+//!
+//! 1. [`plan_renewal`](TokenState::plan_renewal) picks a time, a third of the way to the end of the validity.
+//! 2. Then the client's [`Renewer`](super::renewer::Renewer) wakes, and asks what is [`due`](TokenState::due).
+//! 3. It spawns a [`Renewal`], which extends the leases on all nodes.
+//! 4. The end of that renewal plans the next one, or a quick retry if it has failed.
+//!
+//! If the validity ends first, [`loss`](super::loss) reports that. [`limits`] decides whether a guard is
+//! renewed at all, and [`replanning`] has the events that interrupt the cycle.
 
 mod limits;
 mod replanning;
@@ -27,7 +33,8 @@ impl TokenState {
     /// Starts renewing the guard. Call this when the lock is acquired.
     #[inline]
     pub(crate) fn start_renewing(self: &Arc<Self>) {
-        // After a wait, the leases are no longer new. A slow renewal must still fit in.
+        // After a wait, the leases are no longer new. So the first renewal comes no later than when half
+        // of a new lease's time is left, which is enough for a slow one.
         self.start_renewing_with(self.config.trusted() / 2);
     }
 
@@ -52,15 +59,15 @@ impl TokenState {
         let end = inner.leases.valid_until().unwrap_or_default();
         let third = end.saturating_since(now) / 3;
         let jitter = inner.renewal.jitter.unwrap_or_else(random::number);
-        let pause =
-            (third - third / JITTER_PARTS * u32::from(jitter)).max(Duration::from_millis(1));
-        let at = now + pause;
+        let pause = third - third / JITTER_DIVISOR * u32::from(jitter);
+        let at = now + pause.max(Duration::from_millis(1));
 
-        inner.renewal.renew_at = self.renewal_expiry(inner, at).map(|_| at);
+        let is_renewed = self.renewal_expiry(inner, at).is_some();
+        inner.renewal.renew_at = if is_renewed { Some(at) } else { None };
     }
 
-    /// Returns what is due at `now`. A renewal may start up to `early` before its time. If one is
-    /// due, this records it as in flight.
+    /// Returns what is due at `now`. A renewal may start up to `early` before its time, so that those of
+    /// many guards go out together. If one is due, this records it as in flight.
     pub(super) fn due(&self, now: Instant, early: Duration) -> Due {
         let Inner {
             leases,
@@ -79,7 +86,7 @@ impl TokenState {
         let early = early.min(end.saturating_since(now) / 16);
         let is_due = match renewal.in_flight {
             // A renewal that stalled with its runtime does not prevent others.
-            Some((_, until)) => until <= now,
+            Some(in_flight) => in_flight.stalled_at <= now,
             None => renewal.renew_at.is_some_and(|at| at <= now + early),
         };
         if !is_due {
@@ -89,8 +96,9 @@ impl TokenState {
         renewal.renew_at = None;
         renewal.in_flight = None;
         if self.engine.is_shut_down() {
-            // SAFETY RULE (protocol §8): a thread cannot be stopped, so its lock is renewed until
-            // it returns. Its `LostSignal` fires as if renewal had stopped.
+            // SAFETY RULE (protocol §8): a shutdown ends the renewals, except under `run_blocking`. A
+            // thread cannot be stopped, so its lock is renewed until it returns. `stop_at` fires its
+            // `LostSignal` as if renewal had stopped.
             if work.threads == 0 {
                 return Due::Nothing;
             }
@@ -99,7 +107,10 @@ impl TokenState {
 
         renewal.last_number = renewal.last_number.wrapping_add(1);
         let at_most = self.config.timing.timeout * 2 + STALL_TIMEOUT;
-        renewal.in_flight = Some((renewal.last_number, now + at_most));
+        renewal.in_flight = Some(RenewalInFlight {
+            number: renewal.last_number,
+            stalled_at: now + at_most,
+        });
         Due::Renewal
     }
 
@@ -118,11 +129,13 @@ impl TokenState {
 
     /// Stops renewing the guard, and reports its end. Call this after it is released or detached.
     pub(in crate::engine) fn stop_renewing(self: &Arc<Self>) {
+        // The renewer has removed the guard already if it has reported its loss.
         let was_scheduled = self.engine.renewer.remove(self);
         let (is_lost, wakers) = {
             let inner = &mut *self.lock();
             let is_lost = inner.leases.is_lost();
             if was_scheduled && !is_lost {
+                // Until then, the release should find the leases. If it does not, the lock was lost.
                 inner.expected_until = inner.leases.valid_until();
             }
             (is_lost, inner.loss_wakers.take())
@@ -184,85 +197,6 @@ pub(crate) enum Due {
     Loss,
 }
 
-/// The renewal schedule of one guard.
-pub(in crate::engine) struct RenewalState {
-    /// When the next renewal is due. `None` if the guard is not renewed, or while a renewal is in
-    /// flight.
-    pub(super) renew_at: Option<Instant>,
-    /// The number of the renewal in flight, and when it counts as stalled.
-    in_flight: Option<(u32, Instant)>,
-    pub(super) last_number: u32,
-    /// True if the last renewal failed.
-    pub(super) is_failing: bool,
-    /// True if the last renewal succeeded after its timeout.
-    was_late: bool,
-    pub(in crate::engine) overdue: OverdueRequests,
-    /// The last expiry that the caller asked for. Renewals ask for the same.
-    pub(in crate::engine) expiry: Expiry,
-    pub(super) promise: Promise,
-    /// When the last extension that its caller has dropped was sent. Nothing reads its replies.
-    pub(super) last_cancelled: Instant,
-    /// When the guard was acquired.
-    since: Instant,
-    /// A fixed jitter from 0 to 255, for guards that are renewed together. `None` draws a new one
-    /// for each renewal.
-    jitter: Option<u8>,
-    /// The error of the last extension, if it failed.
-    pub(super) last_error: Option<Arc<Error>>,
-}
-
-impl RenewalState {
-    pub(in crate::engine) fn new(expiry: Expiry) -> Self {
-        Self {
-            renew_at: None,
-            in_flight: None,
-            last_number: 0,
-            is_failing: false,
-            was_late: false,
-            overdue: OverdueRequests::default(),
-            expiry,
-            promise: Promise::NONE,
-            last_cancelled: Instant::from_nanos(0),
-            since: Instant::from_nanos(0),
-            jitter: None,
-            last_error: None,
-        }
-    }
-
-    /// Brings the planned renewal forward to `latest`, if there is one.
-    fn renew_by(&mut self, latest: Instant) {
-        self.renew_at = self.renew_at.map(|at| at.min(latest));
-    }
-
-    /// Returns when to retry the renewal that `began` then, for a guard with this much time `left`.
-    fn retry_at(&self, began: Instant, left: Duration, now: Instant) -> Instant {
-        let share = 1.0 - random::number::<f64>() / 2.0;
-        let pause = (left / 8)
-            .clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
-            .mul_f64(share);
-        if !self.was_late || self.overdue.extension < Some(began) {
-            return now + pause;
-        }
-
-        // The reply is probably late again, and retries would only add to the nodes' load.
-        let expected = began + RequestTimeout::patience(self.expiry.as_duration());
-        expected.min(now + left / 2).max(now + pause)
-    }
-}
-
-impl Inner {
-    /// Returns the time of the next renewal or of the loss, whichever comes first.
-    pub(crate) fn next_deadline(&self) -> Instant {
-        let end = self.leases.valid_until().unwrap_or_default();
-        let next = self
-            .renewal
-            .in_flight
-            .map(|(_, until)| until)
-            .or(self.renewal.renew_at);
-        next.map_or(end, |next| next.min(end))
-    }
-}
-
 /// One renewal in flight. Dropping it plans the next, whether it finished or its runtime ended.
 struct Renewal {
     state: Arc<TokenState>,
@@ -288,18 +222,16 @@ impl Renewal {
         }
 
         let now = state.engine.clock.now();
-        let settings = &state.config.settings;
-        if let Some(call) = settings.role.call()
-            && !call.responds(settings.expiry() / 4, now)
-        {
+        if state.is_in_neglected_multi_lock_call(now) {
             return;
         }
 
         let request = {
             let mut inner = state.lock();
-            // The expiry itself is valid, but `max_hold` may have cut it too short for a request.
+            // There is no request if `max_hold` leaves no time, or too little.
             let expiry = state.renewal_expiry(&inner, now);
             let config = expiry.and_then(|expiry| state.config.with_expiry(expiry).ok());
+            // A node that has lost the lease does not get it back here. A late reply still counts.
             config.map(|config| {
                 inner.register_extension(config, IfFree::Leave, IfLate::CountLater, now)
             })
@@ -323,7 +255,7 @@ impl Drop for Renewal {
             let renewal = &mut inner.renewal;
             let is_replaced = renewal
                 .in_flight
-                .is_none_or(|(number, _)| number != self.number);
+                .is_none_or(|in_flight| in_flight.number != self.number);
             if is_replaced {
                 // It stalled, and another renewal has begun since.
                 return;
@@ -365,6 +297,96 @@ impl Drop for Renewal {
     }
 }
 
+/// The renewal schedule of one guard.
+pub(in crate::engine) struct RenewalState {
+    /// When the next renewal is due. `None` if the guard is not renewed, or while a renewal is in
+    /// flight.
+    pub(super) renew_at: Option<Instant>,
+    in_flight: Option<RenewalInFlight>,
+    /// How many renewals have begun.
+    pub(super) last_number: u32,
+    /// True if the last renewal failed.
+    pub(super) is_failing: bool,
+    /// True if the last renewal succeeded after its timeout.
+    was_late: bool,
+    /// The requests that have timed out, but whose replies may still come.
+    pub(in crate::engine) overdue: OverdueRequests,
+    /// The last expiry that the caller asked for. Renewals ask for the same.
+    pub(in crate::engine) expiry: Expiry,
+    /// Until when the program's own extensions have promised the lock.
+    pub(super) promise: Promise,
+    /// When the program last sent an extension that it has cancelled. Nothing reads its replies.
+    pub(super) last_cancelled: Instant,
+    /// When the guard was acquired.
+    since: Instant,
+    /// A fixed jitter from 0 to 255, for guards that are renewed together. `None` draws a new one
+    /// for each renewal.
+    jitter: Option<u8>,
+    /// The error of the last extension, if it failed.
+    pub(super) last_error: Option<Arc<Error>>,
+}
+
+#[derive(Clone, Copy)]
+struct RenewalInFlight {
+    number: u32,
+    /// If it has not ended by then, its runtime has stalled, and another renewal replaces it.
+    stalled_at: Instant,
+}
+
+impl RenewalState {
+    pub(in crate::engine) fn new(expiry: Expiry) -> Self {
+        Self {
+            renew_at: None,
+            in_flight: None,
+            last_number: 0,
+            is_failing: false,
+            was_late: false,
+            overdue: OverdueRequests::default(),
+            expiry,
+            promise: Promise::NONE,
+            last_cancelled: Instant::from_nanos(0),
+            since: Instant::from_nanos(0),
+            jitter: None,
+            last_error: None,
+        }
+    }
+
+    /// Brings the planned renewal forward to `latest`, if there is one.
+    fn renew_by(&mut self, latest: Instant) {
+        self.renew_at = self.renew_at.map(|at| at.min(latest));
+    }
+
+    /// Returns when to retry a failed renewal. It started at `began`, and the guard has this much time `left`.
+    fn retry_at(&self, began: Instant, left: Duration, now: Instant) -> Instant {
+        let share = 1.0 - random::number::<f64>() / 2.0;
+        let pause = (left / 8)
+            .clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
+            .mul_f64(share);
+        let may_still_be_answered = self.overdue.extension >= Some(began);
+        if !(self.was_late && may_still_be_answered) {
+            return now + pause;
+        }
+
+        // The previous reply came after its timeout, so this one probably will too. Retries before then
+        // would only add to the nodes' load.
+        let expected = began + RequestTimeout::patience(self.expiry.as_duration());
+        expected.min(now + left / 2).max(now + pause)
+    }
+}
+
+impl Inner {
+    /// Returns the time of the next renewal or of the loss, whichever comes first.
+    pub(crate) fn next_deadline(&self) -> Instant {
+        let end = self.leases.valid_until().unwrap_or_default();
+        let next = self
+            .renewal
+            .in_flight
+            .map(|in_flight| in_flight.stalled_at)
+            .or(self.renewal.renew_at);
+        next.map_or(end, |next| next.min(end))
+    }
+}
+
 /// How long after its timeouts a renewal counts as stalled with its runtime.
 const STALL_TIMEOUT: Duration = Duration::from_millis(50);
 
@@ -373,5 +395,5 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(50);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A jitter of up to 255 such parts is a tenth of the pause.
-const JITTER_PARTS: u32 = 2_550;
+/// The jitter is a number from 0 to 255. Divided by this, it shortens the pause by up to 10 %.
+const JITTER_DIVISOR: u32 = 2_550;

@@ -190,11 +190,11 @@ impl Queue {
             let state = &entry.waiter.state;
             match *placed {
                 Placed::Queued(_) => {
-                    state.observe(index, generation, Some(&entered.holder));
+                    state.tell_witness(index, generation, Some(&entered.holder));
                     state.lock().leases.queued(index, *number, now);
                 }
                 Placed::Granted(fence) => {
-                    state.observe(index, generation, None);
+                    state.tell_witness(index, generation, None);
                     if let Err(withheld) = state.granted(index, *number, fence, uptime, now) {
                         withheld_votes.push((entry, withheld));
                     }
@@ -434,7 +434,7 @@ impl TokenState {
     /// Records a grant that node `index` pushed, and returns whether it counts.
     pub(super) fn pushed(&self, index: usize, grant: &Grant, uptime: Uptime) -> Push {
         if let Some(run) = self.engine.nodes[index].server_run() {
-            self.observe(index, run.number, None);
+            self.tell_witness(index, run.number, None);
         }
 
         let now = self.engine.clock.now();

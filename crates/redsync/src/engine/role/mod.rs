@@ -56,6 +56,11 @@ impl Role {
         }
     }
 
+    /// Returns true if this lock is one of a semaphore's slots.
+    pub(super) const fn is_slot(&self) -> bool {
+        matches!(self, Self::Slot { .. })
+    }
+
     /// Returns true if the caller needs time for another lock after this one.
     pub(super) const fn needs_another_lock(&self) -> bool {
         matches!(
@@ -97,15 +102,16 @@ impl Role {
         }
     }
 
-    /// Returns true if the caller must give the lock up even if a majority grants it, because one
-    /// node has named this `holder`: a waiter for which the slot is reserved.
-    pub(super) fn yields_to(&self, holder: &Holder) -> bool {
+    /// Returns true if this lock is a slot, and a node has reserved it for the waiter `holder`. The caller
+    /// must then give it up, even if a majority grants it.
+    pub(super) fn is_slot_reserved_for(&self, holder: &Holder) -> bool {
         matches!(self, Self::Slot { .. })
             && Token::from_text(holder.token()).is_ok_and(|token| token.recipient().is_some())
     }
 
-    /// Waits for a `reply` that the caller needs although a majority has granted.
-    pub(crate) async fn await_needed_reply<R: Future>(&self, reply: impl FnOnce(usize) -> R) {
+    /// For a semaphore's slot, waits for the dispatcher's `reply` although a majority has granted. It may
+    /// show that the slot is reserved. For any other lock, this returns at once.
+    pub(crate) async fn wait_for_semaphore_node<R: Future>(&self, reply: impl FnOnce(usize) -> R) {
         if let Self::Slot { offers, .. } = self {
             offers.wait_for_dispatcher(reply).await;
         }

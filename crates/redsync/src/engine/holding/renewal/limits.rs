@@ -62,8 +62,16 @@ impl TokenState {
         self.engine.is_shut_down() && !self.has_blocking_work()
     }
 
+    /// Returns true if `lock_all` or a semaphore has this lock, and its call has not returned yet.
     pub(in crate::engine::holding) fn is_being_collected(&self) -> bool {
         let call = self.config.settings.role.call();
         call.is_some_and(|call| !call.is_complete())
+    }
+
+    /// Returns true if the program no longer polls that call. Its locks must then expire.
+    pub(super) fn is_in_neglected_multi_lock_call(&self, now: Instant) -> bool {
+        let settings = &self.config.settings;
+        let call = settings.role.call();
+        call.is_some_and(|call| !call.responds(settings.expiry() / 4, now))
     }
 }
