@@ -67,7 +67,7 @@ impl TokenState {
                 self.no_quorum(nodes)
             }
             Error::Taken { name, nodes, .. } => Error::taken(name, Operation::Lock, nodes),
-            _ => self.exhausted(),
+            _ => self.exhausted_error(),
         })
     }
 
@@ -123,14 +123,14 @@ impl TokenState {
 
     /// Returns the error for a grant where no majority reported a counter. The setback is `None` if
     /// too many counters are damaged for a new token to help.
-    pub(crate) fn uncounted(&self) -> (Error, Option<Setback>) {
+    pub(crate) fn missing_fence_error(&self) -> (Error, Option<Setback>) {
         let uncounted = self.lock().leases.uncounted();
         let quorum = self.engine.quorum;
         let setback = (uncounted.len() <= quorum.tolerated()).then_some(Setback::Uncounted);
         if uncounted.is_empty() {
             // Restarted nodes granted the leases, so their counters do not count. A new token gets
             // new grants.
-            return (self.exhausted(), setback);
+            return (self.exhausted_error(), setback);
         }
 
         let reason = "it granted the lock without a fence: its fence counter is not a number, or \

@@ -140,7 +140,7 @@ impl TokenState {
     }
 
     /// Returns the error for leases that ended before the caller got them.
-    pub(crate) fn exhausted(&self) -> Error {
+    pub(crate) fn exhausted_error(&self) -> Error {
         Error::ValidityExhausted {
             name: self.name(),
             took: self.engine.clock.now().saturating_since(self.drawn),

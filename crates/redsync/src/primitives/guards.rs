@@ -61,7 +61,7 @@ impl Guards {
     /// Returns the guards, unless one has lapsed while the call collected the others.
     pub(crate) fn unless_lapsed(self) -> Result<Self, Error> {
         match self.iter().find(|guard| !guard.is_valid()) {
-            Some(lapsed) => Err(lapsed.state.exhausted()),
+            Some(lapsed) => Err(lapsed.state.exhausted_error()),
             None => Ok(self),
         }
     }

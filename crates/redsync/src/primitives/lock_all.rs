@@ -400,7 +400,7 @@ impl OrderedAcquisition {
                 && let Some((at, lost)) = held.iter().enumerate().find(|(_, it)| !it.is_valid())
             {
                 if self.call.time_left().is_zero() {
-                    return Err(lost.state.exhausted());
+                    return Err(lost.state.exhausted_error());
                 }
                 drop(held.split_off(at));
                 next = NextStep::Wait(None);

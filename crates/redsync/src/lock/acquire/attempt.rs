@@ -142,9 +142,9 @@ impl Attempt {
                 (Error::ShutDown, None)
             }
             (Step::GiveUp(Setback::Refused), Some(Err(error))) => (error, Some(Setback::Refused)),
-            (Step::GiveUp(Setback::Uncounted), _) => state.uncounted(),
-            (Step::GiveUp(setback), _) => (state.exhausted(), Some(setback)),
-            (Step::Wait | Step::Enter | Step::Raise(_), _) => (state.exhausted(), None),
+            (Step::GiveUp(Setback::Uncounted), _) => state.missing_fence_error(),
+            (Step::GiveUp(setback), _) => (state.exhausted_error(), Some(setback)),
+            (Step::Wait | Step::Enter | Step::Raise(_), _) => (state.exhausted_error(), None),
         };
         let error = self.give_up(error).await;
         Err(Failed { error, setback })
