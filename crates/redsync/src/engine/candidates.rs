@@ -73,13 +73,16 @@ impl TokenState {
         uptime: Uptime,
         sent: Instant,
     ) -> Option<NodeError> {
-        let quarantine = self.config.settings.restart_policy.quarantine()?;
+        // A semaphore's door opens sooner than its slots do, but the caller wants a slot.
+        let settings = &*self.config.settings;
+        let settings = settings.role.slots_behind().unwrap_or(settings);
+        let quarantine = settings.restart_policy.quarantine()?;
         let ago = self.engine.clock.now().saturating_since(sent);
         let withheld = quarantine.vote(uptime, ago).err()?;
         if withheld.wait.is_none() || !self.is_other_candidate(holder, sent) {
             return None;
         }
-        Some(self.withheld(index, withheld))
+        Some(self.withheld(index, withheld, settings))
     }
 
     /// Returns true if `holder` is another candidate, or was one when this token's request was `sent`.

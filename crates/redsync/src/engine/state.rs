@@ -21,7 +21,7 @@ use crate::engine::holding::work::Work;
 use crate::engine::lock_order::{Ordered, OrderedGuard};
 use crate::engine::queue::visit::QueueVisit;
 use crate::engine::queue::waiters::Waiters;
-use crate::engine::settings::AttemptConfig;
+use crate::engine::settings::{AttemptConfig, Settings};
 use crate::error::{Error, NodeError};
 use crate::events;
 use crate::node::{Holder, Uptime};
@@ -133,7 +133,8 @@ impl TokenState {
         let now = self.engine.clock.now();
         let inner = &mut *self.lock();
         let step = course.step(&mut inner.leases, verdict, now);
-        if matches!(step, Step::Hold(_)) {
+        // The holder of a semaphore's door is still asking for its permit.
+        if matches!(step, Step::Hold(_)) && self.config.settings.role.slots_behind().is_none() {
             inner.candidate = None;
         }
         step
@@ -250,17 +251,22 @@ impl TokenState {
             .leases
             .granted(index, number, fence, uptime, now);
 
-        granted.map_err(|withheld| self.withheld(index, withheld))
+        granted.map_err(|withheld| self.withheld(index, withheld, &self.config.settings))
     }
 
-    /// Reports that node `index` cannot vote yet, and returns its error.
-    pub(super) fn withheld(&self, index: usize, Withheld { wait }: Withheld) -> NodeError {
+    /// Reports that node `index` cannot vote yet on a lock with these `settings`, and returns its error.
+    pub(super) fn withheld(
+        &self,
+        index: usize,
+        Withheld { wait }: Withheld,
+        settings: &Settings,
+    ) -> NodeError {
         let node = &self.engine.nodes[index];
         events::withheld(&self.config.claim.name, node, wait);
         NodeError::Withheld {
             node: node.to_string(),
             wait,
-            prolonged_by: self.config.settings.long_quarantine_option(),
+            prolonged_by: settings.long_quarantine_option(),
         }
     }
 

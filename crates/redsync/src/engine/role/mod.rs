@@ -18,6 +18,7 @@ use self::offers::Offers;
 use self::reservation::Inbox;
 use self::unfinished_call::UnfinishedCall;
 use crate::engine::lock_order::Ordered;
+use crate::engine::settings::Settings;
 use crate::engine::state::TokenState;
 use crate::node::{Claim, Grant, Holder, Node, Succession};
 use crate::protocol::{LockName, Slots, Token};
@@ -35,6 +36,8 @@ pub(crate) enum Role {
     /// The lock at which a semaphore's callers queue. With an `inbox`, the caller accepts offers.
     Door {
         call: Arc<UnfinishedCall>,
+        /// The settings of the slots behind it.
+        slot: Arc<Settings>,
         inbox: Option<Arc<Inbox>>,
     },
     /// One of a semaphore's slots. `capacity` is the lease that records their number.
@@ -53,6 +56,14 @@ impl Role {
             Self::Member { call, .. } | Self::Door { call, .. } | Self::Slot { call, .. } => {
                 Some(call)
             }
+        }
+    }
+
+    /// If this lock is a semaphore's door, returns the settings of its slots.
+    pub(super) fn slots_behind(&self) -> Option<&Settings> {
+        match self {
+            Self::Door { slot, .. } => Some(slot),
+            Self::Single | Self::Member { .. } | Self::Slot { .. } => None,
         }
     }
 

@@ -100,15 +100,6 @@ impl PermitAcquisition {
         door.is_fenced = false;
         door.outage_limit = slot.expiry();
         door.restart_policy.share_witness(&slot.restart_policy);
-        if slot.restart_policy.is_guard() {
-            // Otherwise a caller would hold the door while it waits for new servers, and the next one
-            // would report a full semaphore.
-            door.restart_policy = slot.restart_policy.clone();
-        }
-        door.role = Role::Door {
-            call: Arc::clone(&call.unfinished),
-            inbox: None,
-        };
 
         let offers = Offers::of(&call.waiters, &slot.name, slots);
         let capacity = CapacityLease::new(&slot, &offers, slots)?;
@@ -116,6 +107,13 @@ impl PermitAcquisition {
             call: Arc::clone(&call.unfinished),
             offers: Arc::clone(&offers),
             capacity: Arc::new(capacity.claim()),
+        };
+
+        let slot = Arc::new(slot);
+        door.role = Role::Door {
+            call: Arc::clone(&call.unfinished),
+            slot: Arc::clone(&slot),
+            inbox: None,
         };
 
         // Fails if the semaphore's name is too long to derive the names of its slots.
@@ -129,7 +127,7 @@ impl PermitAcquisition {
             capacity,
             offers,
             door: Arc::new(door),
-            slot: Arc::new(slot),
+            slot,
             acquiring,
             is_try: false,
         })

@@ -1,5 +1,5 @@
-//! While the servers are new, nobody can hold a lock. So no call reports that it is taken, although a
-//! server has granted it to another call of the same client.
+//! A server that has just started grants leases, but the restart guard does not count them yet. Such a lease
+//! refuses the other calls of the same client. They must report "no quorum", because nobody holds the lock.
 
 use std::time::Duration;
 
@@ -156,5 +156,24 @@ fn a_lock_that_is_held_on_a_new_server_is_taken() {
                 assert_eq!(error.kind(), ErrorKind::Taken, "{error}");
             }
         }
+    });
+}
+
+#[test]
+fn a_lone_waiter_is_told_that_a_semaphore_on_a_new_server_is_full() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let unguarded = network.client(&server.url());
+        let holder = unguarded.semaphore("full", 1).expiry(EXPIRY);
+        let _permit = holder.acquire().await.unwrap();
+        let builder = network.builder().restart_guard(true).urls(server.url());
+        let locks = builder.connect().await.unwrap();
+        // By then the server is old enough for the queue's short expiry, but not for the permit's.
+        sleep(secs(10)).await;
+
+        let waiter = locks.semaphore("full", 1).expiry(EXPIRY).wait(secs(1));
+        let error = waiter.acquire().await.unwrap_err();
+
+        assert_eq!(error.kind(), ErrorKind::Taken, "{error}");
     });
 }

@@ -70,6 +70,7 @@ impl PermitAcquisition {
         let mut door = Settings::clone(&self.door);
         door.role = Role::Door {
             call: Arc::clone(&self.call.unfinished),
+            slot: Arc::clone(&self.slot),
             inbox: Some(Arc::clone(&inbox)),
         };
 
