@@ -273,6 +273,8 @@ fn each_job_that_is_named_after_a_shell_by_mistake_gets_a_warning() {
         once(&["--", name, "-c", "echo invoices"]).stderr_has(warning);
     }
     once(&["sh", "-c", "true"]).stderr_lacks(warning);
-    once(&["--", "flush", "-c", "true"]).stderr_lacks(warning);
+    for name in ["flush", "node1", "nu2027.01.04"] {
+        once(&["--", name, "-c", "true"]).stderr_lacks(warning);
+    }
     once(&["job", "--", "sh", "-c", "true"]).stderr_lacks(warning);
 }

@@ -90,9 +90,12 @@ pub(crate) fn warn_of_interpreter(name: &str, text: &str, report: &Report) {
         "ash", "bash", "csh", "dash", "fish", "ksh", "mksh", "node", "nu", "perl", "php", "psql",
         "pwsh", "pypy", "python", "rbash", "ruby", "sh", "tcsh", "zsh",
     ];
-    let file_name = name.rsplit('/').next().unwrap_or(name);
-    let program = file_name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
-    if !INTERPRETERS.contains(&program) {
+    // These are installed with a version, as in `python3.11`. But `node1` is a likely name of a lock.
+    const WITH_VERSION: [&str; 6] = ["ksh", "perl", "php", "pypy", "python", "ruby"];
+
+    let program = name.rsplit('/').next().unwrap_or(name);
+    let without_version = program.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
+    if !INTERPRETERS.contains(&program) && !WITH_VERSION.contains(&without_version) {
         return;
     }
 
