@@ -216,7 +216,14 @@ async fn members_with_another_timeout_are_named_until_either_fix_is_made() {
         );
     }
     cluster.server(5).pause();
-    let url = format!("redis+cluster://{}", cluster.server(0).address());
+    // Neither a member's second name nor a server outside the cluster may count.
+    let outsider = RedisServer::builder().config("cluster-node-timeout", "90000");
+    let outsider = outsider.start();
+    let (member, alias) = (cluster.server(0).address(), cluster.server(1).port());
+    let url = format!(
+        "redis+cluster://{member},localhost:{alias},{}",
+        outsider.address()
+    );
 
     let examined = examine(&url, true).await;
 
@@ -234,6 +241,7 @@ async fn members_with_another_timeout_are_named_until_either_fix_is_made() {
         .unwrap();
     let is_named = |number: &usize| note.message.contains(&cluster.server(*number).address());
     assert_eq!((0..6).filter(is_named).collect::<Vec<_>>(), [1, 4]);
+    assert!(!note.message.contains("localhost"), "{}", note.message);
 
     cluster.server(5).resume();
     let fix = note.fix.as_ref().unwrap();

@@ -36,8 +36,9 @@ impl NodeTimeouts {
         let command = &[Command::new("CONFIG")
             .arg("GET")
             .arg(Detector::Cluster.setting())];
+        // Not the URL's hosts: one may be a member by another name, or no member at all.
         let queries = membership
-            .all_hosts()
+            .all_but(&[])
             .into_iter()
             .map(|address| async move {
                 let endpoint = membership.endpoint(&address)?;
