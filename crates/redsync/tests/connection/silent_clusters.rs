@@ -8,7 +8,7 @@ use redsync::redis::RedisNode;
 use redsync_testkit::{RedisServer, ms, secs, wait_until};
 use tokio::time::{sleep, timeout};
 
-use crate::support::network::{Condition, simulate};
+use crate::support::network::{Condition, Network, simulate};
 use crate::support::{DEADLINE, assert_free, assign_all_slots};
 
 #[test]
@@ -144,19 +144,36 @@ fn a_removed_half_of_a_cluster_is_not_believed_if_the_host_of_the_url_contradict
 
 #[test]
 fn the_probe_of_a_former_primary_does_not_wait_for_the_other_address_of_its_name() {
-    let ((primary, replica), dead) = (primary_and_replica(), RedisServer::start());
+    let dead = RedisServer::start();
+    assert_holder_survives_takeover(|network, primary| {
+        network.set_localhost(&[primary, &dead]);
+        network.set(&dead, Condition::Silent);
+    });
+}
+
+#[test]
+fn the_probe_of_a_former_primary_goes_on_past_another_replica_of_its_name() {
+    let other = RedisServer::start();
+    let stranger = RedisServer::builder().replica_of(&other).start();
+    assert_holder_survives_takeover(|network, primary| {
+        network.set_localhost(&[&stranger, primary]);
+    });
+}
+
+/// `set_addresses` says where the name of the former primary leads at the takeover.
+fn assert_holder_survives_takeover(set_addresses: impl FnOnce(&Network, &RedisServer)) {
+    let (primary, replica) = primary_and_replica();
     // Without an address in the slot map, the client uses the name that it has asked.
     let announce =
         |kind| primary.accepts(&["CONFIG", "SET", "cluster-preferred-endpoint-type", kind]);
     simulate(async |network| {
-        network.set_localhost(&[&primary, &dead]);
-        network.set(&dead, Condition::Silent);
         announce("unknown-endpoint");
         assert_free(&network.client(&url_of(&primary)).mutex("first")).await;
         primary.age_markers();
         let locks = network.builder().urls(url_of(&primary)).build().unwrap();
         let guard = locks.mutex("name").lock().await.unwrap();
         announce("ip");
+        set_addresses(network, &primary);
 
         wait_until("the replica has the lock", DEADLINE, || {
             replica.keys().contains(&"name".to_owned())

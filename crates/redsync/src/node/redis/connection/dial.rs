@@ -75,8 +75,8 @@ pub(super) struct Dialler {
     pub(super) subscriptions: SubscriptionHistory,
     /// True once a connection has led to a genuine Redis or Valkey.
     pub(super) expects_genuine: AtomicBool,
-    /// True for the probe of a former primary.
-    pub(super) expects_replica: bool,
+    /// For the probe of a former primary: its run id. That server is wanted even as a replica.
+    pub(super) former_primary: Option<String>,
     /// Present for a member of a cluster.
     pub(super) membership: Option<Arc<Membership>>,
     pub(super) lookups: Lookups,
@@ -118,7 +118,7 @@ impl Dialler {
             used_address: Mutex::default(),
             subscriptions: SubscriptionHistory::default(),
             expects_genuine: AtomicBool::new(false),
-            expects_replica: false,
+            former_primary: None,
             membership: None,
             lookups: Lookups::default(),
             predecessors,
@@ -369,7 +369,12 @@ impl Dialler {
     /// that this client has used is useless only as a replica. A silent one never is.
     fn is_useless(&self, greeted: &Result<Greeted, NodeFault>, addresses: &Addresses) -> bool {
         match greeted {
-            Ok(greeted) => greeted.grants_no_locks && !self.expects_replica,
+            Ok(greeted) => {
+                let run_id = greeted.server_info.as_ref().map(ServerInfo::run_id);
+                let is_former_primary =
+                    run_id.is_some() && run_id == self.former_primary.as_deref();
+                greeted.grants_no_locks && !is_former_primary
+            }
             Err(_) => !addresses.has_reply() && addresses.accepted() != *self.used_address.lock(),
         }
     }

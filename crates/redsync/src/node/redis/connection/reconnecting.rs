@@ -114,10 +114,11 @@ impl ReconnectingConnection {
         Self::from_dialler(dialler, true)
     }
 
-    /// Creates the connection to a server that is expected to be unfit or gone. It emits no events.
-    pub(crate) fn unreported(address: Address) -> Self {
+    /// Creates the connection to the former primary with this `run_id`. That is expected to be unfit or
+    /// gone, so the connection emits no events.
+    pub(crate) fn to_former_primary(address: Address, run_id: &str) -> Self {
         let mut dialler = Dialler::new(address, Arc::default(), Arc::default());
-        dialler.expects_replica = true;
+        dialler.former_primary = Some(run_id.to_owned());
         Self::from_dialler(dialler, false)
     }
 

@@ -100,9 +100,10 @@ impl Takeovers {
         address: Address,
     ) -> Arc<ReconnectingConnection> {
         let takeover = self.get_or_insert(predecessor);
-        let server = takeover
-            .server
-            .get_or_insert_with(|| Arc::new(ReconnectingConnection::unreported(address)));
+        let server = takeover.server.get_or_insert_with(|| {
+            let run_id = predecessor.incarnation().run;
+            Arc::new(ReconnectingConnection::to_former_primary(address, run_id))
+        });
         Arc::clone(server)
     }
 
