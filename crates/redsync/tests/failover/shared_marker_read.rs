@@ -98,7 +98,7 @@ fn no_grant_of_a_batch_counts_if_the_server_is_flushed_just_before_it() {
 }
 
 #[test]
-fn a_batch_of_extensions_reads_the_marker() {
+fn simultaneous_extensions_share_a_read_of_the_marker_and_join_no_batch() {
     once_busy(async |network, _, locks| {
         let guards = lock_at_once(locks, 0..CALLERS, false).await;
         let log = watch(network, |_| None);
@@ -106,7 +106,7 @@ fn a_batch_of_extensions_reads_the_marker() {
         let extended = join_all(guards.iter().flatten().map(Guard::extend)).await;
 
         assert_eq!(extended.iter().flatten().count(), CALLERS);
-        log.assert_has(&["batch", "read"]);
+        assert_eq!(["batch", "read"].map(|kind| log.count(kind)), [0, 1]);
     });
 }
 

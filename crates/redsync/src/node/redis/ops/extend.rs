@@ -111,6 +111,11 @@ async fn extend_in_batch(
     if if_free == IfFree::Retake || claim.token.is_shared() || claim.purpose != Purpose::Work {
         return Ok(None);
     }
+    // An extension that a batch cannot serve takes another round trip. With the read of the marker, that
+    // may be too much for a distant server, and the holder would lose its lock.
+    if route.may_fail_over() {
+        return Ok(None);
+    }
 
     let (fence, retention) = fence_arguments(claim.fence);
     let batch = add_to_batch(route, &claim.name, Effect::Grants, |keys, arguments| {
