@@ -3,8 +3,9 @@
 
 use futures_util::future::join_all;
 use redsync::{ErrorKind, Mutex, Redsync};
-use redsync_testkit::{Cluster, RedisServer, secs, wait_until};
+use redsync_testkit::{Cluster, RedisServer, ms, secs, wait_until};
 
+use crate::support::network::{Condition, simulate};
 use crate::support::{DEADLINE, Held, client_for, connect_to, soon};
 
 /// A lock of a client that has found many locks free. Waiters renew their places only after the
@@ -217,4 +218,23 @@ async fn a_user_without_the_permission_releases_on_a_cluster_by_the_script() {
     let refusals = server.command(&["ACL", "LOG"]).to_string();
     assert!(refusals.contains(command), "{refusals}");
     assert!(server.keys().is_empty());
+}
+
+#[test]
+#[ignore = "needs Valkey 9: scripts/test-other-servers"]
+fn a_cluster_that_is_too_distant_for_two_round_trips_releases_by_the_script() {
+    let (cluster, owner) = modern_cluster();
+    let server = cluster.server(owner);
+    simulate(async |network| {
+        let url = format!("redis+cluster://{}?failover=off", server.address());
+        let mutex = often_free_for(&network.client(&url)).await;
+        let before = native_releases(server);
+        assert!(before > 0);
+
+        // The request timeout is 2 s.
+        network.set(server, Condition::RoundTrip(ms(1_200)));
+        mutex.lock().await.unwrap().unlock().await.unwrap();
+
+        assert_eq!(native_releases(server), before);
+    });
 }

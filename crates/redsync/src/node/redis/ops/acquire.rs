@@ -58,8 +58,9 @@ fn acquire_lease<'a>(route: &'a Route, hints: &'a Hints, claim: &'a Claim) -> An
 
     if let Some(proposal) = claim.fence {
         return Box::pin(async move {
+            let began = Hints::begin_acquire(route);
             let acquired = acquire_fenced(route, claim, proposal).await;
-            hints.record_attempt(&claim.name, matches!(acquired, Ok(Acquired::Granted(_))));
+            hints.record_acquire(claim, began, matches!(acquired, Ok(Acquired::Granted(_))));
             acquired
         });
     }
@@ -70,6 +71,7 @@ fn acquire_lease<'a>(route: &'a Route, hints: &'a Hints, claim: &'a Claim) -> An
             return acquire_by_script(route, claim).await;
         }
 
+        let began = Hints::begin_acquire(route);
         let found = match set_if_free(route, claim).await {
             // The server has become a replica, and has written nothing. The next connection may reach
             // the new primary.
@@ -78,7 +80,7 @@ fn acquire_lease<'a>(route: &'a Route, hints: &'a Hints, claim: &'a Claim) -> An
             }
             found => found,
         };
-        hints.record_attempt(&claim.name, matches!(found, Ok(SetOutcome::Free)));
+        hints.record_acquire(claim, began, matches!(found, Ok(SetOutcome::Free)));
 
         match found {
             Ok(SetOutcome::Free) => Ok(Acquired::Granted(None)),
@@ -138,8 +140,8 @@ async fn describe_holder(
         return acquire_by_script(route, claim).await;
     }
 
-    // A short or binary value may be an application's data, which errors must not quote. Only the key's
-    // TTL shows that, and only the script reads it.
+    // A short or binary value may be an application's data, which errors must not quote. It counts
+    // as data if its key lasts much longer than locks do, and only the script reads the key's TTL.
     let holder = Holder::from_bytes(value, TimeLeft::Unknown);
     if holder.needs_time_left() {
         return acquire_by_script(route, claim).await;
@@ -154,7 +156,7 @@ async fn after_failed_set(
     claim: &Claim,
     fault: NodeFault,
 ) -> Result<Acquired, NodeFault> {
-    // The record of a job's run is a lease too. It must be written even on a full server.
+    // `once` stores the record of a job's run as a lease too. It must be written even on a full server.
     if claim.purpose == Purpose::Record && fault.code() == Some("OOM") {
         return acquire_by_script(route, claim).await;
     }
@@ -205,6 +207,7 @@ async fn acquire_with_checks(
     } else {
         acquire_lease(route, hints, claim).await?
     };
+    // Asked again, because the check above may have made it possible.
     if checks.permissions && can_check_in_grant(route) {
         // Loads that script for the next new name. Sent only now, so that it does not delay this request.
         preload(route, &claim.name, Preloaded::AcquireChecked);
