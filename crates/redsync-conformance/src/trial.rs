@@ -39,10 +39,16 @@ pub(crate) const LESS_LONG: Duration = Duration::from_secs(60);
 /// An expiry whose end a clause waits for.
 pub(crate) const SHORT: Duration = Duration::from_millis(250);
 
-/// Expiries for a step that must happen before the lease ends. On a slow machine, the clause
-/// repeats the step with a longer one.
+/// Expiries for a clause that observes a lease until its end. If a slow machine makes that imprecise, the
+/// clause repeats it with a longer one.
 pub(crate) const SHORT_OR_SLOWER: [Duration; 3] =
     [SHORT, Duration::from_secs(1), Duration::from_secs(4)];
+
+/// Returns ever longer expiries, for a clause that checks nothing unless its steps fit into one. It repeats
+/// them until they do.
+pub(crate) fn ever_longer() -> impl Iterator<Item = Duration> {
+    std::iter::successors(Some(SHORT), |expiry| Some(*expiry * 4))
+}
 
 /// The expected and the actual answer of a node.
 #[derive(Debug)]

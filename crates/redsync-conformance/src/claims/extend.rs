@@ -7,6 +7,7 @@ use redsync::node::{Extended, IfFree};
 
 use crate::trial::{
     Breach, LESS_LONG, LONG, LONGER, Observation, SHORT, SHORT_OR_SLOWER, Trial, Verdict,
+    ever_longer,
 };
 
 pub(crate) async fn extend_by_the_holder_lengthens_the_lease(trial: &Trial) -> Verdict {
@@ -18,7 +19,7 @@ pub(crate) async fn extend_by_the_holder_lengthens_the_lease(trial: &Trial) -> V
         .is_running()
         .await?;
     // The lease must outlive its former end, not only in the node's answer.
-    for expiry in SHORT_OR_SLOWER {
+    for expiry in ever_longer() {
         let holder = trial.lock().owner("holder");
         let former = holder.is_granted(expiry).await?;
         let asked = Instant::now();
@@ -32,7 +33,7 @@ pub(crate) async fn extend_by_the_holder_lengthens_the_lease(trial: &Trial) -> V
             other => return Err(Breach::answered("extend by holder returns Extended", other)),
         }
     }
-    Ok(())
+    unreachable!("the expiries never end")
 }
 
 pub(crate) async fn extend_by_the_holder_shortens_the_lease(trial: &Trial) -> Verdict {

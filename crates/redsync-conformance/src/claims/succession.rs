@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use redsync::node::{Placed, Released, Succession, Ticket};
 
-use crate::trial::{LESS_LONG, LONG, LONGER, SHORT, SHORT_OR_SLOWER, Trial, Verdict};
+use crate::trial::{Breach, LESS_LONG, LONG, LONGER, SHORT, Trial, Verdict, ever_longer};
 
 pub(crate) async fn release_hands_over_to_the_lowest_ticket_for_its_own_expiry(
     trial: &Trial,
@@ -25,7 +25,7 @@ pub(crate) async fn release_hands_over_to_the_lowest_ticket_for_its_own_expiry(
 }
 
 pub(crate) async fn a_lease_from_a_hand_over_ends_at_its_expiry(trial: &Trial) -> Verdict {
-    for expiry in SHORT_OR_SLOWER {
+    for expiry in ever_longer() {
         let (lease, [first]) = trial.held_with_queue().await?;
         let asked = Instant::now();
         first.is_queued(expiry, 1, &lease).await?;
@@ -37,7 +37,7 @@ pub(crate) async fn a_lease_from_a_hand_over_ends_at_its_expiry(trial: &Trial) -
             return first.owner().lease(expiry, asked).runs_out().await;
         }
     }
-    Ok(())
+    unreachable!("the expiries never end")
 }
 
 pub(crate) async fn release_by_a_waiter_removes_its_place_and_keeps_the_holder(
@@ -146,21 +146,26 @@ pub(crate) async fn leaving_the_queue_of_a_free_name_grants_it_to_the_first_wait
 pub(crate) async fn release_after_expiry_grants_the_name_to_the_first_waiter(
     trial: &Trial,
 ) -> Verdict {
-    let lock = trial.lock();
-    let former = lock.owner("former");
-    let expired = former.is_granted(SHORT).await?;
-    let first = trial.client().waiter(&lock, "first", 10);
-    let entered = first.enter(LONG).await?;
-    expired.wait_past_its_end_in_whole_seconds().await;
-    let asked = Instant::now();
-    match entered.places[..] {
-        [Placed::Queued(1)] => former.has_nothing_to_release().await?,
-        // On a slow machine, the lease had ended before the waiter entered. There is no handover
-        // to check.
-        _ => return Ok(()),
+    for expiry in ever_longer() {
+        let lock = trial.lock();
+        let former = lock.owner("former");
+        let expired = former.is_granted(expiry).await?;
+        let first = trial.client().waiter(&lock, "first", 10);
+        let entered = first.enter(LONG).await?;
+        match entered.places[..] {
+            [Placed::Queued(1)] => {}
+            // On a slow machine, the lease has ended before the waiter entered.
+            _ if expired.may_be_over() => continue,
+            _ => return Err(Breach::answered("enter returns Queued(1)", entered.places)),
+        }
+
+        expired.wait_past_its_end_in_whole_seconds().await;
+        let asked = Instant::now();
+        former.has_nothing_to_release().await?;
+        first.holds_after_hand_over(LONG, asked).await?;
+        return lock.has_waiters(&[]).await;
     }
-    first.holds_after_hand_over(LONG, asked).await?;
-    lock.has_waiters(&[]).await
+    unreachable!("the expiries never end")
 }
 
 pub(crate) async fn a_waiter_past_its_deadline_is_skipped(trial: &Trial) -> Verdict {

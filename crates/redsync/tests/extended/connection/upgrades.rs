@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redis::aio::ConnectionManagerConfig;
 use redsync::redis::{RedisNode, RedisRs, RedisRsPushes};
-use redsync::{Guard, Redsync};
+use redsync::{ErrorKind, Guard, NodeError, Redsync};
 use redsync_testkit::{Front, Proxy, Quirk, RedisServer, ms, secs, wait_until};
 use tokio::time::timeout;
 
@@ -119,7 +119,10 @@ async fn a_grant_on_a_replaced_connection_does_not_count_after_a_loss_of_data() 
     server.flushall();
     proxy.pass();
 
-    assert!(!matches!(delayed.await, Ok(Some(_))));
+    let error = delayed.await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::NoQuorum, "{error}");
+    let is_withheld = matches!(error.nodes(), [NodeError::Withheld { .. }]);
+    assert!(is_withheld, "{error}");
 }
 
 async fn hold(locks: &Redsync, name: &str) -> Guard {
