@@ -95,6 +95,7 @@ fn play_seeds(urls: &[String], servers: &[&RedisServer], is_guarded: bool) {
                 )),
                 calls: JoinSet::new(),
                 ends_of_calls: Vec::new(),
+                is_cluster: urls[0].starts_with("redis+cluster:"),
                 seed,
             };
             history.play().await
@@ -131,6 +132,7 @@ struct History<'a> {
     faults: Arc<Faults>,
     calls: JoinSet<()>,
     ends_of_calls: Vec<Instant>,
+    is_cluster: bool,
     seed: u64,
 }
 
@@ -219,8 +221,16 @@ impl History<'_> {
             // A call's cleanup may go on for one expiry after its end.
             self.ends_of_calls.retain(|end| end.elapsed() < EXPIRY);
             let cleanups = self.ends_of_calls.len();
+            // While no member of a cluster answers, a caller waits for another one's query of the slot map
+            // only until the timeout for connecting. Then it asks the URL's host and every member itself.
+            let queries = if self.is_cluster {
+                callers + cleanups
+            } else {
+                0
+            };
+            let connections = 10 * servers + queries * (1 + servers);
             let counts = [
-                ("connections", network.open_connections(), 10 * servers),
+                ("connections", network.open_connections(), connections),
                 (
                     "tasks",
                     network.tasks(),
