@@ -1,9 +1,12 @@
 //! Asks all nodes for the lock with one token, and records what they reply (protocol §6).
 //!
 //! Each node either grants a *lease*, which is the lock's key with this token and an expiry, or names the
-//! holder. A grant counts as a vote, unless the node has restarted too recently. The request succeeds as
-//! soon as a majority has voted for it. A background task then records the slower nodes' replies, so that
-//! their leases are renewed and released too.
+//! holder. The request succeeds when a majority has granted. By default the caller then goes on, and a
+//! background task records the slower nodes' replies, so that their leases are renewed and released too.
+//!
+//! A server that has restarted may have lost another holder's lease, so its grant must not count for a
+//! while. With the option `restart_guard`, the client checks the server's uptime at each grant. Without it,
+//! a *witness* only notices a restart during the call.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +32,7 @@ pub(crate) enum IfTaken {
 }
 
 impl TokenState {
-    /// Sends the acquire request to all nodes, and returns as soon as the votes decide it.
+    /// Sends the acquire request to all nodes, and returns once the result is known.
     ///
     /// Each node has the lock's request timeout, but no more than `at_most`. With a `patience`, a node that
     /// is known to reply late gets longer.
@@ -45,12 +48,13 @@ impl TokenState {
         // SAFETY RULE (protocol §2): the client reads the clock before it sends the first byte. The
         // guard that undoes the attempt on drop must exist already.
         let sent = engine.clock.now();
-        // From now on, any node may have the lease. The number matches replies to this request.
+        // Only bookkeeping: from now on, any node may have the lease. The number identifies this request.
         let number = self.lock().leases.acquire(config.term(), sent);
 
         let answers = engine
             .ask_all(RequestKind::Acquire, timeout, |node| self.ask(node))
-            // After so long a stall, another attempt is better than a guard that is about to end.
+            // If this process stalls until most of the lease is over, it does not wait for the replies.
+            // Another attempt is better than a guard that is about to end.
             .too_late_at(sent + config.trusted() * 3 / 4)
             .with_patience(patience);
         let state = Arc::clone(self);
@@ -68,6 +72,7 @@ impl TokenState {
         } else {
             votes.decide(config.settings.replies).await;
         }
+        // Only for semaphores.
         let role = &config.settings.role;
         if role.is_slot() && if_taken != IfTaken::Fail && votes.is_reached() {
             role.wait_for_semaphore_node(|index| votes.wait_for_node(index))
@@ -84,8 +89,7 @@ impl TokenState {
     ) -> impl Future<Output = Result<Vote, NodeFault>> + use<> {
         let state = Arc::clone(self);
         async move {
-            // Without the restart guard, a *witness* notices if the server restarts while the call waits.
-            // If no connection opens here, the request below still gets its chance.
+            // For the witness. If no connection opens here, the request below still gets its chance.
             let has_witness = state.config.settings.restart_policy.witness().is_some();
             let generation = SharedWitness::generation_before_request(&*node, has_witness)
                 .await
@@ -103,14 +107,13 @@ impl TokenState {
         }
     }
 
-    /// Returns true if the node's uptime decides what its `reply` means. That happens only under the
-    /// restart guard, which distrusts a node until the leases that it may have lost have expired.
+    /// Returns true if the node's uptime decides what its `reply` means. Only with `restart_guard`.
     #[inline]
     fn needs_uptime_after(&self, reply: &Acquired) -> bool {
         match reply {
             Acquired::Granted(_) => self.config.settings.restart_policy.is_guard(),
-            // The lease in the way is that of another call of this client, which is still asking. If
-            // the node is too new, that call does not hold the lock, and the error must not say so.
+            // The lease in the way may belong to another call of this client that is still asking. If the
+            // node is too new, that call does not hold the lock, and the error must not say that it does.
             Acquired::Taken(holder) => self.is_other_candidate(holder, self.drawn),
         }
     }
@@ -152,6 +155,7 @@ impl TokenState {
             }
             Acquired::Taken(holder) => {
                 self.tell_witness(index, generation, Some(&holder));
+                // Only for semaphores.
                 let must_yield = self.config.settings.role.is_slot_reserved_for(&holder);
                 let mut inner = self.lock();
                 inner.must_yield |= must_yield;

@@ -198,6 +198,7 @@ impl<F> Guard<F> {
         output.inspect_err(events::work_cancelled)
     }
 
+    /// Runs `work`, and then releases the lock. The work is done by then, so a failed release is only logged.
     pub(crate) async fn run_and_release<W: Future>(self, work: W) -> Result<W::Output, Error> {
         let output = {
             let running = pin!(self.run(work));
@@ -268,8 +269,10 @@ impl<F> Guard<F> {
     /// May be dropped at any point. The release continues in the background.
     pub async fn unlock(mut self) -> Result<(), Error> {
         self.on_drop.work_has_ended();
+        // Returns at once if a majority is connected.
         self.state.reconnect().await;
 
+        // The plan is a plain release, unless the lock has `hold_at_least` or `lock_delay`.
         let mut plan = self.state.plan_end(WorkState::Ended);
         if let LeaseEnd::HoldUntil(_) | LeaseEnd::DelayUntil(_) = plan.end {
             self.state.engine.enter_runtime()?;
@@ -286,6 +289,7 @@ impl<F> Guard<F> {
             self.state.release().instrument(span).await
         };
         self.on_drop = match &result {
+            // The guard is lost and has a `lock_delay`, so nothing may free its leases early.
             _ if plan.end == LeaseEnd::Expire => {
                 self.state.detach();
                 OnDrop::Nothing
@@ -609,8 +613,9 @@ pub(crate) fn track_cancellation<'a, F, W: Future>(
     })
 }
 
-/// Polls `running`, the work of a `run` that owns `guards`. Between two polls, the task's other
-/// futures may wait for these locks.
+/// Polls `running`, the work of a `run` that owns `guards`, and records when it is between two polls.
+/// If the task asks for one of these locks then, the caller is another future of the task. That is no
+/// deadlock, because the `run` will release the lock.
 pub(crate) fn track_suspension<'a, F, W: Future>(
     guards: &'a [Guard<F>],
     mut running: Pin<&'a mut W>,

@@ -319,7 +319,7 @@ impl<F: MaybeFence> Mutex<F> {
 
     /// Acquires a lock like [`lock`](Self::lock), with these `settings`.
     ///
-    /// `job_called` is set only for a job of `once`. The wait limit then counts from that instant.
+    /// `job_called` is set only for a job of [`Redsync::once`]. The wait limit then counts from that instant.
     pub(crate) async fn lock_with(
         waiters: Arc<Waiters>,
         settings: Result<Arc<Settings>, Error>,
@@ -330,16 +330,19 @@ impl<F: MaybeFence> Mutex<F> {
         let mut acquiring = Acquiring::begin(engine, &settings.name, began);
 
         let span = tracing::debug_span!("lock", lock = %events::EscapedName(&settings.name));
-        let locked = wait_and_lock(&waiters, &settings, None, &mut acquiring)
+        // By default, this goes on in `acquire::queue::try_then_queue`.
+        let earlier_try = None;
+        let locked = wait_and_lock(&waiters, &settings, earlier_try, &mut acquiring)
             .instrument(span)
             .await
             .map_err(|error| {
+                // The renewer knows all guards, so it can tell the caller that it is the holder itself.
                 engine
                     .renewer
                     .mark_if_held_by_caller(error.for_reader(settings.is_shared))
             });
         let guard = acquiring.end(locked)?;
-        // A job's guard reaches the program later, inside its `Turn`.
+        // A loss is logged only once the program has the guard. A job's comes later, inside its `Turn`.
         if job_called.is_none() {
             guard.state.record_receipt();
         }

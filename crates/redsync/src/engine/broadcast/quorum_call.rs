@@ -1,8 +1,8 @@
 //! Counts the replies to one request as votes, and decides as soon as they allow it.
 //!
 //! A request succeeds when a majority has agreed. If it fails, the error depends on why the other nodes
-//! have not. A node *refuses* if it answers, but has another holder or no lease. It *fails* if it does not
-//! answer, or cannot vote yet. [`Count::result`] has the rule.
+//! have not. A node *refuses* if it has another holder or no lease ([`NodeError::is_answer`]). It *fails*
+//! if it does not reply, or cannot vote yet. [`Count::result`] has the rule.
 
 use std::mem::take;
 
@@ -75,7 +75,8 @@ impl<T, H: OnReply<T>> QuorumCall<T, H> {
             self.next().await;
         }
 
-        // Records the replies that have arrived already, so that they need no background task.
+        // Records the replies that have arrived already, so that they need no background task. Their
+        // votes cannot change the result any more.
         while let Some((index, returned)) = self.answers.take_returned() {
             _ = (self.on_reply)(index, returned);
         }
@@ -190,12 +191,7 @@ impl Count {
         self.refusals() >= self.tally.quorum().majority()
     }
 
-    /// Returns `Ok` if a majority agreed. Otherwise moves the nodes' errors into one error:
-    ///
-    /// | request | errors that are *decisive* if they alone rule out a majority | then | otherwise |
-    /// |---|---|---|---|
-    /// | acquire | failures | no quorum | taken |
-    /// | extend, release | refusals | taken, or expired | no quorum: the state is unknown |
+    /// Returns `Ok` if a majority agreed. Otherwise moves the nodes' errors into one error.
     pub(crate) fn result(&mut self, name: &LockName) -> Result<(), Error> {
         if self.verdict() == Verdict::Reached {
             return Ok(());
@@ -207,16 +203,19 @@ impl Count {
         let nodes = take(&mut self.errors);
         let name = name.clone();
 
-        Err(match (operation, is_decisive) {
-            (Operation::Lock, false) => Error::taken(name, operation, nodes),
-            (Operation::Lock, true) | (_, false) => {
-                Error::no_quorum(Some(name), operation, total, nodes)
-            }
-            (_, true) => Error::denied(name, operation, nodes),
+        Err(match operation {
+            // So many nodes have failed that no majority could answer.
+            Operation::Lock if is_decisive => Error::no_quorum(Some(name), operation, total, nodes),
+            Operation::Lock => Error::taken(name, operation, nodes),
+            // So many nodes lack the lease that it has no majority, whatever the others would answer.
+            _ if is_decisive => Error::denied(name, operation, nodes),
+            // It is unknown whether a majority has the lease.
+            _ => Error::no_quorum(Some(name), operation, total, nodes),
         })
     }
 
-    /// Counts the errors that decide the kind of failure; see [`result`](Self::result).
+    /// Counts the errors that decide the kind of failure if they alone rule out a majority: failures when
+    /// acquiring, and refusals when extending or releasing.
     fn deciding_errors(&self) -> usize {
         let refusals = self.refusals();
         if self.operation == Operation::Lock {

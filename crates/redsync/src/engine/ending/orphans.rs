@@ -9,8 +9,11 @@
 //! 3. The exit of the process waits for the releases that are left.
 //!
 //! Each release tells the blocked thread how far it is, by an [`OrphanReport`]. It is *undecided* until
-//! its result is known, and *running* until the last node has replied or timed out. If no majority
-//! answers it, the wait ends with a warning that the lock stays until it expires.
+//! its result is known, and *running* until the last node has replied or timed out.
+//!
+//! The end of a runtime waits for [`SILENCE_TIMEOUT`] at most. The exit waits for up to [`MAX_WAIT`], but
+//! only while the nodes keep answering. A release that no majority has answered by then gets a warning,
+//! because its lock stays until it expires.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -102,10 +105,13 @@ impl OrphanedReleases {
         ended: Option<runtime::Id>,
         mut release: BackgroundRelease,
     ) {
-        let token = Arc::clone(&release.state);
-        let expiry = token.config.claim.expiry.as_duration();
+        let token_state = Arc::clone(&release.state);
+        let expiry = token_state.config.claim.expiry.as_duration();
         // A release that has reported its result only goes on for the slower nodes, and needs no warning.
-        let warning = release.on_outcome.is_some().then(|| (token.name(), expiry));
+        let warning = release
+            .on_outcome
+            .is_some()
+            .then(|| (token_state.name(), expiry));
         let Some(fallback) = fallback_runtime() else {
             if let Some((name, expiry)) = &warning {
                 events::unsent(name, *expiry);
@@ -121,13 +127,16 @@ impl OrphanedReleases {
             is_decided: false,
         };
 
-        let counted_task = token.engine.tasks.count_task();
+        let counted_task = token_state.engine.tasks.count_task();
         let sending = async move {
             // The connections of that runtime have ended with it.
             if let Some(ended) = ended {
                 connection_owners::evict(ended);
             }
-            token.engine.connect(Some(&token.config.claim.name)).await;
+            token_state
+                .engine
+                .connect(Some(&token_state.config.claim.name))
+                .await;
             release.send(Some(progress)).await;
             // Repeats it on the nodes that may still have the lease.
             release.follow_up().await;
@@ -159,8 +168,10 @@ impl OrphanedReleases {
         if let Some(burst) = &mut state.burst {
             burst.active_at = Instant::now();
         }
-        // If even the exit would wait no longer, report the releases that may not have arrived.
-        if time_left(&state, MAX_WAIT).is_none() {
+        // After the short wait at the end of a runtime, the exit may still wait for these releases. If it
+        // will not, this is the last chance to warn.
+        let will_exit_wait = time_left(&state, MAX_WAIT).is_some();
+        if !will_exit_wait {
             let warnings = std::mem::take(&mut state.warnings);
             drop(state);
             for (name, expiry) in warnings.into_values() {
@@ -230,7 +241,8 @@ pub(super) struct OrphanScope {
 }
 
 impl OrphanScope {
-    /// Makes the drop of the last reference wait for the orphaned releases.
+    /// Makes the drop of the last reference wait for the orphaned releases. A task calls this when it
+    /// starts one that its runtime must wait for.
     pub(super) fn wait_on_drop(&self) {
         self.waits_on_drop.store(true, Ordering::Relaxed);
     }
@@ -253,7 +265,7 @@ pub(super) struct OrphanReport {
 }
 
 impl OrphanReport {
-    /// Records that a majority has answered.
+    /// Records that a majority has answered, so that the release needs no warning.
     pub(super) fn record_answer(&self) {
         let mut state = self.orphaned_releases.state.lock();
         state.warnings.remove(&self.number);
@@ -294,5 +306,6 @@ const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
 /// The longest wait when the process exits, even if the nodes keep replying.
 const MAX_WAIT: Duration = Duration::from_secs(3);
 
-/// Ends an orphaned release whose own deadlines never come, because a test's clock has stopped.
+/// Ends an orphaned release and its retries, even if a test's clock has stopped and their own deadlines
+/// never come.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,9 +1,11 @@
 //! Releases a token: for a caller that awaits the outcome, to undo a failed attempt, or in the
 //! background for a dropped guard.
 //!
-//! The release goes to each node that may have a lease or a queue entry for the token. It is
-//! retried with backoff until each of them has confirmed it or the leases have expired. With
-//! `hold_at_least`, an early release extends the leases instead; see
+//! The release goes to each node that may have a lease or a queue entry for the token, and the caller
+//! waits for a majority. A task then retries it with backoff on the nodes that have not confirmed it, until
+//! the leases have expired. The number of such tasks is limited.
+//!
+//! With `hold_at_least`, an early release extends the leases instead; see
 //! [`minimum_hold`](crate::engine::ending::minimum_hold).
 //! [`ending`](crate::engine::ending) decides when the release of a dropped guard is sent.
 
@@ -35,12 +37,14 @@ impl TokenState {
         votes.decide(self.config.settings.replies).await;
         let result = votes.result(&self.config.claim.name);
 
+        // Some node may still have the token.
         if self.lock().leases.is_open() {
             let state = Arc::clone(self);
             let rest = async move {
                 votes.finish().await;
                 state.retry_release().await;
             };
+            // Once a majority has released, the lock is free, so the rest can wait for a batch.
             match result {
                 Ok(()) => self.engine.finish_soon(rest),
                 Err(_) => self.engine.tasks.run_cold(rest),
@@ -67,7 +71,8 @@ impl TokenState {
         self.engine.timeout_at(deadline, votes.finish()).await;
 
         if votes.is_open() && self.lock().queue_visit.is_some() {
-            // Only these replies show a missed handover. A second release would find nothing.
+            // The token has left a queue. If a node had just granted it the lock, that grant was wasted,
+            // which is a sign of overload. Only these replies show that; a second release would not.
             let replies = UndoReplies {
                 votes: Some(votes),
                 state: Arc::clone(self),
@@ -79,8 +84,9 @@ impl TokenState {
         self.abandon();
     }
 
-    /// Recalls an attempt from hung nodes, which would grant it when they resume. A guard is never
-    /// recalled, because its release would then find no lease, and report a loss.
+    /// Asks each node to take back an unanswered request of a failed attempt, which a hung server would
+    /// grant when it resumes. Never call this for a lock that was acquired: its release would then find
+    /// no lease, and report a loss.
     pub(super) fn recall(&self) {
         let Claim { name, token, .. } = &self.config.claim;
         let age = self.engine.clock.now().saturating_since(self.drawn);
@@ -141,6 +147,7 @@ impl TokenState {
         nodes: impl IntoIterator<Item = usize>,
     ) -> Answers<Released> {
         let send = |node: Arc<dyn Node>| {
+            // Only for semaphores: a second request, which must be sent right behind the release.
             let mut follow_up = self.config.settings.role.after_release(self, &node);
             let state = Arc::clone(self);
             async move {
@@ -189,14 +196,14 @@ impl TokenState {
 
     /// Sends the release again while some node may have the token: the node may have been out of
     /// reach, or an older request may arrive late. Stops when the last lease has expired.
-    ///
-    /// SAFETY RULE (protocol §8): a late reply must not release a dropped guard's lock, which may
-    /// still protect cancelled work. The guard's own release follows up.
     pub(crate) async fn retry_release(self: &Arc<Self>) {
         let is_due = {
             let inner = self.lock();
+            // SAFETY RULE (protocol §8): the release of a dropped guard may be held back, because its
+            // lock still protects cancelled work. A late reply must not send it sooner.
+            let is_held_back = inner.awaits_release;
             // False if no node may have the token, or if other tasks are already releasing it.
-            inner.leases.is_to_be_released() && !inner.awaits_release
+            inner.leases.is_to_be_released() && !is_held_back
         };
         if is_due {
             self.release_with_backoff().await;

@@ -34,7 +34,7 @@ impl TokenState {
     #[inline]
     pub(crate) fn start_renewing(self: &Arc<Self>) {
         // After a wait, the leases are no longer new. So the first renewal comes no later than when half
-        // of a new lease's time is left, which is enough for a slow one.
+        // of a new lease's time is left, which is enough even if the nodes are slow.
         self.start_renewing_with(self.config.trusted() / 2);
     }
 
@@ -75,8 +75,8 @@ impl TokenState {
             work,
             ..
         } = &mut *self.lock();
-        // SAFETY RULE (protocol §8): the clock decides that a guard is lost, and never the result
-        // of a request.
+        // SAFETY RULE (protocol §8): a guard is lost when the clock passes its validity, whether or
+        // not a request is under way.
         let Some(end) = leases.valid_until().filter(|end| now < *end) else {
             return Due::Loss;
         };
@@ -160,7 +160,7 @@ impl TokenState {
     }
 
     /// Returns when the guard becomes at risk, which is when less than half of its expiry is left.
-    /// Returns `None` while renewals succeed.
+    /// Returns `None` while renewals succeed and another one is planned.
     pub(crate) fn at_risk_from(&self) -> Option<Instant> {
         let Inner {
             leases, renewal, ..
@@ -222,6 +222,7 @@ impl Renewal {
         }
 
         let now = state.engine.clock.now();
+        // The locks of a `lock_all` or a semaphore's call that is no longer polled must expire.
         if state.is_in_neglected_multi_lock_call(now) {
             return;
         }
@@ -257,7 +258,7 @@ impl Drop for Renewal {
                 .in_flight
                 .is_none_or(|in_flight| in_flight.number != self.number);
             if is_replaced {
-                // It stalled, and another renewal has begun since.
+                // The schedule has moved on without it, as after a stall or a late reply.
                 return;
             }
 
@@ -272,7 +273,7 @@ impl Drop for Renewal {
                     renewal.is_failing = false;
                     state.plan_renewal(inner, now);
                 }
-                // No request was needed, or the runtime dropped the renewal.
+                // It sent no request, or the runtime dropped it.
                 None => state.plan_renewal(inner, now),
             }
             inner.renewal.was_late = false;
@@ -280,7 +281,8 @@ impl Drop for Renewal {
         };
 
         state.engine.renewer.reschedule(state);
-        // The renewal has failed, or was the last one under `max_hold`.
+        // The renewal has failed, or was the last one under `max_hold`. Tasks that wait for the loss may
+        // also wait for this risk.
         if state.at_risk_from().is_some() {
             state.wake_loss_waiters();
         }
@@ -362,7 +364,7 @@ impl RenewalState {
         let pause = (left / 8)
             .clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
             .mul_f64(share);
-        let may_still_be_answered = self.overdue.extension >= Some(began);
+        let may_still_be_answered = self.overdue.extension.is_some_and(|sent| sent >= began);
         if !(self.was_late && may_still_be_answered) {
             return now + pause;
         }

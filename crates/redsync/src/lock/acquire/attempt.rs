@@ -1,5 +1,9 @@
-//! Makes one attempt: one token asks all nodes for the lease, and releases what it has got if it
-//! fails or is cancelled.
+//! Takes one token through its attempt to acquire a lock, and releases what it has got if that fails or
+//! is cancelled.
+//!
+//! The caller [begins](Attempt::begin) the attempt, and lets it [request the leases](Attempt::request_leases).
+//! The protocol's [`Course`] then says which [`Step`] comes next: hold the lock, enter the queue, or give
+//! up. [`finish`](Attempt::finish) carries out the first and the last of these.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -18,50 +22,6 @@ use crate::wait::TryLimit;
 
 use crate::engine::acquire::IfTaken;
 
-/// Makes one attempt. `ticket` returns the proposed fence.
-///
-/// Connects first if necessary. If the request finds its connections dead, it is repeated once with
-/// a new token. Cancel safe: a background task releases what the nodes granted.
-pub(crate) async fn attempt(
-    engine: &Arc<Engine>,
-    settings: &Arc<Settings>,
-    ticket: impl Fn() -> Ticket,
-    if_taken: IfTaken,
-    limit: TryLimit,
-) -> Result<Guard, Error> {
-    engine.enter_runtime()?;
-    let mut may_be_stale = engine.connect_for_try(settings, limit).await?;
-
-    loop {
-        let config = settings.config(engine.clock.wall_micros(), &ticket)?;
-        wait_for_releases(engine, settings, limit.end()).await;
-        let mut attempt = Attempt::begin(engine, config, if_taken, limit)?;
-        attempt.request_leases().await;
-
-        if take(&mut may_be_stale) && attempt.has_reconnected().await {
-            continue;
-        }
-
-        let step = attempt.step();
-        return attempt.finish(step).await.map_err(|failed| failed.error);
-    }
-}
-
-/// Waits until this client's background releases of the lock are sent. Otherwise the lock would
-/// appear taken.
-pub(super) async fn wait_for_releases(
-    engine: &Engine,
-    settings: &Settings,
-    deadline: Option<Instant>,
-) {
-    if let Some(sent) = engine.pending_releases.sent(&settings.name) {
-        let limit = settings.timeout().min(engine.time_until(deadline) / 2);
-        if engine.timeout(limit, sent).await.is_none() {
-            engine.pending_releases.forget(&settings.name);
-        }
-    }
-}
-
 /// One token's attempt to acquire the lock. It takes the steps that its [`Course`] returns.
 ///
 /// If it is dropped, a background task releases what the nodes may have granted.
@@ -69,7 +29,7 @@ pub(super) struct Attempt {
     /// Created before the first byte is sent, because dropping it is what undoes the attempt.
     guard: Guard,
     course: Course,
-    /// The result of the last request to all nodes, if there was one.
+    /// Whether a majority has agreed to the last request, if there was one.
     pub(super) result: Option<Result<(), Error>>,
     if_taken: IfTaken,
     pub(super) limit: TryLimit,
@@ -96,6 +56,7 @@ impl Attempt {
         let waits = if_taken == IfTaken::Queue;
         let course = Course::new(engine.quorum, waits, config.claim.fence.is_some());
         let state = TokenState::new(Arc::clone(engine), config);
+        // Tells the client's other calls that a lease of this token does not mean a holder yet.
         state.become_candidate();
         Ok(Self {
             guard: Guard::new(state),
@@ -114,6 +75,8 @@ impl Attempt {
         self.result = Some(requesting.await);
     }
 
+    /// Returns what to do next. An attempt that has not asked is treated like one that was refused, so it
+    /// enters the queue. In the queue, the course ignores the verdict, and counts the nodes' grants.
     pub(super) fn step(&mut self) -> Step {
         let verdict = match self.result {
             Some(Ok(())) => Verdict::Reached,
@@ -126,7 +89,7 @@ impl Attempt {
     /// not be one of the steps that wait in the queue.
     pub(super) async fn finish(mut self, mut step: Step) -> Result<Guard, Failed> {
         if let Step::Raise(_) = step {
-            // Boxed, because the counters rarely differ.
+            // Only for a fenced lock. Boxed, because the nodes' fence counters rarely differ.
             step = Box::pin(self.agree_on_fence()).await;
         }
 
@@ -150,6 +113,7 @@ impl Attempt {
         Err(Failed { error, setback })
     }
 
+    /// Raises the nodes' fence counters until a majority has the same. A majority has granted the lock.
     pub(super) async fn agree_on_fence(&mut self) -> Step {
         self.state().wait_for_lower_counters(self.time_left()).await;
         self.result = Some(Ok(()));
@@ -214,6 +178,53 @@ impl From<Error> for Failed {
         Self {
             error,
             setback: None,
+        }
+    }
+}
+
+/// Makes a whole attempt, for callers that do not go on in the queue with its token. `ticket` returns the
+/// proposed fence.
+///
+/// Connects first if necessary. If the request finds its connections dead, it is repeated once with
+/// a new token. Cancel safe: a background task releases what the nodes granted.
+pub(crate) async fn attempt(
+    engine: &Arc<Engine>,
+    settings: &Arc<Settings>,
+    ticket: impl Fn() -> Ticket,
+    if_taken: IfTaken,
+    limit: TryLimit,
+) -> Result<Guard, Error> {
+    engine.enter_runtime()?;
+    let mut may_be_stale = engine.connect_for_try(settings, limit).await?;
+
+    loop {
+        let config = settings.config(engine.clock.wall_micros(), &ticket)?;
+        wait_for_releases(engine, settings, limit.end()).await;
+        let mut attempt = Attempt::begin(engine, config, if_taken, limit)?;
+        attempt.request_leases().await;
+
+        if take(&mut may_be_stale) && attempt.has_reconnected().await {
+            continue;
+        }
+
+        let step = attempt.step();
+        return attempt.finish(step).await.map_err(|failed| failed.error);
+    }
+}
+
+/// Waits until this client's background releases of the lock are sent. Otherwise the lock would
+/// appear taken.
+pub(super) async fn wait_for_releases(
+    engine: &Engine,
+    settings: &Settings,
+    deadline: Option<Instant>,
+) {
+    if let Some(sent) = engine.pending_releases.sent(&settings.name) {
+        // The attempt itself needs the other half of the time.
+        let limit = settings.timeout().min(engine.time_until(deadline) / 2);
+        if engine.timeout(limit, sent).await.is_none() {
+            // The releases have stalled, and must not delay later attempts too.
+            engine.pending_releases.forget(&settings.name);
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Acquires a lock by waiting in the nodes' queues, which is the default way to wait (protocol §7).
 //!
 //! 1. The caller draws a *ticket*: its time of arrival, by which every node orders its queue.
-//! 2. It makes an [`Attempt`] with a new token. If the lock is free, it has its guard now.
+//! 2. It begins an [`Attempt`], which is all that one token does. Normally that starts with a *try*: one
+//!    request for the lock to all nodes. If the lock is free, the caller has its guard now.
 //! 3. Otherwise the token enters the queues. The engine keeps those entries alive, and the caller sleeps
 //!    until a majority has granted the lock, or until its deadline.
 //! 4. If the attempt has a [`Setback`], such as leases that have expired on their way, the caller begins
@@ -46,21 +47,21 @@ pub(crate) async fn try_then_queue(
     tries: &mut u32,
 ) -> Result<Guard, Error> {
     let engine = &waiters.engine;
-    let tries_first = so_far.is_none();
+    let is_single_lock = so_far.is_none();
     let deadline = settings.options.wait.end(began);
-    let first_try = settings.options.wait.first_try(began);
+    let first_limit = settings.options.wait.first_try(began);
 
     let mut reuses_connections = false;
-    if tries_first {
-        reuses_connections = engine.connect_for_try(settings, first_try).await?;
-        // This client may still be releasing the lock in the background. A longer wait would get it
-        // from the queue, but this one may end before that.
+    if is_single_lock {
+        reuses_connections = engine.connect_for_try(settings, first_limit).await?;
+        // This client may still be releasing the lock in the background. With a very short wait limit,
+        // the call would then find the lock taken, and have no time to queue.
         if engine.time_until(deadline) < settings.timeout() {
-            Box::pin(wait_for_releases(engine, settings, first_try.end())).await;
+            Box::pin(wait_for_releases(engine, settings, first_limit.end())).await;
         }
     }
 
-    // One reading of the wall clock serves the ticket and the first token.
+    // Step 1. One reading of the wall clock serves the ticket and the first token.
     let wall_micros = engine.clock.wall_micros();
     let so_far = so_far.unwrap_or_else(|| CallSoFar {
         ticket: engine.node_clocks.draw(wall_micros, began),
@@ -69,9 +70,10 @@ pub(crate) async fn try_then_queue(
     });
     let mut wait = QueueWait::new(waiters, settings, &so_far, began, deadline, tries);
 
+    // Step 2.
     let mut attempt;
-    if tries_first {
-        attempt = wait.begin(wall_micros, wait.ticket, first_try)?;
+    if is_single_lock {
+        attempt = wait.begin(wall_micros, wait.ticket, first_limit)?;
         if wait.is_worth_a_first_try() {
             attempt.request_leases().await;
         }
@@ -86,7 +88,7 @@ pub(crate) async fn try_then_queue(
 
     loop {
         let finished = match attempt.step() {
-            // The lock is taken, or was not tried. Boxed, to keep the future small for a free lock.
+            // Step 3: the lock is taken, or was not tried. Boxed, to keep the future small for a free lock.
             Step::Enter => Box::pin(wait.finish_in_queue(attempt)).await,
             // The lock was free, or the attempt has failed.
             step => attempt.finish(step).await,
@@ -100,6 +102,7 @@ pub(crate) async fn try_then_queue(
             Err(failed) => failed,
         };
 
+        // Step 4.
         if let Err(error) = Box::pin(wait.pause_or_fail(failed)).await {
             wait.record_failure();
             return Err(error);
@@ -108,7 +111,7 @@ pub(crate) async fn try_then_queue(
         attempt = wait
             .begin_again(TryLimit::later(deadline))
             .inspect_err(|_| wait.record_failure())?;
-        if tries_first && !wait.is_contended() {
+        if is_single_lock && !wait.is_contended() {
             attempt.request_leases().await;
         }
     }
@@ -162,8 +165,8 @@ impl<'a> QueueWait<'a> {
         }
     }
 
-    /// Begins an attempt with a new token, which contains the time `wall_micros`. A fenced lock proposes
-    /// `fence` as its fencing token: like a ticket, that is a time in microseconds.
+    /// Begins an attempt with a new token, which contains the time `wall_micros`. Only a fenced lock uses
+    /// `fence`, which it proposes as its fencing token. Like a ticket, that is a time in microseconds.
     #[inline]
     fn begin(
         &mut self,
@@ -301,7 +304,10 @@ impl QueueWait<'_> {
         loop {
             let now = engine.clock.now();
             let waited = now.saturating_since(joined);
-            let step = self.next_step(attempt);
+            let mut step = attempt.step();
+            if step == Step::Wait && self.semaphore_needs_longer_expiry(&attempt.state().config) {
+                step = REPLACE_TOKEN;
+            }
             if step != Step::Wait {
                 // The engine may have corrected the ticket by the nodes' clocks.
                 self.ticket = waiter.ticket();
@@ -455,16 +461,6 @@ impl QueueWait<'_> {
         expiry < self.settings.outage_limit
             && self.waiters.engine.late_round_trip() > Some(RequestTimeout::patience(expiry))
     }
-
-    /// Returns the attempt's next step, unless it needs a longer expiry, and so a new token.
-    fn next_step(&self, attempt: &mut Attempt) -> Step {
-        let step = attempt.step();
-        if step == Step::Wait && self.semaphore_needs_longer_expiry(&attempt.state().config) {
-            // That setback has the right effect: a new token, with the same ticket.
-            return Step::GiveUp(Setback::LostYield);
-        }
-        step
-    }
 }
 
 /// Records a cancellation, as a sign of overload.
@@ -479,6 +475,10 @@ impl Drop for QueueWait<'_> {
         }
     }
 }
+
+/// Makes the caller begin again at once, with a new token and the same ticket. The protocol has no setback
+/// for a token whose expiry is too short, but this one has that effect.
+const REPLACE_TOKEN: Step = Step::GiveUp(Setback::LostYield);
 
 /// How long a caller waits before it looks for a reason to warn.
 const WARNING_DELAY: Duration = Duration::from_secs(1);
