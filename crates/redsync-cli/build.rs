@@ -19,6 +19,13 @@ fn main() {
             println!("cargo:rustc-cfg=as_mac");
         }
     }
+
+    // A published package lacks the testkit, and so leaves out the unit tests that need it.
+    println!("cargo:rustc-check-cfg=cfg(has_testkit)");
+    if Path::new("../../testing/testkit").exists() {
+        println!("cargo:rustc-cfg=has_testkit");
+    }
+
     let given = env::var("GIT_COMMIT")
         .ok()
         .filter(|commit| !commit.is_empty());

@@ -16,7 +16,7 @@ mod commands;
 mod dispatch;
 #[cfg(unix)]
 mod exit;
-#[cfg(all(unix, test))]
+#[cfg(all(unix, test, has_testkit))]
 mod fuzz;
 #[cfg(unix)]
 mod help;

@@ -125,13 +125,13 @@ mod auto_traits;
 #[cfg(feature = "blocking")]
 pub mod blocking;
 pub mod clock;
-#[cfg(doctest)]
+#[cfg(all(doctest, feature = "_repository"))]
 mod doctests;
 mod engine;
 mod error;
 mod events;
 mod fork;
-#[cfg(test)]
+#[cfg(all(test, feature = "_repository"))]
 mod fuzz;
 pub mod go;
 pub mod inspect;

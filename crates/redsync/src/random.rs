@@ -84,7 +84,7 @@ mod seeded {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "_seeded-random"))]
 mod tests {
     use super::*;
 

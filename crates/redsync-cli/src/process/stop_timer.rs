@@ -93,7 +93,7 @@ pub(crate) fn with_stop_timer(
 /// new ones forever.
 const MAX_SCANS: usize = 20;
 
-#[cfg(test)]
+#[cfg(all(test, has_testkit))]
 mod tests {
     use std::os::unix::process::CommandExt;
     use std::process::Command;

@@ -82,7 +82,7 @@ thread_local! {
 
 const IS_CHECKED: bool = cfg!(feature = "_lock-order");
 
-#[cfg(test)]
+#[cfg(all(test, feature = "_lock-order"))]
 mod tests {
     use super::*;
 

@@ -112,15 +112,8 @@ mod tests {
     }
 
     #[test]
-    fn an_error_for_an_unusable_url_says_what_to_write() {
-        assert!(
-            refused("db.example:6379").contains("it has no scheme; use redis://HOST"),
-            "{}",
-            refused("x")
-        );
-        assert!(refused("").contains("it has no scheme"));
-        assert!(refused("http://db.example").contains("http:// is not a supported scheme"));
-        assert!(refused("memory://x").contains("without slashes"));
+    #[cfg(feature = "sqlite")]
+    fn an_error_for_an_unusable_url_of_a_store_says_what_to_write() {
         assert!(refused("sqlite:relative.db").contains("absolute path"));
         assert!(refused("sqlite://relative.db").contains("absolute path"));
         assert!(refused("sqlite:///locks.db?mod=0660").contains("as in ?mode=0660"));
@@ -132,6 +125,18 @@ mod tests {
                 "{mode}"
             );
         }
+    }
+
+    #[test]
+    fn an_error_for_an_unusable_url_says_what_to_write() {
+        assert!(
+            refused("db.example:6379").contains("it has no scheme; use redis://HOST"),
+            "{}",
+            refused("x")
+        );
+        assert!(refused("").contains("it has no scheme"));
+        assert!(refused("http://db.example").contains("http:// is not a supported scheme"));
+        assert!(refused("memory://x").contains("without slashes"));
         assert!(
             refused("-h h -a p").contains("redis-cli; write a URL: redis://:PASSWORD@HOST:PORT")
         );
@@ -183,6 +188,7 @@ mod tests {
         assert!(refused("redis+sentinel://a,b:x/main").contains("port"));
         assert!(refused("redis+sentinel://a/main/first").contains("database number"));
         assert!(refused("redis+sentinel://a/main?sentinel_x=1").contains("sentinel_user"));
+        #[cfg(feature = "tls")]
         assert!(refused("rediss://h/?ca=/no/such/file").contains("/no/such/file"));
     }
 

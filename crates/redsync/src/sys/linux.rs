@@ -251,6 +251,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(feature = "_repository")]
     fn a_zombie_has_ended() {
         let mut child = std::process::Command::new("sleep")
             .arg("60")

@@ -14,7 +14,7 @@ pub(crate) mod config;
 mod connection;
 pub(crate) mod dialect;
 pub(crate) mod doctor;
-#[cfg(test)]
+#[cfg(all(test, feature = "_repository"))]
 mod fuzz;
 mod ops;
 pub(crate) mod route;

@@ -286,6 +286,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(feature = "_repository")]
     fn the_manual_has_each_name_that_sets_something() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/urls.md");
         let page = std::fs::read_to_string(page).unwrap();
