@@ -68,6 +68,7 @@ impl TokenState {
             .insert(answers.quorum_call(Operation::Lock, on_reply));
 
         if self.leaves_split_vote_to_queue(if_taken) {
+            // The default for a waiter on three or more nodes.
             votes.decide_among_fast_nodes().await;
         } else {
             votes.decide(config.settings.replies).await;

@@ -123,7 +123,8 @@ type WaitLonger<T> =
 
 impl<T> Answers<T> {
     /// Returns the next reply with the index of its node. At the deadline, returns a
-    /// [`Timeout`](NodeError::Timeout) for each remaining node. Returns `None` after the last node.
+    /// [`Timeout`](NodeError::Timeout) for each remaining node, unless [`AtTimeout`] lets it go on.
+    /// Returns `None` after the last node.
     ///
     /// Cancel safe: no reply is lost.
     pub(crate) fn next(&mut self) -> impl Future<Output = Option<(usize, NodeResult<T>)>> {

@@ -341,6 +341,7 @@ impl<F: MaybeFence> Mutex<F> {
                     .renewer
                     .mark_if_held_by_caller(error.for_reader(settings.is_shared))
             });
+        // Makes the guard the caller's: its drop now ends the lock, instead of undoing an attempt.
         let guard = acquiring.end(locked)?;
         // A loss is logged only once the program has the guard. A job's comes later, inside its `Turn`.
         if job_called.is_none() {

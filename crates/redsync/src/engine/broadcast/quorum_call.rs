@@ -178,6 +178,8 @@ impl Count {
         match self.tally.verdict() {
             Verdict::Reached => true,
             Verdict::Open => false,
+            // The request has failed, so more replies can only change the kind of error. To acquire, that
+            // is "no quorum" if the failures alone rule out a majority, and otherwise "taken".
             Verdict::OutOfReach => {
                 let is_decisive = self.deciding_errors() > tolerated;
                 let may_become_decisive = self.deciding_errors() + outstanding > tolerated;

@@ -11,9 +11,9 @@
 //! Each release tells the blocked thread how far it is, by an [`OrphanReport`]. It is *undecided* until
 //! its result is known, and *running* until the last node has replied or timed out.
 //!
-//! The end of a runtime waits for [`SILENCE_TIMEOUT`] at most. The exit waits for up to [`MAX_WAIT`], but
-//! only while the nodes keep answering. A release that no majority has answered by then gets a warning,
-//! because its lock stays until it expires.
+//! Counted from the start of the latest [`Burst`], the end of a runtime waits for [`SILENCE_TIMEOUT`] at most.
+//! The exit waits for up to [`MAX_WAIT`], but only while the nodes keep answering. A release that no majority
+//! has answered by then gets a warning, because its lock stays until it expires.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -148,7 +148,7 @@ impl OrphanedReleases {
     }
 
     /// Blocks until the orphaned releases have finished, until the nodes are silent, or until their
-    /// burst has lasted for `at_most`. If the nodes are silent, reports the releases that no
+    /// burst has lasted for `at_most`. If no later wait will follow, warns of the releases that no
     /// majority has answered.
     fn wait(&self, at_most: Duration) {
         let mut state = self.state.lock();
@@ -300,7 +300,7 @@ impl Drop for OrphanReport {
 }
 
 /// How long a wait for silent nodes lasts: enough for a new connection and a request within a
-/// continent. The end of a runtime never waits longer.
+/// continent.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The longest wait when the process exits, even if the nodes keep replying.

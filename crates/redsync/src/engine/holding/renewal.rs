@@ -127,7 +127,7 @@ impl TokenState {
         renewal.run()
     }
 
-    /// Stops renewing the guard, and reports its end. Call this after it is released or detached.
+    /// Stops renewing the guard, and reports its end. Call this once it is marked as released or detached.
     pub(in crate::engine) fn stop_renewing(self: &Arc<Self>) {
         // The renewer has removed the guard already if it has reported its loss.
         let was_scheduled = self.engine.renewer.remove(self);

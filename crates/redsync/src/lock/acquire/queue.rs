@@ -73,6 +73,7 @@ pub(crate) async fn try_then_queue(
     // Step 2.
     let mut attempt;
     if is_single_lock {
+        // The ticket serves here only as the fence that a fenced lock proposes. The queue gets it later.
         attempt = wait.begin(wall_micros, wait.ticket, first_limit)?;
         if wait.is_worth_a_first_try() {
             attempt.request_leases().await;

@@ -39,6 +39,8 @@ pub(crate) fn acquire<'a>(
         permissions: needs_permission_check(route, &claim.name),
         split_name: keys::is_split(&claim.name),
     };
+    // Most requests need none of this. Permissions are checked only if the URL names an ACL user, and only
+    // until they are known for this name or its pattern.
     if checks.permissions || checks.split_name || route.needs_replicas() {
         return Box::pin(acquire_with_checks(route, hints, claim, checks));
     }
