@@ -199,7 +199,7 @@ impl ConnectionOwner for Shared {
         let mut connections = self.connections.lock();
         match connections.state() {
             State::Connecting { connector, .. } if connector.runtime == ending => {
-                connections.cancel()
+                connections.cancel();
             }
             State::Up(connection) if connection.runtime.id() == ending => {
                 let connection = Arc::clone(connection);
