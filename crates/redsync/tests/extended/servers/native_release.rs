@@ -4,7 +4,6 @@
 use futures_util::future::join_all;
 use redsync::{ErrorKind, Mutex, Redsync};
 use redsync_testkit::{Cluster, RedisServer, ms, secs, wait_until};
-use tokio::time::{sleep, timeout};
 
 use crate::support::network::{Condition, simulate};
 use crate::support::{DEADLINE, Held, client_for, connect_to, soon};
@@ -237,27 +236,5 @@ fn a_cluster_that_is_too_distant_for_two_round_trips_releases_by_the_script() {
         mutex.lock().await.unwrap().unlock().await.unwrap();
 
         assert_eq!(native_releases(server), before);
-    });
-}
-
-#[test]
-#[ignore = "needs Valkey 9: scripts/test-other-servers"]
-fn a_release_on_a_cluster_that_has_become_slow_does_not_wait_for_the_handover() {
-    let (cluster, owner) = modern_cluster();
-    let server = cluster.server(owner);
-    simulate(async |network| {
-        let url = format!("redis+cluster://{}?failover=off", server.address());
-        let guard = often_free_for(&network.client(&url)).await.held().await;
-        let waiter = network.client(&url).mutex("name").expiry(secs(600));
-        let waiter = tokio::spawn(waiter.wait(secs(20)).lock());
-        sleep(secs(1)).await;
-        let before = native_releases(server);
-
-        // The request timeout is 2 s.
-        network.set(server, Condition::RoundTrip(ms(1_200)));
-        guard.unlock().await.unwrap();
-
-        assert_eq!(native_releases(server), before + 1);
-        let _next = timeout(secs(2), waiter).await.unwrap().unwrap().unwrap();
     });
 }

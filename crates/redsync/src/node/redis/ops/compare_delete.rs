@@ -17,27 +17,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::hints::Hints;
-use super::release::with_arguments;
-use crate::clock::node::CoarseInstant;
 use crate::node::redis::connection::exchange::Exchange;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::reconnecting::ReconnectingConnection;
 use crate::node::redis::dialect::info::DeleteIf;
 use crate::node::redis::dialect::keys::Keys;
-use crate::node::redis::dialect::scripts;
 use crate::node::redis::dialect::slots::{has_moved, slot_of};
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Value};
-use crate::node::{Answer, Applied, NodeFault, Succession};
-use crate::protocol::{LockName, RequestTimeout, Token};
+use crate::node::{Answer, Applied, NodeFault};
+use crate::protocol::{LockName, Token};
 
 /// What the release script still has to do.
 #[derive(PartialEq, Eq)]
 pub(crate) enum Remaining {
     Nothing,
     HandOver,
-    /// The same, but the queue may be on another server of the cluster.
-    HandOverElsewhere,
     Everything,
 }
 
@@ -47,14 +42,13 @@ pub(crate) async fn compare_delete(
     hints: &Hints,
     name: &LockName,
     token: &Token,
-    succession: Succession,
 ) -> Result<Remaining, NodeFault> {
     if !hints.is_uncontended() || route.capabilities(name, |it| it.delete_if.is_none()) {
         return Ok(Remaining::Everything);
     }
     match route.plain_connection() {
         Some((server, connection)) => delete_on(server, connection, hints, name, token).await,
-        None => delete_in_cluster(route, hints, name, token, succession).await,
+        None => delete_in_cluster(route, hints, name, token).await,
     }
 }
 
@@ -64,7 +58,6 @@ fn delete_in_cluster<'a>(
     hints: &'a Hints,
     name: &'a LockName,
     token: &'a Token,
-    succession: Succession,
 ) -> Answer<'a, Remaining> {
     Box::pin(async move {
         let slot = Some(slot_of(name.as_str().as_bytes()));
@@ -72,28 +65,10 @@ fn delete_in_cluster<'a>(
             && let Some((address, server)) = cluster.known_server(slot)
             && let Some(connection) = server.current()
         {
-            let began = CoarseInstant::now();
-            let deleting = pin!(delete_on(
-                &server,
-                Arc::clone(&connection),
-                hints,
-                name,
-                token
-            ));
+            let deleting = pin!(delete_on(&server, connection, hints, name, token));
             match cluster.unless_replaced(slot, &address, deleting).await {
                 // The slot may have another primary by now.
                 Err(fault) if fault.applied() == Applied::No => {}
-                // The lock is released. A second round trip may not fit into the caller's timeout, so
-                // the caller does not wait for the handover.
-                Ok(Remaining::HandOver) if began.elapsed() * 2 >= RequestTimeout::LEAST => {
-                    let script = scripts::RELEASE.by_source(&Keys::new(name).all());
-                    drop(
-                        connection
-                            .wire
-                            .send(&with_arguments(script, token, succession)),
-                    );
-                    return Ok(Remaining::Nothing);
-                }
                 remaining => return remaining,
             }
         }
@@ -126,7 +101,8 @@ async fn delete_on(
 
     let (remaining, must_stop) = match (deleted, waiting) {
         (Value::Int(1), Ok(Value::Int(0))) => (Remaining::Nothing, false),
-        (Value::Int(1), Ok(reply)) if has_moved(&reply) => (Remaining::HandOverElsewhere, false),
+        // The slot is moving, so the queue may be on another server.
+        (Value::Int(1), Ok(reply)) if has_moved(&reply) => (Remaining::HandOver, false),
         (Value::Int(1), _) => (Remaining::HandOver, true),
         (Value::Error(error), _) => (
             Remaining::Everything,

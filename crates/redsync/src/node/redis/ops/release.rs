@@ -37,9 +37,9 @@ pub(crate) async fn release_lease(
 
     // `Remaining` is the work left after the compare-and-delete fast path: nothing, only the
     // handover to the first waiter, or the whole release.
-    match compare_delete(route, hints, name, token, succession).await? {
+    match compare_delete(route, hints, name, token).await? {
         Remaining::Nothing => {}
-        Remaining::HandOver | Remaining::HandOverElsewhere => {
+        Remaining::HandOver => {
             // The lease is gone. If this fails, the first waiter finds the lock free at its next
             // request.
             _ = release_by_script(route, name, token, succession).await;
@@ -175,7 +175,7 @@ pub(crate) fn recall(
 }
 
 #[inline]
-pub(super) fn with_arguments(call: Command, token: &Token, succession: Succession) -> Command {
+fn with_arguments(call: Command, token: &Token, succession: Succession) -> Command {
     let call = call.arg(token.as_str());
     match succession {
         Succession::HandOver => call,
