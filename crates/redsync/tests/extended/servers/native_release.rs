@@ -4,6 +4,7 @@
 use futures_util::future::join_all;
 use redsync::{ErrorKind, Mutex, Redsync};
 use redsync_testkit::{Cluster, RedisServer, ms, secs, wait_until};
+use tokio::time::{sleep, timeout};
 
 use crate::support::network::{Condition, simulate};
 use crate::support::{DEADLINE, Held, client_for, connect_to, soon};
@@ -222,19 +223,59 @@ async fn a_user_without_the_permission_releases_on_a_cluster_by_the_script() {
 
 #[test]
 #[ignore = "needs Valkey 9: scripts/test-other-servers"]
-fn a_cluster_that_is_too_distant_for_two_round_trips_releases_by_the_script() {
+fn the_second_round_trip_of_a_release_on_a_cluster_has_its_own_timeout() {
+    let (cluster, owner) = modern_cluster();
+    let server = cluster.server(owner);
+    let url = format!("redis+cluster://{}?failover=off", server.address());
+    // The request timeout is 2 s.
+    let slow = Condition::RoundTrip(ms(1_200));
+
+    simulate(async |network| {
+        let guard = often_free_for(&network.client(&url)).await.held().await;
+        let waiter = network.client(&url).mutex("name").expiry(secs(600));
+        let waiter = tokio::spawn(waiter.wait(secs(20)).lock());
+        sleep(secs(1)).await;
+        let before = native_releases(server);
+        network.set(server, slow);
+
+        guard.unlock().await.unwrap();
+
+        assert_eq!(native_releases(server), before + 1);
+        let _next = timeout(secs(1), waiter).await.unwrap().unwrap().unwrap();
+    });
+
+    simulate(async |network| {
+        let guard = often_free_for(&network.client(&url)).await.held().await;
+        server.command(&["DEL", "name"]);
+        network.set(server, slow);
+
+        let error = guard.unlock().await.unwrap_err();
+
+        assert_eq!(error.kind(), ErrorKind::AlreadyExpired, "{error}");
+    });
+
+    simulate(async |network| {
+        let guard = often_free_for(&network.client(&url)).await.held().await;
+        let denial = format!("-{}", command_of(server));
+        server.command(&["ACL", "SETUSER", "default", &denial]);
+        network.set(server, slow);
+
+        guard.unlock().await.unwrap();
+    });
+}
+
+#[test]
+#[ignore = "needs Valkey 9: scripts/test-other-servers"]
+fn a_release_on_a_silent_cluster_gets_no_second_timeout() {
     let (cluster, owner) = modern_cluster();
     let server = cluster.server(owner);
     simulate(async |network| {
         let url = format!("redis+cluster://{}?failover=off", server.address());
-        let mutex = often_free_for(&network.client(&url)).await;
-        let before = native_releases(server);
-        assert!(before > 0);
+        let guard = often_free_for(&network.client(&url)).await.held().await;
+        network.set(server, Condition::Silent);
 
-        // The request timeout is 2 s.
-        network.set(server, Condition::RoundTrip(ms(1_200)));
-        mutex.lock().await.unwrap().unlock().await.unwrap();
+        let unlocked = timeout(ms(2_100), guard.unlock()).await.unwrap();
 
-        assert_eq!(native_releases(server), before);
+        assert_eq!(unlocked.unwrap_err().kind(), ErrorKind::NoQuorum);
     });
 }

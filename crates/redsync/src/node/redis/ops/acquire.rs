@@ -60,9 +60,8 @@ fn acquire_lease<'a>(route: &'a Route, hints: &'a Hints, claim: &'a Claim) -> An
 
     if let Some(proposal) = claim.fence {
         return Box::pin(async move {
-            let began = Hints::begin_acquire(route);
             let acquired = acquire_fenced(route, claim, proposal).await;
-            hints.record_acquire(claim, began, matches!(acquired, Ok(Acquired::Granted(_))));
+            hints.record_attempt(&claim.name, matches!(acquired, Ok(Acquired::Granted(_))));
             acquired
         });
     }
@@ -73,7 +72,6 @@ fn acquire_lease<'a>(route: &'a Route, hints: &'a Hints, claim: &'a Claim) -> An
             return acquire_by_script(route, claim).await;
         }
 
-        let began = Hints::begin_acquire(route);
         let found = match set_if_free(route, claim).await {
             // The server has become a replica, and has written nothing. The next connection may reach
             // the new primary.
@@ -82,7 +80,7 @@ fn acquire_lease<'a>(route: &'a Route, hints: &'a Hints, claim: &'a Claim) -> An
             }
             found => found,
         };
-        hints.record_acquire(claim, began, matches!(found, Ok(SetOutcome::Free)));
+        hints.record_attempt(&claim.name, matches!(found, Ok(SetOutcome::Free)));
 
         match found {
             Ok(SetOutcome::Free) => Ok(Acquired::Granted(None)),

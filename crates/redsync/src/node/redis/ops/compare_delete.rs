@@ -33,7 +33,10 @@ use crate::protocol::{LockName, Token};
 pub(crate) enum Remaining {
     Nothing,
     HandOver,
+    /// The server has answered, but has deleted nothing.
     Everything,
+    /// Everything too, because no command was sent.
+    Untried,
 }
 
 /// Deletes the lease of `token`, if the server can and no waiter is likely.
@@ -44,7 +47,7 @@ pub(crate) async fn compare_delete(
     token: &Token,
 ) -> Result<Remaining, NodeFault> {
     if !hints.is_uncontended() || route.capabilities(name, |it| it.delete_if.is_none()) {
-        return Ok(Remaining::Everything);
+        return Ok(Remaining::Untried);
     }
     match route.plain_connection() {
         Some((server, connection)) => delete_on(server, connection, hints, name, token).await,
@@ -72,7 +75,7 @@ fn delete_in_cluster<'a>(
                 remaining => return remaining,
             }
         }
-        Ok(Remaining::Everything)
+        Ok(Remaining::Untried)
     })
 }
 
@@ -86,7 +89,7 @@ async fn delete_on(
     let delete = match connection.capabilities.delete_if {
         Some(DeleteIf::Delifeq) => Command::new("DELIFEQ").arg(name.as_str()),
         Some(DeleteIf::Delex) => Command::new("DELEX").arg(name.as_str()).arg("IFEQ"),
-        None => return Ok(Remaining::Everything),
+        None => return Ok(Remaining::Untried),
     };
 
     // The order matters: `ZCARD` counts each waiter that entered before the delete, and a later

@@ -6,10 +6,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
-use crate::clock::node::CoarseInstant;
-use crate::node::Claim;
-use crate::node::redis::route::Route;
-use crate::protocol::{LockName, RequestTimeout, TimeoutFactor};
+use crate::protocol::LockName;
 
 #[derive(Default)]
 pub(crate) struct Hints {
@@ -37,32 +34,6 @@ impl Hints {
             }
         };
         _ = self.free_in_a_row.fetch_update(Relaxed, Relaxed, count);
-    }
-
-    /// Returns the time for [`record_acquire`](Self::record_acquire), which needs it only on a cluster.
-    #[inline]
-    pub(super) fn begin_acquire(route: &Route) -> Option<CoarseInstant> {
-        route.cluster().map(|_| CoarseInstant::now())
-    }
-
-    /// Records the result of a request for `claim` that `began` then.
-    ///
-    /// A release without a script may need a second round trip. So if two do not fit into the default
-    /// timeout, the count of free locks begins anew.
-    #[inline]
-    pub(super) fn record_acquire(
-        &self,
-        claim: &Claim,
-        began: Option<CoarseInstant>,
-        is_free: bool,
-    ) {
-        self.record_attempt(&claim.name, is_free);
-        if let Some(began) = began {
-            let timeout = RequestTimeout::of(claim.expiry, TimeoutFactor::default());
-            if began.elapsed() * 2 >= timeout.as_duration() {
-                self.free_in_a_row.store(0, Relaxed);
-            }
-        }
     }
 
     /// Returns true if a release may do without a script, because no waiter is likely.

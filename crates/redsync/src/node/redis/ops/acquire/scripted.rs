@@ -135,12 +135,11 @@ pub(super) async fn acquire_checked(
     claim: &Claim,
 ) -> Result<Acquired, NodeFault> {
     preload(route, &claim.name, Preloaded::AcquireChecked);
-    let began = Hints::begin_acquire(route);
     let acquired = acquire_with_all_keys(route, claim, &scripts::ACQUIRE_CHECKED).await?;
 
     record_permitted(route, &claim.name);
     if !claim.token.is_shared() {
-        hints.record_acquire(claim, began, matches!(acquired, Acquired::Granted(_)));
+        hints.record_attempt(&claim.name, matches!(acquired, Acquired::Granted(_)));
     }
     Ok(acquired)
 }
