@@ -4,7 +4,7 @@
 //! result: its reply, its fault, or a timeout. A [`QuorumCall`] counts those results as votes. Neither
 //! type borrows anything, so a background task can wait for the slow nodes after the caller has its result.
 //!
-//! A request that reaches its timeout is normally dropped. [`AtTimeout`] has the exceptions.
+//! A request that reaches its timeout is normally dropped. [`AtTimeout`] has the two exceptions.
 
 mod quorum_call;
 
@@ -102,7 +102,7 @@ pub(crate) struct Answers<T> {
 enum Request<T> {
     /// It waits for its reply, within the timeout.
     Open(Answer<'static, T>),
-    /// It waits on after the timeout, as [`AtTimeout`] allows. The future has its own timer.
+    /// It waits on after the timeout, for [`AtTimeout::WaitLonger`]. The future has its own timer.
     Overdue(Cold<'static, NodeResult<T>>),
     /// It has its result, which the caller has not taken yet.
     Returned(NodeResult<T>),
@@ -113,8 +113,6 @@ enum AtTimeout<T> {
     Drop,
     /// For a call that has time, such as one without a limit: it goes on if its node is known to reply late.
     WaitLonger(Patience, WaitLonger<T>),
-    /// For a release: it gets the timeout once more if its node has begun a second round trip.
-    AwaitSecondTrip(AwaitSecondTrip<T>),
     /// For a renewal: it counts as a timeout here, but this function goes on waiting for its reply.
     PassOn(Box<dyn Fn(TimedOut<T>) + Send + Sync>),
 }
@@ -122,10 +120,6 @@ enum AtTimeout<T> {
 /// A pointer to [`Engine::wait_longer`]. A direct call would compile that function for every `T`.
 type WaitLonger<T> =
     fn(&Arc<Engine>, TimedOut<T>, RequestKind, Patience) -> Option<Cold<'static, NodeResult<T>>>;
-
-/// The same for [`Engine::await_second_trip`].
-type AwaitSecondTrip<T> =
-    fn(&Arc<Engine>, TimedOut<T>, Duration) -> Option<Cold<'static, NodeResult<T>>>;
 
 impl<T> Answers<T> {
     /// Returns the next reply with the index of its node. At the deadline, returns a
@@ -233,9 +227,6 @@ impl<T> Answers<T> {
                     take(timed_out);
                     None
                 }
-                AtTimeout::AwaitSecondTrip(await_second_trip) => {
-                    await_second_trip(&self.engine, timed_out, self.timeout)
-                }
                 AtTimeout::WaitLonger(patience, wait_longer) => {
                     wait_longer(&self.engine, timed_out, self.kind, *patience)
                 }
@@ -283,16 +274,6 @@ impl<T> Answers<T> {
         if let Some(patience) = patience {
             self.at_timeout = AtTimeout::WaitLonger(patience, Engine::wait_longer);
         }
-        self
-    }
-
-    /// Gives a node's second round trip a timeout of its own, if the node asks for that.
-    #[inline]
-    pub(super) fn with_second_trip(mut self) -> Self
-    where
-        T: Send + 'static,
-    {
-        self.at_timeout = AtTimeout::AwaitSecondTrip(Engine::await_second_trip);
         self
     }
 

@@ -146,40 +146,6 @@ impl Engine {
         }))
     }
 
-    /// Returns the rest of the wait for a `request` that is on its second round trip, or `None` if it times
-    /// out now.
-    #[cold]
-    #[inline(never)]
-    pub(super) fn await_second_trip<T: Send + 'static>(
-        self: &Arc<Self>,
-        request: TimedOut<T>,
-        timeout: Duration,
-    ) -> Option<Cold<'static, NodeResult<T>>> {
-        let TimedOut {
-            index,
-            sent,
-            mut reply,
-        } = request;
-        let context = &mut Context::from_waker(Waker::noop());
-        let (polled, report) = Overdue::with_report(|| reply.as_mut().poll(context));
-        if polled.is_pending() && !report.is_on_second_trip {
-            return None;
-        }
-
-        let engine = Arc::clone(self);
-        Some(Box::pin(async move {
-            let reply = match polled {
-                Poll::Ready(reply) => Some(reply),
-                Poll::Pending => engine.reply_by(sent + timeout * 2, reply).await,
-            };
-            let node = engine.node_name(index);
-            match reply {
-                Some(reply) => reply.map_err(|fault| NodeError::failed(node, fault)),
-                None => Err(NodeError::timeout(index, node, timeout * 2)),
-            }
-        }))
-    }
-
     /// Finds out whether the node answers `request` after all. One of the requests that are in flight
     /// together is enough for that.
     fn watch(self: &Arc<Self>, mut request: TimedOut<()>, patience: Patience) {

@@ -27,8 +27,6 @@ pub(crate) struct Report {
     pub(crate) awaits_replicas: bool,
     /// True if other requests do not wait for this one, so that dropping it never helps them.
     pub(crate) is_multiplexed: bool,
-    /// True if a release has had its first reply, and waits for a second.
-    pub(crate) is_on_second_trip: bool,
 }
 
 tokio::task_local! {
@@ -63,11 +61,6 @@ impl Overdue {
     #[inline]
     pub(crate) fn current() -> Option<Self> {
         CURRENT.try_with(|overdue| *overdue).ok()
-    }
-
-    /// Reports that the release which is being polled has had its first reply.
-    pub(crate) fn report_second_trip() {
-        _ = REPORT.try_with(|report| report.borrow_mut().is_on_second_trip = true);
     }
 
     /// Waits for the replicas' `confirmation`. If the request times out meanwhile, it is polled or

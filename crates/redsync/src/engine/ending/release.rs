@@ -172,7 +172,6 @@ impl TokenState {
         let timeout = self.config.timing.timeout;
         self.engine
             .broadcast(RequestKind::Release, nodes, timeout, send)
-            .with_second_trip()
     }
 
     /// Sends a release again if its `fault` is a broken connection. If the node then lacks the lease, the

@@ -3,8 +3,6 @@
 //! Two fast paths serve a lock without waiters: the server's own compare-and-delete command, and a
 //! batch. The release script handles every other case.
 
-use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -13,7 +11,6 @@ use super::compare_delete::{Remaining, compare_delete};
 use super::eval::{evaluate, explain, run_on_primary, run_script};
 use super::hints::Hints;
 use super::queue::RepeatedCalls;
-use crate::node::overdue::Overdue;
 use crate::node::redis::connection::open::Preloaded;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::is_denied;
@@ -45,12 +42,9 @@ pub(crate) async fn release_lease(
         Remaining::HandOver => {
             // The lease is gone. If this fails, the first waiter finds the lock free at its next
             // request.
-            _ = release_on_second_trip(route, name, token, succession).await;
+            _ = release_by_script(route, name, token, succession).await;
         }
-        Remaining::Everything if route.cluster().is_some() => {
-            return release_on_second_trip(route, name, token, succession).await;
-        }
-        Remaining::Everything | Remaining::Untried => {
+        Remaining::Everything => {
             // "r" tells `batch.lua` that this request is a release. The script deletes the
             // lease only if the token matches and nobody is waiting.
             let add = |keys: Command, arguments: Command| {
@@ -70,27 +64,6 @@ pub(crate) async fn release_lease(
     }
 
     Ok(Released::Released)
-}
-
-/// Runs the script after the compare-and-delete command. On a cluster, it gets a timeout of its own, so
-/// that the command does not fail a release for which the script alone would have been fast enough.
-#[inline(never)]
-fn release_on_second_trip<'a>(
-    route: &'a Route,
-    name: &'a LockName,
-    token: &'a Token,
-    succession: Succession,
-) -> Answer<'a, Released> {
-    Box::pin(async move {
-        let mut releasing = pin!(release_by_script(route, name, token, succession));
-        poll_fn(|context| {
-            if route.cluster().is_some() {
-                Overdue::report_second_trip();
-            }
-            releasing.as_mut().poll(context)
-        })
-        .await
-    })
 }
 
 pub(crate) async fn release_by_script(

@@ -208,7 +208,7 @@ impl Route {
         }
     }
 
-    pub(crate) fn cluster(&self) -> Option<&Arc<Cluster>> {
+    pub(crate) fn cluster(&self) -> Option<&Cluster> {
         match &self.server {
             Server::Cluster(cluster) => Some(cluster),
             Server::Single(_) | Server::Client { .. } => None,

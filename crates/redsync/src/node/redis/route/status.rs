@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::cluster::Cluster;
 use super::{Route, Server};
 use crate::clock::node::Instant;
 use crate::node::redis::config::address::Address;
@@ -148,9 +149,7 @@ impl Route {
 
     /// Returns each hash slot with its primary. Empty unless the node is a cluster.
     pub(crate) fn slot_owners(&self) -> Vec<(u16, HostAndPort)> {
-        self.cluster()
-            .map(|it| it.slot_owners())
-            .unwrap_or_default()
+        self.cluster().map(Cluster::slot_owners).unwrap_or_default()
     }
 
     pub(crate) async fn uptime(&self, name: &LockName) -> Result<Uptime, NodeFault> {
