@@ -82,6 +82,28 @@ async fn with_the_advised_persistence_a_lock_outlasts_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn until_the_first_append_only_file_is_written_the_advice_is_to_wait() {
+    let server = with_snapshots().start();
+    let application = Bystander::during(&server, || ());
+    // The rewrite then takes 20 s for each key.
+    enter("CONFIG SET rdb-key-save-delay 20000000", &server);
+    enter("CONFIG SET appendonly yes", &server);
+
+    for fsync in ["everysec", "always"] {
+        server.command(&["CONFIG", "SET", "appendfsync", fsync]);
+        let fix = fix_for(&server.url(), "forgets_locks").await;
+        assert_contains(&fix, &["only after", "a restart erases its data"]);
+        assert!(!fix.contains("CONFIG REWRITE"), "{fix}");
+    }
+
+    enter("CONFIG SET rdb-key-save-delay 0", &server);
+    enter("CONFIG SET appendonly no", &server);
+    follow(&fix_for(&server.url(), "forgets_locks").await, [&server]);
+    assert_lacks(&server.url(), "forgets_locks").await;
+    application.assert_unharmed(&server);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_restart_guard_is_not_advised_where_it_would_refuse_every_lock() {
     let server = RedisServer::builder().config("appendonly", "no").start();
     let front = Front::before(&server, &Provider::RedisEnterprise.quirks());

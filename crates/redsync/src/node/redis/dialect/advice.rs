@@ -6,15 +6,23 @@
 
 use std::time::Duration;
 
-/// A server that starts with `appendonly yes` and has no append-only file yet ignores its snapshot.
-pub(crate) const TURN_ON_PERSISTENCE: &str = "run CONFIG SET appendonly yes and CONFIG SET appendfsync always on every server, which slows \
-     every write; change a server's configuration only after its INFO persistence shows \
-     aof_enabled:1, no rewrite running or scheduled, and aof_last_bgrewrite_status:ok, or a \
-     restart erases its data \
-     (docs/reference/servers.md#turn-on-persistence)";
-
-pub(crate) const SYNC_EVERY_WRITE: &str = "run CONFIG SET appendfsync always and CONFIG REWRITE on every server, which slows every write \
-     (docs/reference/servers.md#turn-on-persistence)";
+/// Says how to write every change to disk, on a server that `has_log` or not.
+///
+/// A server that starts with `appendonly yes` and has no append-only file yet ignores its snapshot. So
+/// the wait is part of both texts: this server, or a replica, may still be writing its first file.
+pub(crate) fn turn_on_persistence(has_log: bool) -> String {
+    let first = if has_log {
+        ""
+    } else {
+        "CONFIG SET appendonly yes and "
+    };
+    format!(
+        "run {first}CONFIG SET appendfsync always on every server, which slows every write; change a \
+         server's configuration only after its INFO persistence shows aof_enabled:1, no rewrite \
+         running or scheduled, and aof_last_bgrewrite_status:ok, or a restart erases its data \
+         (docs/reference/servers.md#turn-on-persistence)"
+    )
+}
 
 pub(crate) const TURN_OFF_EVICTION: &str = "keep the locks on another server; or give it and its replicas more memory, and run CONFIG \
      SET maxmemory-policy noeviction and CONFIG REWRITE on each; once full, it then refuses all \
