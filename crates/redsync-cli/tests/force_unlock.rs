@@ -95,7 +95,23 @@ fn force_needs_yes_without_a_terminal() {
         said.contains("to remove the lock, add --yes or run this at a terminal"),
         "{refused}"
     );
+    assert!(!said.contains("data"), "{refused}");
     machine.redsync(["unlock", &lease]).exits(0);
+}
+
+#[test]
+fn force_warns_that_a_foreign_key_may_be_data() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    for (value, expiry) in [("1234", None), ("abcdefghijklmnopqrstuvwx", Some(600_000))] {
+        server.set("session", value, expiry);
+
+        let refused = machine.redsync(["unlock", "--force", "session"]);
+
+        refused.exits(64);
+        refused.stderr_has("may also be an application's data");
+        assert_eq!(server.get("session").as_deref(), Some(value));
+    }
 }
 
 #[test]

@@ -40,7 +40,15 @@ pub(crate) async fn unlock(
         let held = holder::describe(&holder);
         let fence = FenceState::from_inspection(&inspection);
         let queue = Queue::from_inspection(&inspection);
-        confirm(name, &format!("lock {name:?} is {held}{fence}; {queue}"))?;
+        let doubt = if holder.has_redsync_token() {
+            ""
+        } else {
+            "; the key may also be an application's data, which --force would delete"
+        };
+        confirm(
+            name,
+            &format!("lock {name:?} is {held}{fence}; {queue}{doubt}"),
+        )?;
     }
 
     let mutex = client
