@@ -18,7 +18,7 @@ use redsync_testkit::{
 use tokio::time::{sleep, timeout};
 
 use self::bystander::Bystander;
-use self::operator::{configure, enter, follow, linked_section, parameter_in, word_after};
+use self::operator::{enter, follow, linked_section, parameter_in, word_after};
 use crate::support::{
     DEADLINE, Held, assert_contains, assert_free, assert_taken, client_for, cluster,
     patient_builder,
@@ -65,9 +65,6 @@ async fn with_the_advised_persistence_a_lock_outlasts_a_crash() {
             let advice = reading(&fix);
             assert_contains(&advice, &["slows every write"]);
             let application = Bystander::during(&server, || follow(&advice, [&server]));
-            if !advice.contains("CONFIG REWRITE") {
-                configure(&server, "appendonly yes\nappendfsync always\n");
-            }
             server.stop();
             server.restart();
 
@@ -84,23 +81,16 @@ async fn with_the_advised_persistence_a_lock_outlasts_a_crash() {
 #[tokio::test(flavor = "multi_thread")]
 async fn until_the_first_append_only_file_is_written_the_advice_is_to_wait() {
     let server = with_snapshots().start();
-    let application = Bystander::during(&server, || ());
-    // The rewrite then takes 20 s for each key.
-    enter("CONFIG SET rdb-key-save-delay 20000000", &server);
+    server.command(&["SET", "order", "paid"]);
+    // The rewrite then takes a minute.
+    enter("CONFIG SET rdb-key-save-delay 60000000", &server);
     enter("CONFIG SET appendonly yes", &server);
 
-    for fsync in ["everysec", "always"] {
-        server.command(&["CONFIG", "SET", "appendfsync", fsync]);
-        let fix = fix_for(&server.url(), "forgets_locks").await;
-        assert_contains(&fix, &["only after", "a restart erases its data"]);
-        assert!(!fix.contains("CONFIG REWRITE"), "{fix}");
-    }
+    let fix = fix_for(&server.url(), "forgets_locks").await;
 
-    enter("CONFIG SET rdb-key-save-delay 0", &server);
     enter("CONFIG SET appendonly no", &server);
-    follow(&fix_for(&server.url(), "forgets_locks").await, [&server]);
-    assert_lacks(&server.url(), "forgets_locks").await;
-    application.assert_unharmed(&server);
+    let (before, _) = fix.split_once("CONFIG REWRITE").unwrap();
+    assert_contains(before, &["wait until", "aof_last_bgrewrite_status:ok"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

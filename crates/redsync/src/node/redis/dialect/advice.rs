@@ -17,9 +17,10 @@ pub(crate) fn turn_on_persistence(has_log: bool) -> String {
         "CONFIG SET appendonly yes and "
     };
     format!(
-        "run {first}CONFIG SET appendfsync always on every server, which slows every write; change a \
-         server's configuration only after its INFO persistence shows aof_enabled:1, no rewrite \
-         running or scheduled, and aof_last_bgrewrite_status:ok, or a restart erases its data \
+        "run {first}CONFIG SET appendfsync always on every server, which slows every write; wait \
+         until INFO persistence shows aof_enabled:1, no rewrite running or scheduled, and \
+         aof_last_bgrewrite_status:ok; only then run CONFIG REWRITE or change any configuration \
+         file, or a restart can erase all data \
          (docs/reference/servers.md#turn-on-persistence)"
     )
 }

@@ -126,12 +126,6 @@ fn persistence_risk(info: &str, fsync: &str) -> Option<Finding> {
             "a restart makes it forget who holds its locks (appendonly no)".to_owned(),
             Some(advice::turn_on_persistence(false)),
         ),
-        _ if awaits_first_log(info) => (
-            Severity::Note,
-            "its append-only file is not written yet, so a restart makes it forget who holds its locks"
-                .to_owned(),
-            Some(advice::turn_on_persistence(true)),
-        ),
         (None, _) | (_, "" | "always") => return None,
         (_, fsync) => (
             Severity::Note,
@@ -152,15 +146,6 @@ fn persistence_risk(info: &str, fsync: &str) -> Option<Finding> {
         None => on_client.to_owned(),
     };
     Some(Finding::new(severity, "forgets_locks", message).with_fix(fix))
-}
-
-/// True from `CONFIG SET appendonly yes` until the first rewrite has succeeded.
-fn awaits_first_log(info: &str) -> bool {
-    let shows = |name, value| info::field(info, name) == Some(value);
-    shows("aof_base_size", "0")
-        && (shows("aof_rewrite_in_progress", "1")
-            || shows("aof_rewrite_scheduled", "1")
-            || shows("aof_last_bgrewrite_status", "err"))
 }
 
 /// Finds replicas to which a failover loses locks. `needed` is how many of them a write needs;
@@ -256,22 +241,5 @@ mod tests {
         assert_eq!(severity(1, "everysec"), Some(Severity::Note));
         assert_eq!(severity(1, "always"), None);
         assert_eq!(severity(1, ""), None, "the setting is unknown");
-    }
-
-    #[test]
-    fn only_an_unfinished_first_rewrite_gets_a_note() {
-        let has_note = |size, state| {
-            let info = format!("aof_enabled:1\r\naof_base_size:{size}\r\n{state}\r\n");
-            persistence_risk(&info, "always").is_some()
-        };
-        for state in [
-            "aof_rewrite_in_progress:1",
-            "aof_rewrite_scheduled:1",
-            "aof_last_bgrewrite_status:err",
-        ] {
-            assert!(has_note(0, state), "{state}");
-            assert!(!has_note(89, state), "{state}");
-        }
-        assert!(!has_note(0, "aof_last_bgrewrite_status:ok"));
     }
 }

@@ -49,12 +49,6 @@ fn await_rewrite(server: &RedisServer) {
     });
 }
 
-/// Adds `lines` to the server's configuration file.
-pub(super) fn configure(server: &RedisServer, lines: &str) {
-    let path = server.dir().join("redis.conf");
-    fs::write(&path, fs::read_to_string(&path).unwrap() + lines).unwrap();
-}
-
 /// Returns the section of the manual that `advice` points to. Its commands in running text keep their
 /// backticks, so [`follow`] enters only those in blocks.
 pub(super) fn linked_section(advice: &str) -> String {
