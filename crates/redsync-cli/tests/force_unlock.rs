@@ -103,7 +103,11 @@ fn force_needs_yes_without_a_terminal() {
 fn force_warns_that_a_foreign_key_may_be_data() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    for (value, expiry) in [("1234", None), ("abcdefghijklmnopqrstuvwx", Some(600_000))] {
+    for (value, expiry) in [
+        ("1234", None),
+        ("db@host:5432", None),
+        ("abcdefghijklmnopqrstuvwx", Some(600_000)),
+    ] {
         server.set("session", value, expiry);
 
         let refused = machine.redsync(["unlock", "--force", "session"]);

@@ -40,7 +40,7 @@ pub(crate) async fn unlock(
         let held = holder::describe(&holder);
         let fence = FenceState::from_inspection(&inspection);
         let queue = Queue::from_inspection(&inspection);
-        let doubt = if holder.has_redsync_token() {
+        let doubt = if holder.has_redsync_token() && !holder.seems_no_lock() {
             ""
         } else {
             "; the key may also be an application's data, which --force would delete"
