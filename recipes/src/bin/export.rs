@@ -99,7 +99,7 @@ async fn send_invoices(
     let mut connection = pool.get().await?;
     let transaction = connection.transaction().await?;
     let query = "SELECT id, text FROM invoices WHERE customer = $1 ORDER BY id";
-    // A portal reads one batch at a time, so a cancelled export leaves no long query running.
+    // A portal reads one batch at a time, so a cancelled export leaves at most one batch running.
     let portal = transaction.bind(query, &[&customer]).await?;
 
     loop {
