@@ -33,7 +33,7 @@ use crate::protocol::failover::Epoch;
 
 impl ReconnectingConnection {
     /// Sends `command` once; see [`Client::execute`](crate::redis::Client::execute).
-    #[inline]
+    #[inline(always)]
     pub(crate) fn execute(&self, command: Command) -> Executing<'_> {
         let is_plain = |connection: &Connection| {
             !connection.checks_grants() && !connection.capabilities.has_lax_scripts
@@ -231,6 +231,7 @@ impl ReconnectingConnection {
     }
 
     /// True if the next reply of the server might have to wait for the sentinels.
+    #[inline]
     pub(crate) fn must_wait_for_sentinels(&self) -> bool {
         matches!(
             self.shared.dialler.address.target,

@@ -60,6 +60,7 @@ pub(crate) fn add_to_batch<'a>(
 
 /// Returns the connection, if a request with `effect` may join a batch there. The only check that can
 /// follow a batch is the read of the marker.
+#[inline]
 fn connection_for_batch(
     route: &Route,
     effect: Effect,

@@ -160,6 +160,7 @@ impl Command {
     }
 
     /// Appends the command as a server reads it.
+    #[inline]
     pub(crate) fn write(&self, bytes: &mut Vec<u8>) {
         write_header(b'*', self.count, bytes);
         bytes.extend_from_slice(&self.parts);
