@@ -96,6 +96,7 @@ fn play_seeds(urls: &[String], servers: &[&RedisServer], is_guarded: bool) {
                 calls: JoinSet::new(),
                 ends_of_calls: Vec::new(),
                 is_cluster: urls[0].starts_with("redis+cluster:"),
+                has_sentinels: urls[0].starts_with("redis+sentinel:"),
                 seed,
             };
             history.play().await
@@ -133,6 +134,7 @@ struct History<'a> {
     calls: JoinSet<()>,
     ends_of_calls: Vec<Instant>,
     is_cluster: bool,
+    has_sentinels: bool,
     seed: u64,
 }
 
@@ -158,13 +160,14 @@ impl History<'_> {
         }
 
         // In half of the histories, the connections that have died or slowed down never come back.
-        if self.random.random() {
+        let heals_all = self.random.random();
+        if heals_all {
             self.network.heal();
         } else {
             self.network.heal_new();
         }
         self.faults.record_change();
-        self.check_recovery().await;
+        self.check_recovery(heals_all).await;
         began.elapsed()
     }
 
@@ -229,13 +232,11 @@ impl History<'_> {
                 0
             };
             let connections = 10 * servers + queries * (1 + servers);
+            // So may that of each failed attempt of a waiter, which tries about ten times a second.
+            let tasks = 10 * (servers + callers + cleanups) + 100 * self.calls.len();
             let counts = [
                 ("connections", network.open_connections(), connections),
-                (
-                    "tasks",
-                    network.tasks(),
-                    10 * (servers + callers + cleanups),
-                ),
+                ("tasks", network.tasks(), tasks),
                 (
                     "requests",
                     network.requests() - requests,
@@ -253,7 +254,7 @@ impl History<'_> {
         }
     }
 
-    async fn check_recovery(&mut self) {
+    async fn check_recovery(&mut self, heals_all: bool) {
         // A client finds out that a connection is dead or slow only by using it.
         let ended = Instant::now();
         for round in 0.. {
@@ -281,8 +282,10 @@ impl History<'_> {
             before,
             "it is not idle"
         );
+        // Polls overlap on a slow connection to a sentinel, and each keeps its connection.
+        let has_spares = self.has_sentinels && !heals_all;
         assert!(
-            network.open_connections() <= servers,
+            network.open_connections() <= if has_spares { 2 * servers } else { servers },
             "{}",
             network.open_connections()
         );
