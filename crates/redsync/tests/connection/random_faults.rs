@@ -232,7 +232,7 @@ impl History<'_> {
                 0
             };
             let connections = 10 * servers + queries * (1 + servers);
-            // So may that of each failed attempt of a waiter, which tries about ten times a second.
+            // A waiter tries about ten times a second, and each failed attempt has a cleanup too.
             let tasks = 10 * (servers + callers + cleanups) + 100 * self.calls.len();
             let counts = [
                 ("connections", network.open_connections(), connections),
