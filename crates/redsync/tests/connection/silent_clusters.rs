@@ -6,7 +6,7 @@ use redsync::inspect::Search;
 use redsync::node::Node;
 use redsync::redis::RedisNode;
 use redsync_testkit::{RedisServer, ms, secs, wait_until};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::network::{Condition, Network, simulate};
 use crate::support::{DEADLINE, assert_free, assign_all_slots};
@@ -41,6 +41,26 @@ fn calls_on_a_silent_cluster_fail() {
             }
         });
     }
+}
+
+#[test]
+fn a_caller_that_joins_the_query_of_a_silent_cluster_fails_with_it() {
+    let member = member();
+    simulate(async |network| {
+        network.set(&member, Condition::Silent);
+        let node = RedisNode::open(&url_of(&member)).unwrap();
+        let began = Instant::now();
+        let fails_after = async |pause| {
+            sleep(pause).await;
+            node.identity().await.unwrap_err();
+            began.elapsed().as_secs()
+        };
+
+        let seconds = join_all([0, 1, 2].map(secs).map(fails_after)).await;
+
+        assert_eq!(seconds, [3, 3, 3]);
+        assert_eq!(network.dials(), 1);
+    });
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Nodes that answer after the timeout, but within a quarter of the expiry. All in paused time.
+//! Slow nodes. Most answer after the timeout, but within a quarter of the expiry. All in paused time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -242,6 +242,24 @@ async fn a_call_waits_for_a_late_node_if_a_failing_one_leaves_no_other_majority(
     let _guard = locks.mutex("name").lock().await.unwrap();
 
     assert_eq!(began.elapsed(), ms(600));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_does_not_wait_for_a_straggler_to_settle_a_split_vote() {
+    let calendar = Calendar::new();
+    let nodes = calendar.nodes(3);
+    let locks = calendar.client(&nodes);
+    slow_down(&nodes[2..], ms(200));
+    for _ in 0..8 {
+        drop(locks.mutex("other").held().await);
+        sleep(secs(1)).await;
+    }
+    let _on_one_node = calendar.client(&nodes[..1]).mutex("name").held().await;
+
+    let _waiter = tokio::spawn(locks.mutex("name").lock());
+    sleep(ms(100)).await;
+
+    assert_eq!(nodes[0].count(Kind::Enter), 1);
 }
 
 fn client(count: usize) -> (Redsync, Vec<Scripted>) {

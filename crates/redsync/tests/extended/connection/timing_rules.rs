@@ -173,9 +173,7 @@ fn the_old_connection_stays_open_for_a_moment_after_an_upgrade() {
 #[test]
 fn a_lock_waits_only_briefly_for_a_silent_sentinel() {
     let server = RedisServer::start();
-    let sentinel = RedisServer::builder()
-        .sentinel_of("127.0.0.1", server.port())
-        .start();
+    let sentinel = sentinel_of(&server);
     for query in ["", "?failover=off"] {
         simulate(async |network| {
             let locks = network.client(&format!(
@@ -196,13 +194,26 @@ fn a_lock_waits_only_briefly_for_a_silent_sentinel() {
 }
 
 #[test]
+fn a_dial_waits_only_briefly_for_a_silent_sentinel_once_another_has_answered() {
+    let server = RedisServer::start();
+    let [quick, silent] = [(); 2].map(|()| sentinel_of(&server));
+    simulate(async |network| {
+        let hosts = format!("{},{}", quick.address(), silent.address());
+        let locks = network.client(&format!("redis+sentinel://{hosts}/main"));
+        network.set(&silent, Condition::Silent);
+
+        let began = Instant::now();
+        lock_and_release(&locks).await.unwrap();
+
+        let took = began.elapsed();
+        assert!((ms(200)..ms(250)).contains(&took), "{took:?}");
+    });
+}
+
+#[test]
 fn polls_reuse_their_connections_to_a_slow_sentinel() {
     let server = RedisServer::start();
-    let [quick, slow] = [(); 2].map(|()| {
-        RedisServer::builder()
-            .sentinel_of("127.0.0.1", server.port())
-            .start()
-    });
+    let [quick, slow] = [(); 2].map(|()| sentinel_of(&server));
     simulate(async |network| {
         let hosts = format!("{},{}", quick.address(), slow.address());
         let locks = network.client(&format!("redis+sentinel://{hosts}/main"));
@@ -266,6 +277,12 @@ fn once_connected(test: impl AsyncFnOnce(&Network, &RedisServer, &Redsync)) {
         lock_and_release(&locks).await.unwrap();
         test(network, &server, &locks).await;
     });
+}
+
+fn sentinel_of(server: &RedisServer) -> RedisServer {
+    RedisServer::builder()
+        .sentinel_of("127.0.0.1", server.port())
+        .start()
 }
 
 async fn keep_trying(locks: &Redsync, seconds: u64) {
