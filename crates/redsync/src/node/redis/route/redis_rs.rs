@@ -6,6 +6,7 @@
 
 mod from_fn;
 
+use std::any::type_name;
 use std::collections::HashMap;
 use std::error::Error;
 use std::fmt;
@@ -303,7 +304,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
 
     fn execute_for_node(&self, command: Command) -> Answer<'_, Reply> {
         // `from_fn` replaces a hung connection by itself.
-        if matches!(self.source, Source::Function(_)) || is_multiplexed::<C>() {
+        if matches!(self.source, Source::Function(_)) || is_multiplexed(type_name::<C>()) {
             Box::pin(Overdue::multiplexed(self.send_and_subscribe(command)))
         } else {
             self.execute(command)
@@ -351,8 +352,9 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Client for RedisRs<C> {
 
 /// Returns true for the redis crate's own connections, which are all multiplexed. A program's type may
 /// be a pool. This goes by the type's name, because most of them need a feature that redsync leaves off.
-fn is_multiplexed<C>() -> bool {
-    std::any::type_name::<C>().starts_with("redis::")
+/// The module counts too, because a program may itself be called `redis`.
+fn is_multiplexed(type_name: &str) -> bool {
+    type_name.starts_with("redis::aio::") || type_name.starts_with("redis::cluster_")
 }
 
 async fn request(mut connection: impl ConnectionLike, command: &Command) -> RedisResult<Value> {
@@ -452,8 +454,9 @@ mod tests {
 
     #[test]
     fn only_the_connections_of_the_redis_crate_count_as_multiplexed() {
-        assert!(is_multiplexed::<MultiplexedConnection>());
-        assert!(is_multiplexed::<redis::aio::ConnectionManager>());
-        assert!(!is_multiplexed::<Mutex<MultiplexedConnection>>());
+        assert!(is_multiplexed(type_name::<MultiplexedConnection>()));
+        assert!(is_multiplexed(type_name::<redis::aio::ConnectionManager>()));
+        assert!(!is_multiplexed(type_name::<Mutex<MultiplexedConnection>>()));
+        assert!(!is_multiplexed("redis::Pool"));
     }
 }
