@@ -129,10 +129,10 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisRs<C> {
     /// fails, because this client sends no command twice. If a server hangs for longer, an attempt to lock may
     /// still reach it afterwards, and its key then stays for one expiry.
     ///
-    /// The redis crate ends each request after 500 ms by default. For a slower server, create the
-    /// connections with `set_response_timeout(None)`. If replies can take longer than 2 s, each new
-    /// connection delays the renewals further, and a holder may lose its lock. For such a server, return
-    /// clones of one `ConnectionManager`, or give redsync the server's URL.
+    /// By default, the redis crate ends each request after 500 ms, and each attempt to connect after 1 s.
+    /// For a slower server, create the connections with `set_response_timeout(None)` and
+    /// `set_connection_timeout(None)`. If replies can take longer than 2 s, each new connection delays
+    /// the renewals further, so also choose a longer expiry, such as 30 s.
     ///
     /// One call runs at a time, in a task of its own, and at most ten begin in a second. A call that
     /// takes longer than 10 s is dropped.
