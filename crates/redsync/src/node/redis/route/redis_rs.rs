@@ -458,6 +458,9 @@ mod tests {
     fn only_the_connections_of_the_redis_crate_count_as_multiplexed() {
         assert!(is_multiplexed(type_name::<MultiplexedConnection>()));
         assert!(is_multiplexed(type_name::<redis::aio::ConnectionManager>()));
+        // As text, because this type needs a feature that redsync leaves off.
+        let cluster = "redis::cluster_handling::async_connection::ClusterConnection";
+        assert!(is_multiplexed(cluster));
         assert!(!is_multiplexed(type_name::<Mutex<MultiplexedConnection>>()));
         assert!(!is_multiplexed("redis::Pool"));
     }
