@@ -328,8 +328,8 @@ impl LockOptions {
     ///
     /// A node announces a handover by publishing a message. Other users of a Redis server
     /// may have permission to publish such messages, so turn this on if you do not trust
-    /// them. Messages with a fence more than a second ahead of the clock are always
-    /// confirmed.
+    /// them. Messages from a cluster, and those with a fence more than a second ahead of the
+    /// clock, are always confirmed.
     #[must_use]
     pub fn confirm_grants(mut self, confirm: bool) -> Self {
         self.confirm_grants = Some(confirm);

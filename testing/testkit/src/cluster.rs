@@ -138,6 +138,11 @@ impl Cluster {
         &self.servers[number]
     }
 
+    /// All servers, in the order of their numbers.
+    pub fn servers(&self) -> &[RedisServer] {
+        &self.servers
+    }
+
     /// The slot of a key.
     #[track_caller]
     pub fn slot_of(&self, key: &str) -> u16 {

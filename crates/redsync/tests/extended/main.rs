@@ -25,6 +25,7 @@ mod failover {
     mod planned;
     mod resharding;
     mod sentinels;
+    mod unguarded_clusters;
 }
 
 mod fencing {

@@ -58,7 +58,7 @@ impl Dialler {
     }
 
     /// Returns the handler for the server's pushes. Waiters must confirm a pushed grant unless the
-    /// server counts its receivers, and its grants need no check. Setting `gone` ends the
+    /// server counts all of its receivers, and its grants need no check. Setting `gone` ends the
     /// connection.
     fn on_push(
         &self,
@@ -77,7 +77,11 @@ impl Dialler {
                 Value::Text(channel),
                 Value::Text(payload),
             ] if matches!(&**kind, b"message" | b"smessage") => {
-                let is_trusted = counts_receivers.get() == Probe::Passed && !checks_each_grant;
+                // SAFETY RULE (protocol §5): a cluster passes a message on to the shard's other members,
+                // and does not count the receivers there. So the script may have taken this grant back.
+                let is_from_cluster = kind == b"smessage";
+                let was_counted = counts_receivers.get() == Probe::Passed && !is_from_cluster;
+                let is_trusted = was_counted && !checks_each_grant;
                 pushes.message(&String::from_utf8_lossy(channel), payload, is_trusted);
             }
             // The client never unsubscribes. If the server does, the channel's slot has moved.

@@ -26,8 +26,8 @@ local function notify(contact, message)
   -- SAFETY RULE (protocol §5): only this server's own clients receive the message. A replica's
   -- clients may be waiters that a demoted primary left behind. They would learn of a grant that
   -- this script takes back when no client here receives it. In a cluster, they receive it
-  -- nevertheless, because the members pass it on. A client that allows for failovers therefore
-  -- confirms each grant (protocol §10).
+  -- nevertheless, because the members pass it on. A cluster's clients therefore confirm each
+  -- grant.
   local is_local = pcall(redis.set_repl, redis.REPL_NONE)
   local received = redis.pcall(verb, string.sub(contact, 2), message)
   if is_local then
