@@ -38,16 +38,37 @@ async fn a_user_with_access_only_to_the_lease_can_release_it() {
 }
 
 #[tokio::test]
-async fn the_denial_stays_if_another_token_has_the_lease() {
+async fn a_user_who_may_not_start_the_release_script_learns_of_a_loss() {
+    for rules in ["~lock:* +@all", "~* +@all -evalsha"] {
+        for holder in ["another", ""] {
+            let server = RedisServer::start();
+            let guard = client(&server, rules).await.mutex(NAME).held().await;
+            match holder {
+                "" => server.flushall(),
+                _ => server.set(NAME, holder, Some(600_000)),
+            }
+
+            let error = guard.unlock().await.unwrap_err();
+
+            assert_eq!(error.kind(), ErrorKind::AlreadyExpired, "{rules}");
+            assert_eq!(server.get(NAME).unwrap_or_default(), holder);
+        }
+    }
+}
+
+/// With barging, the script deletes the lease before it looks for a waiter to wake.
+#[tokio::test]
+async fn a_script_that_is_denied_after_it_has_ended_the_lease_reports_no_loss() {
     let server = RedisServer::start();
-    let locks = client(&server, "~lock:* +@all").await;
-    let guard = locks.mutex(NAME).held().await;
-    server.set(NAME, "another", Some(600_000));
+    let locks = client(&server, "~* +@all -zremrangebyrank").await;
+    let guard = locks.mutex(NAME).barging(true).held().await;
+    let queue = format!("{{{NAME}}}:redsync:line");
+    server.command(&["ZADD", &queue, "1", "a dead waiter"]);
 
     let error = guard.unlock().await.unwrap_err();
 
+    assert_eq!(server.get(NAME), None);
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
-    assert_eq!(server.get(NAME).as_deref(), Some("another"));
 }
 
 #[tokio::test]

@@ -11,9 +11,10 @@ use super::compare_delete::{Remaining, compare_delete};
 use super::eval::{evaluate, explain, run_on_primary, run_script};
 use super::hints::Hints;
 use super::queue::RepeatedCalls;
+use crate::node::fault::Origin;
 use crate::node::redis::connection::open::Preloaded;
 use crate::node::redis::dialect::client::Reply;
-use crate::node::redis::dialect::faults::is_denied;
+use crate::node::redis::dialect::faults::{is_denied, origin};
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::replies::{holder_with_time, unexpected};
 use crate::node::redis::dialect::scripts;
@@ -137,8 +138,12 @@ fn release_on_own_client<'a>(
 
         if is_denied(&fault) {
             let delete = scripts::DELETE.by_source(&[Keys::new(name).lease()]);
-            if let Ok(Reply::Int(1)) = route.execute(delete.arg(token.as_str())).await {
-                return Ok(Reply::Int(RELEASED));
+            // A script that is denied midway may have ended the lease itself.
+            let has_run = origin(&fault) != Origin::Command;
+            match route.execute(delete.arg(token.as_str())).await {
+                Ok(Reply::Int(1)) => return Ok(Reply::Int(RELEASED)),
+                Ok(Reply::Int(0)) if !has_run => return Ok(Reply::Int(NOT_HELD)),
+                Ok(_) | Err(_) => {}
             }
         }
         Err(explain(route, name, &scripts::RELEASE, &keys, fault).await)
