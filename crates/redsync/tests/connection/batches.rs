@@ -2,7 +2,7 @@
 //! another.
 
 use std::future::poll_fn;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::Poll;
 
 use redsync::node::{
@@ -15,6 +15,7 @@ use redsync_testkit::{RedisServer, ms, secs};
 use tokio::task::JoinHandle;
 
 use crate::support::assert_matches;
+use crate::support::network::simulate;
 
 /// Enough for several batches.
 const MANY: usize = 200;
@@ -136,6 +137,46 @@ async fn a_server_that_forgets_its_scripts_learns_them_again() {
     }
     let calls = server.command_count("eval") + server.command_count("evalsha") - calls;
     assert!(calls < 50, "the last ones travelled alone: {calls} calls");
+}
+
+/// On a distant server, a third round trip would not fit into the timeout.
+#[test]
+fn a_fenced_request_goes_on_with_the_source_only_if_its_batch_got_noscript() {
+    for (options, refusal, next_call) in [
+        ("", "-NOSCRIPT no such script", "EVAL"),
+        ("?failover=0s", "-NOSCRIPT no such script", "EVAL"),
+        ("", "-OOM command not allowed", "EVALSHA"),
+    ] {
+        let server = RedisServer::start();
+        simulate(async |network| {
+            let node = connect_to(&format!("{}{options}", server.url())).await;
+            let acquire_all = async |round: usize| {
+                let acquire = |number| {
+                    let node = Arc::clone(&node);
+                    async move { node.acquire(&fenced(number)).await.unwrap() }
+                };
+                all(at_once(round * 32..(round + 1) * 32, acquire)).await
+            };
+            // These prove that the server has all keys, and load the scripts.
+            for round in 0..3 {
+                acquire_all(round).await;
+            }
+
+            let calls = Arc::new(Mutex::new(Vec::new()));
+            let seen = Arc::clone(&calls);
+            network.intercept(move |words| {
+                let is_batch = words.contains(&"f");
+                if words.contains(&"lock 127") && !is_batch {
+                    seen.lock().unwrap().push(words[0].to_owned());
+                }
+                is_batch.then_some(refusal)
+            });
+            let answers = acquire_all(3).await;
+
+            assert_matches!(answers[31], Acquired::Granted(Some(_)));
+            assert_eq!(*calls.lock().unwrap(), [next_call], "{options} {refusal}");
+        });
+    }
 }
 
 #[tokio::test]
