@@ -446,6 +446,7 @@ impl Builder {
             pending_releases: Arc::default(),
             orphaned_releases: Arc::default(),
             custom_tokens: Default::default(),
+            repeated_tokens: Arc::default(),
             candidates: Default::default(),
             renewer,
             shutdown: Default::default(),

@@ -51,12 +51,15 @@ impl TokenState {
         // Only bookkeeping: from now on, any node may have the lease. The number identifies this request.
         let number = self.lock().leases.acquire(config.term(), sent);
 
-        let answers = engine
+        let mut answers = engine
             .ask_all(RequestKind::Acquire, timeout, |node| self.ask(node))
             // If this process stalls until most of the lease is over, it does not wait for the replies.
             // Another attempt is better than a guard that is about to end.
             .too_late_at(sent + config.trusted() * 3 / 4)
             .with_patience(patience);
+        if let Some(token) = &self.repeated_token {
+            token.order_acquire(self, &mut answers);
+        }
         let state = Arc::clone(self);
         let on_reply = move |index, result| state.record_acquire_reply(index, number, result);
         let mut in_flight = InFlight {

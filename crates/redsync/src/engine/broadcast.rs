@@ -190,6 +190,10 @@ impl<T> Answers<T> {
             (Ok(_), Request::Open(_)) => {
                 engine.record_reply(*index, self.started, took, self.timeout);
             }
+            (Err(NodeError::Failed { source, .. }), _) if source.is_withdrawn() => {
+                *request = Request::Returned(reply);
+                return;
+            }
             // A fault, or no reply within the timeout.
             _ => engine.record_failure(*index),
         }
@@ -298,6 +302,30 @@ impl<T> Answers<T> {
     pub(crate) const fn may_reuse_handshake(mut self) -> Self {
         self.may_reuse_handshake = true;
         self
+    }
+}
+
+/// # Changes before the first poll
+impl<T> Answers<T> {
+    /// Replaces each request by what `wrap` makes of it and of its node's index.
+    pub(super) fn wrap_each(
+        &mut self,
+        mut wrap: impl FnMut(usize, Answer<'static, T>) -> Answer<'static, T>,
+    ) {
+        let wrap = |(index, request)| match request {
+            Request::Open(reply) => (index, Request::Open(wrap(index, reply))),
+            Request::Overdue(_) | Request::Returned(_) => (index, request),
+        };
+        self.requests = self.requests.drain(..).map(wrap).collect();
+    }
+
+    /// Drops all requests, so that no node is asked.
+    pub(super) fn clear(&mut self) {
+        self.requests.clear();
+    }
+
+    pub(super) fn add_to_timeout(&mut self, time: Duration) {
+        self.timeout += time;
     }
 }
 

@@ -40,6 +40,7 @@ mod lock_order;
 pub(crate) mod patience;
 pub(crate) mod queue;
 mod record_lease;
+mod repeated_token;
 mod request_timer;
 pub(crate) mod role;
 pub(crate) mod settings;
@@ -62,6 +63,7 @@ use crate::engine::holding::renewer::Renewer;
 use crate::engine::patience::Lateness;
 use crate::engine::queue::node_clocks::NodeClocks;
 use crate::engine::queue::waiters::Waiters;
+use crate::engine::repeated_token::RepeatedTokens;
 use crate::engine::settings::Defaults;
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
@@ -99,6 +101,7 @@ pub(crate) struct Engine {
     pub(crate) waiters: OnceLock<Weak<Waiters>>,
     pub(crate) defaults: Defaults,
     pub(crate) custom_tokens: RepeatDetector,
+    pub(crate) repeated_tokens: Arc<RepeatedTokens>,
     pub(crate) candidates: Candidates,
     /// True once the first call has described the metrics again. The program may have installed its
     /// recorder after it built the client.

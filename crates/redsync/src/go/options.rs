@@ -93,8 +93,12 @@ pub fn set_timeout_factor(factor: f64) -> MutexOption {
 /// Sets a function that returns the [value](Mutex::value) of the lock's key, instead of a random token.
 /// It is called for each try, and must return 1 to 512 bytes.
 ///
-/// **It must never return the same text twice.** Servers cannot distinguish two mutexes with the same
-/// value, and grant the lock to both.
+/// One [`Redsync`](super::Redsync) may use a value again for a later try or lock, such as the id of a
+/// request. That try first waits for the earlier releases, for half a [timeout](set_timeout_factor) at
+/// most. As in Go, a release that the network delivers later can end the new lock.
+///
+/// **Two mutexes must never use one value for a lock at the same time.** Servers cannot distinguish
+/// them, and grant the lock to both.
 #[doc(alias = "WithGenValueFunc")]
 pub fn set_gen_value_func(function: impl Fn() -> String + Send + Sync + 'static) -> MutexOption {
     let function = TokenFn(Arc::new(function));

@@ -88,6 +88,12 @@ impl TokenState {
     /// grant when it resumes. Never call this for a lock that was acquired: its release would then find
     /// no lease, and report a loss.
     pub(super) fn recall(&self) {
+        if let Some(token) = &self.repeated_token
+            && !token.may_release(self)
+        {
+            return;
+        }
+
         let Claim { name, token, .. } = &self.config.claim;
         let age = self.engine.clock.now().saturating_since(self.drawn);
         for node in &*self.engine.nodes {
@@ -130,9 +136,12 @@ impl TokenState {
 
         let is_retry = targets == Targets::Remaining;
         let patience = is_retry.then(|| Patience::of(self.config.settings.outage_limit));
-        let answers = self
+        let mut answers = self
             .send_release(pending.iter().copied())
             .with_patience(patience);
+        if let Some(token) = &self.repeated_token {
+            token.order_release(self, &mut answers);
+        }
         let mut release = Release {
             state: Arc::clone(self),
             pending,
