@@ -12,6 +12,7 @@
 //! The rest of the engine only passes its requests through [`order_acquire`](RepeatedToken::order_acquire)
 //! and [`order_release`](RepeatedToken::order_release).
 
+use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
 use std::sync::{Arc, Weak};
@@ -41,7 +42,7 @@ impl RepeatedTokens {
         }
 
         let state = State {
-            user: Weak::new(),
+            user: Weak::<TokenState>::new(),
             is_in_use: false,
             releases: vec![BTreeMap::new(); nodes].into(),
             last_number: 0,
@@ -69,7 +70,9 @@ pub(super) struct RepeatedToken {
 
 #[derive(Debug)]
 struct State {
-    user: Weak<TokenState>,
+    /// A [`TokenState`]. With that type here, the compiler's proof that a program's future is `Send` would be
+    /// much deeper, and could exceed its recursion limit.
+    user: Weak<dyn Any + Send + Sync>,
     /// True until the user is released. It stays true if the user leaves its leases to expire.
     is_in_use: bool,
     /// For each node, the releases in flight: the number of each, and when it was sent.
@@ -86,7 +89,7 @@ impl RepeatedToken {
         requests: &mut Answers<Vote>,
     ) {
         let mut state = self.state.lock();
-        let previous = state.user.upgrade();
+        let previous = state.user();
         // If this attempt fails, it must not release the leases of a holder.
         if !previous.as_ref().is_some_and(|it| it.is_valid()) {
             state.set_user(attempt);
@@ -190,13 +193,17 @@ impl Drop for RepeatedToken {
 }
 
 impl State {
+    fn user(&self) -> Option<Arc<TokenState>> {
+        self.user.upgrade()?.downcast().ok()
+    }
+
     fn set_user(&mut self, attempt: &Arc<TokenState>) {
-        self.user = Arc::downgrade(attempt);
+        self.user = Arc::<TokenState>::downgrade(attempt);
         self.is_in_use = true;
     }
 
     fn may_release(&self, attempt: &TokenState) -> bool {
-        !self.is_in_use || std::ptr::eq(self.user.as_ptr(), attempt)
+        !self.is_in_use || std::ptr::addr_eq(self.user.as_ptr(), attempt)
     }
 
     /// Returns until when `attempt` waits for the releases to node `index`, if there are any.
