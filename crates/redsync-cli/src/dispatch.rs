@@ -13,8 +13,8 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::cli::{self, Cli, Command};
 use crate::commands::{
-    ask, completions, doctor, force_unlock, hold, jobs, lead, leader, lease, ls, man, once, run,
-    schedule, status,
+    ask, completions, doctor, explain, force_unlock, hold, jobs, lead, leader, lease, ls, man,
+    once, run, schedule, status,
 };
 use crate::exit::Exit;
 use crate::process::reaper::Reaper;
@@ -37,7 +37,8 @@ pub(crate) fn main() -> ExitCode {
     let exit = match &cli {
         Ok(cli) => {
             let report = cli.global.report();
-            execute(cli, &report).unwrap_or_else(|failure| explain(&failure, &cli.command, &report))
+            execute(cli, &report)
+                .unwrap_or_else(|failure| report_failure(&failure, &cli.command, &report))
         }
         Err(error) => cli::explain(error),
     };
@@ -73,7 +74,7 @@ pub(crate) fn main() -> ExitCode {
 }
 
 /// Prints why `command` has failed, and returns the exit code.
-fn explain(failure: &Failure, command: &Command, report: &Report) -> Exit {
+fn report_failure(failure: &Failure, command: &Command, report: &Report) -> Exit {
     let is_read_only = matches!(
         command,
         Command::Status(_)
@@ -82,6 +83,7 @@ fn explain(failure: &Failure, command: &Command, report: &Report) -> Exit {
             | Command::Schedule(_)
             | Command::Leader(_)
             | Command::Doctor(_)
+            | Command::Explain { .. }
             | Command::Man
             | Command::Completions { .. }
     );
@@ -110,6 +112,7 @@ fn execute(cli: &Cli, report: &Report) -> Result<Exit, Failure> {
     match command {
         Command::Completions { shell } => completions::completions(*shell),
         Command::Man => man::man(),
+        Command::Explain { topic } => explain::explain(*topic, report),
         Command::Schedule(args) => schedule::schedule(args, report),
         Command::Doctor(args) => {
             with_runtime(command, doctor::doctor(global, args, report).boxed_local())

@@ -7,12 +7,14 @@ use std::mem;
 use std::time::Duration;
 
 use redsync::node::NodeFault;
+use redsync::redis::Severity;
 use redsync::{Error, ErrorKind, InvalidLease, NodeError, Remedy};
 use redsync_proto::words::Message;
 use serde_json::{Value, json};
 
 use crate::exit::Exit;
 use crate::log;
+use crate::show::layout::Layout;
 use crate::text::messages::shortened;
 
 /// The format and the amount of output.
@@ -97,23 +99,28 @@ impl Report {
         }
     }
 
-    /// Prints a warning on one line, also with `--quiet`.
+    /// Prints a warning, also with `--quiet`. It is one line, unless stderr is a terminal.
     pub(crate) fn warning(&self, kind: &str, message: &str) {
+        self.warn(Layout::of_stderr(), Severity::Warning, kind, message);
+    }
+
+    fn warn(&self, layout: Layout, severity: Severity, kind: &str, message: &str) {
         let message = &shortened(message);
         if self.json {
             write_line(&json!({ "warning": kind, "message": message }));
         } else {
-            write_line(&format_args!("redsync: {}", one_line(message)));
+            write_line(&layout.labelled(0, "redsync", Some(severity), &one_line(message)));
         }
     }
 
-    /// Like [`note`](Self::note), but adds the members of the object `facts` to the JSON.
+    /// Like [`note`](Self::note), but for an outcome or for progress. It is always one plain line, and the
+    /// JSON also gets the members of the object `facts`.
     pub(crate) fn note_with(&self, kind: &str, message: &str, facts: Value) {
         if self.quiet {
             return;
         }
         if !self.json {
-            return self.warning(kind, message);
+            return self.warn(Layout::PLAIN, Severity::Note, kind, message);
         }
 
         let mut object = json!({ "warning": kind, "message": message });
@@ -126,14 +133,14 @@ impl Report {
     /// Prints a warning, unless `--quiet`.
     pub(crate) fn note(&self, kind: &str, message: &str) {
         if !self.quiet {
-            self.warning(kind, message);
+            self.warn(Layout::of_stderr(), Severity::Note, kind, message);
         }
     }
 
-    /// Prints a warning only with `--verbose`.
+    /// Prints a warning only with `--verbose`, as one plain line.
     pub(crate) fn detail(&self, kind: &str, message: &str) {
         if self.verbose {
-            self.warning(kind, message);
+            self.warn(Layout::PLAIN, Severity::Note, kind, message);
         }
     }
 }

@@ -130,10 +130,9 @@ fn a_replica_exits_with_69() {
     let note = "  note: it has replicas: if one takes over this address, it may grant a lock that is still held\n    \
                 fix: if a provider or a proxy moves this address, add ?failover=on to the URL; under Sentinel, write \
                 redis+sentinel://\n  note: after a failover, it may still grant locks until it notices\n    \
-                fix: only once it has two replicas, run CONFIG SET min-replicas-to-write 1, CONFIG SET \
-                min-replicas-max-lag 1 and CONFIG REWRITE on every server; all writes then stop while \
-                no replica follows the primary, as for some seconds after a failover \
-                (docs/reference/failovers.md#require-replicas)\n";
+                fix: use fencing tokens; or add a second replica, and then set min-replicas-to-write 1 and \
+                min-replicas-max-lag 1 on the primary and its 2 replicas, which stops all writes while \
+                no replica follows, as for some seconds after a failover (redsync explain replicas)\n";
     assert_eq!(
         (code, text),
         (
@@ -160,7 +159,7 @@ fn a_single_server_without_persistence_is_a_warning() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let warning = "  warning: a restart makes it forget who holds its locks (appendonly no)\n    \
-                   fix: turn the restart guard on; or run CONFIG SET appendonly yes";
+                   fix: turn the restart guard on; or turn on persistence on every server";
     let (code, text) = doctor(&machine);
     assert_eq!(code, Some(1));
     assert!(
@@ -522,4 +521,18 @@ fn an_expiry_that_locks_would_refuse_is_refused() {
 
     machine.redsync(["doctor", "--expiry", "24s"]).exits(64);
     machine.redsync(["doctor", "--max-expiry", "5s"]).exits(69);
+}
+
+#[test]
+fn doctor_refuses_an_expiry_and_a_prefix_that_run_refuses() {
+    let machine = Machine::new();
+    let prefix = "p".repeat(513);
+    for option in [["--expiry", "1ms"], ["--prefix", &prefix]] {
+        let refusal = machine.redsync(["run", option[0], option[1], "job", "true"]);
+
+        let outcome = machine.redsync(["doctor", option[0], option[1]]);
+
+        outcome.exits(64);
+        assert_eq!(outcome.stderr.lines().last(), refusal.stderr.lines().last());
+    }
 }

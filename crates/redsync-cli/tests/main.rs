@@ -7,6 +7,7 @@ mod ask;
 mod at_least;
 mod completions;
 mod doctor;
+mod explain;
 mod failover;
 mod fences;
 mod flock;

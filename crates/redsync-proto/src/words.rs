@@ -6,6 +6,7 @@
 
 pub mod duration;
 mod message;
+mod topic;
 
 use alloc::format;
 use alloc::string::String;
@@ -13,6 +14,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 pub use self::message::Message;
+pub use self::topic::Topic;
 
 /// Returns `text` without blanks, quotes and byte order marks around it.
 pub fn bare(text: &str) -> &str {

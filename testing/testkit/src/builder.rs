@@ -1,6 +1,7 @@
 //! The options of a test server.
 
 use std::env;
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// The environment variable for a server binary other than `redis-server`, such as `valkey-server`.
@@ -27,6 +28,7 @@ pub struct ServerBuilder {
     pub(crate) clock: Option<u64>,
     pub(crate) mode: Mode,
     pub(crate) directives: Vec<(String, String)>,
+    pub(crate) arguments: Vec<OsString>,
 }
 
 impl ServerBuilder {
@@ -90,6 +92,12 @@ impl ServerBuilder {
     /// Adds a directive to `redis.conf`. It overrides the kit's own directives.
     pub fn config(mut self, directive: impl Into<String>, value: impl Into<String>) -> Self {
         self.directives.push((directive.into(), value.into()));
+        self
+    }
+
+    /// Adds a word to the server's command line.
+    pub fn argument(mut self, word: impl Into<OsString>) -> Self {
+        self.arguments.push(word.into());
         self
     }
 

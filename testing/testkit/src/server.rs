@@ -1,5 +1,6 @@
 //! Starts, pauses, kills and restarts a Redis server.
 
+use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -34,6 +35,7 @@ pub struct RedisServer {
     process: Mutex<Option<ServerProcess>>,
     pub(crate) directory: ServerDirectory,
     binary: PathBuf,
+    arguments: Vec<OsString>,
     credentials: Option<Credentials>,
     pub(crate) password: Option<String>,
     pub(crate) tcp: Option<ReservedPort>,
@@ -70,6 +72,11 @@ impl RedisServer {
     /// The directory with all files of the server.
     pub fn dir(&self) -> &Path {
         self.directory.path()
+    }
+
+    /// The `redis.conf` that the server reads at each start.
+    pub fn configuration_file(&self) -> PathBuf {
+        self.directory.configuration()
     }
 
     /// The last lines of the server's log.
@@ -160,6 +167,7 @@ impl RedisServer {
         }
         *process = Some(spawn(
             &self.binary,
+            &self.arguments,
             &self.directory,
             self.mode,
             self.has_driven_clock,
@@ -224,12 +232,14 @@ impl RedisServer {
         Self {
             process: Mutex::new(Some(spawn(
                 &binary,
+                &builder.arguments,
                 &directory,
                 builder.mode,
                 has_driven_clock,
             ))),
             directory,
             binary,
+            arguments: builder.arguments.clone(),
             credentials: builder.credentials(),
             password: builder.password.clone(),
             tcp,
@@ -375,12 +385,13 @@ impl ServerBuilder {
 
 fn spawn(
     binary: &Path,
+    arguments: &[OsString],
     directory: &ServerDirectory,
     mode: Mode,
     has_driven_clock: bool,
 ) -> ServerProcess {
     let mut command = Command::new(binary);
-    command.arg(directory.configuration());
+    command.arg(directory.configuration()).args(arguments);
     if mode == Mode::Sentinel {
         command.arg("--sentinel");
     }

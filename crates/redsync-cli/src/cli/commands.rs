@@ -1,7 +1,9 @@
 //! The subcommands, as clap's top-level definition. Their doc comments are the help and the manual
 //! page; their arguments are defined in `options`.
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Arg, Parser, Subcommand};
+use redsync_proto::words::Topic;
 
 use crate::cli::options::{
     AcquireArgs, AskArgs, DoctorArgs, ExtendArgs, Global, HoldArgs, JobsArgs, LeadArgs, LeaderArgs,
@@ -229,6 +231,15 @@ pub(crate) enum Command {
     /// patterns, because it does not know the names of your locks. If a pattern is missing, you get
     /// an error that names it when you take the lock.
     Doctor(DoctorArgs),
+    /// Print the procedure for a change to the servers
+    ///
+    /// Advice that changes a server ends with its topic, as in "(redsync explain eviction)". Without
+    /// a topic, redsync lists them. It does not contact any node.
+    Explain {
+        /// The change to explain
+        #[arg(value_parser = topic_parser())]
+        topic: Option<Topic>,
+    },
     /// Print a completion script for a shell
     Completions {
         /// The shell that will load the script
@@ -287,6 +298,14 @@ impl Command {
             _ => Vec::new(),
         }
     }
+}
+
+/// Accepts the names of the topics, and tells them to the help and the completions.
+fn topic_parser() -> impl TypedValueParser<Value = Topic> {
+    PossibleValuesParser::new(Topic::ALL.map(Topic::name)).try_map(|name| {
+        let topic = Topic::ALL.into_iter().find(|it| it.name() == name);
+        topic.ok_or("there is no such topic")
+    })
 }
 
 /// Hides the options of `run` that both `once` and `lead` refuse.

@@ -111,7 +111,7 @@ fn short_help(command: Command, topic: &Topic) -> Command {
     ));
 
     // `redsync -h` has no room for the subcommands that few people need.
-    let is_rare = topic.group == Group::Other || topic.name == "ask";
+    let is_rare = topic.group == Group::Other || ["ask", "explain"].contains(&topic.name);
     without_headings(command)
         .hide(is_rare)
         .after_help(parts.join("\n"))

@@ -4,6 +4,7 @@
 pub(crate) mod ask;
 pub(crate) mod completions;
 pub(crate) mod doctor;
+pub(crate) mod explain;
 pub(crate) mod force_unlock;
 pub(crate) mod hold;
 pub(crate) mod jobs;

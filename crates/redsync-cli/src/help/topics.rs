@@ -23,6 +23,7 @@ pub(crate) const TOPICS: &[Topic] = &[
     LEADER,
     SCHEDULE,
     DOCTOR,
+    EXPLAIN,
     COMPLETIONS,
     MAN,
 ];
@@ -479,6 +480,23 @@ const DOCTOR: Topic = Topic {
         codes::NO_STORE,
         codes::NO_ACCESS,
         codes::WRONG_NODES,
+    ],
+};
+
+const EXPLAIN: Topic = Topic {
+    name: "explain",
+    group: Group::Inspect,
+    situation: None,
+    examples: &[Example {
+        purpose: "Read how to turn on persistence without losing data.",
+        script: "redsync explain persistence",
+    }],
+    reads: &[],
+    sets: &[],
+    exit_codes: &[
+        codes::SUCCESS,
+        ("1", "redsync could not write its output."),
+        ("64", "There is no such topic."),
     ],
 };
 

@@ -4,6 +4,7 @@
 pub(crate) mod fence;
 pub(crate) mod holder;
 pub(crate) mod jobs;
+pub(crate) mod layout;
 pub(crate) mod queue;
 pub(crate) mod run_records;
 pub(crate) mod slots;

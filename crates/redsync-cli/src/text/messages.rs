@@ -1,5 +1,7 @@
 //! Shortens long input in a message for stderr.
 
+use super::wrapping::end_of_quotation;
+
 /// Returns `message` with only the start of each long word and each long quotation.
 pub(crate) fn shortened(message: &str) -> String {
     let mut text = String::new();
@@ -45,15 +47,6 @@ fn pieces(mut text: &str) -> impl Iterator<Item = &str> {
         let (piece, rest) = text.split_at(end);
         text = rest;
         Some(piece)
-    })
-}
-
-fn end_of_quotation(text: &str) -> Option<usize> {
-    let mut is_escaped = false;
-    text.char_indices().skip(1).find_map(|(at, c)| {
-        let ends = c == '"' && !is_escaped;
-        is_escaped = c == '\\' && !is_escaped;
-        ends.then_some(at + 1)
     })
 }
 

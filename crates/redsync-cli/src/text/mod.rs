@@ -5,3 +5,4 @@ pub(crate) mod messages;
 pub(crate) mod names;
 pub(crate) mod secrets;
 pub(crate) mod variables;
+pub(crate) mod wrapping;

@@ -16,8 +16,8 @@ fn doctor_gives_the_pause_and_what_shortens_it_without_a_finding() {
         (
             "?failover=on",
             22_100,
-            "for 22 s; a lower --max-expiry and --expiry on every client would shorten that; or, to \
-             make it 13 s: only once it has two replicas",
+            "for 22 s; a lower --max-expiry and --expiry on every client would shorten that, and the \
+             server settings above would make it 13 s",
         ),
         (
             "?failover=5s",

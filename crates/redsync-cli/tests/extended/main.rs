@@ -5,6 +5,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod advice;
 mod changing_servers;
 mod completions;
 mod container;
@@ -15,6 +16,7 @@ mod failover_costs;
 mod full_stderr;
 mod help;
 mod hung_nodes;
+mod layout;
 mod local_stores;
 mod lying_nodes;
 mod man;

@@ -78,7 +78,6 @@ mod runtime {
 }
 
 mod servers {
-    mod advice;
     mod advised_urls;
     mod lying_nodes;
     mod native_release;

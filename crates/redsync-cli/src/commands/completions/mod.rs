@@ -6,6 +6,7 @@ use std::fmt::Write;
 
 use clap::{Command, CommandFactory};
 use clap_complete::{Generator, generate, shells};
+use redsync_proto::words::Topic;
 
 use crate::cli::{Cli, Shell};
 use crate::exit::Exit;
@@ -41,7 +42,12 @@ fn zsh() -> String {
 
 fn fish() -> String {
     let run = include_str!("run.fish").replace(WITH_VALUES, &options_with_values(" "));
-    generate_script(shells::Fish) + &run
+    // For fish, clap_complete leaves out the values of positional arguments.
+    let topics = Topic::ALL.map(Topic::name).join(" ");
+    let explain = format!(
+        "complete -c redsync -n '__fish_redsync_using_subcommand explain' -f -a '{topics}'\n"
+    );
+    generate_script(shells::Fish) + &explain + &run
 }
 
 fn generate_script(shell: impl Generator) -> String {

@@ -2,7 +2,6 @@
 //! tested by taking a lock in it.
 
 use std::cmp::Reverse;
-use std::fmt;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -16,6 +15,7 @@ use redsync_proto::words::in_words;
 use serde_json::{Value, json};
 
 use crate::report::{Failure, Report, millis, remedy_name};
+use crate::show::layout::Layout;
 use crate::store::local_store::{LocalStore, ON_A_LOCAL_DISK, on_a_network};
 use crate::store::nodes::{self, Nodes, Source};
 use crate::sys::network_file_system;
@@ -329,12 +329,10 @@ impl Checkup {
         let place = if is_only_node { "" } else { " on this node" };
         Some(match &self.shorter_pause {
             Some(advice) => {
-                format!("  a failover would pause new locks{place} for {pause}; {advice}")
+                format!("a failover would pause new locks{place} for {pause}; {advice}")
             }
-            None if !is_only_node => "  a failover would not pause new locks on this node".into(),
-            None => {
-                "  a failover would not pause new locks, so a lock could get two holders".into()
-            }
+            None if !is_only_node => "a failover would not pause new locks on this node".into(),
+            None => "a failover would not pause new locks, so a lock could get two holders".into(),
         })
     }
 
@@ -347,36 +345,29 @@ impl Checkup {
         object["findings"] = self.findings.iter().map(finding_to_json).collect();
         object
     }
-}
 
-impl fmt::Display for Checkup {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.node)?;
+    pub(crate) fn to_text(&self, layout: Layout) -> String {
+        let mut heading = self.node.clone();
         if !self.facts.is_empty() {
-            write!(f, " ({})", self.facts.join(", "))?;
+            heading += &format!(" ({})", self.facts.join(", "));
+        }
+        if self.findings.is_empty() {
+            heading += ": ok";
         }
 
-        if self.findings.is_empty() {
-            return f.write_str(": ok");
-        }
-        for finding in &self.findings {
-            write!(f, "\n{}", finding_to_text(finding))?;
-        }
-        Ok(())
+        let mut lines = vec![layout.paragraph(0, &heading)];
+        lines.extend(self.findings.iter().map(|it| finding_to_text(it, layout)));
+        lines.join("\n")
     }
 }
 
-pub(crate) fn finding_to_text(finding: &Finding) -> String {
-    let fix = finding
-        .fix
-        .as_ref()
-        .map(|fix| format!("\n    fix: {fix}"))
-        .unwrap_or_default();
-    format!(
-        "  {}: {}{fix}",
-        severity_name(finding.severity),
-        finding.message
-    )
+pub(crate) fn finding_to_text(finding: &Finding, layout: Layout) -> String {
+    let severity = finding.severity;
+    let line = layout.labelled(2, severity_name(severity), Some(severity), &finding.message);
+    match &finding.fix {
+        Some(fix) => format!("{line}\n{}", layout.labelled(4, "fix", None, fix)),
+        None => line,
+    }
 }
 
 pub(crate) fn finding_to_json(finding: &Finding) -> Value {

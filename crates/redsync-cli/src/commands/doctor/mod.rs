@@ -9,9 +9,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use redsync::node::Expiry;
+use redsync::node::{Expiry, MemoryNode};
 use redsync::redis::{Finding, Severity};
-use redsync::{Builder, Error, LockOptions, Remedy};
+use redsync::{Builder, Error, LockOptions, Redsync, Remedy};
 use redsync_proto::words::{NEW_OR_RESTARTED, in_words};
 use redsync_proto::{Quorum, RequestTimeout, TimeoutFactor};
 use serde_json::{Value, json};
@@ -21,6 +21,7 @@ use crate::cli::{DoctorArgs, Global};
 use crate::commands::doctor::checkup::{Checkup, Target, finding_to_json, finding_to_text};
 use crate::exit::Exit;
 use crate::report::{Failure, Report, millis};
+use crate::show::layout::Layout;
 use crate::store::nodes::{self, Nodes, Source};
 use crate::store::prefix;
 use crate::store::settings::Settings;
@@ -67,6 +68,7 @@ pub(crate) async fn doctor(
         );
     }
 
+    check_as_for_a_lock(&settings, expiry)?;
     let is_verbose = report.verbose;
 
     // Check all nodes at once, then restore their order.
@@ -122,8 +124,9 @@ pub(crate) async fn doctor(
             .iter()
             .map(|source| format!("nodes from {source}"))
             .chain(settings.summary(&named).or(prefix));
-        let heading: String = heading.map(|line| line + "\n").collect();
-        let text = heading + &to_text(&nodes, &this_machine, &verdict, report.quiet);
+        let layout = Layout::of_stdout();
+        let heading: String = heading.map(|it| layout.paragraph(0, &it) + "\n").collect();
+        let text = heading + &to_text(&nodes, &this_machine, &verdict, report.quiet, layout);
         report.result(text, || {
             json!({
                 "can_lock": matches!(exit, Exit::Success | Exit::Failure),
@@ -149,13 +152,29 @@ pub(crate) async fn doctor(
     Ok(exit)
 }
 
+/// Fails if no lock can have this prefix and `expiry`.
+fn check_as_for_a_lock(settings: &Settings, expiry: Expiry) -> Result<(), Error> {
+    let prefix = settings.prefix.as_deref().unwrap_or_default();
+    let builder = Redsync::builder()
+        .prefix(prefix)
+        .expiry(expiry.as_duration());
+    builder.nodes(MemoryNode::new()).build().map(drop)
+}
+
 /// Formats the results. With `quiet`, shows only warnings and errors.
-fn to_text(nodes: &[Checkup], this_machine: &[Finding], verdict: &str, quiet: bool) -> String {
+fn to_text(
+    nodes: &[Checkup],
+    this_machine: &[Finding],
+    verdict: &str,
+    quiet: bool,
+    layout: Layout,
+) -> String {
     let is_shown = |node: &&Checkup| !quiet || node.severity() >= Some(Severity::Warning);
     let mut blocks = Vec::new();
     for node in nodes.iter().filter(is_shown) {
-        blocks.push(node.to_string());
-        blocks.extend(node.failover_cost(nodes.len() == 1).filter(|_| !quiet));
+        blocks.push(node.to_text(layout));
+        let cost = node.failover_cost(nodes.len() == 1).filter(|_| !quiet);
+        blocks.extend(cost.map(|cost| layout.paragraph(2, &cost)));
     }
 
     let mut findings = this_machine
@@ -164,10 +183,10 @@ fn to_text(nodes: &[Checkup], this_machine: &[Finding], verdict: &str, quiet: bo
         .peekable();
     if findings.peek().is_some() {
         blocks.push("this machine".to_owned());
-        blocks.extend(findings.map(finding_to_text));
+        blocks.extend(findings.map(|it| finding_to_text(it, layout)));
     }
 
-    blocks.push(verdict.to_owned());
+    blocks.push(layout.paragraph(0, verdict));
     blocks.join("\n")
 }
 

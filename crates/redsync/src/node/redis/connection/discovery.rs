@@ -58,7 +58,7 @@ pub(crate) async fn query_one<const N: usize>(
     endpoint: &Endpoint,
     (login, account): (&Login, &Account),
     commands: &[Command; N],
-) -> Option<[Value; N]> {
+) -> Result<[Value; N], NodeFault> {
     let established = ask_any_address(
         endpoint,
         (login, account),
@@ -66,7 +66,8 @@ pub(crate) async fn query_one<const N: usize>(
         Addresses::default(),
         IfSilent::Wait,
     );
-    established.await.ok()?.answers.try_into().ok()
+    let answers = established.await?.answers.try_into();
+    answers.map_err(|_| NodeFault::nonsense("the server has not answered each command"))
 }
 
 /// Logs in and sends `commands`. A name may stand for several sentinels or members, and any of them

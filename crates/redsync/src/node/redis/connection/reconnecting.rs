@@ -190,7 +190,9 @@ impl ReconnectingConnection {
         match lookups.timeout(limit, self.connection()).await {
             Some(connected) => connected.map(drop),
             None => {
-                let fault = NodeFault::unreachable(format!("no new connection within {limit:.0?}"));
+                let fault = NodeFault::unreachable(
+                    "it has stopped answering, and no new connection has opened yet",
+                );
                 Err(self.shared.dialler.name_server(fault))
             }
         }

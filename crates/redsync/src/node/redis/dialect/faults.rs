@@ -8,8 +8,7 @@ use crate::node::fault::{Origin, Refusal, is_transient};
 use crate::node::redis::config::account::Account;
 use crate::node::redis::wire::{ErrorReply, KEYLESS, RequestError, Value};
 use crate::node::{NodeFault, Remedy};
-use crate::protocol::words::Message;
-use crate::protocol::words::clean;
+use crate::protocol::words::{Message, Topic, clean};
 
 /// Returns the fault for a connection that broke before the login was answered, so the server has
 /// applied nothing. `first` holds the first bytes that it sent.
@@ -347,10 +346,10 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             None,
         ),
         "OOM" => (
-            Message::new("the server is out of memory").with_fix(
-                "keep the locks on another server; or, if the machines have the memory, run \
-                 CONFIG SET maxmemory SIZE and CONFIG REWRITE on it and its replicas",
-            ),
+            Message::new("the server is out of memory").with_fix(Topic::Settings.after(
+                "keep the locks on another server; or raise maxmemory on it and its replicas, if \
+                 their machines have the memory",
+            )),
             None,
         ),
         "LOADING" => ("the server is still loading its data".into(), None),
@@ -375,8 +374,10 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
         KEYLESS => ("this proxy does not support the command".into(), None),
         "DENIED" => (
             Message::new("the server refuses other machines (protected mode)").with_fix(
-                "connect from its own machine, or set a password on it with CONFIG SET requirepass \
-                 PASSWORD and CONFIG REWRITE, which locks out every client and replica that lacks it",
+                Topic::Settings.after(
+                    "connect from its own machine; or give it a password (requirepass), which locks \
+                     out every client and replica that lacks it",
+                ),
             ),
             Some(Remedy::Access),
         ),
@@ -423,10 +424,10 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             Some(Remedy::Node),
         ),
         _ if detail.contains("max number of clients") => (
-            Message::new("the server has reached its client limit").with_fix(
-                "close connections that you do not need, or run CONFIG SET maxclients NUMBER and \
-                 CONFIG REWRITE on it and its replicas, which takes more memory",
-            ),
+            Message::new("the server has reached its client limit").with_fix(Topic::Settings.after(
+                "close connections that you do not need; or raise maxclients on it and its replicas, \
+                 which takes more memory",
+            )),
             None,
         ),
         _ if detail.contains("DB index") => (
@@ -453,10 +454,10 @@ pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault 
             Some(Remedy::Node),
         ),
         _ if is_unknown => (
-            Message::new("the server lacks a command that locks need").with_fix(
+            Message::new("the server lacks a command that locks need").with_fix(Topic::Settings.after(
                 "is it a Redis or Valkey server? If so, use another one, or remove its \
                  rename-command line; that takes a restart, which loses unsaved data",
-            ),
+            )),
             Some(Remedy::Node),
         ),
         _ => ("the server refused".into(), None),

@@ -676,7 +676,7 @@ mod tests {
             memory("1000", "volatile-ttl"),
             [format!(
                 "it evicts keys when its memory is full, even locks (maxmemory-policy volatile-ttl); {}",
-                super::super::advice::TURN_OFF_EVICTION
+                super::super::advice::turn_off_eviction()
             )]
         );
     }

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use super::advice;
 use super::info::{SHOWN, field, is_read_only, replica_count};
 use super::product::Product;
-use crate::protocol::words::clean;
+use crate::protocol::words::{Topic, clean};
 
 /// One reason why a server is unfit to hold locks.
 pub(crate) struct RiskySetting {
@@ -72,7 +72,7 @@ fn eviction(info: &str) -> Option<RiskySetting> {
     Some(RiskySetting {
         kind: "evicts_keys",
         message: message.into(),
-        fix: advice::TURN_OFF_EVICTION.into(),
+        fix: advice::turn_off_eviction().into(),
     })
 }
 
@@ -85,10 +85,11 @@ pub(crate) fn grants_when_cut_off(info: &str) -> bool {
 
 /// Returns the risk of such a primary, which has so many `replicas`.
 pub(crate) fn cut_off(replicas: Option<usize>) -> RiskySetting {
+    let change = Topic::Replicas.after(&advice::require_replicas(replicas));
     RiskySetting {
         kind: CUT_OFF,
         message: "if it is cut off and replaced, it goes on granting locks".into(),
-        fix: advice::require_replicas(replicas).into(),
+        fix: format!("use fencing tokens; or {change}").into(),
     }
 }
 

@@ -227,7 +227,7 @@ mod tests {
         );
         assert_eq!(replicas(&info("wait_bgsave", 0), "2").len(), 1);
         let fix = replicas(&info("online", 0), "0")[0].fix.clone();
-        assert!(fix.unwrap().starts_with("only once it has two replicas"));
+        assert!(fix.unwrap().contains("add a second replica, and then set"));
         assert_eq!(replicas(&info("online", 0), "1")[0].kind, "one_replica");
     }
 

@@ -12,9 +12,12 @@ use super::data_loss::{
     finding, hidden_replicas, lock_loss_risks, supports_restart_guard, unguarded_failover,
     unguarded_restart,
 };
-use super::failover_time::{failover_pause, longest_cut_off, slow_failover, unbacked_cut_off};
+use super::failover_time::{
+    Tuning, failover_pause, longest_cut_off, slow_failover, unbacked_cut_off,
+};
 use super::finding::{Finding, Severity};
 use super::markers::marker_notes;
+use super::members::{Member, refused_logins};
 use super::node_timeouts::NodeTimeouts;
 use crate::clock::node::Instant;
 use crate::clock::{Clock, SystemClock};
@@ -102,6 +105,7 @@ pub(crate) async fn examine(
         replicas_needed,
     } = read_report(|command| route.execute(command)).await?;
 
+    let tuning = Tuning::of(route, &info, !replicas_needed.is_empty());
     let mut findings = Vec::new();
     let mut withheld_for = None;
     let mut node_timeout = None;
@@ -119,8 +123,13 @@ pub(crate) async fn examine(
             None => note_on_proxy(route, &name, &info),
         };
         // Each member needs a new connection, which takes up to three round trips with TLS.
-        let members = NodeTimeouts::read(route, timeout.as_duration() * 2 + round_trip * 3);
-        let (obstacle, node_timeouts) = tokio::join!(find_obstacle(route, &name, &info), members);
+        let members = Member::ask_all(route, timeout.as_duration() * 2 + round_trip * 3);
+        let (obstacle, members) = tokio::join!(find_obstacle(route, &name, &info), members);
+        let node_timeouts = if route.may_fail_over() {
+            NodeTimeouts::of(&members)
+        } else {
+            NodeTimeouts::default()
+        };
         node_timeout = node_timeouts.longest();
         findings.extend(obstacle?);
         findings.extend(check_latency(round_trip, timeout));
@@ -138,10 +147,13 @@ pub(crate) async fn examine(
             route.address().map_or(0, |it| it.replicas),
         ));
 
+        // A note of two holders comes first, so that it is the one that names the settings.
+        let unbacked = unbacked_cut_off(route, &info, &replicas_needed, cut_off, &findings).await;
+        findings.extend(unbacked);
         if route.may_fail_over() {
-            findings.extend(
-                slow_failover(route, node_timeout, expiry, max_expiry, restart_guard).await,
-            );
+            let (change, expiries) = (tuning.change_below(&findings), (expiry, max_expiry));
+            let slow = slow_failover(route, node_timeout, expiries, restart_guard, &change).await;
+            findings.extend(slow);
         }
 
         if !restart_guard {
@@ -158,9 +170,9 @@ pub(crate) async fn examine(
                 findings.push(restart_finding(withheld, permit_info.as_deref()));
             }
         }
-        findings.extend(unbacked_cut_off(route, &info, &replicas_needed, cut_off).await);
         findings.extend(hidden_replicas(route, &info));
         findings.extend(node_timeouts.differences(route.failover()));
+        findings.extend(refused_logins(&members));
     }
     findings.sort_by_key(|finding| Reverse(finding.severity));
 
@@ -169,15 +181,14 @@ pub(crate) async fn examine(
     } else {
         Vec::new()
     };
-    let shows_settings = !replicas_needed.is_empty();
     let cut_off = cut_off.map(|cut_off| longest_cut_off(route, cut_off, node_timeout));
     let pause = failover_pause(
         route,
-        &info,
         cut_off,
         max_expiry,
         restart_guard,
-        shows_settings,
+        &tuning,
+        &findings,
     );
     Ok(Examination {
         failover_pause: pause.as_ref().map(|(pause, _)| *pause),

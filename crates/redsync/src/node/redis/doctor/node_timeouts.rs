@@ -6,57 +6,26 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::time::timeout;
-
 use super::finding::{Finding, Severity};
+use super::members::Member;
 use crate::node::redis::config::address::Failover;
-use crate::node::redis::connection::discovery::query_one;
-use crate::node::redis::connection::epoch::{PrimaryEpoch, parse_setting};
+use crate::node::redis::connection::epoch::PrimaryEpoch;
 use crate::node::redis::dialect::advice;
-use crate::node::redis::route::Route;
-use crate::node::redis::route::failover::Detector;
-use crate::node::redis::wire::Command;
-use crate::sync::join_all;
+use crate::protocol::words::Topic;
 
 /// Each timeout, with the addresses of the members that have it.
 #[derive(Default)]
 pub(super) struct NodeTimeouts(BTreeMap<Duration, Vec<String>>);
 
 impl NodeTimeouts {
-    /// Asks every member of a cluster with the failover guard, replicas too. Leaves out those that
-    /// do not show the setting within `limit`.
-    pub(super) async fn read(route: &Route, limit: Duration) -> Self {
+    /// Leaves out the `members` that do not show the setting.
+    pub(super) fn of(members: &[Member]) -> Self {
         let mut timeouts = Self::default();
-        let Some(cluster) = route.cluster().filter(|_| route.may_fail_over()) else {
-            return timeouts;
-        };
-
-        let membership = cluster.membership();
-        let login = (&membership.url.login, &membership.url.account);
-        let command = &[Command::new("CONFIG")
-            .arg("GET")
-            .arg(Detector::Cluster.setting())];
-        // Not the URL's hosts: one may be a member by another name, or no member at all.
-        let queries = membership
-            .all_but(&[])
-            .into_iter()
-            .map(|address| async move {
-                let endpoint = membership.endpoint(&address)?;
-                let [reply] = timeout(limit, query_one(&endpoint, login, command))
-                    .await
-                    .ok()??;
-                Some((
-                    Duration::from_millis(parse_setting(&reply)?.into()),
-                    address,
-                ))
-            });
-
-        for (timeout, (host, port)) in join_all(queries).await.into_iter().flatten() {
-            timeouts
-                .0
-                .entry(timeout)
-                .or_default()
-                .push(format!("{host}:{port}"));
+        for member in members {
+            if let Some(timeout) = member.node_timeout() {
+                let addresses = timeouts.0.entry(timeout).or_default();
+                addresses.push(member.address.clone());
+            }
         }
         timeouts
     }
@@ -97,7 +66,7 @@ impl NodeTimeouts {
             PrimaryEpoch::cluster_cut_off(longest)
                 .as_millis()
                 .div_ceil(1_000),
-            advice::set_node_timeout(*usual)
+            Topic::Cluster.after(&advice::set_node_timeout(*usual))
         );
         Some(Finding::new(Severity::Note, "node_timeouts_differ", message).with_fix(fix))
     }

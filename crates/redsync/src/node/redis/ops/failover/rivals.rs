@@ -26,7 +26,7 @@ use crate::node::{Claim, Extended, NodeFault};
 use crate::protocol::Instant;
 use crate::protocol::failover::{Epoch, FormerPrimary, Incarnation, ProbedLease, Progress};
 use crate::protocol::resharding::Primary;
-use crate::protocol::words::in_words;
+use crate::protocol::words::{Topic, in_words};
 use crate::protocol::young_marker::{Role, Sighting};
 use crate::runtime::cold::Cold;
 
@@ -95,7 +95,7 @@ impl FailoverGuard<'_> {
 
             if is_silent && self.route.sentinel_server().is_some() {
                 let replicas = predecessor.and_then(|it| Some(it.first_info.as_ref()?.replicas));
-                let advice = advice::require_replicas(replicas);
+                let advice = Topic::Replicas.after(&advice::require_replicas(replicas));
                 fault.with_fix(format!("{PERHAPS_PAUSED}, then {advice}"))
             } else {
                 fault

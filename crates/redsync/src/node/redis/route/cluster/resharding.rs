@@ -243,7 +243,8 @@ impl Cluster {
             let server = self.topology.lock().servers.get(member).cloned();
             let Some(connection) = server.and_then(|server| server.current()) else {
                 let login = (&self.membership.url.login, &self.membership.url.account);
-                return query_one(&self.membership.endpoint(member)?, login, &commands).await;
+                let endpoint = self.membership.endpoint(member)?;
+                return query_one(&endpoint, login, &commands).await.ok();
             };
             let [info, map] = connection.wire.send_all(commands.each_ref());
             Some([info.await.ok()?, map.await.ok()?])

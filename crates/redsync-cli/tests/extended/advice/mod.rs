@@ -1,16 +1,19 @@
-//! Each test does exactly what `doctor` advises about a server setting or the URL. The promised effect must
+//! Each test does exactly what `doctor` advises about a server setting or the URL, with the procedure that
+//! `redsync explain` prints. The promised effect must
 //! follow, and locks must still work. An application on the same server must keep its keys, and its
 //! writes may stop only where the advice has said so.
 
 mod bystander;
 mod operator;
+mod restarts;
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use redsync::inspect::Search;
 use redsync::node::Expiry;
 use redsync::redis::{Finding, RedisNode, Severity};
-use redsync::{ErrorKind, Redsync};
+use redsync::{Builder, ErrorKind, LockOptions, Mutex, Redsync};
 use redsync_testkit::{
     Cluster, Front, Provider, Proxy, Quirk, RedisServer, Sentinels, ServerBuilder, Stopwatch, ms,
     secs, wait_until,
@@ -18,63 +21,56 @@ use redsync_testkit::{
 use tokio::time::{sleep, timeout};
 
 use self::bystander::Bystander;
-use self::operator::{enter, follow, linked_section, parameter_in, word_after};
-use crate::support::{
-    DEADLINE, Held, assert_contains, assert_free, assert_taken, client_for, cluster,
-    patient_builder,
-};
+use self::operator::{change_setting, enter, explained, follow, parameter_in, word_after};
+use crate::support::SOON;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_noeviction_a_full_server_keeps_its_locks() {
-    for reading in [str::to_owned, linked_section] {
-        let server = with_snapshots().config("maxmemory", "4mb");
-        let server = server.config("maxmemory-policy", "allkeys-lru").start();
+    let server = with_snapshots().config("maxmemory", "4mb");
+    let server = server.config("maxmemory-policy", "allkeys-lru").start();
 
-        let advice = reading(&fix_for(&server.url(), "evicts_keys").await);
-        let application = Bystander::during(&server, || follow(&advice, [&server]));
-        server.stop();
-        server.restart();
+    let fix = fix_for(&server.url(), "evicts_keys").await;
+    let application = Bystander::during(&server, || follow(&fix, [&server]));
+    server.stop();
+    server.restart();
 
-        application.assert_unharmed(&server);
-        assert_lacks(&server.url(), "evicts_keys").await;
-        let guard = long(&server.url()).held().await;
-        server.command(&["SETRANGE", "large", "5000000", "x"]);
-        assert_contains(&advice, &["another server", "refuses"]);
-        application.assert_stopped(&server, "OOM");
-        assert_eq!(server.get("name").as_deref(), Some(guard.token().as_str()));
+    application.assert_unharmed(&server);
+    assert_lacks(&server.url(), "evicts_keys").await;
+    let guard = long(&server.url()).lock().await.unwrap();
+    server.command(&["SETRANGE", "large", "5000000", "x"]);
+    assert_contains(&fix, &["another server", "refuse writes"]);
+    application.assert_stopped(&server, "OOM");
+    assert_eq!(server.get("name").as_deref(), Some(guard.token().as_str()));
 
-        let fix = fix_for(&server.url(), "refused").await;
-        follow(&fix.replace("SIZE", "100mb"), [&server]);
-        application.assert_unharmed(&server);
-        guard.unlock().await.unwrap();
-        server.stop();
-        server.restart();
-        application.assert_unharmed(&server);
-        assert_free(&long(&server.url())).await;
-    }
+    let fix = fix_for(&server.url(), "refused").await;
+    change_setting(&fix, "maxmemory", "100mb", &server);
+    application.assert_unharmed(&server);
+    guard.unlock().await.unwrap();
+    server.stop();
+    server.restart();
+    application.assert_unharmed(&server);
+    assert_free(&long(&server.url())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_the_advised_persistence_a_lock_outlasts_a_crash() {
     for has_log in ["no", "yes"] {
-        for reading in [str::to_owned, linked_section] {
-            let server = with_snapshots().config("appendonly", has_log).start();
+        let server = with_snapshots().config("appendonly", has_log).start();
 
-            let fix = fix_for(&server.url(), "forgets_locks").await;
-            assert!(fix.starts_with("turn the restart guard on"), "{fix}");
-            let advice = reading(&fix);
-            assert_contains(&advice, &["slows every write"]);
-            let application = Bystander::during(&server, || follow(&advice, [&server]));
-            server.stop();
-            server.restart();
+        let fix = fix_for(&server.url(), "forgets_locks").await;
+        assert!(fix.starts_with("turn the restart guard on"), "{fix}");
+        assert_contains(&fix, &["slows every write", "out of order"]);
+        assert!(!fix.contains("append"), "{fix}");
+        let application = Bystander::during(&server, || follow(&fix, [&server]));
+        server.stop();
+        server.restart();
 
-            application.assert_unharmed(&server);
-            assert_lacks(&server.url(), "forgets_locks").await;
-            let _guard = long(&server.url()).held().await;
-            server.kill();
-            server.restart();
-            assert_taken(&long(&server.url())).await;
-        }
+        application.assert_unharmed(&server);
+        assert_lacks(&server.url(), "forgets_locks").await;
+        let _guard = long(&server.url()).lock().await.unwrap();
+        server.kill();
+        server.restart();
+        assert!(long(&server.url()).try_lock().await.unwrap().is_none());
     }
 }
 
@@ -86,11 +82,11 @@ async fn until_the_first_append_only_file_is_written_the_advice_is_to_wait() {
     enter("CONFIG SET rdb-key-save-delay 60000000", &server);
     enter("CONFIG SET appendonly yes", &server);
 
-    let fix = fix_for(&server.url(), "forgets_locks").await;
+    let procedure = explained(&fix_for(&server.url(), "forgets_locks").await);
 
     enter("CONFIG SET appendonly no", &server);
-    let (before, _) = fix.split_once("CONFIG REWRITE").unwrap();
-    assert_contains(before, &["wait until", "aof_last_bgrewrite_status:ok"]);
+    let (before, _) = procedure.split_once("  appendonly yes\n").unwrap();
+    assert_contains(before, &["aof_last_bgrewrite_status:ok"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,13 +110,10 @@ async fn with_the_advice_for_a_shorter_pause_a_cut_off_primary_stops_in_time() {
         let servers = with_replicas(2);
         let front = Front::before(&servers[0], quirks);
 
-        let advice = examine(&(front.url() + query), true)
-            .await
-            .shorter_pause
-            .unwrap();
+        let advice = report_of(&(front.url() + query)).await;
         assert_contains(
             &advice,
-            &["two replicas", "make it 13 s", "all writes then stop"],
+            &["its 2 replicas", "make it 13 s", "stops all writes"],
         );
         let application = Bystander::during(&servers[0], || follow(&advice, &servers));
         let query = parameter_in(&advice).unwrap_or(query.into());
@@ -144,14 +137,15 @@ async fn each_finding_about_a_cut_off_primary_names_settings_that_stop_it() {
         let servers = with_replicas(2);
 
         let fix = fix_for(&(servers[0].url() + query), kind).await;
-        assert_contains(&fix, &["two replicas", "all writes"]);
-        let advice = match kind {
-            "slow_failover" => linked_section(&fix),
-            _ => fix.clone(),
-        };
-        let application = Bystander::during(&servers[0], || follow(&advice, &servers));
+        let advice = report_of(&(servers[0].url() + query)).await;
+        assert_eq!(
+            advice.matches("min-replicas-to-write 1").count(),
+            1,
+            "{advice}"
+        );
+        let application = Bystander::during(&servers[0], || follow(&fix, &servers));
 
-        let url = servers[0].url() + &parameter_in(&fix).unwrap_or(query.into());
+        let url = servers[0].url() + query;
         assert_lacks(&url, kind).await;
         assert_stops_within(secs(3), &servers, &url, &application).await;
     }
@@ -200,9 +194,8 @@ async fn with_the_advice_for_three_replicas_only_one_side_of_a_partition_writes(
     let servers = with_replicas(3);
     let url = servers[0].url() + "?failover=on";
     let fix = fix_for(&url, "failover").await;
-    assert_contains(&examine(&url, true).await.shorter_pause.unwrap(), &[&fix]);
     follow(&fix.replace("write 2", "write 1"), &servers);
-    assert_contains(&fix_for(&url, "unbacked_cut_off").await, &[&fix]);
+    let fix = fix_for(&url, "unbacked_cut_off").await;
     let application = Bystander::during(&servers[0], || follow(&fix, &servers));
     assert_lacks(&url, "unbacked_cut_off").await;
     application.await_copy_on(&servers[1]);
@@ -219,12 +212,82 @@ async fn with_the_advice_for_three_replicas_only_one_side_of_a_partition_writes(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn under_sentinel_no_time_silences_the_note_of_too_few_required_replicas() {
+    let servers = with_replicas(3);
+    let sentinel = RedisServer::builder().sentinel_of("127.0.0.1", servers[0].port());
+    let sentinel = sentinel.start();
+    let url = format!("redis+sentinel://{}/main", sentinel.address());
+    assert_lacks(&url, "unbacked_cut_off").await;
+    enter("CONFIG SET min-replicas-to-write 1", &servers[0]);
+
+    let mut fix = String::new();
+    for query in ["", "?failover=3s", "?failover=12s", "?failover=60s"] {
+        fix = fix_for(&(url.clone() + query), "unbacked_cut_off").await;
+        assert_eq!(parameter_in(&fix), None, "{fix}");
+    }
+
+    follow(&fix, &servers);
+    assert_lacks(&url, "unbacked_cut_off").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn under_sentinel_the_settings_stand_once_and_fit_the_replicas() {
+    for (count, words) in [
+        (
+            0,
+            "add two replicas, and then set min-replicas-to-write 1 and",
+        ),
+        (
+            1,
+            "add a second replica, and then set min-replicas-to-write 1 and",
+        ),
+        (2, "or set min-replicas-to-write 1 and"),
+        (3, "or set min-replicas-to-write 2 and"),
+    ] {
+        let servers = with_replicas(count);
+        let sentinel = RedisServer::builder().sentinel_of("127.0.0.1", servers[0].port());
+        let sentinel = sentinel.start();
+
+        let report = report_of(&format!("redis+sentinel://{}/main", sentinel.address())).await;
+
+        assert_contains(&report, &[words]);
+        assert_eq!(
+            report.matches("min-replicas-max-lag 1").count(),
+            1,
+            "{report}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_of_a_cluster_that_refuses_the_login_gets_a_note() {
+    let cluster = Cluster::with_node_timeout(secs(20));
+    for member in &cluster.servers()[..5] {
+        enter("ACL SETUSER app on >secret ~* &* +@all", member);
+    }
+    let url = format!("redis+cluster://app:secret@{}", cluster.server(0).address());
+
+    for url in [url.clone(), url.clone() + "?failover=off"] {
+        let findings = findings_of(&url).await;
+        let note = findings
+            .iter()
+            .find(|it| it.kind == "replica_refuses_login");
+        let note = note.unwrap();
+        assert_eq!(note.severity, Severity::Note);
+        assert_contains(&note.message, &[&cluster.server(5).address()]);
+    }
+
+    enter("ACL SETUSER app on >secret ~* &* +@all", cluster.server(5));
+    assert_lacks(&url, "replica_refuses_login").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn members_with_another_timeout_are_named_until_either_fix_is_made() {
     let cluster = Cluster::with_node_timeout(secs(20));
     for number in [1, 4] {
-        follow(
+        enter(
             "CONFIG SET cluster-node-timeout 30000",
-            [cluster.server(number)],
+            cluster.server(number),
         );
     }
     cluster.server(5).pause();
@@ -274,9 +337,10 @@ async fn with_the_advised_permission_a_lock_can_wait_for_replicas() {
     let application = Bystander::during(&servers[0], || enter(&fix, &servers[0]));
 
     long(&url)
-        .wait(DEADLINE)
-        .held()
+        .wait(SOON)
+        .lock()
         .await
+        .unwrap()
         .unlock()
         .await
         .unwrap();
@@ -298,7 +362,7 @@ async fn a_server_without_wait_is_told_to_ask_for_no_replicas() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_denied_listing_fails_and_advises_all_that_it_needs() {
     let server = RedisServer::start();
-    let _guard = long(&server.url()).held().await;
+    let _guard = long(&server.url()).lock().await.unwrap();
     for denied in ["-getrange", "-scan -getrange -exists", "-exists", "-pttl"] {
         enter(
             &format!("ACL SETUSER app on >secret ~* +@all {denied}"),
@@ -324,7 +388,7 @@ async fn with_the_advised_limit_a_server_accepts_another_client() {
     operator.ask(&["CONFIG", "SET", "maxclients", "1"]).unwrap();
 
     let said = findings_of(&server.url()).await.remove(0).message;
-    let setting = word_after("SET", &said).unwrap();
+    let setting = word_after("raise", &said).unwrap();
     operator.ask(&["CONFIG", "SET", setting, "100"]).unwrap();
 
     assert_free(&long(&server.url())).await;
@@ -348,11 +412,10 @@ async fn with_the_advice_for_sentinels_a_holder_outlasts_a_crash() {
 
     let fix = fix_for(&url, "slow_failover").await;
     let (_on_client, fix) = fix.split_once("; or ").unwrap();
-    let section = linked_section(fix);
-    let (advice, _) = section.split_once("# Tune a cluster").unwrap();
+    let advice = report_of(&url).await;
     let servers = (0..3).map(|number| watched.server(number));
     let application = Bystander::during(watched.server(0), || {
-        follow(advice, servers.chain(watched.sentinels()));
+        follow(&advice, servers.chain(watched.sentinels()));
     });
     (1..3).for_each(|number| application.await_copy_on(watched.server(number)));
 
@@ -371,14 +434,9 @@ async fn with_the_advice_for_a_cluster_a_holder_outlasts_a_crash() {
     let shorter = examine(&cluster.url(), true).await.shorter_pause.unwrap();
     let fix = fix_for(&cluster.url(), "slow_failover").await;
     let (_on_client, fix) = fix.split_once("; or ").unwrap();
-    let findings = findings_of(&cluster.url()).await;
-    let fixes = findings.into_iter().filter_map(|it| it.fix);
-    let all: Vec<_> = fixes
-        .chain([shorter.clone(), linked_section(fix)])
-        .collect();
+    let advice = report_of(&cluster.url()).await;
     let owner = cluster.owner(cluster.slot_of("name"));
-    let application =
-        Bystander::during(cluster.server(owner), || follow(&all.join(" "), members()));
+    let application = Bystander::during(cluster.server(owner), || follow(&advice, members()));
     application.await_copy_on(cluster.server(owner + 3));
 
     let pause = examine(&cluster.url(), true).await.failover_pause.unwrap();
@@ -407,7 +465,7 @@ async fn with_failover_on_a_replica_that_lacks_a_lock_does_not_grant_it() {
         let locks = || patient_builder().urls([&url]).build().unwrap();
         end_first_pause(&locks(), &[&servers[0]]).await;
         servers[1].command(&["REPLICAOF", "NO", "ONE"]);
-        let _guard = locks().mutex("name").held().await;
+        let _guard = locks().mutex("name").lock().await.unwrap();
         address.lead_to(&servers[1]);
         let error = locks().mutex("name").try_lock().await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::NoQuorum);
@@ -437,9 +495,10 @@ async fn with_the_advised_replicas_locks_go_on_while_one_is_missing() {
     let locks = client_for([url]);
     locks
         .mutex("name")
-        .wait(DEADLINE)
-        .held()
+        .wait(SOON)
+        .lock()
         .await
+        .unwrap()
         .unlock()
         .await
         .unwrap();
@@ -458,7 +517,9 @@ async fn with_a_second_replica_the_new_primary_grants_locks() {
 
     assert_lacks(&servers[0].url(), "one_replica").await;
     let application = Bystander::during(&servers[0], || {
-        follow("CONFIG SET min-replicas-to-write 1", &servers);
+        for server in &servers {
+            enter("CONFIG SET min-replicas-to-write 1", server);
+        }
     });
     application.await_copy_on(&servers[1]);
     promote_second(&servers);
@@ -468,7 +529,7 @@ async fn with_a_second_replica_the_new_primary_grants_locks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_advised_url_grants_a_lock() {
-    let (servers, member, watched) = (with_replicas(1), cluster(), Sentinels::start());
+    let (servers, member, watched) = (with_replicas(1), cluster_of_one(), Sentinels::start());
     let (plain, sharded) = (servers[0].url(), Provider::ElastiCacheCluster.start());
     let (shard, sentinel) = (
         sharded.servers()[0].address(),
@@ -514,7 +575,13 @@ async fn each_advised_url_grants_a_lock() {
         let findings = findings_of(&url).await;
         let said = format!("{} {:?}", findings[0].message, findings[0].fix);
         assert_contains(&said, &[advice]);
-        long(&corrected).held().await.unlock().await.unwrap();
+        long(&corrected)
+            .lock()
+            .await
+            .unwrap()
+            .unlock()
+            .await
+            .unwrap();
     }
 }
 
@@ -526,8 +593,8 @@ async fn assert_stops_within(
     application: &Bystander,
 ) {
     application.await_copy_on(&servers[1]);
-    let mutex = client_for([url.to_owned()]).mutex("name").wait(DEADLINE);
-    mutex.held().await.unlock().await.unwrap();
+    let mutex = client_for([url.to_owned()]).mutex("name").wait(SOON);
+    mutex.lock().await.unwrap().unlock().await.unwrap();
 
     // A frozen replica keeps its connection, as one behind a partition does.
     servers[1..].iter().for_each(RedisServer::pause);
@@ -549,7 +616,7 @@ async fn assert_outlasts(url: &str, fix: &str, primaries: &[&RedisServer], crash
     let builder = patient_builder().expiry(expiry).max_expiry(expiry);
     let locks = builder.urls([url]).build().unwrap();
     end_first_pause(&locks, primaries).await;
-    let guard = locks.mutex("name").held().await;
+    let guard = locks.mutex("name").lock().await.unwrap();
     for primary in primaries {
         primary.command(&["WAIT", "1", "100"]);
     }
@@ -595,12 +662,12 @@ fn with_replicas(count: usize) -> Vec<RedisServer> {
 fn promote_second(servers: &[RedisServer]) {
     servers[1].command(&["REPLICAOF", "NO", "ONE"]);
     servers[2].command(&["REPLICAOF", "127.0.0.1", &servers[1].port().to_string()]);
-    wait_until("the new primary writes", DEADLINE, || {
+    wait_until("the new primary writes", SOON, || {
         servers[1].accepts(&["SET", "probe", ""])
     });
 }
 
-fn long(url: &str) -> redsync::Mutex {
+fn long(url: &str) -> Mutex {
     client_for([url.to_owned()]).mutex("name").expiry(secs(10))
 }
 
@@ -637,4 +704,47 @@ async fn fix_for(url: &str, kind: &str) -> String {
 async fn assert_lacks(url: &str, kind: &str) {
     let findings = findings_of(url).await;
     assert!(findings.iter().all(|it| it.kind != kind), "{findings:?}");
+}
+
+/// Returns all fixes in `doctor`'s order, and its line on the pause.
+async fn report_of(url: &str) -> String {
+    let examined = examine(url, true).await;
+    let fixes = examined.findings.into_iter().filter_map(|it| it.fix);
+    let lines: Vec<_> = fixes.chain(examined.shorter_pause).collect();
+    lines.join("\n")
+}
+
+fn cluster_of_one() -> RedisServer {
+    let server = RedisServer::builder()
+        .config("cluster-enabled", "yes")
+        .start();
+    let slots: Vec<String> = (0..16_384).map(|slot| slot.to_string()).collect();
+    enter(&format!("CLUSTER ADDSLOTS {}", slots.join(" ")), &server);
+    wait_until("the cluster has all its slots", SOON, || {
+        server.accepts(&["GET", "name"])
+    });
+    server
+}
+
+/// Returns a builder whose requests may take long, so that a busy machine fails no test.
+fn patient_builder() -> Builder {
+    let options = LockOptions::new().timeout_factor(0.25);
+    Redsync::builder().lock_options(options).query_timeout(SOON)
+}
+
+fn client_for(urls: [String; 1]) -> Redsync {
+    let builder = patient_builder().restart_guard(false);
+    builder.urls(urls).build().unwrap()
+}
+
+async fn assert_free(mutex: &Mutex) {
+    assert!(mutex.try_lock().await.unwrap().is_some(), "it is taken");
+}
+
+#[track_caller]
+fn assert_contains(text: &(impl Display + ?Sized), parts: &[&str]) {
+    let text = text.to_string();
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is missing in: {text}");
+    }
 }

@@ -4,7 +4,7 @@ use std::thread;
 
 use redsync_testkit::{RedisServer, ms, wait_until};
 
-use crate::support::DEADLINE;
+use crate::support::SOON;
 
 /// The keys that the application has stored. In a cluster, they share the slot of the lock `name`.
 pub(super) struct Bystander(Vec<String>);
@@ -34,7 +34,7 @@ impl Bystander {
 
     /// Waits until a replica has all keys, because a failover loses the others with any settings.
     pub(super) fn await_copy_on(&self, replica: &RedisServer) {
-        wait_until("the replica has the keys", DEADLINE, || {
+        wait_until("the replica has the keys", SOON, || {
             self.is_stored_on(replica)
         });
     }
@@ -42,7 +42,7 @@ impl Bystander {
     /// Asserts that `primary` has every key, and accepts writes.
     #[track_caller]
     pub(super) fn assert_unharmed(&self, primary: &RedisServer) {
-        wait_until("the application can write", DEADLINE, || {
+        wait_until("the application can write", SOON, || {
             primary.accepts(&WRITE)
         });
         assert!(self.is_stored_on(primary), "keys are missing");
@@ -51,7 +51,7 @@ impl Bystander {
     /// Asserts that `primary` has every key, but refuses writes with the error `code`.
     #[track_caller]
     pub(super) fn assert_stopped(&self, primary: &RedisServer, code: &str) {
-        wait_until("writes are refused", DEADLINE, || {
+        wait_until("writes are refused", SOON, || {
             let reply = primary.try_command(&WRITE).unwrap();
             reply.error().is_some_and(|error| error.starts_with(code))
         });

@@ -1,0 +1,96 @@
+//! `redsync explain`.
+
+use std::fs;
+use std::path::Path;
+
+use redsync_proto::words::Topic;
+
+use crate::support::Machine;
+
+#[test]
+fn each_topic_is_plain_text_that_needs_no_nodes_and_no_other_page() {
+    let machine = Machine::with_urls("no such URL");
+    let listed = machine.redsync(["explain"]);
+    for topic in Topic::ALL.map(Topic::name) {
+        listed.stdout_has(&format!("redsync explain {topic} "));
+
+        let outcome = machine.redsync(["explain", topic]);
+
+        outcome.exits(0);
+        outcome.stdout_has(" SET ");
+        for markup in ["](", "**", "```", ".md", "\n#", "\n|"] {
+            outcome.stdout_lacks(markup);
+        }
+        let is_narrow = |line: &str| line.len() < 80;
+        assert!(outcome.stdout.lines().all(is_narrow), "{}", outcome.stdout);
+    }
+}
+
+#[test]
+fn only_one_topic_names_config_rewrite() {
+    let names_it = |topic: &Topic| {
+        let outcome = Machine::new().redsync(["explain", topic.name()]);
+        outcome.stdout.contains("CONFIG REWRITE")
+    };
+
+    let naming: Vec<_> = Topic::ALL.into_iter().filter(names_it).collect();
+
+    assert_eq!(naming, [Topic::Settings]);
+}
+
+#[test]
+fn a_wrong_topic_is_refused_with_the_right_ones() {
+    let outcome = Machine::new().redsync(["explain", "aof"]);
+
+    outcome.exits(64);
+    outcome.stderr_has(&Topic::ALL.map(Topic::name).join(", "));
+}
+
+#[test]
+fn the_help_the_manual_and_the_completions_know_the_topics() {
+    let troubleshooting =
+        fs::read_to_string(Path::new(ROOT).join("docs/troubleshooting.md")).unwrap();
+    for topic in Topic::ALL.map(Topic::name) {
+        for words in [
+            "explain --help",
+            "man",
+            "completions bash",
+            "completions zsh",
+            "completions fish",
+        ] {
+            Machine::new().redsync(words.split(' ')).stdout_has(topic);
+        }
+        assert!(
+            troubleshooting.contains(&format!("| `{topic}` | [")),
+            "{topic}"
+        );
+    }
+}
+
+#[test]
+fn each_topic_that_a_message_or_a_page_names_exists() {
+    let mut paths = ["crates", "docs", "README.md"]
+        .map(|it| Path::new(ROOT).join(it))
+        .to_vec();
+    let mut named = 0;
+    while let Some(path) = paths.pop() {
+        if let Ok(entries) = fs::read_dir(&path) {
+            paths.extend(entries.map(|entry| entry.unwrap().path()));
+            continue;
+        }
+
+        let text = String::from_utf8_lossy(&fs::read(&path).unwrap()).into_owned();
+        for rest in text.split("redsync explain ").skip(1) {
+            let word = rest
+                .split(|c: char| !c.is_ascii_lowercase())
+                .next()
+                .unwrap();
+            let is_topic = Topic::ALL.iter().any(|it| it.name() == word);
+            assert!(is_topic || word.is_empty(), "{word} in {}", path.display());
+            named += usize::from(is_topic);
+        }
+    }
+    assert!(named > 0);
+}
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
