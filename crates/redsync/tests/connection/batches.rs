@@ -139,14 +139,11 @@ async fn a_server_that_forgets_its_scripts_learns_them_again() {
     assert!(calls < 50, "the last ones travelled alone: {calls} calls");
 }
 
-/// On a distant server, a third round trip would not fit into the timeout.
+/// On a distant server, a third round trip would not fit into the timeout. On a narrow link, neither
+/// would the script's source for each request.
 #[test]
-fn a_fenced_request_goes_on_with_the_source_only_if_its_batch_got_noscript() {
-    for (options, refusal, next_call) in [
-        ("", "-NOSCRIPT no such script", "EVAL"),
-        ("?failover=0s", "-NOSCRIPT no such script", "EVAL"),
-        ("", "-OOM command not allowed", "EVALSHA"),
-    ] {
+fn after_a_flush_a_fenced_lock_takes_two_requests_and_shares_the_source() {
+    for options in ["", "?failover=0s"] {
         let server = RedisServer::start();
         simulate(async |network| {
             let node = connect_to(&format!("{}{options}", server.url())).await;
@@ -162,19 +159,20 @@ fn a_fenced_request_goes_on_with_the_source_only_if_its_batch_got_noscript() {
                 acquire_all(round).await;
             }
 
+            server.command(&["SCRIPT", "FLUSH"]);
             let calls = Arc::new(Mutex::new(Vec::new()));
             let seen = Arc::clone(&calls);
             network.intercept(move |words| {
-                let is_batch = words.contains(&"f");
-                if words.contains(&"lock 127") && !is_batch {
+                if words.contains(&"lock 127") || words[0] == "SCRIPT" {
                     seen.lock().unwrap().push(words[0].to_owned());
                 }
-                is_batch.then_some(refusal)
+                None
             });
             let answers = acquire_all(3).await;
 
             assert_matches!(answers[31], Acquired::Granted(Some(_)));
-            assert_eq!(*calls.lock().unwrap(), [next_call], "{options} {refusal}");
+            let expected = ["EVALSHA", "SCRIPT", "EVALSHA"];
+            assert_eq!(*calls.lock().unwrap(), expected, "{options}");
         });
     }
 }

@@ -116,10 +116,8 @@ impl ReconnectingConnection {
         Executing::Boxed(Box::pin(async move {
             let (value, shown) = self.await_both(&connection, replies).await;
             let mut value = value?;
-            // SAFETY RULE (protocol §10): a replica may have refused the batch, so that is no sight of the
-            // primary.
-            let is_refused = matches!(value, Value::Nil | Value::Text(_));
-            if let Some(epoch) = connection.epoch.as_ref().filter(|_| !is_refused) {
+            // SAFETY RULE (protocol §10): nil may be a replica's refusal, so it is no sight of the primary.
+            if let Some(epoch) = connection.epoch.as_ref().filter(|_| value != Value::Nil) {
                 value = self
                     .check_epoch(&connection, epoch, Role::Owner, (value, shown), sent)
                     .await?;

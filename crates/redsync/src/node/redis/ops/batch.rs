@@ -28,8 +28,7 @@ use crate::runtime::cold;
 
 /// Adds a request for the lock `name` to a batch, which costs the server less than one script per
 /// request. `add` appends its keys and arguments in the format of `batch.lua`. If this returns
-/// `None`, or the reply is nil or [`SCRIPTS_LOST`](crate::node::redis::wire::SCRIPTS_LOST), the caller
-/// must send the request individually.
+/// `None`, or the reply is nil, the caller must send the request individually.
 pub(crate) fn add_to_batch<'a>(
     route: &'a Route,
     name: &LockName,

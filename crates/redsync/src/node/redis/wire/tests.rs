@@ -221,11 +221,7 @@ async fn each_write_ends_with_one_check_whose_outcome_only_its_own_requests_get(
 async fn a_server_that_has_lost_the_script_gets_its_source() {
     let (wire, mut server) = Server::start(4096);
     for (sent, reply, expected) in [
-        (
-            "EVALSHA batch",
-            "-NOSCRIPT it is gone\r\n",
-            Value::Text(SCRIPTS_LOST.into()),
-        ),
+        ("EVALSHA batch", "-NOSCRIPT it is gone\r\n", Value::Nil),
         ("EVAL batch", "*1\r\n:1\r\n", Value::Int(1)),
     ] {
         let _alone: Vec<_> = (0..FEW_CALLERS)

@@ -24,10 +24,6 @@ pub(crate) enum Value {
 /// to a proxy that would close the connection at it.
 pub(crate) const KEYLESS: &str = "KEYLESS";
 
-/// The text that each request of a batch gets instead of nil, if the server has answered the batch with
-/// NOSCRIPT.
-pub(crate) const SCRIPTS_LOST: &[u8] = b"NOSCRIPT";
-
 /// An error reply: a code in one word, and details for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ErrorReply(String);
