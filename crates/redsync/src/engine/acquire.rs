@@ -42,6 +42,10 @@ impl TokenState {
         at_most: Duration,
         patience: Option<Patience>,
     ) -> Result<(), Error> {
+        if let Some(token) = &self.repeated_token {
+            token.wait_for_clear_majority(self).await;
+        }
+
         let engine = &self.engine;
         let config = &self.config;
         let timeout = config.timing.timeout.min(at_most);
@@ -87,7 +91,7 @@ impl TokenState {
 
     /// Asks one node for the lease.
     #[inline]
-    fn ask(
+    pub(super) fn ask(
         self: &Arc<Self>,
         node: Arc<dyn Node>,
     ) -> impl Future<Output = Result<Vote, NodeFault>> + use<> {

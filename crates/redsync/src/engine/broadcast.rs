@@ -190,10 +190,6 @@ impl<T> Answers<T> {
             (Ok(_), Request::Open(_)) => {
                 engine.record_reply(*index, self.started, took, self.timeout);
             }
-            (Err(NodeError::Failed { source, .. }), _) if source.is_withdrawn() => {
-                *request = Request::Returned(reply);
-                return;
-            }
             // A fault, or no reply within the timeout.
             _ => engine.record_failure(*index),
         }
@@ -307,25 +303,17 @@ impl<T> Answers<T> {
 
 /// # Changes before the first poll
 impl<T> Answers<T> {
-    /// Replaces each request by what `wrap` makes of it and of its node's index.
-    pub(super) fn wrap_each(
+    /// Replaces each request by what `change` makes of it and of its node's index. With `None`, that node
+    /// is not asked.
+    pub(super) fn change_each(
         &mut self,
-        mut wrap: impl FnMut(usize, Answer<'static, T>) -> Answer<'static, T>,
+        mut change: impl FnMut(usize, Answer<'static, T>) -> Option<Answer<'static, T>>,
     ) {
-        let wrap = |(index, request)| match request {
-            Request::Open(reply) => (index, Request::Open(wrap(index, reply))),
-            Request::Overdue(_) | Request::Returned(_) => (index, request),
+        let change = |(index, request)| match request {
+            Request::Open(reply) => Some((index, Request::Open(change(index, reply)?))),
+            Request::Overdue(_) | Request::Returned(_) => Some((index, request)),
         };
-        self.requests = self.requests.drain(..).map(wrap).collect();
-    }
-
-    /// Drops all requests, so that no node is asked.
-    pub(super) fn clear(&mut self) {
-        self.requests.clear();
-    }
-
-    pub(super) fn add_to_timeout(&mut self, time: Duration) {
-        self.timeout += time;
+        self.requests = self.requests.drain(..).filter_map(change).collect();
     }
 }
 

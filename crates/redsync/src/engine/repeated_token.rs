@@ -5,19 +5,19 @@
 //! which keeps these rules:
 //!
 //! 1. One attempt is the token's *user*: the latest, unless an earlier one still holds the lock.
-//! 2. Until the user is released, the other attempts send no releases. The user inherits those that are due.
-//! 3. An attempt asks a node only when the releases that are in flight to that node have ended. It stops
-//!    those that take longer than half a timeout, because their runtime may be idle.
+//! 2. Until the user is released, the other attempts send no releases. The user's release includes them.
+//! 3. If a release was in flight to a node, its grant counts only if the lease has outlasted it.
+//!    A release that takes longer than half a timeout is stopped, because its runtime may be idle.
 //!
-//! The rest of the engine only passes its requests through [`order_acquire`](RepeatedToken::order_acquire)
-//! and [`order_release`](RepeatedToken::order_release).
+//! The rest of the engine only passes its requests through this type.
 
 use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
+use std::mem::take;
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::task::Poll;
-use std::time::Duration;
 
 use tokio::sync::Notify;
 
@@ -25,8 +25,9 @@ use crate::engine::acquire::Vote;
 use crate::engine::broadcast::Answers;
 use crate::engine::lock_order::{MANY_TOKENS, Ordered};
 use crate::engine::state::TokenState;
-use crate::node::{Answer, Claim, NodeFault, Released};
+use crate::node::{Acquired, Answer, Claim, NodeFault, Released};
 use crate::protocol::{Instant, LockName, Token};
+use crate::runtime::cold::Cold;
 
 /// The [`RepeatedToken`]s of one client. Each lasts as long as one of its attempts does.
 #[derive(Debug, Default)]
@@ -44,7 +45,7 @@ impl RepeatedTokens {
         let state = State {
             user: Weak::<TokenState>::new(),
             is_in_use: false,
-            releases: vec![BTreeMap::new(); nodes].into(),
+            nodes: vec![Releases::default(); nodes].into(),
             last_number: 0,
         };
         let token = Arc::new(RepeatedToken {
@@ -62,7 +63,7 @@ impl RepeatedTokens {
 #[derive(Debug)]
 pub(super) struct RepeatedToken {
     state: Ordered<State, MANY_TOKENS>,
-    /// Wakes the waiting requests when a release begins or ends.
+    /// Wakes the waiting attempts when a release begins or ends.
     changed: Notify,
     key: (LockName, Token),
     all: Arc<RepeatedTokens>,
@@ -75,14 +76,34 @@ struct State {
     user: Weak<dyn Any + Send + Sync>,
     /// True until the user is released. It stays true if the user leaves its leases to expire.
     is_in_use: bool,
-    /// For each node, the releases in flight: the number of each, and when it was sent.
-    releases: Box<[BTreeMap<u64, Instant>]>,
+    nodes: Box<[Releases]>,
     last_number: u64,
+}
+
+/// The releases to one node.
+#[derive(Clone, Debug, Default)]
+struct Releases {
+    /// The number of each, and when it was sent.
+    in_flight: BTreeMap<u64, Instant>,
+    /// True if one was dropped, because the token was in use.
+    is_due: bool,
 }
 
 /// # Acquiring
 impl RepeatedToken {
-    /// Makes `attempt` the user, and lets each of its `requests` wait for the releases to its node.
+    /// Waits until a majority of working nodes has no release in flight. So the timeout of `attempt` is
+    /// not spent on that wait, and a frozen minority does not delay it.
+    pub(super) fn wait_for_clear_majority<'a>(&'a self, attempt: &'a TokenState) -> Cold<'a, ()> {
+        let engine = &attempt.engine;
+        Box::pin(
+            self.wait_for_releases(attempt, engine.all_nodes(), |state| {
+                let clear = engine.all_nodes().filter(|index| state.is_clear(*index));
+                clear.filter(|index| !engine.is_failing(*index)).count() >= engine.quorum.majority()
+            }),
+        )
+    }
+
+    /// Makes `attempt` the user, and lets those of its `requests` that follow a release be confirmed.
     pub(super) fn order_acquire(
         self: &Arc<Self>,
         attempt: &Arc<TokenState>,
@@ -94,50 +115,81 @@ impl RepeatedToken {
         if !previous.as_ref().is_some_and(|it| it.is_valid()) {
             state.set_user(attempt);
         }
-        let nodes = attempt.engine.all_nodes();
-        let waits_until = nodes.filter_map(|it| state.end_of_wait(attempt, it)).max();
-        drop(state);
 
-        // Without this, a slow server could fail each attempt after the release of the one before.
-        let wait = waits_until.map(|end| end.saturating_since(attempt.engine.clock.now()));
-        requests.add_to_timeout(wait.unwrap_or(Duration::ZERO));
-
-        let inherited = previous.map_or_else(Vec::new, |it| it.lock().leases.holders());
-        requests.wrap_each(|index, request| {
+        requests.change_each(|index, request| {
+            if state.is_clear(index) {
+                return Some(request);
+            }
             let (token, attempt) = (Arc::clone(self), Arc::clone(attempt));
-            let may_have_lease = inherited.contains(&index);
-            Box::pin(async move {
-                token.wait_for_releases(&attempt, index).await?;
-                match request.await {
-                    // The node then gets this attempt's release.
-                    Err(fault) if may_have_lease => Err(fault.perhaps_applied()),
-                    vote => vote,
-                }
-            })
+            Some(Box::pin(token.confirmed(attempt, index, request)))
         });
+        // Before `previous`, whose destructor may lock it.
+        drop(state);
     }
 
-    /// Waits until no release is in flight to node `index`. Fails if `attempt` is released meanwhile,
-    /// because its request would then follow its own release.
-    async fn wait_for_releases(&self, attempt: &TokenState, index: usize) -> Result<(), NodeFault> {
+    /// Sends `request` at once, because the runtime may be idle by the time that the releases to node
+    /// `index` have ended. If the node grants it, checks after those that the lease is still there.
+    async fn confirmed(
+        self: Arc<Self>,
+        attempt: Arc<TokenState>,
+        index: usize,
+        request: Answer<'static, Vote>,
+    ) -> Result<Vote, NodeFault> {
+        let vote = request.await?;
+        if matches!(vote.reply, Acquired::Taken(_)) {
+            return Ok(vote);
+        }
+
+        let is_released = |_: &State| attempt.is_released();
+        self.wait_for_releases(&attempt, index..index + 1, is_released)
+            .await;
+        let (node, claim) = (&attempt.engine.nodes[index], &attempt.config.claim);
+        let has_lease = async || {
+            let holder = node
+                .inspect(&claim.name)
+                .await
+                .ok()
+                .and_then(|it| it.holder);
+            holder.is_some_and(|it| it.token() == claim.token.as_str())
+        };
+        // Once the attempt is released, its vote no longer matters, and it must get no new lease.
+        if attempt.is_released() || has_lease().await || attempt.is_released() {
+            return Ok(vote);
+        }
+
+        let again = attempt.ask(Arc::clone(node));
+        again.await.map_err(NodeFault::perhaps_applied)
+    }
+
+    /// Waits until no release is in flight to these `nodes`, or until the state `is_enough`. Stops the
+    /// releases instead, half a timeout after the last one so far was sent.
+    async fn wait_for_releases(
+        &self,
+        attempt: &TokenState,
+        nodes: Range<usize>,
+        is_enough: impl Fn(&State) -> bool,
+    ) {
         let engine = &attempt.engine;
+        let Some(sent) = self.state.lock().last_sent(nodes.clone()) else {
+            return;
+        };
+        let end = sent + attempt.config.timing.timeout / 2;
+
         loop {
             // Created before the checks, so that it misses no change.
             let changed = self.changed.notified();
-            let end = {
+            {
                 let mut state = self.state.lock();
-                if attempt.is_released() {
-                    return Err(NodeFault::withdrawn("the lock was released meanwhile"));
+                if is_enough(&state) || state.last_sent(nodes.clone()).is_none() {
+                    return;
                 }
-                match state.end_of_wait(attempt, index) {
-                    Some(end) if engine.clock.now() < end => end,
-                    Some(_) | None => {
-                        // This stops the releases that are left.
-                        state.releases[index].clear();
-                        return Ok(());
+                if end <= engine.clock.now() {
+                    for releases in &mut state.nodes[nodes] {
+                        releases.in_flight.clear();
                     }
+                    return;
                 }
-            };
+            }
             engine.timeout_at(Some(end), changed).await;
         }
     }
@@ -145,40 +197,77 @@ impl RepeatedToken {
 
 /// # Releasing
 impl RepeatedToken {
-    /// Registers the `requests` that release `attempt`. Drops them if another attempt uses the token.
+    /// Registers the `requests` that release `attempt`, and drops those that it must not send.
     pub(super) fn order_release(
         self: &Arc<Self>,
-        attempt: &TokenState,
+        attempt: &Arc<TokenState>,
         requests: &mut Answers<Released>,
     ) {
         let now = attempt.engine.clock.now();
         let mut state = self.state.lock();
-        // SAFETY RULE (protocol §3): the leases are the user's now.
-        if !state.may_release(attempt) {
-            drop(state);
-            attempt.lock().expected_until = None;
-            return requests.clear();
+        let is_user = state.is_user(attempt);
+        if is_user {
+            state.is_in_use = false;
         }
 
-        state.is_in_use = false;
-        state.last_number += 1;
-        let number = state.last_number;
-        requests.wrap_each(|index, request| {
-            state.releases[index].insert(number, now);
-            let release = ReleaseInFlight {
-                token: Arc::clone(self),
-                index,
-                number,
-            };
-            Box::pin(release.unless_stopped(request))
+        requests.change_each(|index, request| {
+            // SAFETY RULE (protocol §3): the lease is the user's now.
+            if state.is_in_use {
+                state.nodes[index].is_due = true;
+                return None;
+            }
+            // It could overtake the user's release, which would then report a loss.
+            if !is_user && !state.is_clear(index) {
+                return None;
+            }
+            Some(self.register(&mut state, index, now, request))
         });
+
+        let mut inherited = Vec::new();
+        if is_user {
+            let nodes = attempt.engine.all_nodes();
+            inherited.extend(nodes.filter(|index| take(&mut state.nodes[*index].is_due)));
+        } else {
+            // Its guard has been replaced, so a missing lease is no loss.
+            attempt.lock().expected_until = None;
+        }
+        let mut further = attempt.send_release(inherited.iter().copied());
+        further.change_each(|index, request| Some(self.register(&mut state, index, now, request)));
         drop(state);
+
         self.changed.notify_waiters();
+        if !inherited.is_empty() {
+            attempt.engine.tasks.run_cold(further.finish());
+        }
     }
 
-    /// Returns false if another attempt uses the token.
-    pub(super) fn may_release(&self, attempt: &TokenState) -> bool {
-        self.state.lock().may_release(attempt)
+    /// Returns `request`, which counts as in flight to node `index` until it ends or is dropped.
+    fn register(
+        self: &Arc<Self>,
+        state: &mut State,
+        index: usize,
+        now: Instant,
+        request: Answer<'static, Released>,
+    ) -> Answer<'static, Released> {
+        state.last_number += 1;
+        let (releases, number) = (&mut state.nodes[index], state.last_number);
+        releases.in_flight.insert(number, now);
+        releases.is_due = false;
+
+        let release = ReleaseInFlight {
+            token: Arc::clone(self),
+            index,
+            number,
+        };
+        Box::pin(release.unless_stopped(request))
+    }
+
+    /// Returns false if another attempt uses the token, or probably will. Nothing shows when a recall
+    /// arrives, so no later attempt can wait for it.
+    pub(super) fn may_recall(&self, attempt: &TokenState) -> bool {
+        let state = self.state.lock();
+        let is_used_by_another = state.is_in_use && !state.is_user(attempt);
+        !is_used_by_another && !attempt.engine.custom_tokens.has_repeated()
     }
 }
 
@@ -202,14 +291,19 @@ impl State {
         self.is_in_use = true;
     }
 
-    fn may_release(&self, attempt: &TokenState) -> bool {
-        !self.is_in_use || std::ptr::addr_eq(self.user.as_ptr(), attempt)
+    fn is_user(&self, attempt: &TokenState) -> bool {
+        std::ptr::addr_eq(self.user.as_ptr(), attempt)
     }
 
-    /// Returns until when `attempt` waits for the releases to node `index`, if there are any.
-    fn end_of_wait(&self, attempt: &TokenState, index: usize) -> Option<Instant> {
-        let (_, sent) = self.releases[index].last_key_value()?;
-        Some(*sent + attempt.config.timing.timeout / 2)
+    /// Returns true if no release is in flight to node `index`.
+    fn is_clear(&self, index: usize) -> bool {
+        self.nodes[index].in_flight.is_empty()
+    }
+
+    /// Returns when the last release that is in flight to these `nodes` was sent.
+    fn last_sent(&self, nodes: Range<usize>) -> Option<Instant> {
+        let last = |it: &Releases| it.in_flight.values().next_back().copied();
+        self.nodes[nodes].iter().filter_map(last).max()
     }
 }
 
@@ -240,7 +334,7 @@ impl ReleaseInFlight {
         poll_fn(|context| {
             if self.is_stopped() {
                 let fault =
-                    NodeFault::withdrawn("the lock was asked for again with the same token");
+                    NodeFault::unreachable("the lock was asked for again with the same token");
                 return Poll::Ready(Err(fault.perhaps_applied()));
             }
             request.as_mut().poll(context)
@@ -249,13 +343,16 @@ impl ReleaseInFlight {
     }
 
     fn is_stopped(&self) -> bool {
-        !self.token.state.lock().releases[self.index].contains_key(&self.number)
+        let state = self.token.state.lock();
+        !state.nodes[self.index].in_flight.contains_key(&self.number)
     }
 }
 
 impl Drop for ReleaseInFlight {
     fn drop(&mut self) {
-        self.token.state.lock().releases[self.index].remove(&self.number);
+        let mut state = self.token.state.lock();
+        state.nodes[self.index].in_flight.remove(&self.number);
+        drop(state);
         self.token.changed.notify_waiters();
     }
 }

@@ -95,7 +95,7 @@ pub fn set_timeout_factor(factor: f64) -> MutexOption {
 ///
 /// One [`Redsync`](super::Redsync) may use a value again for a later try or lock, such as the id of a
 /// request. That try first waits for the earlier releases, for half a [timeout](set_timeout_factor) at
-/// most. As in Go, a release that the network delivers later can end the new lock.
+/// most. As in Go, a release that arrives later can end the new lock.
 ///
 /// **Two mutexes must never use one value for a lock at the same time.** Servers cannot distinguish
 /// them, and grant the lock to both.

@@ -136,8 +136,6 @@ pub struct NodeFault {
     has_acl_command: bool,
     /// True if a program's own client has stopped waiting for the reply.
     is_timeout: bool,
-    /// True if the client has taken the request back, so that the fault says nothing about the node.
-    is_withdrawn: bool,
     /// Set if the client has ended the request, because it was overdue.
     pub(super) overdue: Option<Cutoff>,
     #[cfg(feature = "redis")]
@@ -181,14 +179,6 @@ impl NodeFault {
         Self::refused_with(&code.into(), &Message::new(message))
     }
 
-    /// The client has taken the request back before it was sent.
-    pub(crate) fn withdrawn(message: &str) -> Self {
-        Self {
-            is_withdrawn: true,
-            ..Self::unreachable(message)
-        }
-    }
-
     /// As [`unreachable`](Self::unreachable), for a message that may have a fix.
     #[cfg(feature = "redis")]
     pub(crate) fn unreachable_with(message: &Message) -> Self {
@@ -225,7 +215,6 @@ impl NodeFault {
             remedy: None,
             has_acl_command: false,
             is_timeout: false,
-            is_withdrawn: false,
             overdue: None,
             #[cfg(feature = "redis")]
             is_reply_too_large: false,
@@ -279,10 +268,6 @@ impl NodeFault {
     /// True if the connection has broken, as opposed to being slow or silent.
     pub(crate) fn is_broken_connection(&self) -> bool {
         self.kind == FaultKind::Disconnected && !self.is_timeout && self.overdue.is_none()
-    }
-
-    pub(crate) const fn is_withdrawn(&self) -> bool {
-        self.is_withdrawn
     }
 
     /// True if the message contains an `ACL SETUSER` command that grants the missing permission.

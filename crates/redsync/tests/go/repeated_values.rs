@@ -17,7 +17,7 @@ use crate::support::ported::{outcome, scripted_client};
 use crate::support::scripted::{Kind, Scripted};
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_waits_for_the_last_release_on_a_slow_node() {
+async fn a_slow_node_gets_the_key_again_after_the_last_release() {
     let (nodes, redsync) = scripted_client(3);
     delay_releases(&nodes[2], ms(100));
     let mut mutex = mutex(&redsync, VALUE);
@@ -28,6 +28,90 @@ async fn a_lock_waits_for_the_last_release_on_a_slow_node() {
 
     sleep(secs(1)).await;
     assert_eq!(keys(&nodes).await, 3);
+}
+
+/// The program may leave its runtime idle while it works.
+#[tokio::test(start_paused = true)]
+async fn every_node_is_asked_before_lock_returns() {
+    let (nodes, redsync) = scripted_client(3);
+    nodes[2].answers_after(&[Kind::Release], || sleep(ms(100)));
+    let mut mutex = mutex(&redsync, VALUE);
+    mutex.lock().await.unwrap();
+    mutex.unlock().await.unwrap();
+
+    mutex.lock().await.unwrap();
+
+    assert_eq!(keys(&nodes).await, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_grant_does_not_count_while_a_release_is_on_its_way_to_that_node() {
+    let (nodes, redsync) = scripted_client(3);
+    delay_releases(&nodes[2], ms(100));
+    let mut mutex = mutex(&redsync, VALUE);
+    mutex.lock().await.unwrap();
+    mutex.unlock().await.unwrap();
+    nodes[1].refuses_connection(Kind::ALL);
+
+    mutex.lock().await.unwrap();
+
+    for _ in 0..20 {
+        assert_eq!(keys(&nodes).await, 2);
+        sleep(ms(10)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_node_gets_no_release_once_its_last_lease_has_expired() {
+    let (nodes, redsync) = scripted_client(3);
+    let mut mutex = mutex(&redsync, VALUE);
+    mutex.lock().await.unwrap();
+    nodes[2].refuses_connection(Kind::ALL);
+    let mut run_for = async |seconds| {
+        for _ in 0..seconds * 10 {
+            mutex.unlock().await.unwrap();
+            mutex.lock().await.unwrap();
+            sleep(ms(100)).await;
+        }
+        nodes[2].count(Kind::Release)
+    };
+
+    assert_eq!(run_for(9).await, run_for(9).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_also_releases_what_its_cancelled_second_lock_has_got() {
+    let (nodes, redsync) = scripted_client(3);
+    let mut mutex = mutex(&redsync, VALUE);
+    nodes[2].refuses_connection(Kind::ALL);
+    mutex.lock().await.unwrap();
+    nodes[2].answers(Kind::ALL);
+    for node in &nodes {
+        node.answers_after(&[Kind::Acquire], || sleep(ms(50)));
+    }
+    timeout(ms(10), mutex.lock()).await.unwrap_err();
+    sleep(secs(1)).await;
+    assert_eq!(keys(&nodes).await, 3);
+
+    mutex.unlock().await.unwrap();
+
+    sleep(ms(1)).await;
+    assert_eq!(keys(&nodes).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_release_of_a_replaced_guard_does_not_overtake_the_unlock() {
+    let (nodes, redsync) = scripted_client(1);
+    let is_first = AtomicBool::new(true);
+    nodes[0].applies_after(&[Kind::Release], move || {
+        let is_first = is_first.swap(false, Ordering::Relaxed);
+        sleep(if is_first { ms(100) } else { ms(1) })
+    });
+    let mut mutex = mutex(&redsync, VALUE);
+    mutex.lock().await.unwrap();
+    mutex.lock().await.unwrap();
+
+    assert_eq!(outcome(mutex.unlock().await), "ok");
 }
 
 #[tokio::test(start_paused = true)]
@@ -45,7 +129,7 @@ async fn a_loop_that_outruns_a_node_leaves_no_key_there() {
     sleep(secs(1)).await;
     assert_eq!(keys(&nodes).await, 0);
     sleep(secs(60)).await;
-    assert_eq!(nodes[2].count(Kind::Acquire), 1);
+    assert_eq!(nodes[2].count(Kind::Acquire), 20);
     assert!(nodes[2].count(Kind::Release) <= 2 * 20);
 }
 
@@ -111,6 +195,7 @@ async fn the_next_lock_inherits_a_release_on_a_node_that_it_cannot_reach() {
 
     mutex.unlock().await.unwrap();
 
+    sleep(ms(1)).await;
     assert_eq!(keys(&nodes).await, 0);
 }
 

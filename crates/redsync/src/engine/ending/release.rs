@@ -89,7 +89,7 @@ impl TokenState {
     /// no lease, and report a loss.
     pub(super) fn recall(&self) {
         if let Some(token) = &self.repeated_token
-            && !token.may_release(self)
+            && !token.may_recall(self)
         {
             return;
         }
@@ -151,7 +151,7 @@ impl TokenState {
         })
     }
 
-    pub(super) fn send_release(
+    pub(in crate::engine) fn send_release(
         self: &Arc<Self>,
         nodes: impl IntoIterator<Item = usize>,
     ) -> Answers<Released> {
