@@ -36,7 +36,7 @@ fn pieces(text: &str) -> Vec<&str> {
         if at < unbroken_until {
             continue;
         }
-        if c == ' ' {
+        if c == ' ' && !belong_together(&text[start..at], &text[at + 1..]) {
             pieces.push(&text[start..at]);
             start = at + 1;
         } else if let Some(length) = unbreakable_length(&text[at..]) {
@@ -45,6 +45,16 @@ fn pieces(text: &str) -> Vec<&str> {
     }
     pieces.push(&text[start..]);
     pieces
+}
+
+/// Returns true if `before` ends with a number and `after` begins with its unit, or if they are a setting
+/// and its number.
+fn belong_together(before: &str, after: &str) -> bool {
+    let is_digit = |c: char| c.is_ascii_digit();
+    let next_word = after.split(|c: char| !c.is_alphanumeric()).next();
+    let is_unit = matches!(next_word, Some("ms" | "s" | "min" | "h"));
+    let is_setting = before.contains('-') && before.ends_with(char::is_alphabetic);
+    (before.ends_with(is_digit) && is_unit) || (is_setting && after.starts_with(is_digit))
 }
 
 /// Returns the length of the start of `text` that must stay on one line, if it has such a start.
@@ -107,6 +117,8 @@ mod tests {
             r#""a \" b""#,
             "turn the restart guard on;",
             "new to redsync,",
+            "22 s;",
+            "--expiry 15s",
             "ACL SETUSER app +get ~a:*",
             "chmod 0640 '/my nodes'",
         ] {

@@ -280,7 +280,7 @@ fn check_expiry(
     if !changes.is_empty() {
         let tuned_expiry = detector.least_expiry(tuned_down_after, tuned_cut_off);
         let (changes, options) = (
-            changes.join("; also "),
+            changes.join(", and also "),
             options(tuned_expiry, tuned_cut_off),
         );
         fix = topic.after(&format!("{fix}; or {changes}; then use {options}"));
