@@ -145,8 +145,8 @@ pub(crate) async fn doctor(
     }
 
     if advises_guard && settings.restart_guard.is_none() && !report.json {
-        let message = "to turn the restart guard on, pass --restart-guard on to each call, or add \
-                       REDSYNC_RESTART_GUARD=on to the nodes file";
+        let message = "to turn the restart guard on, pass --restart-guard on to each call, or set \
+                       REDSYNC_RESTART_GUARD=on where the nodes are set";
         report.note("restart_guard", message);
     }
     Ok(exit)

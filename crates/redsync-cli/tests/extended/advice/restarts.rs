@@ -64,6 +64,21 @@ fn a_changed_user_outlasts_a_restart() {
     }
 }
 
+#[test]
+fn a_users_line_gives_another_server_the_same_user() {
+    let first = RedisServer::builder().user("shop", "secret", "~* +set (~log:* +get)");
+    let (first, second) = (first.start(), RedisServer::start());
+    let line_on = |server: &RedisServer| {
+        let listed = server.command(&["ACL", "LIST"]);
+        let mut lines = listed.array().iter().map(|line| line.text().to_owned());
+        lines.find(|line| line.starts_with("user shop ")).unwrap()
+    };
+
+    enter(&line_on(&first).replacen("user", "ACL SETUSER", 1), &second);
+
+    assert_eq!(line_on(&second), line_on(&first));
+}
+
 /// The testkit logs in as a user of its own, which the password does not concern.
 #[test]
 fn a_password_outlasts_a_restart_if_it_stands_where_the_topic_says() {
