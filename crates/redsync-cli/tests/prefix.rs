@@ -114,6 +114,10 @@ fn a_variable_that_no_shell_has_read_is_used_with_one_warning() {
     for (prefix, is_suspect) in [
         ("${STAGE}:", true),
         ("prod: # shop", true),
+        // As systemd reads `"prod:" # live`.
+        ("prod:# live", true),
+        ("prod:; live", true),
+        ("my shop:", false),
         ("a: REDSYNC_MAX_EXPIRY=9s", true),
         ("{locks}:", false),
         ("shop#1:", false),

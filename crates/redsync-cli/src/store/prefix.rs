@@ -54,12 +54,13 @@ pub(crate) fn warn_of_mistake(given: &Global, report: &Report) {
 /// expanded or removed. A crontab, a systemd unit and `docker --env-file` pass such text on.
 pub(crate) fn mistake(given: &Global) -> Option<Finding> {
     let prefix = from_user_variable().filter(|_| given.prefix.is_none())?;
-    let later_words = || prefix.split_whitespace().skip(1);
+    let mut later_words = prefix.split_whitespace().skip(1);
     let text = if prefix.contains(['$', '`']) {
         "a variable that was not expanded"
-    } else if later_words().any(|word| word.starts_with(['#', ';'])) {
+    } else if prefix.contains(char::is_whitespace) && prefix.contains(['#', ';']) {
+        // After a closing quote, systemd drops the blank before a comment.
         "a comment"
-    } else if later_words().any(|word| word.starts_with("REDSYNC_")) {
+    } else if later_words.any(|word| word.starts_with("REDSYNC_")) {
         "a second setting"
     } else {
         return None;
