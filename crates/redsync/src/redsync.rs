@@ -447,6 +447,8 @@ impl Builder {
             orphaned_releases: Arc::default(),
             custom_tokens: Default::default(),
             repeated_tokens: Arc::default(),
+            #[cfg(feature = "schedule")]
+            warned_schedules: Default::default(),
             candidates: Default::default(),
             renewer,
             shutdown: Default::default(),

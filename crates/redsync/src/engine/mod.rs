@@ -102,6 +102,9 @@ pub(crate) struct Engine {
     pub(crate) defaults: Defaults,
     pub(crate) custom_tokens: RepeatDetector,
     pub(crate) repeated_tokens: Arc<RepeatedTokens>,
+    /// The texts of the schedules that have had their warning.
+    #[cfg(feature = "schedule")]
+    pub(crate) warned_schedules: crate::sync::Mutex<std::collections::HashSet<Arc<str>>>,
     pub(crate) candidates: Candidates,
     /// True once the first call has described the metrics again. The program may have installed its
     /// recorder after it built the client.

@@ -3,8 +3,12 @@
 //!
 //! Each field becomes a bit set. The search goes day by day, and knows nothing about time zones.
 
+mod dialects;
+
 use jiff::civil::{Date, DateTime};
 
+use self::dialects::advice_for_systemd;
+pub(super) use self::dialects::warning_of_quartz;
 use crate::protocol::words::Message;
 
 /// A parsed cron expression. Each field is a bit set of the values that match.
@@ -57,16 +61,15 @@ impl Cron {
             }
             [_, _, _, _, _, _, year] if names_year(year) || year.starts_with(['*', '?']) => {
                 let cause = format!("the year is {year:?}, but a schedule applies to every year");
-                return Err(Message::new(cause).with_fix("leave out the year, or write * for it"));
+                let fix = "leave out the year, or write * for it, and write weekdays as names";
+                return Err(Message::new(cause).with_fix(fix));
             }
             _ => {
                 let cause = match words.len() {
                     1 => "it has 1 field".to_owned(),
                     count => format!("it has {count} fields"),
                 };
-                let fix =
-                    "write minute, hour, day of month, month and day of week, such as '30 2 * * *'";
-                return Err(Message::new(cause).with_fix(format!("{fix}{}", hint(words))));
+                return Err(Message::new(cause).with_fix(advice_for_fields(words)));
             }
         };
 
@@ -219,14 +222,22 @@ fn split_week(text: &str) -> Result<Option<(&str, i8)>, String> {
     Ok(Some((weekday, week)))
 }
 
-/// Returns the end of the message about a wrong number of fields, for the likely mistakes.
-fn hint(words: &[&str]) -> String {
+/// Returns the fix for a wrong number of fields, for the likely mistakes.
+fn advice_for_fields(words: &[&str]) -> String {
+    let fields = "write minute, hour, day of month, month and day of week, such as '30 2 * * *'";
+    let for_systemd = advice_for_systemd(words);
+    let advice = for_systemd.as_deref().unwrap_or(fields);
     match words {
-        [word] if nickname(&format!("@{word}")).is_ok() => format!(", or write @{word}"),
+        [word] if word.eq_ignore_ascii_case("weekly") => {
+            format!("{advice}; for Sunday, as in cron, write @weekly")
+        }
+        [word] if nickname(&format!("@{word}")).is_ok() => format!("{advice}, or write @{word}"),
         // Without quotes, only the first word arrives: a time zone, a field, or a file that `*`
         // matched.
-        [] | [_] => " (in a shell, with the quotes), or a name such as @daily".to_owned(),
-        _ => String::new(),
+        [] | [_] if for_systemd.is_none() => {
+            format!("{advice} (in a shell, with the quotes), or a name such as @daily")
+        }
+        _ => advice.to_owned(),
     }
 }
 

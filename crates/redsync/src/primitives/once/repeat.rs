@@ -51,6 +51,16 @@ impl Redsync {
         mutex.options.wait.is_client_default = true;
 
         let schedule = Schedule::parse(schedule.as_ref()).map(Arc::new);
+        if let Ok(schedule) = &schedule
+            && let Some(warning) = &schedule.warning
+            && self
+                .engine
+                .warned_schedules
+                .lock()
+                .insert(schedule.text.clone())
+        {
+            events::schedule_is_ambiguous(&schedule.text, warning);
+        }
         let schedule_text = schedule
             .as_ref()
             .map(|schedule| schedule.text.clone())
@@ -87,6 +97,13 @@ pub fn next_times(
     };
 
     Ok(times.take(count).map(with_local_time).collect())
+}
+
+/// Returns a warning if `schedule` is valid, but its author may have meant other times. The `redsync`
+/// command uses this.
+#[doc(hidden)]
+pub fn schedule_warning(schedule: &str) -> Option<String> {
+    Schedule::parse(schedule).ok()?.warning
 }
 
 /// # Running the job at each scheduled time

@@ -11,7 +11,7 @@ use std::{env, fs};
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 
-use super::cron::{Cron, LONGEST_GAP_DAYS};
+use super::cron::{Cron, LONGEST_GAP_DAYS, warning_of_quartz};
 use super::notes::fnv_1a;
 use crate::protocol::words::Message;
 use crate::protocol::{InvalidOption, ScheduledTime};
@@ -25,6 +25,8 @@ pub(super) struct Schedule {
     hash: u32,
     /// The normalized text, for display.
     pub(super) text: Arc<str>,
+    /// Present if its author may have meant other times.
+    pub(super) warning: Option<String>,
 }
 
 impl Schedule {
@@ -60,6 +62,7 @@ impl Schedule {
             zone: find_time_zone(zone).map_err(invalid)?,
             hash,
             text: text.into(),
+            warning: warning_of_quartz(fields),
         })
     }
 
