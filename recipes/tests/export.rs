@@ -34,13 +34,23 @@ fn a_slow_client_keeps_the_lock_until_it_has_its_whole_export() {
 
 #[test]
 fn a_client_that_stops_reading_loses_the_lock_and_gets_no_complete_response() {
-    let mut service = Service::start(&[("EXPIRY_SECONDS", "4"), ("MAX_HOLD_SECONDS", "4")]);
-    let mut stalled = service.request(LARGE.0);
-    assert_eq!(stalled.status(), "200");
+    for (settings, reason) in [
+        (
+            &[("EXPIRY_SECONDS", "4"), ("MAX_HOLD_SECONDS", "4")][..],
+            "was lost",
+        ),
+        (&[("MAX_STALL_SECONDS", "1")], "timed out"),
+    ] {
+        let mut service = Service::start(settings);
+        let mut stalled = service.request(LARGE.0);
+        assert_eq!(stalled.status(), "200");
 
-    service.await_end_of_export();
+        service.await_end_of_export();
 
-    assert_eq!(stalled.rows(), None);
+        let logged = service.instance.await_line("the export failed: ");
+        assert!(logged.contains(reason), "{logged}");
+        assert_eq!(stalled.rows(), None);
+    }
 }
 
 #[test]
@@ -107,7 +117,7 @@ fn an_error_before_the_first_row_has_its_own_status() {
 
 struct Service {
     address: String,
-    _instance: Instance,
+    instance: Instance,
     session: PsqlSession,
     redis: RedisServer,
     _postgres: PostgresServer,
@@ -133,11 +143,12 @@ impl Service {
                 .env("DATABASE_URL", database)
                 .env("LISTEN", "127.0.0.1:0")
                 .envs([("EXPIRY_SECONDS", "600"), ("WAIT_SECONDS", "600")])
+                .env("MAX_STALL_SECONDS", "600")
                 .envs(settings.iter().copied()),
         );
         Self {
             address: instance.await_line("listens on "),
-            _instance: instance,
+            instance,
             session,
             redis,
             _postgres: postgres,

@@ -31,7 +31,9 @@ impl Instance {
         let printed = Arc::clone(&lines);
         thread::spawn(move || output.for_each(|line| printed.lock().unwrap().push(line)));
         // This way, only a test that fails shows them.
-        thread::spawn(move || errors.for_each(|line| eprintln!("{line}")));
+        let logged = Arc::clone(&lines);
+        let errors = errors.inspect(|line| eprintln!("{line}"));
+        thread::spawn(move || errors.for_each(|line| logged.lock().unwrap().push(line)));
         Self { child, lines }
     }
 

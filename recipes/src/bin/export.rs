@@ -40,6 +40,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         pool,
         wait: seconds("WAIT_SECONDS", 2)?,
         max_hold: seconds("MAX_HOLD_SECONDS", 600)?,
+        max_stall: seconds("MAX_STALL_SECONDS", 30)?,
     };
 
     let routes = Router::new()
@@ -55,8 +56,9 @@ struct Service {
     locks: Redsync,
     pool: Pool,
     wait: Duration,
-    /// Ends the export of a client that has stopped reading.
     max_hold: Duration,
+    /// Ends the export of a client that has stopped reading, which frees its connection.
+    max_stall: Duration,
 }
 
 async fn export(
@@ -67,12 +69,14 @@ async fn export(
     let mutex = mutex.wait(service.wait).max_hold(service.max_hold);
     let (sender, mut chunks) = mpsc::channel(1);
     let task = tokio::spawn(async move {
-        let work = async { send_invoices(&service.pool, customer, &sender).await };
-        tokio::select! {
-            sent = mutex.run(work) => sent?,
+        let work = async { send_invoices(&service, customer, &sender).await };
+        let sent = tokio::select! {
+            sent = async { mutex.run(work).await? } => sent,
             // The client has hung up. An export only reads, so it can be cancelled at any point.
             () = sender.closed() => Ok(()),
-        }
+        };
+        // Here, because nothing polls the body of a client that has stopped reading.
+        sent.inspect_err(|Failure(error)| eprintln!("the export failed: {error}"))
     });
     let outcome = async { task.await? };
 
@@ -83,7 +87,7 @@ async fn export(
     let rest = stream::poll_fn(move |context| chunks.poll_recv(context));
     // A later error breaks the response off, so that the client cannot take it for a complete export.
     let end = stream::once(async {
-        let outcome = outcome.await.map_err(|failure| failure.log());
+        let outcome = outcome.await.map_err(|Failure(error)| error);
         outcome.map(|()| String::new())
     });
     let body = stream::iter([first]).chain(rest).map(Ok).chain(end);
@@ -91,12 +95,12 @@ async fn export(
 }
 
 async fn send_invoices(
-    pool: &Pool,
+    service: &Service,
     customer: i64,
     chunks: &mpsc::Sender<String>,
 ) -> Result<(), Failure> {
     // Taken under the lock. If waiters had connections, they could leave none for the holder.
-    let mut connection = pool.get().await?;
+    let mut connection = service.pool.get().await?;
     let transaction = connection.transaction().await?;
     let query = "SELECT id, text FROM invoices WHERE customer = $1 ORDER BY id";
     // A portal reads one batch at a time, so a cancelled export leaves at most one batch running.
@@ -111,19 +115,12 @@ async fn send_invoices(
         if chunk.is_empty() {
             return Ok(transaction.commit().await?);
         }
-        chunks.send(chunk).await?;
+        chunks.send_timeout(chunk, service.max_stall).await?;
     }
 }
 
 /// Any error of an export.
 struct Failure(Box<dyn Error + Send + Sync>);
-
-impl Failure {
-    fn log(self) -> Box<dyn Error + Send + Sync> {
-        eprintln!("the export failed: {}", self.0);
-        self.0
-    }
-}
 
 impl<E: Error + Send + Sync + 'static> From<E> for Failure {
     fn from(error: E) -> Self {
@@ -133,7 +130,7 @@ impl<E: Error + Send + Sync + 'static> From<E> for Failure {
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        let error = self.log();
+        let Self(error) = self;
         let status = match error.downcast_ref().map(redsync::Error::kind) {
             Some(ErrorKind::Taken) => StatusCode::CONFLICT,
             Some(ErrorKind::NoQuorum) => StatusCode::SERVICE_UNAVAILABLE,
