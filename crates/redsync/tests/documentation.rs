@@ -106,7 +106,12 @@ fn every_crontab_and_unit_names_its_nodes_file() {
         let text = read(&page);
         let blocks = text.split("```").skip(1).step_by(2);
         for block in blocks.filter(|it| it.starts_with("crontab") || it.contains("\nExecStart=")) {
-            assert!(block.contains("REDSYNC_NODES_FILE=/"), "{page:?}: {block}");
+            // BusyBox's cron ignores a variable on a line of its own.
+            let setting = match block.starts_with("crontab") {
+                true => "REDSYNC_NODES_FILE=/etc/redsync/nodes /usr/local/bin/redsync ",
+                false => "REDSYNC_NODES_FILE=/",
+            };
+            assert!(block.contains(setting), "{page:?}: {block}");
             checked += 1;
         }
     }

@@ -19,7 +19,8 @@ pub(super) const NODE_VARIABLES: Table = &[
         "The node URLs, separated by commas, semicolons or whitespace. A cloud connection string \
          also works: HOST:6380,password=PASSWORD,ssl=True. If set, it must name at least one \
          node. --node overrides it. cron does not pass your variables to its jobs, so use \
-         /etc/redsync/nodes there, and set REDSYNC_NODES_FILE to that path in the crontab.",
+         /etc/redsync/nodes there, and write REDSYNC_NODES_FILE=/etc/redsync/nodes before redsync in the \
+         crontab line.",
     ),
     (
         "REDSYNC_NODES_FILE",

@@ -335,7 +335,6 @@ fn of_page(path: &str) -> Vec<Example> {
 fn of_crontab() -> Example {
     let readme = read("README.md");
     let mut lines = readme.split_once("```crontab\n").unwrap().1.lines();
-    assert_eq!(lines.next(), Some("REDSYNC_NODES_FILE=/etc/redsync/nodes"));
     let (_, nodes) = readme.split_once("# /etc/redsync/nodes\n").unwrap();
     let (nodes, _) = nodes.split_once("\n```").unwrap();
     // Tests must not write to /etc. A rename keeps a running example from reading half a file.
@@ -351,7 +350,7 @@ fn of_crontab() -> Example {
             .splitn(6, ' ')
             .last()
             .unwrap()
-            .replace("/usr/local/bin/", ""),
+            .replace("REDSYNC_NODES_FILE=/etc/redsync/nodes /usr/local/bin/", ""),
     }
 }
 

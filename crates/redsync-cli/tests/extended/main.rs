@@ -30,6 +30,7 @@ mod queue;
 mod real_time;
 mod refusals;
 mod risks;
+mod schedulers;
 mod secrets;
 mod services;
 mod setuid;
