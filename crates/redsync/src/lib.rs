@@ -87,13 +87,11 @@
 //!
 //! # The manual
 //!
-//! Two pages of the manual are part of this documentation:
+//! The manual has no website yet. Paths such as `docs/troubleshooting.md` name its Markdown files in
+//! redsync's source repository, and `docs/README.md` lists them. Begin with these:
 //!
-//! * [`manual::how_it_works`] explains expiry, majorities, restarts, failovers and fencing tokens.
-//! * [`manual::safety`] states the guarantees, and every way to two holders.
-//!
-//! The rest has no website yet. Paths such as `docs/troubleshooting.md` name its Markdown files in
-//! redsync's source repository, and `docs/README.md` lists them.
+//! * `docs/how-it-works.md` explains expiry, majorities, restarts, failovers and fencing tokens.
+//! * `docs/safety.md` states the guarantees, and every way to two holders.
 //!
 //! # Modules
 //!

@@ -1,9 +1,10 @@
-//! Two pages of the manual. Their pictures, and their links to other pages, work only in redsync's
+//! Where to find two pages of the manual. It consists of the Markdown files below `docs/` in redsync's
 //! source repository.
 
-// The files are symbolic links, which Cargo resolves when it packs the crate.
-#[doc = include_str!("../manual/how-it-works.md")]
+/// `docs/how-it-works.md` explains expiry, majorities, restarts, failovers and fencing tokens, with pictures.
 pub mod how_it_works {}
 
-#[doc = include_str!("../manual/safety.md")]
+/// `docs/safety.md` lists every way in which a lock can get two holders, each with its remedy.
+///
+/// In short, see the [guarantees](crate#guarantees) and their [limits](crate#limits).
 pub mod safety {}
