@@ -2,8 +2,8 @@
 //! the lock or gives the token up.
 //!
 //! The client passes each reply to its [`Leases`], and then calls [`Course::step`] for its next
-//! action. The library and the model checker run the same loop. [`Setbacks`] computes the backoff
-//! between the attempts of one waiter.
+//! action. The model checker runs that loop. The library knows its phase, so it calls the two parts of
+//! `step` that make a [`Decision`]. [`Setbacks`] computes the backoff between the attempts of one waiter.
 
 use core::time::Duration;
 
@@ -53,6 +53,27 @@ pub enum Step {
     GiveUp(Setback),
 }
 
+/// The [`Step`]s that can follow a majority's agreement, or end a wait in the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// See [`Step::Raise`].
+    Raise(Fence),
+    /// See [`Step::Hold`].
+    Hold(Option<Fence>),
+    /// See [`Step::GiveUp`].
+    GiveUp(Setback),
+}
+
+impl From<Decision> for Step {
+    fn from(decision: Decision) -> Self {
+        match decision {
+            Decision::Raise(number) => Self::Raise(number),
+            Decision::Hold(fence) => Self::Hold(fence),
+            Decision::GiveUp(setback) => Self::GiveUp(setback),
+        }
+    }
+}
+
 /// A failure reason: why an attempt failed, so that the client gives its token up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setback {
@@ -87,26 +108,41 @@ impl Course {
     /// [`Verdict::OutOfReach`].
     pub fn step(&mut self, leases: &mut Leases, verdict: Verdict, now: Instant) -> Step {
         let step = match (self.phase, verdict) {
-            (Phase::Waiting, _) => match leases.next_move(now) {
-                NextMove::Wait => Step::Wait,
-                NextMove::Hold => self.agree(leases, now),
-                NextMove::StartOver => Step::GiveUp(Setback::Expired),
-                NextMove::ReplaceToken => Step::GiveUp(Setback::LostYield),
-            },
+            (Phase::Waiting, _) => self
+                .decide_in_queue(leases, now)
+                .map_or(Step::Wait, Step::from),
             (Phase::Held | Phase::Ended, _) | (_, Verdict::Open) => Step::Wait,
             (Phase::Asking, Verdict::OutOfReach) if self.waits => Step::Enter,
             (_, Verdict::OutOfReach) => Step::GiveUp(Setback::Refused),
-            // SAFETY RULE (protocol §9): a fence is valid only if the nodes agree on it while the
-            // client holds the lock.
-            (_, Verdict::Reached) if leases.standing(now) == Standing::Held => {
-                self.agree(leases, now)
-            }
-            (Phase::Asking, Verdict::Reached) => Step::GiveUp(Setback::Expired),
-            (Phase::Agreeing, Verdict::Reached) => Step::GiveUp(Setback::Diverged),
+            (_, Verdict::Reached) => self.decide(leases, now).into(),
         };
 
         self.take(step);
         step
+    }
+
+    /// Returns the next action after a majority has agreed to the last request. The client must
+    /// [`take`](Self::take) it.
+    pub fn decide(&self, leases: &mut Leases, now: Instant) -> Decision {
+        // SAFETY RULE (protocol §9): a fence is valid only if the nodes agree on it while the
+        // client holds the lock.
+        if leases.standing(now) == Standing::Held {
+            self.agree(leases, now)
+        } else if self.phase == Phase::Agreeing {
+            Decision::GiveUp(Setback::Diverged)
+        } else {
+            Decision::GiveUp(Setback::Expired)
+        }
+    }
+
+    /// Like [`decide`](Self::decide), for a client in the queue. Returns `None` while it must wait.
+    pub fn decide_in_queue(&self, leases: &mut Leases, now: Instant) -> Option<Decision> {
+        match leases.next_move(now) {
+            NextMove::Wait => None,
+            NextMove::Hold => Some(self.agree(leases, now)),
+            NextMove::StartOver => Some(Decision::GiveUp(Setback::Expired)),
+            NextMove::ReplaceToken => Some(Decision::GiveUp(Setback::LostYield)),
+        }
     }
 
     /// Records that the client takes `step`. It may give the token up at any time.
@@ -138,18 +174,18 @@ impl Course {
     }
 
     /// Returns the next action of a client that holds the lock, and may still need a fence.
-    fn agree(&self, leases: &Leases, now: Instant) -> Step {
+    fn agree(&self, leases: &Leases, now: Instant) -> Decision {
         if !self.is_fenced {
-            return Step::Hold(None);
+            return Decision::Hold(None);
         }
 
         match Fenced::by(self.quorum, &leases.fences(now), self.silent) {
-            Fenced::Agreed(fence) => Step::Hold(Some(fence)),
+            Fenced::Agreed(fence) => Decision::Hold(Some(fence)),
             Fenced::Diverged(number) if self.rounds <= 2 * self.quorum.nodes() => {
-                Step::Raise(number)
+                Decision::Raise(number)
             }
-            Fenced::Diverged(_) => Step::GiveUp(Setback::Diverged),
-            Fenced::Uncounted => Step::GiveUp(Setback::Uncounted),
+            Fenced::Diverged(_) => Decision::GiveUp(Setback::Diverged),
+            Fenced::Uncounted => Decision::GiveUp(Setback::Uncounted),
         }
     }
 }

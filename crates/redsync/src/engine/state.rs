@@ -26,9 +26,9 @@ use crate::engine::settings::{AttemptConfig, Settings};
 use crate::error::{Error, NodeError};
 use crate::events;
 use crate::node::{Holder, Uptime};
-use crate::protocol::course::{Course, Step};
+use crate::protocol::course::{Course, Decision};
 use crate::protocol::leases::{Leases, RequestNumber, Standing};
-use crate::protocol::{Expiry, Fence, Instant, LockName, Ticket, Verdict, Withheld};
+use crate::protocol::{Expiry, Fence, Instant, LockName, Ticket, Withheld};
 
 /// One token's leases on all nodes.
 pub(crate) struct TokenState {
@@ -133,16 +133,30 @@ impl TokenState {
         self.lock().leases.presume(pending, self.config.term(), now);
     }
 
-    #[inline]
-    pub(crate) fn step(&self, course: &mut Course, verdict: Verdict) -> Step {
+    /// Returns what the `course` does after a majority has agreed to the last request.
+    pub(crate) fn decide(&self, course: &mut Course) -> Decision {
         let now = self.engine.clock.now();
         let inner = &mut *self.lock();
-        let step = course.step(&mut inner.leases, verdict, now);
+        let decision = course.decide(&mut inner.leases, now);
+        self.take(decision, course, inner)
+    }
+
+    /// Returns what ends the wait of the `course` in the queue, if anything does.
+    pub(crate) fn decide_in_queue(&self, course: &mut Course) -> Option<Decision> {
+        let now = self.engine.clock.now();
+        let inner = &mut *self.lock();
+        let decision = course.decide_in_queue(&mut inner.leases, now)?;
+        Some(self.take(decision, course, inner))
+    }
+
+    fn take(&self, decision: Decision, course: &mut Course, inner: &mut Inner) -> Decision {
+        course.take(decision.into());
         // The holder of a semaphore's door is still asking for its permit.
-        if matches!(step, Step::Hold(_)) && self.config.settings.role.slots_behind().is_none() {
+        let is_door = self.config.settings.role.slots_behind().is_some();
+        if matches!(decision, Decision::Hold(_)) && !is_door {
             inner.candidate = None;
         }
-        step
+        decision
     }
 
     /// Returns the error for leases that ended before the caller got them.
