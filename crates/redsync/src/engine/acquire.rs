@@ -188,6 +188,21 @@ impl TokenState {
         let node = self.engine.node_name(index);
         Err(NodeError::timeout(index, node, self.config.trusted()))
     }
+
+    /// Waits for the outstanding replies to a request for leases. If the token is released by then,
+    /// releases the leases that were granted late.
+    pub(super) async fn handle_late_grants<T>(
+        self: Arc<Self>,
+        mut votes: QuorumCall<T, impl OnReply<T>>,
+    ) {
+        let mut is_late = false;
+        while let Some(index) = votes.next().await {
+            is_late |= self.is_granted_on(index);
+        }
+        if is_late && self.is_released() {
+            self.retry_release().await;
+        }
+    }
 }
 
 /// A node's reply to a request for a lease, with the facts that decide whether it counts.

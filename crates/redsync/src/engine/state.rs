@@ -127,7 +127,7 @@ impl TokenState {
 
     /// Records that another process acquired the token, so any node may have the lease.
     /// `pending_expiry` is what [`pending_expiry`](Self::pending_expiry) returned in that process.
-    pub(super) fn mark_adopted(&self, pending_expiry: Option<Expiry>) {
+    pub(crate) fn mark_adopted(&self, pending_expiry: Option<Expiry>) {
         let pending = pending_expiry.map(Expiry::as_duration);
         let now = self.engine.clock.now();
         self.lock().leases.presume(pending, self.config.term(), now);

@@ -20,6 +20,7 @@ use crate::engine::broadcast::{NodeResult, OnReply, QuorumCall, Replies};
 use crate::engine::lock_order::Ordered;
 use crate::engine::state::TokenState;
 use crate::error::{Error, Lost, Operation};
+use crate::node::Claim;
 use crate::protocol::{self, LockName};
 use crate::runtime::closed::start_after_this_runtime;
 use crate::runtime::exit::at_exit;
@@ -74,8 +75,9 @@ impl ReleaseTask {
     async fn send(mut self) {
         let work = std::mem::replace(&mut self.work, WorkState::Ended);
         if let Some(release) = &mut self.release {
+            // After a recall, the release of an acquired lock would find no lease, and report a loss.
             if work == WorkState::NotBegun {
-                release.state.recall();
+                release.recall();
             }
             release.send(None).await;
             // The follow-up may be orphaned too: an ending runtime may close the connection on one
@@ -204,6 +206,23 @@ impl BackgroundRelease {
         match &self.hold {
             None => self.state.retry_release().await,
             Some(hold) => hold.follow_up().await,
+        }
+    }
+
+    /// Asks each node to take back an unanswered request of a failed attempt, which a hung server would
+    /// grant when it resumes.
+    fn recall(&self) {
+        let state = &self.state;
+        if let Some(token) = &state.repeated_token
+            && !token.may_recall(state)
+        {
+            return;
+        }
+
+        let Claim { name, token, .. } = &state.config.claim;
+        let age = state.engine.clock.now().saturating_since(state.drawn);
+        for node in &*state.engine.nodes {
+            node.recall(name, token, state.config.options().succession, age);
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::{self, LossReason, RequestKind};
 use crate::node::{Answer, Claim, Node, NodeFault, Released};
-use crate::protocol::{Expiry, Instant};
+use crate::protocol::Instant;
 use crate::runtime::cold::Cold;
 
 impl TokenState {
@@ -53,16 +53,6 @@ impl TokenState {
         result
     }
 
-    /// Releases a token that another process has acquired; see [`mark_adopted`](Self::mark_adopted).
-    pub(crate) async fn release_adopted(
-        self: &Arc<Self>,
-        pending_expiry: Option<Expiry>,
-    ) -> Result<(), Error> {
-        self.engine.connect(Some(&self.config.claim.name)).await;
-        self.mark_adopted(pending_expiry);
-        self.release().await
-    }
-
     /// Undoes a failed attempt, whose leases would block other clients. Waits until the `deadline` for the
     /// nodes that have certainly granted or queued the token. The other nodes get their release in
     /// the background.
@@ -82,23 +72,6 @@ impl TokenState {
             drop(votes);
         }
         self.abandon();
-    }
-
-    /// Asks each node to take back an unanswered request of a failed attempt, which a hung server would
-    /// grant when it resumes. Never call this for a lock that was acquired: its release would then find
-    /// no lease, and report a loss.
-    pub(super) fn recall(&self) {
-        if let Some(token) = &self.repeated_token
-            && !token.may_recall(self)
-        {
-            return;
-        }
-
-        let Claim { name, token, .. } = &self.config.claim;
-        let age = self.engine.clock.now().saturating_since(self.drawn);
-        for node in &*self.engine.nodes {
-            node.recall(name, token, self.config.options().succession, age);
-        }
     }
 
     /// Records the outcome of a guard's release as an event. If the guard was still valid but the
@@ -247,21 +220,6 @@ impl TokenState {
                 pause = pause.max(self.engine.late_round_trip().unwrap_or_default() * 2);
             }
         })
-    }
-
-    /// Waits for the outstanding replies to a request for leases. If the token is released by then,
-    /// releases the leases that were granted late.
-    pub(crate) async fn handle_late_grants<T>(
-        self: Arc<Self>,
-        mut votes: QuorumCall<T, impl OnReply<T>>,
-    ) {
-        let mut is_late = false;
-        while let Some(index) = votes.next().await {
-            is_late |= self.is_granted_on(index);
-        }
-        if is_late && self.is_released() {
-            self.retry_release().await;
-        }
     }
 }
 
