@@ -10,7 +10,6 @@ use std::time::Duration;
 
 pub(crate) use self::debug::debug_error;
 use crate::events::LossReason;
-use crate::node::overdue::Report;
 use crate::node::{Applied, FaultKind, Holder, InvalidUrl, NodeFault, Remedy};
 use crate::protocol::{InvalidOption, LockName, Quorum};
 
@@ -459,13 +458,13 @@ impl NodeError {
         }
     }
 
-    /// Adds to a timeout what the node has reported of the request.
-    pub(crate) const fn explained_by(mut self, report: Report) -> Self {
+    /// Notes in a timeout whether the node was waiting for its replicas.
+    pub(crate) const fn awaiting_replicas(mut self, is_awaiting: bool) -> Self {
         if let Self::Timeout {
             awaits_replicas, ..
         } = &mut self
         {
-            *awaits_replicas = report.awaits_replicas;
+            *awaits_replicas = is_awaiting;
         }
         self
     }

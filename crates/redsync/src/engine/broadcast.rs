@@ -9,7 +9,7 @@
 mod quorum_call;
 
 use std::future::poll_fn;
-use std::mem::replace;
+use std::mem::take;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -179,18 +179,14 @@ impl<T> Answers<T> {
 
     /// Stores the result of `requests[at]`. Also reports it to the metrics, and to the engine, which learns
     /// from it how fast the node is.
-    #[inline(always)]
     fn record(&mut self, at: usize, reply: NodeResult<T>) {
+        let took = self.took(self.requests[at].0);
         let (engine, (index, request)) = (&self.engine, &mut self.requests[at]);
-        let mut took = engine.clock.now().saturating_since(self.started);
-        if self.may_reuse_handshake {
-            took = took.max(engine.latencies[*index].round_trip());
-        }
         match (&reply, &request) {
             (Ok(_), Request::Open(_)) => {
                 engine.record_reply(*index, self.started, took, self.timeout);
             }
-            // A fault, or no reply within the timeout.
+            // A fault, or a reply after the timeout.
             _ => engine.record_failure(*index),
         }
 
@@ -204,37 +200,55 @@ impl<T> Answers<T> {
     /// Handles the deadline: each open request times out, or becomes overdue.
     #[cold]
     fn time_out(&mut self) {
-        for at in 0..self.requests.len() {
-            let (index, request) = &mut self.requests[at];
-            let error = NodeError::timeout(*index, self.engine.node_name(*index), self.timeout);
-            let Request::Open(reply) = replace(request, Request::Returned(Err(error.clone())))
-            else {
-                continue;
+        for (index, request) in take(&mut self.requests) {
+            let request = match request {
+                Request::Open(reply) => self.after_timeout(index, reply),
+                Request::Overdue(_) | Request::Returned(_) => request,
             };
+            self.requests.push((index, request));
+        }
+    }
 
-            let timed_out = TimedOut {
-                index: *index,
-                sent: self.started,
-                reply,
-            };
-            // When its request is dropped or polled here, the node may report why it has no reply.
-            let (rest, report) = Overdue::with_report(|| match &self.at_timeout {
-                AtTimeout::Drop => {
-                    drop(timed_out);
-                    None
-                }
-                AtTimeout::PassOn(take) => {
-                    take(timed_out);
-                    None
-                }
-                AtTimeout::WaitLonger(patience, wait_longer) => {
-                    wait_longer(&self.engine, timed_out, self.kind, *patience)
-                }
-            });
-            match rest {
-                Some(rest) => *request = Request::Overdue(rest),
-                None => self.record(at, Err(error.explained_by(report))),
+    /// Returns what becomes of the request to node `index`, whose `reply` has not come in time.
+    fn after_timeout(&self, index: usize, reply: Answer<'static, T>) -> Request<T> {
+        let timed_out = TimedOut {
+            index,
+            sent: self.started,
+            reply,
+        };
+        // When its request is dropped or polled here, the node may report why it has no reply.
+        let (rest, report) = Overdue::with_report(|| match &self.at_timeout {
+            AtTimeout::Drop => {
+                drop(timed_out);
+                None
             }
+            AtTimeout::PassOn(pass_on) => {
+                pass_on(timed_out);
+                None
+            }
+            AtTimeout::WaitLonger(patience, wait_longer) => {
+                wait_longer(&self.engine, timed_out, self.kind, *patience)
+            }
+        });
+        if let Some(rest) = rest {
+            return Request::Overdue(rest);
+        }
+
+        let error = NodeError::timeout(index, self.engine.node_name(index), self.timeout)
+            .awaiting_replicas(report.awaits_replicas);
+        let took = self.took(index);
+        self.engine.record_failure(index);
+        events::answered(&*self.engine.nodes[index], self.kind, took, Some(&error));
+        Request::Returned(Err(error))
+    }
+
+    /// Returns how long the request to node `index` has taken until now.
+    fn took(&self, index: usize) -> Duration {
+        let took = self.engine.clock.now().saturating_since(self.started);
+        if self.may_reuse_handshake {
+            took.max(self.engine.latencies[index].round_trip())
+        } else {
+            took
         }
     }
 

@@ -278,7 +278,8 @@ impl Request {
                         return self.poll(context);
                     }
                     let node = self.engine.node_name(self.index);
-                    Err(NodeError::timeout(self.index, node, self.timeout).explained_by(report))
+                    let error = NodeError::timeout(self.index, node, self.timeout);
+                    Err(error.awaiting_replicas(report.awaits_replicas))
                 }
             },
             Stage::Overdue(rest) => ready!(rest.as_mut().poll(context)),
