@@ -156,12 +156,16 @@ impl Redsync {
 
     /// Checks the nodes of a new client. Their handshakes answer the check, which saves a round trip.
     pub(crate) async fn connect_nodes(&self) -> Result<(), Error> {
-        self.identify_nodes(Some(clock::node::Instant::now())).await
+        self.identify_nodes(Some(clock::node::TimerInstant::now()))
+            .await
     }
 
     /// Checks the nodes. They may answer from what they have read `since` an instant.
     #[inline(never)]
-    fn identify_nodes(&self, since: Option<clock::node::Instant>) -> Cold<'_, Result<(), Error>> {
+    fn identify_nodes(
+        &self,
+        since: Option<clock::node::TimerInstant>,
+    ) -> Cold<'_, Result<(), Error>> {
         Box::pin(async move {
             let began = self.engine.enter_runtime()?;
             let engine = &self.engine;

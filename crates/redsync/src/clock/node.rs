@@ -25,12 +25,12 @@ impl NodeClock {
 
     /// Returns the time by the clock of tokio's timers, which may stop while the machine is suspended.
     #[inline]
-    pub(crate) fn instant() -> Instant {
+    pub(crate) fn instant() -> TimerInstant {
         #[cfg(feature = "_simulated-network")]
         if let Some(now) = super::simulated::read(|_| tokio::time::Instant::now()) {
-            return Instant(now.into_std());
+            return TimerInstant(now.into_std());
         }
-        Instant(std::time::Instant::now())
+        TimerInstant(std::time::Instant::now())
     }
 }
 
@@ -58,9 +58,9 @@ impl CoarseInstant {
 
 /// A reading of [`NodeClock::instant`]. Unlike std's type, it measures its age by that same clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Instant(std::time::Instant);
+pub(crate) struct TimerInstant(std::time::Instant);
 
-impl Instant {
+impl TimerInstant {
     #[inline]
     pub(crate) fn now() -> Self {
         NodeClock::instant()
@@ -75,7 +75,7 @@ impl Instant {
     }
 }
 
-impl Add<Duration> for Instant {
+impl Add<Duration> for TimerInstant {
     type Output = Self;
 
     fn add(self, duration: Duration) -> Self {
@@ -83,13 +83,13 @@ impl Add<Duration> for Instant {
     }
 }
 
-impl AddAssign<Duration> for Instant {
+impl AddAssign<Duration> for TimerInstant {
     fn add_assign(&mut self, duration: Duration) {
         self.0 += duration;
     }
 }
 
-impl Sub<Duration> for Instant {
+impl Sub<Duration> for TimerInstant {
     type Output = Self;
 
     fn sub(self, duration: Duration) -> Self {
@@ -98,7 +98,7 @@ impl Sub<Duration> for Instant {
 }
 
 /// Gives zero if `earlier` is later.
-impl Sub for Instant {
+impl Sub for TimerInstant {
     type Output = Duration;
 
     fn sub(self, earlier: Self) -> Duration {

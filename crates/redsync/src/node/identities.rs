@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::clock::node::Instant;
+use crate::clock::node::TimerInstant;
 use crate::events;
 use crate::node::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, FaultKind, Holder, IfFree, Listener,
@@ -20,7 +20,7 @@ use crate::protocol::{LockName, Token};
 use crate::sync::Mutex;
 
 tokio::task_local! {
-static READ_SINCE: Option<Instant>;
+static READ_SINCE: Option<TimerInstant>;
 }
 
 /// Requests the identity of `node`. If `since` is set, the node may return an identity that it has
@@ -28,7 +28,7 @@ static READ_SINCE: Option<Instant>;
 /// wrapper of a node.
 pub(crate) async fn identity(
     node: Arc<dyn Node>,
-    since: Option<Instant>,
+    since: Option<TimerInstant>,
 ) -> Result<String, NodeFault> {
     READ_SINCE
         .scope(since, async { node.identity().await })
@@ -38,7 +38,7 @@ pub(crate) async fn identity(
 /// Returns true if the present call of [`identity`] accepts a cached identity that was read at the
 /// given instant.
 #[cfg(feature = "redis")]
-pub(crate) fn accepts_reading(at: Instant) -> bool {
+pub(crate) fn accepts_reading(at: TimerInstant) -> bool {
     READ_SINCE.try_with(|since| since.is_some_and(|since| since <= at)) == Ok(true)
 }
 

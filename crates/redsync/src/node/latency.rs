@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
-use crate::clock::node::Instant;
+use crate::clock::node::TimerInstant;
 use crate::protocol::Quorum;
 use crate::sync::Mutex;
 
@@ -26,8 +26,8 @@ pub(crate) struct LatencyEstimate {
     recent_reply_micros: [AtomicU64; RECENT_REPLIES],
     reply_count: AtomicUsize,
     is_straggler: AtomicBool,
-    last_step: Mutex<Option<Instant>>,
-    last_connection: Mutex<Option<Instant>>,
+    last_step: Mutex<Option<TimerInstant>>,
+    last_connection: Mutex<Option<TimerInstant>>,
 }
 
 tokio::task_local! {
@@ -52,14 +52,14 @@ impl LatencyEstimate {
     /// Runs one step of connecting, and records it if it succeeds.
     #[cfg(feature = "redis")]
     pub(crate) async fn step<T, E>(step: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-        let began = Instant::now();
+        let began = TimerInstant::now();
         let answer = step.await?;
 
         if let Some(latency) = Self::current() {
             latency
                 .round_trip
                 .fetch_max(began.elapsed().as_micros() as u64, Relaxed);
-            *latency.last_step.lock() = Some(Instant::now());
+            *latency.last_step.lock() = Some(TimerInstant::now());
         }
 
         Ok(answer)
@@ -67,7 +67,7 @@ impl LatencyEstimate {
 
     #[cfg(feature = "redis")]
     pub(crate) fn record_connection(&self) {
-        *self.last_connection.lock() = Some(Instant::now());
+        *self.last_connection.lock() = Some(TimerInstant::now());
     }
 
     /// True if the node has opened a connection in the last `time`.

@@ -25,7 +25,7 @@ use super::predecessor::Predecessors;
 use super::reconnecting::SentinelWatch;
 use super::sentinel::Sentinels;
 use super::subscriptions::SubscriptionHistory;
-use crate::clock::node::Instant;
+use crate::clock::node::TimerInstant;
 use crate::node::fault::is_transient;
 use crate::node::latency::LatencyEstimate;
 use crate::node::redis::config::account::Account;
@@ -436,8 +436,8 @@ impl Dialler {
             return Err(fault);
         }
 
-        let mut server_info =
-            ServerInfo::read(&info, Instant::now()).map(|info| info.with_command_stats(&stats));
+        let mut server_info = ServerInfo::read(&info, TimerInstant::now())
+            .map(|info| info.with_command_stats(&stats));
         if let (Some(membership), Some(server_info)) = (&self.membership, &server_info) {
             membership.refuse_standalone(server_info, endpoint)?;
         }

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::addresses::Addresses;
 use super::handshake::{Established, Handshake, RawConnection};
-use crate::clock::node::Instant;
+use crate::clock::node::TimerInstant;
 use crate::node::NodeFault;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::auth::Login;
@@ -220,7 +220,7 @@ impl IdleConnections {
         Box::pin(async move {
             // Taken out, so that a cancelled query closes the connection: the server may never reply.
             let idle = self.idle.lock().pop();
-            let began = Instant::now();
+            let began = TimerInstant::now();
             let answered = match idle {
                 Some(mut open) => open
                     .request(command)

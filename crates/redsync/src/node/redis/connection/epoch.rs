@@ -23,7 +23,7 @@ use std::time::Duration;
 use super::membership::Membership;
 use super::predecessor::{Predecessor, Predecessors, parse_incarnation};
 use super::sentinel::{LEFT_WITHIN, Sentinels};
-use crate::clock::node::{Instant, NodeClock};
+use crate::clock::node::{NodeClock, TimerInstant};
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::dialect::client::{Command, Reply};
@@ -76,14 +76,14 @@ struct EpochStart {
     /// The primary that the text names.
     primary: Primary<Arc<str>>,
     /// The latest instant at which the epoch can have begun.
-    at: Instant,
+    at: TimerInstant,
     /// When the script last ran. This clock also counts while the machine sleeps.
     checked_at: protocol::Instant,
 }
 
 impl EpochStart {
     /// Reads `{the marker's text, its age in microseconds}`, which arrived at `now`.
-    fn parse(reply: &Value, now: Instant, sent: protocol::Instant) -> Option<Self> {
+    fn parse(reply: &Value, now: TimerInstant, sent: protocol::Instant) -> Option<Self> {
         let Value::Array(parts) = reply else {
             return None;
         };
@@ -433,7 +433,7 @@ impl PrimaryEpoch {
     /// The machine may have been suspended since the server replied, so the reply counts as being
     /// as old as the request.
     pub(crate) fn record_refresh(&self, reply: &Value, sent: protocol::Instant) {
-        let now = Instant::now();
+        let now = TimerInstant::now();
         let mut known = self.known.lock();
 
         *known = match (EpochStart::parse(reply, now, sent), known.take()) {

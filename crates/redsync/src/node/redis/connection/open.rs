@@ -13,7 +13,7 @@ use super::promotion::OldestMarker;
 use super::reconnecting::SentinelWatch;
 use super::replicas::Rounds;
 use super::silence::{MissedWaits, Silence};
-use crate::clock::node::{CoarseInstant, Instant};
+use crate::clock::node::{CoarseInstant, TimerInstant};
 use crate::node::fault::is_transient;
 use crate::node::redis::dialect::pushes::Channels;
 use crate::node::redis::dialect::scripts;
@@ -30,7 +30,7 @@ pub(crate) struct Connection {
     /// Half of the time of each call that had no time left for its second round trip.
     pub(super) missed_second_trips: MissedWaits,
     /// When the client last asked whether its server has been promoted.
-    pub(super) role_asked_at: Mutex<Option<Instant>>,
+    pub(super) role_asked_at: Mutex<Option<TimerInstant>>,
     pub(crate) capabilities: Capabilities,
     pub(crate) channels: Arc<Channels>,
     /// For each [`Preloaded`] script, whether it has been sent.
@@ -44,7 +44,7 @@ pub(crate) struct Connection {
     pub(super) oldest_marker: OldestMarker,
     /// Used only on a connection for `WAIT`.
     pub(super) rounds: Rounds,
-    pub(crate) since: Instant,
+    pub(crate) since: TimerInstant,
     /// Where the connection's driver runs.
     pub(crate) runtime: Handle,
     _driver: ConnectionDriver,
@@ -81,7 +81,7 @@ impl Connection {
             sentinel_watch: None,
             oldest_marker: OldestMarker::new(),
             rounds: Rounds::default(),
-            since: Instant::now(),
+            since: TimerInstant::now(),
             runtime: Handle::current(),
             _driver: driver,
         }
@@ -89,7 +89,7 @@ impl Connection {
 
     /// Counts the connection's age and idle time from now, because it has only just become usable.
     pub(super) fn restart_timers(&mut self) {
-        self.since = Instant::now();
+        self.since = TimerInstant::now();
         self.silence = Silence::new(CoarseInstant::now());
     }
 

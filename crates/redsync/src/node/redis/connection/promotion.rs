@@ -13,7 +13,7 @@ use tokio::sync::OnceCell;
 use super::epoch::parse_setting;
 use super::open::Connection;
 use super::predecessor::parse_incarnation;
-use crate::clock::node::Instant;
+use crate::clock::node::TimerInstant;
 use crate::node::redis::dialect::info::{ServerInfo, field, parse_uptime};
 use crate::node::redis::dialect::keys::marker_in_slot;
 use crate::node::redis::wire::{Command, Value};
@@ -65,7 +65,7 @@ pub(crate) async fn add_hidden_promotions(
 }
 
 /// The age of the oldest marker that names a primary, and when it was read.
-pub(super) type OldestMarker = OnceCell<(Primary<Arc<str>>, Duration, Instant)>;
+pub(super) type OldestMarker = OnceCell<(Primary<Arc<str>>, Duration, TimerInstant)>;
 
 /// Returns the age of the oldest marker in these `slots` that names `primary`. A connection reads them
 /// once, because any later marker is younger.
@@ -78,7 +78,7 @@ pub(crate) async fn oldest_marker_age(
         let age = read_markers(connection, primary, &slots())
             .await
             .ok_or(())?;
-        Ok::<_, ()>((primary.clone(), age, Instant::now()))
+        Ok::<_, ()>((primary.clone(), age, TimerInstant::now()))
     };
     let (named, age, read_at) = connection.oldest_marker.get_or_try_init(read).await.ok()?;
     (named == primary).then(|| *age + read_at.elapsed())

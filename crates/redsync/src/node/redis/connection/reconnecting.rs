@@ -33,7 +33,7 @@ use super::replicas::Replicas;
 use super::sentinel;
 use super::silence::Slowness;
 use super::uptime::UptimeReadings;
-use crate::clock::node::Instant;
+use crate::clock::node::TimerInstant;
 use crate::node::latency::LatencyEstimate;
 use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
@@ -219,7 +219,7 @@ impl ReconnectingConnection {
         loop {
             let (mut connecting, failed) = {
                 let mut connections = self.shared.connections.lock();
-                match connections.next(has_tried, limit(), Instant::now()) {
+                match connections.next(has_tried, limit(), TimerInstant::now()) {
                     Next::Use(connection) => return Ok(Arc::clone(connection)),
                     Next::Fail(fault) => return Err(fault.clone()),
                     Next::Join(connector, failed) => (connector.done.clone(), failed.cloned()),
@@ -232,7 +232,7 @@ impl ReconnectingConnection {
                         let connector = self.shared.start_connector();
                         (
                             connector.done.clone(),
-                            connections.begin(connector, Instant::now()),
+                            connections.begin(connector, TimerInstant::now()),
                         )
                     }
                 }
@@ -294,7 +294,7 @@ impl ReconnectingConnection {
     /// Returns the connection on which a hung server may still hold a request of the last `time`.
     pub(crate) fn silent_connection(&self, time: Duration) -> Option<Arc<Connection>> {
         let connections = self.shared.connections.lock();
-        connections.used_within(time, Instant::now())
+        connections.used_within(time, TimerInstant::now())
     }
 
     /// True if requests time out although the server answers them.
@@ -335,7 +335,7 @@ impl Shared {
     /// callers.
     async fn connect(self: Arc<Self>, has_begun: Arc<AtomicBool>, finished: watch::Sender<()>) {
         has_begun.store(true, Ordering::Relaxed);
-        let began = Instant::now();
+        let began = TimerInstant::now();
         let connected = self.dialler.connect().await;
         if connected.is_ok() {
             *self.last_connect_duration.lock() = Some(began.elapsed());
@@ -356,7 +356,7 @@ impl Shared {
             }
             Err(fault) => {
                 let jitter = 0.5 + random::number::<f64>() / 2.0;
-                connections.failed(fault.clone(), jitter, Instant::now());
+                connections.failed(fault.clone(), jitter, TimerInstant::now());
                 None
             }
         };

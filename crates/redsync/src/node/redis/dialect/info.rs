@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::client::Command;
 use super::product::Product;
 use super::risky_settings;
-use crate::clock::node::Instant;
+use crate::clock::node::TimerInstant;
 use crate::node::{NodeFault, Remedy, Uptime};
 use crate::protocol::ServerRun;
 use crate::sync::Mutex;
@@ -37,9 +37,9 @@ pub(crate) struct ServerInfo {
     has_former_history: bool,
     /// The latest possible start of the server. The runtime's clock stops during suspend, which
     /// only makes the server look younger.
-    started: Option<Instant>,
+    started: Option<TimerInstant>,
     /// When the client first saw that this server had replaced another, or had been promoted.
-    took_over_at: Option<Instant>,
+    took_over_at: Option<TimerInstant>,
     pub(crate) replicas: usize,
     /// True if both `min-replicas` settings are above zero.
     pub(crate) needs_replicas: bool,
@@ -65,7 +65,7 @@ impl ServerInfo {
 
     /// Reads the replies to [`commands`](Self::commands), all of which had arrived at `now`. `None`
     /// if the server has refused them all.
-    pub(crate) fn read(answers: &[String; 3], now: Instant) -> Option<Self> {
+    pub(crate) fn read(answers: &[String; 3], now: TimerInstant) -> Option<Self> {
         let [server, replication, _memory] = answers;
         if answers.iter().all(String::is_empty) {
             return None;
@@ -122,7 +122,7 @@ impl ServerInfo {
     ///
     /// SAFETY RULE (protocol §10): a server that replaced another one, or was promoted, does not
     /// remember the leases that were granted before.
-    fn after(mut self, earlier: &Self, alive: Instant, now: Instant) -> Self {
+    fn after(mut self, earlier: &Self, alive: TimerInstant, now: TimerInstant) -> Self {
         let is_promoted = earlier.is_replica && !self.is_replica;
         let is_same_process = match (self.run_id.is_empty(), self.started, earlier.started) {
             // Without a run id, only the start time distinguishes two server processes.
@@ -192,7 +192,7 @@ impl ServerInfo {
 
     /// Returns for how long the server has certainly remembered every lease that this node has
     /// granted.
-    pub(crate) fn uptime(&self, now: Instant) -> Uptime {
+    pub(crate) fn uptime(&self, now: TimerInstant) -> Uptime {
         let Some(started) = self.started else {
             return Uptime::Unknown;
         };
@@ -207,7 +207,7 @@ impl ServerInfo {
     }
 
     /// Returns the server's current generation, or `None` if it does not report its uptime.
-    pub(crate) fn generation(&self, now: Instant) -> Option<ServerRun> {
+    pub(crate) fn generation(&self, now: TimerInstant) -> Option<ServerRun> {
         let Uptime::AtLeast(uptime) = self.uptime(now) else {
             return None;
         };
@@ -327,13 +327,13 @@ struct Records {
     /// The latest INFO. `None` if the server refused it.
     last: Option<Arc<ServerInfo>>,
     /// The latest INFO that was not refused, and when its server was last alive.
-    known: Option<(Arc<ServerInfo>, Instant)>,
+    known: Option<(Arc<ServerInfo>, TimerInstant)>,
 }
 
 impl ServerHistory {
     /// Records the INFO of a new connection. `None` if the server refused it.
     pub(crate) fn record(&self, server_info: Option<ServerInfo>) -> Option<Arc<ServerInfo>> {
-        let now = Instant::now();
+        let now = TimerInstant::now();
         let mut history = self.0.lock();
 
         history.last = server_info.map(|server_info| {
@@ -364,7 +364,7 @@ impl ServerHistory {
     pub(crate) fn record_end(&self) {
         let mut history = self.0.lock();
         if let Some((_, alive)) = &mut history.known {
-            *alive = Instant::now();
+            *alive = TimerInstant::now();
         }
     }
 
@@ -407,7 +407,7 @@ const SAME_START: Duration = Duration::from_secs(3);
 
 /// Returns the earliest instant that this machine can represent, for a server that has been up for
 /// longer.
-pub(crate) fn earliest(now: Instant) -> Instant {
+pub(crate) fn earliest(now: TimerInstant) -> TimerInstant {
     let reachable = (0..40).rev().map(|power| Duration::from_secs(1 << power));
     reachable.fold(now, |instant, step| {
         instant.checked_sub(step).unwrap_or(instant)
@@ -459,14 +459,14 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn server_info(run_id: &str, uptime: u64, role: &str, now: Instant) -> ServerInfo {
+    fn server_info(run_id: &str, uptime: u64, role: &str, now: TimerInstant) -> ServerInfo {
         let server = format!("# Server\r\nrun_id:{run_id}\r\nuptime_in_seconds:{uptime}\r\n");
         let replication = format!("role:{role}\r\nmaster_replid:0123\r\n");
         ServerInfo::read(&[server, replication, String::new()], now).unwrap()
     }
 
     impl ServerInfo {
-        fn age(&self, now: Instant) -> Duration {
+        fn age(&self, now: TimerInstant) -> Duration {
             let Uptime::AtLeast(uptime) = self.uptime(now) else {
                 panic!("its uptime is unknown")
             };
@@ -475,8 +475,8 @@ mod tests {
     }
 
     /// An instant far enough from the machine's start to subtract from.
-    fn now() -> Instant {
-        Instant::now() + Duration::from_secs(1_000)
+    fn now() -> TimerInstant {
+        TimerInstant::now() + Duration::from_secs(1_000)
     }
 
     #[test]
@@ -655,12 +655,12 @@ mod tests {
     #[test]
     fn a_refused_info_keeps_the_known_history() {
         let seen = ServerHistory::default();
-        seen.record(Some(server_info("a", 500, "slave", Instant::now())));
+        seen.record(Some(server_info("a", 500, "slave", TimerInstant::now())));
         assert!(seen.record(None).is_none());
         let promoted = seen
-            .record(Some(server_info("a", 500, "master", Instant::now())))
+            .record(Some(server_info("a", 500, "master", TimerInstant::now())))
             .unwrap();
-        assert!(promoted.age(Instant::now()) < SECOND);
+        assert!(promoted.age(TimerInstant::now()) < SECOND);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use super::finding::{Finding, Severity};
 use super::markers::marker_notes;
 use super::members::{Member, refused_logins};
 use super::node_timeouts::NodeTimeouts;
-use crate::clock::node::Instant;
+use crate::clock::node::TimerInstant;
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::config::address::Failover;
 use crate::node::redis::connection::reconnecting::SUBSCRIBED;
@@ -212,7 +212,7 @@ async fn compare_clocks(route: &Route) -> Result<(Duration, Option<i64>), NodeFa
     let mut fastest = (Duration::MAX, None);
     for _ in 0..3 {
         let wall = SystemClock.wall_micros();
-        let sent = Instant::now();
+        let sent = TimerInstant::now();
         let time = match route.execute(Command::new("TIME")).await {
             Ok(reply) => parse_time(&reply),
             Err(fault) if fault.kind() == FaultKind::Refused => None,

@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use self::slot_records::SlotRecords;
-use crate::clock::node::{Instant, NodeClock};
+use crate::clock::node::{NodeClock, TimerInstant};
 use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::{Address, Failover, Members, Target};
@@ -63,14 +63,14 @@ struct Topology {
     owners: Vec<Option<Arc<HostAndPort>>>,
     records: SlotRecords,
     /// For each slot that is half moved, since when it has turned waiters away.
-    half_moved: HashMap<u16, Instant>,
+    half_moved: HashMap<u16, TimerInstant>,
     /// Identifies the cluster: the smallest server id. It is the same on all clients, and a
     /// failover does not change it.
     identity: String,
     /// For each unresponsive primary, when a request last waited for it for [`SEARCH_DELAY`].
-    silent: HashMap<HostAndPort, Instant>,
+    silent: HashMap<HostAndPort, TimerInstant>,
     /// When the slot map was last refreshed, and the fault if that failed.
-    refreshed_at: Option<Instant>,
+    refreshed_at: Option<TimerInstant>,
     refresh_fault: Option<NodeFault>,
 }
 
@@ -123,7 +123,10 @@ impl Topology {
     /// Returns the least pause of a waiter that a half-moved `slot` has turned away. It grows with
     /// the move, because each of the waiter's requests begins its own backoff anew.
     fn waiter_pause(&mut self, slot: u16) -> Duration {
-        let since = self.half_moved.entry(slot).or_insert_with(Instant::now);
+        let since = self
+            .half_moved
+            .entry(slot)
+            .or_insert_with(TimerInstant::now);
         (since.elapsed() / 4).min(MAX_WAITER_PAUSE)
     }
 }
@@ -314,7 +317,7 @@ impl Cluster {
                 .topology
                 .lock()
                 .silent
-                .insert(address.clone(), Instant::now());
+                .insert(address.clone(), TimerInstant::now());
             if before.is_none_or(|at| at.elapsed() >= SEARCH_DURATION) {
                 cold::spawn(Arc::clone(self).seek_successor(slot, address.clone()));
             }
@@ -602,7 +605,7 @@ impl Cluster {
             };
 
             let mut topology = self.topology.lock();
-            topology.refreshed_at = Some(Instant::now());
+            topology.refreshed_at = Some(TimerInstant::now());
             topology.refresh_fault = Some(fault.clone());
             Err(fault)
         })
@@ -648,7 +651,7 @@ impl Cluster {
                 }
             }
         }
-        topology.refreshed_at = Some(Instant::now());
+        topology.refreshed_at = Some(TimerInstant::now());
         topology.refresh_fault = None;
         drop(topology);
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::cluster::Cluster;
 use super::{Route, Server};
-use crate::clock::node::Instant;
+use crate::clock::node::TimerInstant;
 use crate::node::redis::config::address::Address;
 use crate::node::redis::connection::capabilities::{Capabilities, ProbedCapability};
 use crate::node::redis::connection::reconnecting::ReconnectingConnection;
@@ -103,7 +103,7 @@ impl Route {
             for (answer, reply) in answers.iter_mut().zip(sent.await) {
                 *answer = replies::text(reply)?;
             }
-            Ok(history.record(ServerInfo::read(&answers, Instant::now())))
+            Ok(history.record(ServerInfo::read(&answers, TimerInstant::now())))
         })
     }
 
@@ -162,7 +162,7 @@ impl Route {
             Server::Client { readings, .. } => {
                 let read = || async {
                     let known = self.server_info().await?;
-                    Ok(known.map_or(Uptime::Unknown, |known| known.uptime(Instant::now())))
+                    Ok(known.map_or(Uptime::Unknown, |known| known.uptime(TimerInstant::now())))
                 };
                 readings.share(read).await
             }

@@ -8,7 +8,7 @@ use std::mem::replace;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::clock::node::Instant;
+use crate::clock::node::TimerInstant;
 use crate::node::NodeFault;
 
 /// The connections to one server. `C` is a connection, and `A` a *connector*: a task that dials
@@ -28,11 +28,11 @@ use crate::node::NodeFault;
 pub(super) struct Connections<C, A> {
     state: State<C, A>,
     /// The last connection that has opened, while it is given up only for its silence, and since when.
-    silent: Option<(Arc<C>, Instant)>,
+    silent: Option<(Arc<C>, TimerInstant)>,
     /// The last connection that made way for a better one, and when.
-    retired: Option<(Weak<C>, Instant)>,
+    retired: Option<(Weak<C>, TimerInstant)>,
     /// When the rate limit for reconnects permits a full burst again.
-    burst_restored_at: Option<Instant>,
+    burst_restored_at: Option<TimerInstant>,
     /// How many connections in a row were given up because their server refused to write.
     demotions: u32,
 }
@@ -42,7 +42,7 @@ pub(super) enum State<C, A> {
     Idle,
     Connecting {
         connector: A,
-        since: Instant,
+        since: TimerInstant,
         /// The fault of the previous connector, if that has failed a moment ago.
         failed: Option<NodeFault>,
         /// How many connectors in a row have failed before.
@@ -52,7 +52,7 @@ pub(super) enum State<C, A> {
     Down {
         fault: NodeFault,
         failures: u32,
-        retry_at: Instant,
+        retry_at: TimerInstant,
     },
 }
 
@@ -120,7 +120,7 @@ impl<C, A> Connections<C, A> {
 
     /// Returns the connection that may still carry a request of the last `time`, although it is no
     /// longer in use. Only a request on the same connection is certain to follow that one.
-    pub(super) fn used_within(&self, time: Duration, now: Instant) -> Option<Arc<C>> {
+    pub(super) fn used_within(&self, time: Duration, now: TimerInstant) -> Option<Arc<C>> {
         let (connection, given_up) = match (&self.silent, &self.retired) {
             (None, Some((retired, at))) => (retired.upgrade()?, *at),
             (silent, _) => silent.clone()?,
@@ -132,7 +132,7 @@ impl<C, A> Connections<C, A> {
     ///
     /// A connector that is older than `limit` may be stalled, so the caller replaces it. In the caller's own
     /// runtime, one that has begun ends by its timeout, and the caller replaces another only once.
-    pub(super) fn next(&self, has_tried: bool, limit: Duration, now: Instant) -> Next<'_, C, A>
+    pub(super) fn next(&self, has_tried: bool, limit: Duration, now: TimerInstant) -> Next<'_, C, A>
     where
         A: Task,
     {
@@ -162,7 +162,7 @@ impl<C, A> Connections<C, A> {
     }
 
     /// Records that a connector begins. Returns the fault of the previous one, if that is recent.
-    pub(super) fn begin(&mut self, connector: A, now: Instant) -> Option<NodeFault> {
+    pub(super) fn begin(&mut self, connector: A, now: TimerInstant) -> Option<NodeFault> {
         let (failed, failures) = match &self.state {
             State::Down {
                 fault,
@@ -189,7 +189,7 @@ impl<C, A> Connections<C, A> {
     }
 
     /// Records that the connector has failed, and starts a backoff. `jitter` is between 0.5 and 1.
-    pub(super) fn failed(&mut self, fault: NodeFault, jitter: f64, now: Instant) {
+    pub(super) fn failed(&mut self, fault: NodeFault, jitter: f64, now: TimerInstant) {
         let failures = self.state.failures();
         self.state = State::Down {
             fault,
@@ -211,7 +211,7 @@ impl<C, A> Connections<C, A> {
     }
 
     /// Uses `better` in place of `old`. Returns false if `old` is no longer in use.
-    pub(super) fn upgrade(&mut self, old: &Arc<C>, better: &Arc<C>, now: Instant) -> bool {
+    pub(super) fn upgrade(&mut self, old: &Arc<C>, better: &Arc<C>, now: TimerInstant) -> bool {
         let is_in_use = self.uses(old);
         if is_in_use {
             self.state = State::Up(Arc::clone(better));
@@ -227,7 +227,7 @@ impl<C, A> Connections<C, A> {
         connection: &Arc<C>,
         reason: Reason,
         fault: impl FnOnce() -> NodeFault,
-        now: Instant,
+        now: TimerInstant,
     ) -> bool {
         if matches!(reason, Reason::Broken | Reason::RuntimeEnded) {
             self.silent.take_if(|(it, _)| Arc::ptr_eq(it, connection));
@@ -273,7 +273,7 @@ impl<C, A> Connections<C, A> {
 
     /// Counts a replaced connection. If there were too many, returns when the next caller may
     /// connect.
-    fn count_replacement(&mut self, now: Instant) -> Option<Instant> {
+    fn count_replacement(&mut self, now: TimerInstant) -> Option<TimerInstant> {
         let full_at = self.burst_restored_at.map_or(now, |at| at.max(now)) + RECONNECT_INTERVAL;
         self.burst_restored_at = Some(full_at);
         Some(now + (full_at - now).checked_sub(RECONNECT_INTERVAL * RECONNECT_BURST)?)
@@ -399,7 +399,7 @@ mod tests {
             ("dropped here", 0, ["begin", "cancel"]),
             ("dropped elsewhere", 0, ["begin", "begin"]),
         ] {
-            let (mut connections, began) = (Connections::<(), _>::new(), Instant::now());
+            let (mut connections, began) = (Connections::<(), _>::new(), TimerInstant::now());
             connections.begin(task, began);
             let now = began + Duration::from_secs(seconds);
 
@@ -435,7 +435,7 @@ mod tests {
     fn state_after(events: &str) -> String {
         let all = [0, 1, 2, 3].map(Arc::new);
         let mut connections = Connections::new();
-        let mut now = Instant::now();
+        let mut now = TimerInstant::now();
         let mut opened_at = now;
         let fault = || NodeFault::unreachable("down");
 

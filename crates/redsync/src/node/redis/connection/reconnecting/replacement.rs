@@ -12,7 +12,7 @@ use super::Shared;
 use super::connections::{Reason, State};
 use super::unguarded::follow_sentinels;
 use super::upgrade::upgrade_when_needed;
-use crate::clock::node::{CoarseInstant, Instant};
+use crate::clock::node::{CoarseInstant, TimerInstant};
 use crate::events;
 use crate::node::NodeFault;
 use crate::node::redis::connection::dial::Dialled;
@@ -185,7 +185,7 @@ impl Shared {
         };
         {
             let mut connections = self.connections.lock();
-            if !connections.give_up(gone, reason, fault, Instant::now()) {
+            if !connections.give_up(gone, reason, fault, TimerInstant::now()) {
                 return;
             }
             self.history.record_end();

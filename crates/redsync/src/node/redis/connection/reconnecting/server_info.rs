@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{ReconnectingConnection, Shared};
-use crate::clock::node::{CoarseInstant, Instant};
+use crate::clock::node::{CoarseInstant, TimerInstant};
 use crate::node::redis::connection::epoch::PrimaryEpoch;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::dialect::client::Reply;
@@ -46,7 +46,7 @@ impl ReconnectingConnection {
         self.shared
             .was_genuine
             .load(Ordering::Relaxed)
-            .then(|| known.uptime(Instant::now()))
+            .then(|| known.uptime(TimerInstant::now()))
     }
 
     /// As [`known_uptime`](Self::known_uptime), but connects or sends INFO if necessary.
@@ -74,7 +74,7 @@ impl ReconnectingConnection {
                 return Ok(Uptime::Unknown);
             };
             let recorded = self.shared.history.record_again(server_info);
-            Ok(recorded.uptime(Instant::now()))
+            Ok(recorded.uptime(TimerInstant::now()))
         })
     }
 
@@ -85,7 +85,7 @@ impl ReconnectingConnection {
         if known.is_replica() {
             self.look_for_promotion();
         }
-        known.generation(Instant::now())
+        known.generation(TimerInstant::now())
     }
 
     /// Reads INFO again in the background, if the server was a replica and may grant leases now. A
@@ -100,7 +100,7 @@ impl ReconnectingConnection {
         if asked_at.is_some_and(|at| at.elapsed() < ROLE_INTERVAL) {
             return;
         }
-        *asked_at = Some(Instant::now());
+        *asked_at = Some(TimerInstant::now());
 
         let (shared, asked) = (Arc::clone(&self.shared), Arc::clone(&connection));
         cold::spawn_in(&connection.runtime, async move {
@@ -153,7 +153,8 @@ impl Shared {
             let stats = self.on_reply(connection, CoarseInstant::now(), stats.await)?;
             let stats = replies::text(Reply::read(stats, account)).unwrap_or_default();
 
-            Ok(ServerInfo::read(&answers, Instant::now()).map(|it| it.with_command_stats(&stats)))
+            Ok(ServerInfo::read(&answers, TimerInstant::now())
+                .map(|it| it.with_command_stats(&stats)))
         })
     }
 }

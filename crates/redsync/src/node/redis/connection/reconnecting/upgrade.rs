@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
-use crate::clock::node::Instant;
+use crate::clock::node::TimerInstant;
 use crate::node::CONNECT_TIMEOUT;
 use crate::node::redis::config::lookups::Lookups;
 use crate::node::redis::connection::dial::{Dialled, PROBE_KEY};
@@ -148,7 +148,7 @@ impl Shared {
     /// Returns false if `old` is no longer in use. Nothing is recorded of `new` then.
     pub(super) fn switch(self: &Arc<Self>, old: &Arc<Connection>, new: Dialled) -> bool {
         let mut connections = self.connections.lock();
-        if !connections.upgrade(old, &new.connection, Instant::now()) {
+        if !connections.upgrade(old, &new.connection, TimerInstant::now()) {
             return false;
         }
         self.history.record_end();
@@ -190,7 +190,7 @@ fn measure(connection: &Connection) -> Cold<'_, Measurement> {
         _ => None,
     };
     Box::pin(async move {
-        let began = Instant::now();
+        let began = TimerInstant::now();
         let info = ask(Command::new("INFO").arg("server")).await;
         if let Some(id) = field(&info.unwrap_or_default(), "run_id") {
             return Measurement {
@@ -200,7 +200,7 @@ fn measure(connection: &Connection) -> Cold<'_, Measurement> {
         }
 
         // A proxy may pass on only commands with a key.
-        let began = Instant::now();
+        let began = TimerInstant::now();
         let id = ask(scripts::RUN_ID.by_source(&[PROBE_KEY])).await;
         Measurement {
             round_trip: began.elapsed(),

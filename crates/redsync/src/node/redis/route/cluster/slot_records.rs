@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::node::NodeClock;
+use crate::clock::node::TimerInstant;
 use crate::node::Uptime;
 use crate::node::redis::dialect::slots::HostAndPort;
 use crate::protocol::Instant;
@@ -28,7 +29,7 @@ pub(super) struct SlotRecords {
 struct Import {
     /// The youngest epoch of any of them, and when it was read. Like all epochs, it does not age while
     /// the machine sleeps.
-    youngest: (Epoch, crate::clock::node::Instant),
+    youngest: (Epoch, TimerInstant),
     last_reply: Instant,
 }
 
@@ -79,7 +80,7 @@ impl SlotRecords {
             _ => epoch,
         };
         let import = Import {
-            youngest: (youngest, crate::clock::node::Instant::now()),
+            youngest: (youngest, TimerInstant::now()),
             last_reply: NodeClock::now(),
         };
         self.imports.insert(slot, import);
