@@ -19,7 +19,7 @@ use crate::protocol::{Instant, LockName, Token};
 pub(super) struct Poller {
     listeners: Arc<Listeners>,
     clock: Arc<dyn Clock>,
-    waiters: HashMap<(LockName, Token), Waiter>,
+    waiters: HashMap<(LockName, Token), WatchedEntry>,
     /// The file's version at the last poll.
     version: Option<Version>,
     /// The value of `Store::openings` at the last poll, or when the first waiter entered.
@@ -37,7 +37,7 @@ pub(super) struct Poller {
 }
 
 /// A waiter that was answered `Queued` and has had no grant since.
-struct Waiter {
+struct WatchedEntry {
     client: ClientId,
     /// When the waiter counts as dead, unless it renews its queue entry.
     deadline: Instant,
@@ -86,7 +86,7 @@ impl Poller {
                     self.waiters.remove(&key);
                 }
                 Placed::Queued(_) => {
-                    let waiter = Waiter {
+                    let waiter = WatchedEntry {
                         client: client.clone(),
                         deadline: now + claim.expiry.as_duration(),
                     };

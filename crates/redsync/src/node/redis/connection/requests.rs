@@ -66,7 +66,7 @@ impl ReconnectingConnection {
         let mut second_trip = None;
         if self.has_stale_epoch(&connection) {
             let began = CoarseInstant::now();
-            if let Some(refusal) = self.refresh_epoch(&mut connection, Role::Owner).await? {
+            if let Some(refusal) = self.refresh_epoch(&mut connection, SlotRole::Owner).await? {
                 return Ok(refusal);
             }
             second_trip = Some(SecondTrip::begin(&connection.missed_second_trips, began));
@@ -78,7 +78,7 @@ impl ReconnectingConnection {
                 .send_with_check(command, epoch.read_command());
             let (value, shown) = self.await_both(&connection, replies).await;
             return self
-                .check_epoch(&connection, epoch, Role::Owner, (value?, shown), sent)
+                .check_epoch(&connection, epoch, SlotRole::Owner, (value?, shown), sent)
                 .await;
         }
         if connection.capabilities.was_replica.load(Ordering::Relaxed) {
@@ -88,7 +88,7 @@ impl ReconnectingConnection {
         let request = || self.exchange_if_writable(&connection, command.clone());
         let reply = match &connection.epoch {
             Some(epoch) => {
-                self.exchange_with_epoch(&connection, epoch, Role::Owner, request)
+                self.exchange_with_epoch(&connection, epoch, SlotRole::Owner, request)
                     .await
             }
             None => request().await,
@@ -119,7 +119,7 @@ impl ReconnectingConnection {
             // SAFETY RULE (protocol §10): nil may be a replica's refusal, so it is no sight of the primary.
             if let Some(epoch) = connection.epoch.as_ref().filter(|_| value != Value::Nil) {
                 value = self
-                    .check_epoch(&connection, epoch, Role::Owner, (value, shown), sent)
+                    .check_epoch(&connection, epoch, SlotRole::Owner, (value, shown), sent)
                     .await?;
             }
             self.shared.read(value)
@@ -145,7 +145,9 @@ impl ReconnectingConnection {
         Box::pin(async move {
             let mut connection = self.connection().await?;
             if self.has_stale_epoch(&connection)
-                && let Some(refusal) = self.refresh_epoch(&mut connection, Role::Importer).await?
+                && let Some(refusal) = self
+                    .refresh_epoch(&mut connection, SlotRole::Importer)
+                    .await?
             {
                 return Ok((refusal, None));
             }
@@ -162,7 +164,7 @@ impl ReconnectingConnection {
                 return Ok((request().await?, None));
             };
             let value = self
-                .exchange_with_epoch(&connection, epoch, Role::Importer, request)
+                .exchange_with_epoch(&connection, epoch, SlotRole::Importer, request)
                 .await?;
             Ok((value, Some(epoch.present())))
         })
@@ -185,7 +187,7 @@ impl ReconnectingConnection {
     fn refresh_epoch<'a>(
         &'a self,
         connection: &'a mut Arc<Connection>,
-        role: Role,
+        role: SlotRole,
     ) -> Cold<'a, Result<Option<Value>, NodeFault>> {
         Box::pin(async move {
             let Some(epoch) = &connection.epoch else {
@@ -217,11 +219,11 @@ impl ReconnectingConnection {
         &self,
         connection: &Arc<Connection>,
         epoch: &PrimaryEpoch,
-        role: Role,
+        role: SlotRole,
         redirection: &Value,
     ) {
         let is_half_moved = matches!(redirection, Value::Error(error) if error.code() == "ASK");
-        let interval = match is_half_moved || role == Role::Importer {
+        let interval = match is_half_moved || role == SlotRole::Importer {
             true => RELOCATE_INTERVAL_DURING_MOVE,
             false => RELOCATE_INTERVAL,
         };
@@ -286,7 +288,7 @@ impl ReconnectingConnection {
         &self,
         connection: &Arc<Connection>,
         epoch: &PrimaryEpoch,
-        role: Role,
+        role: SlotRole,
         request: impl FnOnce() -> F,
     ) -> Result<Value, NodeFault> {
         let sent = NodeClock::now();
@@ -309,7 +311,7 @@ impl ReconnectingConnection {
         &self,
         connection: &Arc<Connection>,
         epoch: &PrimaryEpoch,
-        role: Role,
+        role: SlotRole,
         (value, shown): (Value, Result<Value, NodeFault>),
         sent: Instant,
     ) -> Result<Value, NodeFault> {
@@ -423,7 +425,7 @@ impl ReconnectingConnection {
 
 /// What a server is for the slot of a request. Outside a cluster, it is the owner.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
+enum SlotRole {
     Owner,
     Importer,
 }

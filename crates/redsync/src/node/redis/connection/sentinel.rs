@@ -196,7 +196,7 @@ impl Sentinels {
         });
     }
 
-    /// Polls all sentinels. Publishes the verdict as soon as enough have replied, so that requests
+    /// Polls all sentinels. Publishes their answer as soon as enough have replied, so that requests
     /// need not wait for the slowest.
     #[inline(never)]
     fn poll(&self, polled_at: Instant, leave: Box<dyn FnOnce() + Send>) -> Cold<'_, ()> {
@@ -213,9 +213,9 @@ impl Sentinels {
                 self.record_agreement(polled_at, answers);
                 let votes = count_votes(&self.server, answers);
                 if named == self.server
-                    || (votes >= expected_votes && self.judge(answers) == Verdict::This)
+                    || (votes >= expected_votes && self.judge(answers) == NamedPrimary::This)
                 {
-                    self.record(polled_at, Verdict::This);
+                    self.record(polled_at, NamedPrimary::This);
                 }
                 named.is_some() && named != self.server
             };
@@ -223,7 +223,7 @@ impl Sentinels {
             let command = self.watched.command();
             let mut query = Query::new(&self.connections, sentinels, (login, account), &command);
 
-            let verdict = match timeout(POLL_INTERVAL, query.until(is_replaced)).await {
+            let primary = match timeout(POLL_INTERVAL, query.until(is_replaced)).await {
                 Ok(answers) => {
                     self.record_agreement(polled_at, &answers);
                     let votes = count_votes(&self.server, &answers);
@@ -233,11 +233,11 @@ impl Sentinels {
                     });
                     self.judge(&answers)
                 }
-                Err(_) => Verdict::Nothing,
+                Err(_) => NamedPrimary::Nothing,
             };
 
-            self.record(polled_at, verdict);
-            if verdict == Verdict::Another {
+            self.record(polled_at, primary);
+            if primary == NamedPrimary::Another {
                 return leave();
             }
             _ = timeout(CONNECT_TIMEOUT, query.finish()).await;
@@ -251,24 +251,26 @@ impl Sentinels {
         }
     }
 
-    fn judge(&self, answers: &Replies) -> Verdict {
+    fn judge(&self, answers: &Replies) -> NamedPrimary {
         match most_named(answers) {
-            Some((named, _)) if named == self.server => Verdict::This,
+            Some((named, _)) if named == self.server => NamedPrimary::This,
             // They do not know the primary.
-            Some((None, _)) | None => Verdict::Nothing,
-            Some((_, votes)) if votes == count_votes(&self.server, answers) => Verdict::Nothing,
-            Some(_) => Verdict::Another,
+            Some((None, _)) | None => NamedPrimary::Nothing,
+            Some((_, votes)) if votes == count_votes(&self.server, answers) => {
+                NamedPrimary::Nothing
+            }
+            Some(_) => NamedPrimary::Another,
         }
     }
 
-    fn record(&self, polled_at: Instant, verdict: Verdict) {
-        self.status.send_modify(|status| match verdict {
-            Verdict::This => {
+    fn record(&self, polled_at: Instant, primary: NamedPrimary) {
+        self.status.send_modify(|status| match primary {
+            NamedPrimary::This => {
                 status.named_at = status.named_at.max(polled_at);
                 status.is_awaited = true;
             }
-            Verdict::Another => status.is_replaced = true,
-            Verdict::Nothing => status.is_awaited = false,
+            NamedPrimary::Another => status.is_replaced = true,
+            NamedPrimary::Nothing => status.is_awaited = false,
         });
     }
 
@@ -321,7 +323,7 @@ impl Sentinels {
             // Boxed, to keep the future of a guarded lock small.
             match Box::pin(timeout(limit, changes.wait_for(is_settled))).await {
                 Ok(Ok(settled)) => status = *settled,
-                _ => self.record(now, Verdict::Nothing),
+                _ => self.record(now, NamedPrimary::Nothing),
             }
         }
 
@@ -336,7 +338,7 @@ impl Sentinels {
 
 /// Which server the sentinels name as the primary.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum NamedPrimary {
     This,
     Another,
     /// Most of them are silent, or they do not agree.

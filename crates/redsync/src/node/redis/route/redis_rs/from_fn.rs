@@ -42,13 +42,13 @@ struct State<C> {
 
 enum Phase<C> {
     Idle,
-    Calling(mpsc::UnboundedSender<Waiter>),
+    Calling(mpsc::UnboundedSender<QueuedRequest>),
     Up(Arc<Watched<C>>),
     Down(NodeFault),
 }
 
-/// A caller that waits for the next connection.
-struct Waiter {
+/// A request that waits for the next connection.
+struct QueuedRequest {
     /// `None` if it has nothing to send.
     command: Option<Command>,
     sent: oneshot::Sender<Answer<'static, Reply>>,
@@ -95,27 +95,27 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> FromFn<C> {
 
     fn enqueue(self: &Arc<Self>, command: Option<Command>) -> Answer<'static, Reply> {
         let mut state = self.state.lock();
-        let waiters = match &state.phase {
+        let requests = match &state.phase {
             Phase::Up(connection) if connection.is_fit() => return connection.send(command),
             Phase::Down(fault) if state.since_call() < CALL_INTERVAL => {
                 return Box::pin(ready(Err(fault.clone())));
             }
             // Otherwise the function has panicked, or the task's runtime has ended or stalled.
-            Phase::Calling(waiters) if !waiters.is_closed() && state.since_call() < STALLED => {
-                waiters.clone()
+            Phase::Calling(requests) if !requests.is_closed() && state.since_call() < STALLED => {
+                requests.clone()
             }
             Phase::Idle | Phase::Calling(_) | Phase::Up(_) | Phase::Down(_) => {
                 let pause = CALL_INTERVAL.saturating_sub(state.since_call());
-                let (waiters, queue) = mpsc::unbounded_channel();
-                state.phase = Phase::Calling(waiters.clone());
+                let (requests, queue) = mpsc::unbounded_channel();
+                state.phase = Phase::Calling(requests.clone());
                 state.called_at = Some(Instant::now() + pause);
                 cold::spawn(Arc::clone(self).call_after(pause, queue));
-                waiters
+                requests
             }
         };
 
         let (sent, answer) = oneshot::channel();
-        _ = waiters.send(Waiter { command, sent });
+        _ = requests.send(QueuedRequest { command, sent });
         Box::pin(async {
             match answer.await {
                 Ok(answer) => answer.await,
@@ -129,7 +129,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> FromFn<C> {
     async fn call_after(
         self: Arc<Self>,
         pause: Duration,
-        mut queue: mpsc::UnboundedReceiver<Waiter>,
+        mut queue: mpsc::UnboundedReceiver<QueuedRequest>,
     ) {
         if !pause.is_zero() {
             sleep(pause).await;
@@ -146,8 +146,8 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> FromFn<C> {
         // no such pauses, or a busy client would never leave this loop.
         let (mut served, waiting) = (0, queue.len());
         unconstrained(async {
-            while let Some(waiter) = self.next_waiter(&mut queue, &connected) {
-                waiter.serve(&connected);
+            while let Some(request) = self.next_request(&mut queue, &connected) {
+                request.serve(&connected);
                 served += 1;
                 if served % BATCH == 0 && served <= waiting {
                     yield_now().await;
@@ -157,16 +157,16 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> FromFn<C> {
         .await;
     }
 
-    /// Returns the next waiter. If there is none, it ends the call in the same step, so that no
-    /// command overtakes a waiter.
-    fn next_waiter(
+    /// Returns the next request. If there is none, it ends the call in the same step, so that no
+    /// command overtakes a queued one.
+    fn next_request(
         &self,
-        queue: &mut mpsc::UnboundedReceiver<Waiter>,
+        queue: &mut mpsc::UnboundedReceiver<QueuedRequest>,
         connected: &Result<Arc<Watched<C>>, NodeFault>,
-    ) -> Option<Waiter> {
+    ) -> Option<QueuedRequest> {
         let mut state = self.state.lock();
         match queue.try_recv() {
-            Ok(waiter) => return Some(waiter),
+            Ok(request) => return Some(request),
             Err(TryRecvError::Empty) => {
                 state.phase = connected.clone().map_or_else(Phase::Down, Phase::Up);
             }
@@ -183,7 +183,7 @@ impl<C> State<C> {
     }
 }
 
-impl Waiter {
+impl QueuedRequest {
     /// Sends the command, unless its caller is gone, and gives the caller the future of the reply.
     fn serve<C: ConnectionLike + Clone + Send + Sync + 'static>(
         self,
