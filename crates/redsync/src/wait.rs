@@ -56,7 +56,7 @@ pub struct Wait {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TryLimit {
     /// Only the connection and request timeouts apply.
-    None,
+    TimeoutsOnly,
     /// The wait has no deadline. Unless it counts its tries, its requests are patient; see
     /// `engine::patience`.
     NoDeadline,
@@ -74,7 +74,7 @@ impl TryLimit {
 
     pub(crate) const fn end(self) -> Option<Instant> {
         match self {
-            Self::None | Self::NoDeadline => None,
+            Self::TimeoutsOnly | Self::NoDeadline => None,
             Self::First(end) | Self::Later(end) => Some(end),
         }
     }
@@ -236,7 +236,7 @@ impl Wait {
     pub(crate) fn first_try(&self, began: Instant) -> TryLimit {
         match self.end(began) {
             Some(end) if !self.first_try_may_outlast() => TryLimit::First(end),
-            Some(_) => TryLimit::None,
+            Some(_) => TryLimit::TimeoutsOnly,
             None => TryLimit::NoDeadline,
         }
     }

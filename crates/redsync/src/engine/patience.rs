@@ -62,7 +62,7 @@ impl Settings {
     #[inline]
     pub(crate) fn patience(&self, limit: TryLimit) -> Option<Patience> {
         let is_unlimited = limit == TryLimit::NoDeadline && self.limit == WaitLimit::Unbounded;
-        is_unlimited.then(|| Patience::of(self.outage_limit))
+        is_unlimited.then(|| Patience::of(self.chosen_expiry))
     }
 }
 

@@ -31,8 +31,9 @@ pub(crate) struct Settings {
     pub(crate) is_fenced: bool,
     pub(crate) is_shared: bool,
     pub(crate) role: Role,
-    /// How long a waiter without a deadline keeps trying while no quorum is reachable.
-    pub(crate) outage_limit: Duration,
+    /// The expiry that the program has chosen. Only a semaphore's door has another one of its own.
+    /// Patience is a share of this, and a waiter without a deadline outlasts an outage for this long.
+    pub(crate) chosen_expiry: Duration,
     pub(crate) limit: WaitLimit,
     pub(crate) wait_mode: WaitMode,
     pub(crate) replies: Replies,
@@ -77,7 +78,7 @@ impl Settings {
             is_fenced: false,
             is_shared: false,
             role: Role::Single,
-            outage_limit: timing.expiry.as_duration(),
+            chosen_expiry: timing.expiry.as_duration(),
             limit,
             wait_mode,
             replies: if options.fail_fast {

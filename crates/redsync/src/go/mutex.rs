@@ -184,7 +184,14 @@ impl Mutex {
 
         let locked = loop {
             acquiring.tries += 1;
-            let tried = attempt(engine, &settings, ticket, IfTaken::Fail, TryLimit::None).await;
+            let tried = attempt(
+                engine,
+                &settings,
+                ticket,
+                IfTaken::Fail,
+                TryLimit::TimeoutsOnly,
+            )
+            .await;
             if acquiring.tries == tries || !tried.as_ref().is_err_and(is_about_servers) {
                 break tried;
             }

@@ -108,7 +108,7 @@ impl TokenState {
         self.stop_renewing();
 
         let is_retry = targets == Targets::Remaining;
-        let patience = is_retry.then(|| Patience::of(self.config.settings.outage_limit));
+        let patience = is_retry.then(|| Patience::of(self.config.settings.chosen_expiry));
         let mut answers = self
             .send_release(pending.iter().copied())
             .with_patience(patience);

@@ -211,7 +211,7 @@ impl Request {
         let mut configs = parts.iter().map(|(entry, _)| &entry.waiter.state.config);
         let timeouts = configs.clone().map(|config| config.timing.timeout);
         let timeout = timeouts.max().unwrap_or_default();
-        let expiries = configs.clone().map(|config| config.settings.outage_limit);
+        let expiries = configs.clone().map(|config| config.settings.chosen_expiry);
         let patience = Patience::of(expiries.max().unwrap_or_default());
         let has_witness = configs
             .clone()

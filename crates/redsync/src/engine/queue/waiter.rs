@@ -149,7 +149,7 @@ impl Waiter {
             return Ok(now + state.refresh_interval());
         }
 
-        let outage = state.config.settings.outage_limit;
+        let outage = state.config.settings.chosen_expiry;
         let (remedy, outage_began) = {
             let views = self.queue.views.lock();
             let failures = views.iter().filter_map(|view| view.failing.as_ref());

@@ -98,7 +98,7 @@ impl PermitAcquisition {
 
         let mut door = mutex.checked(door)?;
         door.is_fenced = false;
-        door.outage_limit = slot.expiry();
+        door.chosen_expiry = slot.expiry();
         door.restart_policy.share_witness(&slot.restart_policy);
 
         let offers = Offers::of(&call.waiters, &slot.name, slots);
@@ -470,7 +470,7 @@ impl PermitAcquisition {
         let attempt = async |slot: u32| {
             let settings = self.slot.named(self.slot.name.slot(slot)?);
             if self.is_try {
-                try_once(&self.call.engine, &settings, TryLimit::None).await
+                try_once(&self.call.engine, &settings, TryLimit::TimeoutsOnly).await
             } else {
                 self.call.attempt(&settings).await
             }
