@@ -37,11 +37,11 @@ fn fenced(number: usize) -> Claim {
     claim
 }
 
-async fn connect(server: &RedisServer) -> Arc<RedisNode> {
-    connect_to(&server.url()).await
+async fn open_node(server: &RedisServer) -> Arc<RedisNode> {
+    open_node_at(&server.url()).await
 }
 
-async fn connect_to(url: &str) -> Arc<RedisNode> {
+async fn open_node_at(url: &str) -> Arc<RedisNode> {
     let node = RedisNode::open(url).unwrap();
     node.identity().await.unwrap();
     Arc::new(node)
@@ -69,7 +69,7 @@ async fn all<T>(handles: Vec<JoinHandle<T>>) -> Vec<T> {
 #[tokio::test]
 async fn each_caller_gets_the_answer_that_it_would_get_alone() {
     let server = RedisServer::start();
-    let node = connect(&server).await;
+    let node = open_node(&server).await;
     server.set("lock 10", "another", None);
     server.command(&["RPUSH", "lock 20", "no lock"]);
     server.set("lock 30", "token 30", None);
@@ -117,7 +117,7 @@ async fn each_caller_gets_the_answer_that_it_would_get_alone() {
 #[tokio::test]
 async fn a_server_that_forgets_its_scripts_learns_them_again() {
     let server = RedisServer::start();
-    let node = connect(&server).await;
+    let node = open_node(&server).await;
     let mut calls = 0;
     server.command(&["SCRIPT", "FLUSH"]);
     // The first round proves that the server has all keys. The second finds the script gone.
@@ -146,7 +146,7 @@ fn after_a_flush_a_fenced_lock_takes_two_requests_and_shares_the_source() {
     for options in ["", "?failover=0s"] {
         let server = RedisServer::start();
         simulate(async |network| {
-            let node = connect_to(&format!("{}{options}", server.url())).await;
+            let node = open_node_at(&format!("{}{options}", server.url())).await;
             let acquire_all = async |round: usize| {
                 let acquire = |number| {
                     let node = Arc::clone(&node);
@@ -180,7 +180,7 @@ fn after_a_flush_a_fenced_lock_takes_two_requests_and_shares_the_source() {
 #[tokio::test]
 async fn fences_grow_in_batches_too() {
     let server = RedisServer::start();
-    let node = connect(&server).await;
+    let node = open_node(&server).await;
     server.set("{lock 10}:redsync:fence", "1800000000000000", None);
     server.set("{lock 20}:redsync:fence", "no number", None);
     let acquire = |number| {
@@ -212,7 +212,7 @@ async fn fences_grow_in_batches_too() {
 #[tokio::test]
 async fn a_cancelled_request_leaves_the_others_alone_and_can_be_undone_at_once() {
     let server = RedisServer::start();
-    let node = connect(&server).await;
+    let node = open_node(&server).await;
     let claims: Vec<Claim> = (0..MANY).map(claim).collect();
     let mut acquiring: Vec<_> = claims.iter().map(|claim| node.acquire(claim)).collect();
     poll_fn(|context| {
@@ -244,8 +244,8 @@ async fn a_cancelled_request_leaves_the_others_alone_and_can_be_undone_at_once()
 #[tokio::test]
 async fn releases_that_travel_together_hand_their_locks_over() {
     let server = RedisServer::start();
-    let node = connect(&server).await;
-    let other_client = connect(&server).await;
+    let node = open_node(&server).await;
+    let other_client = open_node(&server).await;
     for number in 0..MANY {
         node.acquire(&claim(number)).await.unwrap();
         if number % 2 == 0 {
@@ -285,7 +285,7 @@ async fn releases_that_travel_together_hand_their_locks_over() {
 #[tokio::test]
 async fn a_waiter_leaves_a_busy_lock_with_one_request() {
     let server = RedisServer::start();
-    let node = connect(&server).await;
+    let node = open_node(&server).await;
     let waiter = |number| {
         let mut claim = claim(number);
         claim.name = LockName::new("busy").unwrap();
@@ -338,13 +338,13 @@ async fn requests_that_travel_together_notice_that_the_server_has_lost_its_data(
     const MARKER: &str = "{}:redsync:marker";
     let server = RedisServer::start();
     let url = format!("{}?failover=0s", server.url());
-    connect_to(&url).await;
+    open_node_at(&url).await;
     let marker = server.get(MARKER).unwrap();
     let (incarnation, stamped) = marker.split_once(' ').unwrap();
     let an_hour_ago = stamped.parse::<u64>().unwrap() - 3_600_000_000;
     server.set(MARKER, &format!("{incarnation} {an_hour_ago}"), None);
 
-    let node = connect_to(&url).await;
+    let node = open_node_at(&url).await;
     let lost = Arc::new(OnceLock::new());
     let work = |number| {
         let (node, lost, claim) = (Arc::clone(&node), Arc::clone(&lost), claim(number));

@@ -20,7 +20,7 @@ use crate::support::{Held, assert_free, assert_taken, client_on};
 
 #[tokio::test(start_paused = true)]
 async fn the_first_try_takes_two_round_trips() {
-    let (locks, client) = connect();
+    let (locks, client) = client_with_one_connection();
     client.0.lock().await.round_trip = ms(190);
     client
         .0
@@ -36,7 +36,7 @@ async fn the_first_try_takes_two_round_trips() {
 #[tokio::test(start_paused = true)]
 async fn holders_keep_their_locks_if_the_connection_dies_silently() {
     for (holders, dead_connections) in [(1, 1), (10, 1), (1, 2)] {
-        let (locks, client) = connect();
+        let (locks, client) = client_with_one_connection();
         let guards = join_all((0..holders).map(|name| locks.mutex(name.to_string()).lock())).await;
 
         client.0.lock().await.dead_connections = dead_connections;
@@ -50,7 +50,7 @@ async fn holders_keep_their_locks_if_the_connection_dies_silently() {
 #[tokio::test(start_paused = true)]
 async fn a_holder_keeps_its_lock_on_a_slow_server() {
     for round_trip in [ms(600), ms(1_300)] {
-        let (locks, client) = connect();
+        let (locks, client) = client_with_one_connection();
         let guard = locks.mutex("name").held().await;
         // This loads the script. Behind its own retries, a renewal may have no time for that.
         guard.extend().await.unwrap();
@@ -103,7 +103,7 @@ async fn a_holder_keeps_its_lock_on_a_very_slow_node_whose_requests_overlap() {
     assert!(timeout(secs(60), guard.lost()).await.is_err());
 }
 
-fn connect() -> (Redsync, OneConnection) {
+fn client_with_one_connection() -> (Redsync, OneConnection) {
     let client = OneConnection(Arc::new(Mutex::new(Link {
         server: RedisServer::start(),
         round_trip: ms(1),

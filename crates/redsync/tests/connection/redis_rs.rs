@@ -14,7 +14,7 @@ use crate::support::{
 /// An expiry with which no lease ends, and no waiter sends a heartbeat, before a test's deadline.
 const LONG: Duration = secs(120);
 
-async fn client_for<C: ConnectionLike + Clone + Send + Sync + 'static>(
+async fn connect_through<C: ConnectionLike + Clone + Send + Sync + 'static>(
     client: RedisRs<C>,
 ) -> Redsync {
     let redsync = patient_builder()
@@ -83,9 +83,10 @@ async fn a_multiplexed_connection_takes_locks_also_without_resp3() {
     let server = RedisServer::start();
     let client = redis::Client::open(server.url()).unwrap();
     let connection = client.get_multiplexed_async_connection().await.unwrap();
-    let redsync =
-        client_for(RedisRs::new("the server", connection).with_pushes(&RedisRsPushes::default()))
-            .await;
+    let redsync = connect_through(
+        RedisRs::new("the server", connection).with_pushes(&RedisRsPushes::default()),
+    )
+    .await;
     let guard = redsync.mutex("name").fenced().held().await;
     assert_eq!(server.get("name").as_deref(), Some(guard.token().as_str()));
     assert_taken(&redsync.mutex("name")).await;
@@ -103,7 +104,7 @@ async fn a_multiplexed_connection_takes_locks_also_without_resp3() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_manager_is_notified_also_after_its_connection_broke() {
     let (servers, pushes) = (servers(1), RedisRsPushes::default());
-    let waiting = client_for(
+    let waiting = connect_through(
         RedisRs::new("the server", manager(&servers[0], &pushes).await).with_pushes(&pushes),
     )
     .await;
@@ -138,7 +139,8 @@ async fn a_connection_from_a_function_is_notified_also_after_its_replacement() {
                 .await
         }
     };
-    let waiting = client_for(RedisRs::from_fn("the server", connect).with_pushes(&pushes)).await;
+    let waiting =
+        connect_through(RedisRs::from_fn("the server", connect).with_pushes(&pushes)).await;
     hand_over("before", &servers, &waiting, await_silence).await;
 
     // The redis crate reports no disconnection for this.
@@ -177,7 +179,7 @@ async fn a_waiter_polls_as_a_backup_if_publish_does_not_count_its_connection() {
         .get_connection_manager_with_config(config)
         .await
         .unwrap();
-    let waiting = client_for(RedisRs::new("the proxy", connection).with_pushes(&pushes)).await;
+    let waiting = connect_through(RedisRs::new("the proxy", connection).with_pushes(&pushes)).await;
     servers[0].set("name", "another holder's token", Some(600_000));
     let waiter = tokio::spawn(waiting.mutex("name").expiry(LONG).lock());
     wait_until("the waiter is in the queue", DEADLINE, || {

@@ -10,7 +10,7 @@ use redsync_testkit::{RedisServer, ms, secs, wait_until};
 use tokio::time::timeout;
 
 /// Waits until all background work of `redsync` has ended.
-async fn settle(redsync: &Redsync) {
+async fn drain(redsync: &Redsync) {
     assert!(redsync.drain(DEADLINE).await, "background work never ends");
 }
 
@@ -62,7 +62,7 @@ async fn the_client_does_not_repeat_an_extension_whose_reply_was_lost() {
 
     let (_guard, extended) = extending.await.unwrap();
     extended.expect_err("the client cannot know that the server extended");
-    settle(&route.redsync).await;
+    drain(&route.redsync).await;
     assert_eq!(route.server.command_count("evalsha"), sent);
 }
 
@@ -91,7 +91,7 @@ async fn the_client_does_not_repeat_a_request_after_a_reset() {
     });
     reconnected.await.expect("the server answers again");
 
-    settle(&route.redsync).await;
+    drain(&route.redsync).await;
     assert_eq!(route.server.command_count("set"), 0);
 }
 
@@ -107,7 +107,7 @@ async fn the_client_sends_each_request_once_when_replies_are_dropped() {
     mutex.try_lock().await.expect_err("no reply comes");
 
     route.proxy.pass();
-    settle(&route.redsync).await;
+    drain(&route.redsync).await;
     assert_eq!(route.server.command_count("set"), before + 1);
 }
 

@@ -13,7 +13,7 @@ use crate::support::{DEADLINE, assert_free, assign_all_slots};
 
 #[test]
 fn calls_on_a_silent_cluster_fail() {
-    let member = cluster();
+    let member = sole_member();
     for condition in [Condition::Silent, Condition::Frozen] {
         simulate(async |network| {
             let locks = network.client(&url_of(&member));
@@ -65,7 +65,7 @@ fn a_caller_that_joins_the_query_of_a_silent_cluster_fails_with_it() {
 
 #[test]
 fn a_client_finds_a_cluster_that_returns_at_new_addresses() {
-    let (former, present) = (cluster(), cluster());
+    let (former, present) = (sole_member(), sole_member());
     simulate(async |network| {
         let locks = network.client(&url_of(&former));
         assert_free(&locks.mutex("name")).await;
@@ -85,7 +85,7 @@ fn a_client_finds_a_cluster_that_returns_at_new_addresses() {
 
 #[test]
 fn a_client_stays_with_its_frozen_cluster_if_the_name_also_leads_to_another() {
-    let (own, stranger) = (cluster(), cluster());
+    let (own, stranger) = (sole_member(), sole_member());
     simulate(async |network| {
         network.set_localhost(&[&own, &stranger]);
         let locks = network.client(&url_of(&own));
@@ -101,7 +101,7 @@ fn a_client_stays_with_its_frozen_cluster_if_the_name_also_leads_to_another() {
 
 #[test]
 fn callers_get_their_locks_if_the_lookups_of_a_cluster_are_slow_or_it_is_far_away() {
-    let (former, present) = (cluster(), cluster());
+    let (former, present) = (sole_member(), sole_member());
     for (lookup, round_trip) in [(secs(5), ms(2)), (secs(25), ms(2)), (ms(2), ms(400))] {
         simulate(async |network| {
             network.set_lookups(Condition::RoundTrip(lookup));
@@ -220,7 +220,7 @@ fn member() -> RedisServer {
 }
 
 /// Starts a cluster of one server.
-fn cluster() -> RedisServer {
+fn sole_member() -> RedisServer {
     let server = member();
     assign_all_slots(&server);
     server
@@ -228,7 +228,7 @@ fn cluster() -> RedisServer {
 
 #[test]
 fn a_client_leaves_a_demoted_member_for_the_other_address_of_its_name() {
-    let ((primary, replica), successor) = (primary_and_replica(), cluster());
+    let ((primary, replica), successor) = (primary_and_replica(), sole_member());
     // Without an address in the slot map, the client uses the name that it has asked.
     for server in [&primary, &successor] {
         let setting = "cluster-preferred-endpoint-type";
@@ -253,7 +253,7 @@ fn a_client_leaves_a_demoted_member_for_the_other_address_of_its_name() {
 }
 
 fn primary_and_replica() -> (RedisServer, RedisServer) {
-    let (primary, replica) = (cluster(), member());
+    let (primary, replica) = (sole_member(), member());
     let (port, id) = (
         primary.port().to_string(),
         primary.command(&["CLUSTER", "MYID"]),

@@ -10,7 +10,7 @@ use redsync_testkit::{Cluster, RedisServer, Sentinels, secs, wait_until};
 const PERIOD: Duration = secs(1_000 * 24 * 3_600);
 const EXPIRY: Duration = secs(3);
 
-async fn connect(url: &str) -> Redsync {
+async fn connect_guarded(url: &str) -> Redsync {
     patient_builder()
         .urls([url])
         .max_expiry(EXPIRY)
@@ -39,7 +39,7 @@ fn age(server: &RedisServer) {
 }
 
 async fn aged(cluster: Cluster) -> Cluster {
-    let redsync = connect(&cluster.url()).await;
+    let redsync = connect_guarded(&cluster.url()).await;
     for number in 0..30 {
         let _ = redsync
             .mutex(format!("visit {number}"))
@@ -56,7 +56,7 @@ async fn old_sentinels() -> Sentinels {
         .min_replicas_to_write(1)
         .min_replicas_max_lag(1)
         .start();
-    connect(&sentinels.url("mymaster")).await;
+    connect_guarded(&sentinels.url("mymaster")).await;
     age(sentinels.server(sentinels.primary()));
     sentinels
 }
@@ -82,7 +82,7 @@ async fn is_refused(job: &Once) {
 #[tokio::test(flavor = "multi_thread")]
 async fn on_a_cluster_the_server_of_the_run_record_says_whether_it_may_have_forgotten_a_run() {
     let cluster = aged(Cluster::start()).await;
-    let redsync = connect(&cluster.url()).await;
+    let redsync = connect_guarded(&cluster.url()).await;
     let time = job(&redsync, "any")
         .scheduled()
         .await
@@ -100,7 +100,7 @@ async fn on_a_cluster_the_server_of_the_run_record_says_whether_it_may_have_forg
 
     cluster.server(owner(&mark_of(&name))).flushall();
 
-    let redsync = connect(&cluster.url()).await;
+    let redsync = connect_guarded(&cluster.url()).await;
     is_refused(&job(&redsync, &name).at_most_once()).await;
     is_refused(&job(&redsync, &name)).await;
 }
@@ -129,7 +129,7 @@ async fn on_a_cluster_many_callers_do_each_job_once() {
 async fn under_sentinel_a_new_primary_skips_a_job_by_its_run_record_and_only_guesses_without_one() {
     let sentinels = old_sentinels().await;
     let url = sentinels.url("mymaster");
-    let redsync = connect(&url).await;
+    let redsync = connect_guarded(&url).await;
     assert!(runs(&job(&redsync, "kept")).await && runs(&job(&redsync, "lost")).await);
     wait_until("all replicas have the marks", DEADLINE, || {
         (0..3).all(|number| key_on(sentinels.server(number), "lost:done:").is_some())
@@ -143,7 +143,7 @@ async fn under_sentinel_a_new_primary_skips_a_job_by_its_run_record_and_only_gue
             .is_none()
     });
 
-    let redsync = connect(&url).await;
+    let redsync = connect_guarded(&url).await;
     assert!(!runs(&job(&redsync, "kept").at_most_once()).await);
     is_refused(&job(&redsync, "lost").at_most_once()).await;
     let turn = job(&redsync, "lost")
@@ -159,7 +159,7 @@ async fn under_sentinel_a_new_primary_skips_a_job_by_its_run_record_and_only_gue
 async fn a_scheduled_time_runs_once_on_a_cluster_and_under_sentinel() {
     let (cluster, sentinels) = (aged(Cluster::start()).await, old_sentinels().await);
     for url in [cluster.url(), sentinels.url("mymaster")] {
-        let redsync = connect(&url).await;
+        let redsync = connect_guarded(&url).await;
         for name in ["a", "b", "c", "{d}e"] {
             let job = redsync
                 .once_at(name, "TZ=UTC @yearly")

@@ -11,7 +11,7 @@ use redsync_testkit::{Pair, secs, wait_until};
 const EXPIRY: Duration = secs(3);
 
 /// Connects before the failover.
-async fn connect(pair: &Pair) -> Redsync {
+async fn connect_through_proxy(pair: &Pair) -> Redsync {
     let redsync = client_for([pair.proxy.url()]);
     redsync.check_nodes().await.unwrap();
     redsync
@@ -24,7 +24,7 @@ fn mutex(redsync: &Redsync) -> Mutex {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_keeps_its_lock_during_a_failover() {
     let pair = Pair::start();
-    let redsync = connect(&pair).await;
+    let redsync = connect_through_proxy(&pair).await;
     let guard = mutex(&redsync).held().await;
     let first_end = guard.valid_until();
     pair.fail_over();
@@ -42,14 +42,14 @@ async fn a_holder_keeps_its_lock_during_a_failover() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_call_after_a_failover_succeeds() {
     let pair = Pair::start();
-    let redsync = connect(&pair).await;
+    let redsync = connect_through_proxy(&pair).await;
     let (plain, fenced) = (redsync.mutex("plain"), redsync.mutex("fenced").fenced());
     // Each of these calls is the first on its connection after the failover.
     let [released, adopted] = [plain.held().await, redsync.mutex("kept").held().await];
     let lease = adopted.into_lease();
     pair.fail_over();
     released.unlock().await.unwrap();
-    let again = connect(&pair).await;
+    let again = connect_through_proxy(&pair).await;
     again.adopt(&lease).await.unwrap().unlock().await.unwrap();
     drop((
         plain.try_lock().await.unwrap().unwrap(),
@@ -61,7 +61,7 @@ async fn the_first_call_after_a_failover_succeeds() {
 async fn the_first_try_lock_after_a_failover_takes_a_free_lock() {
     for is_fenced in [false, true] {
         let pair = Pair::start();
-        let redsync = connect(&pair).await;
+        let redsync = connect_through_proxy(&pair).await;
         pair.fail_over();
         match is_fenced {
             true => drop(mutex(&redsync).fenced().try_lock().await.unwrap().unwrap()),
@@ -74,9 +74,9 @@ async fn the_first_try_lock_after_a_failover_takes_a_free_lock() {
 async fn waiters_get_the_lock_in_order_after_a_failover() {
     let pair = Pair::start();
     let [holder, waiter, later] = [
-        connect(&pair).await,
-        connect(&pair).await,
-        connect(&pair).await,
+        connect_through_proxy(&pair).await,
+        connect_through_proxy(&pair).await,
+        connect_through_proxy(&pair).await,
     ];
     let guard = mutex(&holder).held().await;
     let waiting = tokio::spawn({
@@ -123,7 +123,10 @@ async fn waiters_get_the_lock_in_order_after_a_failover() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_on_the_demoted_server_receives_no_grant_that_the_new_primary_took_back() {
     let pair = Pair::start();
-    let (holder, waiter) = (connect(&pair).await, connect(&pair).await);
+    let (holder, waiter) = (
+        connect_through_proxy(&pair).await,
+        connect_through_proxy(&pair).await,
+    );
     let guard = mutex(&holder).held().await;
     let waiting = tokio::spawn({
         // With this expiry, the waiter does not renew its place during the test.
@@ -134,7 +137,7 @@ async fn a_waiter_on_the_demoted_server_receives_no_grant_that_the_new_primary_t
         pair.first.waiting("name") == 1
     });
     pair.fail_over();
-    let newcomer = connect(&pair).await;
+    let newcomer = connect_through_proxy(&pair).await;
     let behind = tokio::spawn({
         let mutex = newcomer.mutex("name").expiry(secs(60));
         async move { mutex.lock().await }
@@ -161,7 +164,7 @@ async fn a_waiter_on_the_demoted_server_receives_no_grant_that_the_new_primary_t
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_does_not_reconnect_all_the_time_to_a_replica() {
     let pair = Pair::start();
-    let redsync = connect(&pair).await;
+    let redsync = connect_through_proxy(&pair).await;
     pair.fail_over();
     pair.proxy.lead_to(&pair.first);
     let before = pair.proxy.connections();

@@ -24,7 +24,7 @@ fn node() -> Scripted {
     Scripted::with_clock(clock())
 }
 
-fn client_for(nodes: &[Scripted]) -> Redsync {
+fn guarded_client(nodes: &[Scripted]) -> Redsync {
     Redsync::builder()
         .clock(clock())
         .restart_guard(true)
@@ -46,7 +46,10 @@ async fn nodes_with_a_delayed_uptime_hand_over_with_a_fence() {
     let callers: Vec<_> = (0..8)
         .map(|_| {
             // Short, because a caller reports an error only after it has failed for one expiry.
-            let mutex = client_for(&nodes).mutex("name").expiry(ms(500)).fenced();
+            let mutex = guarded_client(&nodes)
+                .mutex("name")
+                .expiry(ms(500))
+                .fenced();
             let last = Arc::clone(&last);
             tokio::spawn(async move {
                 for _ in 0..100 {
@@ -89,7 +92,7 @@ async fn two_nodes_agree_on_a_fence_without_a_silent_third() {
     count(&nodes[2], ms(900)).await;
     let began = Instant::now();
 
-    let guard = client_for(&nodes)
+    let guard = guarded_client(&nodes)
         .mutex("name")
         .fenced()
         .try_lock()
@@ -118,7 +121,7 @@ async fn nodes_that_cannot_agree() -> [Scripted; 3] {
 async fn nodes_that_cannot_agree_extend_the_wait_limit_by_one_try_at_most() {
     // A try has two requests that hang, of 400 ms each. Without the limit, the caller would go on
     // for 8 s.
-    let mutex = |nodes: &[Scripted]| client_for(nodes).mutex("name").fenced();
+    let mutex = |nodes: &[Scripted]| guarded_client(nodes).mutex("name").fenced();
     let (ends, most) = (ms(300), ms(2_500));
 
     for polling in [true, false] {
@@ -160,10 +163,13 @@ async fn a_caller_retries_the_fence_agreement_for_a_full_expiry_after_a_long_wai
             tokio::time::sleep(ms(1)).await;
         }
     };
-    let mutex = client_for(&nodes).mutex("name").expiry(ms(600)).fenced();
+    let mutex = guarded_client(&nodes)
+        .mutex("name")
+        .expiry(ms(600))
+        .fenced();
     let caller = tokio::spawn(async move { mutex.lock().await });
     until_asked(1).await;
-    let holder = client_for(&nodes).mutex("name").held().await;
+    let holder = guarded_client(&nodes).mutex("name").held().await;
     // Longer than the caller retries an agreement.
     tokio::time::sleep(ms(1_500)).await;
 
@@ -183,7 +189,7 @@ async fn a_caller_retries_the_fence_agreement_for_a_full_expiry_after_a_long_wai
 #[tokio::test(start_paused = true)]
 async fn a_fenced_lease_is_adopted_although_the_counter_has_grown() {
     let node = self::node();
-    let mutex = client_for(std::slice::from_ref(&node))
+    let mutex = guarded_client(std::slice::from_ref(&node))
         .mutex("name")
         .fenced();
     let guard = mutex.held().await;
@@ -211,7 +217,7 @@ async fn a_counter_far_ahead_does_not_raise_the_fence_while_another_node_is_only
         let nodes = [0; 3].map(|_| node());
         count(&nodes[1], ms(500)).await;
         raise(&nodes[2], Fence::MAX.as_u64() - 1).await;
-        let redsync = client_for(&nodes);
+        let redsync = guarded_client(&nodes);
         if slow == Kind::Enter {
             let held = redsync.mutex("name").held().await;
             let second = redsync.mutex("name");
@@ -269,11 +275,15 @@ async fn raise(node: &Scripted, fence: u64) {
 async fn a_node_that_hangs_on_a_release_does_not_extend_the_wait_limit() {
     let nodes = [0; 3].map(|_| node());
     let expiry = secs(60);
-    let _held = client_for(&nodes).mutex("name").expiry(expiry).held().await;
+    let _held = guarded_client(&nodes)
+        .mutex("name")
+        .expiry(expiry)
+        .held()
+        .await;
     nodes[0].hangs(&[Kind::Release]);
     let began = Instant::now();
 
-    let waiting = client_for(&nodes)
+    let waiting = guarded_client(&nodes)
         .mutex("name")
         .expiry(expiry)
         .wait(ms(300));

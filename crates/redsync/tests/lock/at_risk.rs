@@ -1,11 +1,11 @@
 //! `Guard::at_risk`: the warning before a loss.
 
+use crate::support::delayed_node::settle;
 use crate::support::stores::Stores;
 use crate::support::{Held, client_on, connect, soon};
 use redsync::clock::{Clock, DrivenClock};
 use redsync::node::MemoryNode;
 use redsync_testkit::{ms, secs, servers};
-use tokio::task::yield_now;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guard_is_at_risk_when_renewal_fails_and_half_of_the_expiry_is_left() {
@@ -77,13 +77,6 @@ async fn a_guard_that_is_renewed_is_not_at_risk() {
     guard.unlock().await.unwrap();
 
     soon(at_risk).await.unwrap();
-}
-
-/// Lets all other tasks run until they wait. The driven clock does not advance.
-async fn settle() {
-    for _ in 0..50 {
-        yield_now().await;
-    }
 }
 
 #[tokio::test]

@@ -5,12 +5,13 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use crate::support::delayed_node::settle;
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{DEADLINE, Held, assert_contains, assert_matches, both_ways, client_on};
 use redsync::clock::{Clock, DrivenClock, Instant};
 use redsync::{Error, ErrorKind, Guard, Redsync, Wait};
 use redsync_testkit::{ms, secs};
-use tokio::task::{JoinHandle, yield_now};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 const NANOSECOND: Duration = Duration::from_nanos(1);
@@ -98,13 +99,6 @@ impl Simulation {
                 clock.sleep_until(clock.now() + delay)
             });
         }
-    }
-}
-
-/// Lets all other tasks run until they wait. The driven clock does not advance.
-async fn settle() {
-    for _ in 0..30 {
-        yield_now().await;
     }
 }
 

@@ -21,7 +21,7 @@ const NANOSECOND: Duration = Duration::from_nanos(1);
 const EXPIRY: Duration = secs(8);
 const DRIFT: Duration = ms(82);
 
-fn client_for(nodes: usize) -> (DrivenClock, Vec<Scripted>, Redsync) {
+fn scripted_client(nodes: usize) -> (DrivenClock, Vec<Scripted>, Redsync) {
     let clock = DrivenClock::new();
     clock.advance(ms(1000));
     let nodes: Vec<Scripted> = (0..nodes)
@@ -66,7 +66,7 @@ async fn pass(clock: &DrivenClock, time: Duration) {
 
 #[tokio::test]
 async fn validity_counts_from_before_the_first_byte() {
-    let (clock, nodes, redsync) = client_for(1);
+    let (clock, nodes, redsync) = scripted_client(1);
     let sent = clock.now();
     delay(&nodes[0], &clock, ms(30), ms(50));
 
@@ -86,7 +86,7 @@ async fn validity_counts_from_before_the_first_byte() {
 
 #[tokio::test]
 async fn the_client_releases_a_majority_that_granted_too_late() {
-    let (clock, nodes, redsync) = client_for(1);
+    let (clock, nodes, redsync) = scripted_client(1);
     let mutex = redsync.mutex("name").expiry(ms(100)).wait(Wait::tries(1));
     delay(&nodes[0], &clock, Duration::ZERO, ms(98));
 
@@ -103,7 +103,7 @@ async fn the_client_releases_a_majority_that_granted_too_late() {
 #[tokio::test]
 async fn a_lock_needs_a_majority_of_leases() {
     for (nodes_in_all, blocked) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 3)] {
-        let (_, nodes, redsync) = client_for(nodes_in_all);
+        let (_, nodes, redsync) = scripted_client(nodes_in_all);
         for node in &nodes[..blocked] {
             node.disconnects(Kind::ALL);
         }
@@ -116,7 +116,7 @@ async fn a_lock_needs_a_majority_of_leases() {
 
 #[tokio::test]
 async fn valid_until_is_the_mth_largest_lease_end() {
-    let (clock, nodes, redsync) = client_for(3);
+    let (clock, nodes, redsync) = scripted_client(3);
     let guard = redsync.mutex("name").held().await;
     let first = guard.valid_until();
 
@@ -139,7 +139,7 @@ async fn valid_until_is_the_mth_largest_lease_end() {
 
 #[tokio::test]
 async fn a_node_that_answered_taken_receives_no_release() {
-    let (_, nodes, redsync) = client_for(3);
+    let (_, nodes, redsync) = scripted_client(3);
     let other = Redsync::new(nodes[0].direct.clone()).unwrap();
     let lease = other.mutex("name").held().await.into_lease();
 
@@ -159,7 +159,7 @@ async fn a_node_that_answered_taken_receives_no_release() {
 
 #[tokio::test]
 async fn a_node_that_confirmed_a_release_receives_no_other() {
-    let (clock, nodes, redsync) = client_for(3);
+    let (clock, nodes, redsync) = scripted_client(3);
     let guard = redsync.mutex("name").held().await;
     settle().await;
 
@@ -175,7 +175,7 @@ async fn a_node_that_confirmed_a_release_receives_no_other() {
 
 #[tokio::test]
 async fn a_refused_attempt_releases_every_lease() {
-    let (_, nodes, redsync) = client_for(3);
+    let (_, nodes, redsync) = scripted_client(3);
     for node in &nodes[..2] {
         let other = Redsync::new(node.direct.clone()).unwrap();
         let _lease = other.mutex("name").held().await.into_lease();
@@ -192,7 +192,7 @@ async fn a_refused_attempt_releases_every_lease() {
 
 #[tokio::test]
 async fn the_client_releases_a_lease_granted_after_the_release() {
-    let (clock, nodes, redsync) = client_for(3);
+    let (clock, nodes, redsync) = scripted_client(3);
     let slow = &nodes[2];
     let gate = gate(slow);
     let guard = redsync.mutex("name").held().await;
@@ -216,7 +216,7 @@ async fn the_client_releases_a_lease_granted_after_the_release() {
 
 #[tokio::test]
 async fn the_client_retries_a_release_for_most_of_the_expiry() {
-    let (clock, nodes, redsync) = client_for(1);
+    let (clock, nodes, redsync) = scripted_client(1);
     let guard = redsync.mutex("name").held().await;
     nodes[0].disconnects(&[Kind::Release]);
     drop(guard);
@@ -231,7 +231,7 @@ async fn the_client_retries_a_release_for_most_of_the_expiry() {
 
 #[tokio::test]
 async fn the_client_releases_again_if_its_release_overtook_an_unanswered_request() {
-    let (clock, nodes, redsync) = client_for(3);
+    let (clock, nodes, redsync) = scripted_client(3);
     let (sender, delayed) = std::sync::mpsc::channel();
     nodes[0].on(Kind::LOCK, move |_, apply| {
         sender.send(apply).unwrap();
@@ -250,7 +250,7 @@ async fn the_client_releases_again_if_its_release_overtook_an_unanswered_request
 
 #[tokio::test]
 async fn a_failed_extension_releases_nothing() {
-    let (_, nodes, redsync) = client_for(3);
+    let (_, nodes, redsync) = scripted_client(3);
     let guard = redsync.mutex("name").held().await;
     for node in &nodes[..2] {
         node.disconnects(Kind::ALL);
@@ -272,7 +272,7 @@ async fn a_failed_extension_releases_nothing() {
 
 #[tokio::test]
 async fn a_failed_renewal_releases_nothing() {
-    let (clock, nodes, redsync) = client_for(1);
+    let (clock, nodes, redsync) = scripted_client(1);
     let guard = redsync.mutex("name").held().await;
     nodes[0].disconnects(&[Kind::Extend]);
 
@@ -285,7 +285,7 @@ async fn a_failed_renewal_releases_nothing() {
 
 #[tokio::test]
 async fn every_try_draws_a_new_token() {
-    let (clock, nodes, redsync) = client_for(1);
+    let (clock, nodes, redsync) = scripted_client(1);
     let held = redsync.mutex("name").held().await;
     let rival = redsync.mutex("name").wait(Wait::tries(3));
     let trying = tokio::spawn(async move { rival.lock().await });
@@ -311,7 +311,7 @@ async fn every_try_draws_a_new_token() {
 
 #[tokio::test]
 async fn an_extension_answered_after_the_end_does_not_revive_the_guard() {
-    let (clock, nodes, redsync) = client_for(1);
+    let (clock, nodes, redsync) = scripted_client(1);
     let guard = redsync.mutex("name").held().await;
     clock.advance(EXPIRY - DRIFT - ms(1));
     // The guard is valid when the request is sent, and expired when the answer arrives.
@@ -325,7 +325,7 @@ async fn an_extension_answered_after_the_end_does_not_revive_the_guard() {
 
 #[tokio::test]
 async fn the_clock_reports_a_loss_while_no_node_answers() {
-    let (clock, nodes, redsync) = client_for(3);
+    let (clock, nodes, redsync) = scripted_client(3);
     let guard = redsync.mutex("name").held().await;
     nodes.iter().for_each(|node| node.hangs(Kind::ALL));
     let lost = tokio::spawn(guard.lost());
@@ -355,7 +355,7 @@ async fn the_lost_signal_wakes_its_task_while_no_renewal_task_runs() {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
-    let (clock, _, redsync) = client_for(1);
+    let (clock, _, redsync) = scripted_client(1);
     let guard = redsync.mutex("name").held().await;
     let wakes = Arc::new(Wakes(AtomicUsize::new(0)));
     let waker = Waker::from(Arc::clone(&wakes));
@@ -372,7 +372,7 @@ async fn the_lost_signal_wakes_its_task_while_no_renewal_task_runs() {
 
 #[tokio::test]
 async fn a_lost_guard_stays_lost_when_the_nodes_answer_again() {
-    let (clock, nodes, redsync) = client_for(3);
+    let (clock, nodes, redsync) = scripted_client(3);
     let guard = redsync.mutex("name").held().await;
     nodes.iter().for_each(|node| node.disconnects(Kind::ALL));
     clock.advance(EXPIRY - DRIFT);
@@ -391,7 +391,7 @@ async fn a_lost_guard_stays_lost_when_the_nodes_answer_again() {
 
 #[tokio::test]
 async fn a_guard_that_expired_during_a_suspend_is_not_renewed() {
-    let (clock, nodes, redsync) = client_for(3);
+    let (clock, nodes, redsync) = scripted_client(3);
     let guard = redsync.mutex("name").held().await;
     let lost = tokio::spawn(guard.lost());
     settle().await;
@@ -406,7 +406,7 @@ async fn a_guard_that_expired_during_a_suspend_is_not_renewed() {
 
 #[tokio::test]
 async fn run_does_not_poll_work_after_the_loss() {
-    let (clock, _, redsync) = client_for(1);
+    let (clock, _, redsync) = scripted_client(1);
     let guard = redsync.mutex("name").renew(false).held().await;
     let polls = Arc::new(AtomicUsize::new(0));
     let ours = Arc::clone(&polls);
@@ -432,7 +432,7 @@ async fn run_does_not_poll_work_after_the_loss() {
 
 #[tokio::test]
 async fn run_rejects_the_output_of_work_that_ends_after_the_loss() {
-    let (clock, _, redsync) = client_for(1);
+    let (clock, _, redsync) = scripted_client(1);
     let guard = redsync.mutex("name").renew(false).held().await;
 
     // `run` cannot interrupt work without an await point. Its output comes too late.
@@ -443,7 +443,7 @@ async fn run_rejects_the_output_of_work_that_ends_after_the_loss() {
 
 #[tokio::test]
 async fn a_guard_is_lost_when_a_majority_lost_its_leases() {
-    let (_, nodes, redsync) = client_for(3);
+    let (_, nodes, redsync) = scripted_client(3);
     let guard = redsync.mutex("name").fail_fast(false).held().await;
     for node in &nodes[..2] {
         node.direct
@@ -470,7 +470,7 @@ async fn a_guard_is_lost_when_a_majority_lost_its_leases() {
 
 #[tokio::test]
 async fn a_guard_that_expires_right_after_an_extension_retakes_no_lease() {
-    let (clock, nodes, redsync) = client_for(3);
+    let (clock, nodes, redsync) = scripted_client(3);
     nodes[0].refuses_connection(Kind::LOCK);
     let guard = redsync.mutex("name").held().await;
     guard.extend().await.unwrap();
@@ -484,7 +484,7 @@ async fn a_guard_that_expires_right_after_an_extension_retakes_no_lease() {
 
 #[tokio::test]
 async fn a_guard_retakes_a_lease_while_a_majority_is_valid() {
-    let (_, nodes, redsync) = client_for(3);
+    let (_, nodes, redsync) = scripted_client(3);
     let guard = redsync.mutex("name").fail_fast(false).held().await;
     nodes[2]
         .direct
@@ -522,7 +522,7 @@ async fn on_lost_is_called_once_if_the_drop_finds_the_loss() {
 /// Returns how often `on_lost` is called if a guard expires while no task runs, and `ends` ends it
 /// afterwards.
 async fn calls_of_on_lost(ends: impl AsyncFnOnce(Guard)) -> usize {
-    let (clock, _, redsync) = client_for(1);
+    let (clock, _, redsync) = scripted_client(1);
     let calls = Arc::new(AtomicUsize::new(0));
     let ours = Arc::clone(&calls);
     let mutex = redsync
@@ -540,7 +540,7 @@ async fn calls_of_on_lost(ends: impl AsyncFnOnce(Guard)) -> usize {
 
 #[tokio::test]
 async fn unlocking_fails_if_the_guard_expired_while_no_task_ran() {
-    let (clock, _, redsync) = client_for(1);
+    let (clock, _, redsync) = scripted_client(1);
     let guard = redsync.mutex("name").held().await;
     clock.advance(EXPIRY);
     assert_eq!(guard.unlock().await.unwrap_err().kind(), ErrorKind::Lost);
@@ -548,7 +548,7 @@ async fn unlocking_fails_if_the_guard_expired_while_no_task_ran() {
 
 #[tokio::test]
 async fn the_signal_of_a_guard_converted_in_time_reports_a_release_even_if_polled_late() {
-    let (clock, _, redsync) = client_for(1);
+    let (clock, _, redsync) = scripted_client(1);
     let guard = redsync.mutex("name").held().await;
     let signal = guard.lost();
     let _lease = guard.into_lease();
@@ -560,7 +560,7 @@ async fn the_signal_of_a_guard_converted_in_time_reports_a_release_even_if_polle
 
 #[tokio::test]
 async fn the_client_releases_a_lock_granted_after_a_shutdown() {
-    let (_, nodes, redsync) = client_for(1);
+    let (_, nodes, redsync) = scripted_client(1);
     let gate = gate(&nodes[0]);
     let mutex = redsync.mutex("name");
     let locking = tokio::spawn(async move { mutex.lock().await });
@@ -591,7 +591,7 @@ async fn is_free(node: &Scripted) -> bool {
 
 /// Three nodes, two of them with this `uptime`, and a client with the restart guard on.
 fn restarted(uptime: Uptime) -> (DrivenClock, Vec<Scripted>, Redsync) {
-    let (clock, nodes, redsync) = client_for(3);
+    let (clock, nodes, redsync) = scripted_client(3);
     nodes[..2]
         .iter()
         .for_each(|node| node.reports_uptime(move || ready(Ok(uptime))));
@@ -658,7 +658,7 @@ async fn a_node_without_an_uptime_does_not_vote() {
 
 #[tokio::test]
 async fn an_attempt_from_the_quarantine_does_not_count_the_vote() {
-    let (clock, nodes, redsync) = client_for(1);
+    let (clock, nodes, redsync) = scripted_client(1);
     nodes[0].restart();
     // The quarantine is over when the answer arrives, but not when the request is sent.
     clock.advance(EXPIRY + DRIFT - NANOSECOND);
@@ -688,7 +688,7 @@ async fn the_client_releases_the_lease_of_a_withheld_vote() {
 
 #[tokio::test]
 async fn restarted_nodes_extend_a_valid_guard() {
-    let (_, nodes, redsync) = client_for(3);
+    let (_, nodes, redsync) = scripted_client(3);
     let guard = redsync.mutex("name").held().await;
     nodes
         .iter()
@@ -699,7 +699,7 @@ async fn restarted_nodes_extend_a_valid_guard() {
 
 #[tokio::test]
 async fn a_polling_caller_gives_up_on_nodes_that_never_vote() {
-    let (clock, nodes, redsync) = client_for(3);
+    let (clock, nodes, redsync) = scripted_client(3);
     nodes
         .iter()
         .for_each(|node| node.reports_uptime(move || ready(Ok(Uptime::AtLeast(Duration::ZERO)))));

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use crate::support::delayed_node::settle;
 use crate::support::{DEADLINE, Held, assert_free, assert_taken, both_ways, client_on};
 use redsync::clock::{Clock, DrivenClock, Instant};
 use redsync::inspect::{LockState, TimeLeft};
 use redsync::node::MemoryNode;
 use redsync::{ErrorKind, Guard, Redsync, Wait};
 use redsync_testkit::{ms, secs};
-use tokio::task::{JoinHandle, yield_now};
+use tokio::task::JoinHandle;
 
 const NANOSECOND: Duration = Duration::from_nanos(1);
 const HOUR: Duration = secs(3600);
@@ -23,13 +24,6 @@ fn simulated(nodes: usize) -> (DrivenClock, Redsync) {
         .collect();
     let redsync = client_on(&clock, nodes);
     (clock, redsync)
-}
-
-/// Lets all other tasks run until they wait. The driven clock does not advance.
-async fn settle() {
-    for _ in 0..50 {
-        yield_now().await;
-    }
 }
 
 /// Advances the clock from sleeper to sleeper until `task` ends.

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::support::delayed_node::settle;
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::{
     DEADLINE, Held, assert_contains, before_expiry, connect, connect_to, keys_on, wait_for_release,
@@ -13,7 +14,6 @@ use redsync::clock::{Clock, DrivenClock};
 use redsync::node::MemoryNode;
 use redsync::{ErrorKind, Guards, LockAll, LockOptions, Redsync, Wait};
 use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
-use tokio::task::yield_now;
 
 /// A wait that outlasts a stall of the machine, in which nodes would seem to fail.
 const SHORT_WAIT: Duration = ms(400);
@@ -85,9 +85,9 @@ async fn locks_without_renewal_last_while_the_caller_waits_for_others() {
         drop(taken);
         let guards = far.run_to_end(async { waiting.await.unwrap() }).await;
 
-        far.settle().await;
+        settle().await;
         far.clock.advance(ROUND_TRIP);
-        far.settle().await;
+        settle().await;
         assert!(guards.remaining() >= ms(least), "{:?}", guards.remaining());
     }
 }
@@ -387,7 +387,7 @@ impl DistantNodes {
         work: impl Future<Output = T> + Send + 'static,
     ) -> T {
         let (task, began) = (tokio::spawn(work), Instant::now());
-        self.settle().await;
+        settle().await;
         while !task.is_finished() {
             assert!(began.elapsed() < DEADLINE, "the task never ends");
             self.step().await;
@@ -396,17 +396,10 @@ impl DistantNodes {
     }
 
     async fn step(&self) {
-        self.settle().await;
+        settle().await;
         if let Some(next) = self.clock.next_wake() {
             self.clock.advance(next.saturating_since(self.clock.now()));
         }
-        self.settle().await;
-    }
-
-    /// Lets all other tasks run until they wait.
-    async fn settle(&self) {
-        for _ in 0..50 {
-            yield_now().await;
-        }
+        settle().await;
     }
 }

@@ -16,7 +16,7 @@ use redsync_testkit::{RedisServer, Stopwatch, ms, secs, servers, wait_until};
 
 const MINUTE: Duration = secs(60);
 
-fn connect_to(server: &RedisServer) -> Redsync {
+fn connect_blocking(server: &RedisServer) -> Redsync {
     Redsync::connect([server.url()]).unwrap()
 }
 
@@ -76,7 +76,7 @@ fn several_locks_are_taken_extended_and_released_together() {
 #[test]
 fn a_thread_that_would_wait_for_itself_gets_an_error() {
     let server = RedisServer::start();
-    let redsync = connect_to(&server);
+    let redsync = connect_blocking(&server);
     let one = redsync.mutex("a").lock().unwrap();
     let several = redsync.lock_all(["b", "c"]).lock().unwrap();
     for names in [["a", "d"], ["b", "d"]] {
@@ -99,7 +99,7 @@ fn a_thread_that_would_wait_for_itself_gets_an_error() {
 #[test]
 fn try_lock_returns_none_for_a_held_lock() {
     let server = RedisServer::start();
-    let redsync = connect_to(&server);
+    let redsync = connect_blocking(&server);
     let held = redsync.mutex("name").try_lock().unwrap().unwrap();
 
     assert!(redsync.mutex("name").try_lock().unwrap().is_none());
@@ -111,7 +111,7 @@ fn try_lock_returns_none_for_a_held_lock() {
 #[test]
 fn locking_a_held_lock_fails_and_names_the_holder() {
     let server = RedisServer::start();
-    let redsync = connect_to(&server);
+    let redsync = connect_blocking(&server);
     let _held = redsync.mutex("name").owner("web-2:311").lock().unwrap();
     let twice = LockOptions::new().wait(Wait::tries(2).retry_delay(ms(1)));
 
@@ -124,7 +124,7 @@ fn locking_a_held_lock_fails_and_names_the_holder() {
 #[test]
 fn a_lease_is_adopted_and_released() {
     let server = RedisServer::start();
-    let (here, there) = (connect_to(&server), connect_to(&server));
+    let (here, there) = (connect_blocking(&server), connect_blocking(&server));
     let lease = here
         .mutex("name")
         .expiry(MINUTE)
@@ -143,7 +143,7 @@ fn a_lease_is_adopted_and_released() {
 #[test]
 fn inspect_shows_the_holder() {
     let server = RedisServer::start();
-    let redsync = connect_to(&server);
+    let redsync = connect_blocking(&server);
     assert_eq!(redsync.inspect("name").unwrap().state(), LockState::Free);
 
     let guard = redsync.mutex("name").lock().unwrap();
@@ -161,7 +161,7 @@ fn errors_are_the_same_as_with_async() {
     assert_matches!(nonsense, Error::InvalidUrl(_));
 
     let server = RedisServer::start();
-    let redsync = connect_to(&server);
+    let redsync = connect_blocking(&server);
     let refused = redsync.mutex("").lock().unwrap_err();
     assert_eq!(refused.to_string(), "invalid name: it is empty");
     let guard = redsync.mutex("name").lock().unwrap();
@@ -211,7 +211,7 @@ async fn every_operation_works_inside_a_current_thread_runtime() {
 #[tokio::test(flavor = "current_thread")]
 async fn dropping_redsync_does_not_block_a_current_thread_runtime_for_long() {
     let server = RedisServer::start();
-    let redsync = connect_to(&server);
+    let redsync = connect_blocking(&server);
     let guard = redsync.mutex("name").lock().unwrap();
     let began = Stopwatch::start();
 
@@ -225,7 +225,7 @@ async fn dropping_redsync_does_not_block_a_current_thread_runtime_for_long() {
 #[test]
 fn a_dropped_guard_releases_soon() {
     let server = RedisServer::start();
-    let redsync = connect_to(&server);
+    let redsync = connect_blocking(&server);
     let guard = redsync.mutex("name").expiry(MINUTE).lock().unwrap();
 
     drop(guard);
@@ -253,7 +253,7 @@ fn a_thread_that_ends_releases_its_guards() {
 #[test]
 fn a_guard_may_outlive_its_redsync() {
     let server = RedisServer::start();
-    let redsync = connect_to(&server);
+    let redsync = connect_blocking(&server);
     let guard = redsync.mutex("name").expiry(MINUTE).lock().unwrap();
 
     drop(redsync);
@@ -266,7 +266,7 @@ fn a_guard_may_outlive_its_redsync() {
 #[test]
 fn dropping_redsync_waits_for_a_hung_server_for_2500_ms_at_most() {
     let server = RedisServer::start();
-    let redsync = connect_to(&server);
+    let redsync = connect_blocking(&server);
     let guard = redsync.mutex("name").expiry(MINUTE).lock().unwrap();
     server.pause();
     let began = Stopwatch::start();
@@ -349,7 +349,7 @@ fn lock_within_on_lost(redsync: &Redsync) -> Error {
 fn a_blocking_call_within_on_lost_returns_an_error() {
     let server = RedisServer::start();
 
-    let error = lock_within_on_lost(&connect_to(&server));
+    let error = lock_within_on_lost(&connect_blocking(&server));
 
     assert_matches!(error, Error::Runtime { .. });
     assert_contains(&error, &["on_lost"]);
@@ -358,7 +358,7 @@ fn a_blocking_call_within_on_lost_returns_an_error() {
 #[test]
 fn a_blocking_call_within_on_lost_does_not_delay_other_threads() {
     let server = RedisServer::start();
-    let redsync = connect_to(&server);
+    let redsync = connect_blocking(&server);
     let (sender, locked) = mpsc::channel();
     let mutex = redsync.mutex("another").timeout_factor(0.25);
     let holder = mutex.lock().unwrap();
@@ -375,7 +375,7 @@ fn a_blocking_call_within_on_lost_does_not_delay_other_threads() {
 #[test]
 fn run_returns_the_output_of_the_work() {
     let server = RedisServer::start();
-    let redsync = connect_to(&server);
+    let redsync = connect_blocking(&server);
     let guard = redsync.mutex("name").lock().unwrap();
     let fenced = redsync.mutex("other").fenced().lock().unwrap();
 
@@ -392,7 +392,7 @@ fn run_returns_the_output_of_the_work() {
 #[test]
 fn work_that_checks_the_signal_sees_the_loss_and_run_drops_its_output() {
     let server = RedisServer::start();
-    let redsync = connect_to(&server);
+    let redsync = connect_blocking(&server);
     let guard = redsync
         .mutex("name")
         .expiry(secs(1))
@@ -427,7 +427,7 @@ fn work_that_checks_the_signal_sees_the_loss_and_run_drops_its_output() {
 #[test]
 fn run_does_not_start_work_under_a_lost_guard() {
     let server = RedisServer::start();
-    let redsync = connect_to(&server);
+    let redsync = connect_blocking(&server);
     let guard = redsync
         .mutex("name")
         .expiry(ms(600))
@@ -516,7 +516,7 @@ fn threads_share_the_slots_of_a_semaphore() {
 #[test]
 fn a_thread_counts_the_taken_permits_of_a_semaphore() {
     let server = RedisServer::start();
-    let redsync = connect_to(&server);
+    let redsync = connect_blocking(&server);
     let semaphore = redsync.semaphore("render", 3).expiry(MINUTE);
 
     let _permit = semaphore.acquire_many(2).unwrap();

@@ -23,7 +23,7 @@ fn directory() -> TempDir {
     temporary_directory()
 }
 
-fn client_for(path: impl AsRef<Path>) -> Redsync {
+fn client_of_store(path: impl AsRef<Path>) -> Redsync {
     patient_builder()
         .nodes(SqliteNode::new(path))
         .build()
@@ -31,7 +31,7 @@ fn client_for(path: impl AsRef<Path>) -> Redsync {
 }
 
 /// Opens its own connection to the file, like another process.
-async fn connect(path: &Path) -> Redsync {
+async fn connect_to_store(path: &Path) -> Redsync {
     Redsync::connect([format!("sqlite://{}", path.display())])
         .await
         .expect("the file can be made")
@@ -83,7 +83,7 @@ async fn failure(redsync: &Redsync) -> Error {
 async fn two_nodes_on_one_file_are_one_store() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let (ours, theirs) = (client_for(&path), client_for(&path));
+    let (ours, theirs) = (client_of_store(&path), client_of_store(&path));
 
     let guard = ours.mutex("name").held().await;
 
@@ -120,9 +120,9 @@ async fn waiters_on_one_file_get_the_lock_in_order_of_arrival() {
     let directory = directory();
     let path = directory.path().join("locks.db");
     let fleet = [
-        connect(&path).await,
-        connect(&path).await,
-        connect(&path).await,
+        connect_to_store(&path).await,
+        connect_to_store(&path).await,
+        connect_to_store(&path).await,
     ];
     let holder = fleet[0].mutex("name").held().await;
 
@@ -143,7 +143,7 @@ async fn waiters_on_one_file_get_the_lock_in_order_of_arrival() {
 async fn the_file_is_empty_after_all_clients_have_released() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let (ours, theirs) = (connect(&path).await, connect(&path).await);
+    let (ours, theirs) = (connect_to_store(&path).await, connect_to_store(&path).await);
     let holder = ours.mutex("name").held().await;
     let (served_one, gives_up) = (queue_up(&ours, &path), queue_up(&theirs, &path));
 
@@ -167,7 +167,7 @@ async fn the_file_is_empty_after_all_clients_have_released() {
 async fn a_lock_is_handed_over_to_another_process_within_milliseconds() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let (ours, theirs) = (connect(&path).await, connect(&path).await);
+    let (ours, theirs) = (connect_to_store(&path).await, connect_to_store(&path).await);
     let (mut took, mut floors) = (Vec::new(), Vec::new());
     for _ in 0..20 {
         floors.push(
@@ -196,7 +196,7 @@ async fn a_lock_is_handed_over_to_another_process_within_milliseconds() {
 async fn a_barging_release_wakes_the_first_waiter() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let (ours, theirs) = (connect(&path).await, connect(&path).await);
+    let (ours, theirs) = (connect_to_store(&path).await, connect_to_store(&path).await);
     let holder = ours.mutex("name").barging(true).held().await;
     let waiter = queue_up(&theirs, &path);
 
@@ -209,7 +209,7 @@ async fn a_barging_release_wakes_the_first_waiter() {
 async fn waiters_enter_the_queue_again_after_the_file_was_deleted() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let (ours, theirs) = (connect(&path).await, connect(&path).await);
+    let (ours, theirs) = (connect_to_store(&path).await, connect_to_store(&path).await);
     let holder = ours.mutex("name").expiry(LONG).held().await;
     let waiter = queue_up(&theirs, &path);
 
@@ -233,13 +233,13 @@ fn a_release_skips_a_waiter_whose_process_was_killed() {
         .build()
         .unwrap();
     if let Ok(path) = std::env::var(WAITER) {
-        let locked = runtime.block_on(client_for(path).mutex("name").expiry(LONG).lock());
+        let locked = runtime.block_on(client_of_store(path).mutex("name").expiry(LONG).lock());
         panic!("the process got the lock before the test killed it: {locked:?}");
     }
     let directory = directory();
     let path = directory.path().join("locks.db");
     runtime.block_on(async {
-        let (ours, theirs) = (connect(&path).await, connect(&path).await);
+        let (ours, theirs) = (connect_to_store(&path).await, connect_to_store(&path).await);
         let holder = ours.mutex("name").expiry(LONG).held().await;
         let test = "a_release_skips_a_waiter_whose_process_was_killed";
         let mut killed = ChildTest::start(child_test(module_path!(), test).env(WAITER, &path));
@@ -295,7 +295,7 @@ async fn a_file_of_format_1_is_upgraded_and_keeps_its_leases() {
     )
     .unwrap();
 
-    let (ours, theirs) = (connect(&path).await, connect(&path).await);
+    let (ours, theirs) = (connect_to_store(&path).await, connect_to_store(&path).await);
 
     assert_taken(&ours.mutex("name")).await;
     let inspection = ours.inspect("name").await.unwrap();
@@ -323,7 +323,7 @@ async fn a_process_with_format_1_can_still_use_an_upgraded_file() {
     former.execute_batch(FORMER_FORMAT).unwrap();
     let grant = "INSERT OR REPLACE INTO redsync_leases (name, token, granted, ends, boot) VALUES (?1, ?2, ?3, ?4, ?5)";
     let mut grant = former.prepare(grant).unwrap();
-    let ours = connect(&path).await;
+    let ours = connect_to_store(&path).await;
 
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
     let now = i64::try_from(SystemClock.now().as_nanos()).unwrap();
@@ -355,14 +355,18 @@ async fn a_process_with_format_1_can_still_use_an_upgraded_file() {
 async fn a_reboot_voids_all_leases() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let _lease = client_for(&path).mutex("name").held().await.into_lease();
+    let _lease = client_of_store(&path)
+        .mutex("name")
+        .held()
+        .await
+        .into_lease();
     let file = Connection::open(&path).unwrap();
 
     file.execute("UPDATE redsync_leases SET boot = 'an earlier one'", [])
         .unwrap();
 
     // No process has the file open already: the reboot has ended them all.
-    client_for(&path)
+    client_of_store(&path)
         .mutex("name")
         .try_lock()
         .await
@@ -377,7 +381,11 @@ async fn a_reboot_voids_all_leases() {
 async fn a_lease_with_a_future_start_is_void() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let _lease = client_for(&path).mutex("name").held().await.into_lease();
+    let _lease = client_of_store(&path)
+        .mutex("name")
+        .held()
+        .await
+        .into_lease();
     let file = Connection::open(&path).unwrap();
 
     let day = 86_400_000_000_000_i64;
@@ -387,7 +395,7 @@ async fn a_lease_with_a_future_start_is_void() {
     )
     .unwrap();
 
-    client_for(&path)
+    client_of_store(&path)
         .mutex("name")
         .try_lock()
         .await
@@ -402,12 +410,16 @@ async fn a_lease_with_a_future_start_is_void() {
 async fn opening_the_file_deletes_expired_leases() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let _lease = client_for(&path).mutex("old").held().await.into_lease();
+    let _lease = client_of_store(&path)
+        .mutex("old")
+        .held()
+        .await
+        .into_lease();
     let file = Connection::open(&path).unwrap();
     file.execute("UPDATE redsync_leases SET ends = granted", [])
         .unwrap();
 
-    client_for(&path)
+    client_of_store(&path)
         .mutex("new")
         .held()
         .await
@@ -425,7 +437,7 @@ async fn opening_the_file_deletes_expired_leases() {
 async fn processes_exclude_one_another_again_after_the_file_was_deleted() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let (ours, theirs) = (client_for(&path), client_for(&path));
+    let (ours, theirs) = (client_of_store(&path), client_of_store(&path));
     ours.mutex("name").held().await.unlock().await.unwrap();
     theirs.mutex("name").held().await.unlock().await.unwrap();
 
@@ -448,7 +460,10 @@ async fn a_relative_path_becomes_absolute() {
 #[tokio::test]
 async fn the_error_names_a_missing_directory() {
     let directory = directory();
-    let error = failure(&client_for(directory.path().join("not/there/locks.db"))).await;
+    let error = failure(&client_of_store(
+        directory.path().join("not/there/locks.db"),
+    ))
+    .await;
     assert_eq!(error.kind(), ErrorKind::NoQuorum);
     assert_contains(&error, &["there is no directory", "/not/there"]);
 }
@@ -461,7 +476,7 @@ async fn a_file_that_is_no_store_is_refused_and_unchanged() {
         "Dear reader, this is not a database, but it is long enough to look like one. ".repeat(20);
     std::fs::write(&path, &text).unwrap();
 
-    let error = failure(&client_for(&path)).await;
+    let error = failure(&client_of_store(&path)).await;
 
     assert_contains(&error, &["letter.txt is some other file, not a lock store"]);
     assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
@@ -470,7 +485,7 @@ async fn a_file_that_is_no_store_is_refused_and_unchanged() {
 #[tokio::test]
 async fn a_directory_instead_of_a_file_is_refused() {
     let directory = directory();
-    let error = failure(&client_for(directory.path())).await;
+    let error = failure(&client_of_store(directory.path())).await;
     assert_contains(&error, &["cannot be opened"]);
 }
 
@@ -478,7 +493,7 @@ async fn a_directory_instead_of_a_file_is_refused() {
 async fn a_request_fails_on_time_while_another_process_keeps_the_file_locked() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let redsync = client_for(&path);
+    let redsync = client_of_store(&path);
     redsync.mutex("name").held().await.unlock().await.unwrap();
     let other = Connection::open(&path).unwrap();
     other.execute_batch("BEGIN IMMEDIATE").unwrap();
@@ -508,7 +523,7 @@ fn a_process_killed_at_any_moment_leaves_a_usable_store() {
     if let Ok(path) = std::env::var(WORKER) {
         let runtime = current_thread();
         runtime.block_on(async {
-            let redsync = client_for(path);
+            let redsync = client_of_store(path);
             loop {
                 let mutex = redsync.mutex("shared").expiry(ms(300)).timeout_factor(0.5);
                 if let Ok(Some(guard)) = mutex.timeout_factor(0.9).try_lock().await {
@@ -535,7 +550,7 @@ fn a_process_killed_at_any_moment_leaves_a_usable_store() {
         .unwrap();
     assert_eq!(check, "ok");
     let runtime = current_thread();
-    let locked = runtime.block_on(client_for(&path).mutex("shared").wait(secs(10)).lock());
+    let locked = runtime.block_on(client_of_store(&path).mutex("shared").wait(secs(10)).lock());
     drop(locked.expect("the last holder's lease runs out after 300 ms"));
 }
 
@@ -546,7 +561,7 @@ const NO_DISK: &str = "REDSYNC_TEST_SQLITE_NO_DISK";
 fn the_error_names_a_full_disk_and_the_store_grants_nothing() {
     if let Ok(path) = std::env::var(NO_DISK) {
         let runtime = current_thread();
-        let error = runtime.block_on(failure(&client_for(path)));
+        let error = runtime.block_on(failure(&client_of_store(path)));
         println!("message: {error}");
         return;
     }
@@ -567,7 +582,7 @@ fn the_error_names_a_full_disk_and_the_store_grants_nothing() {
     let runtime = current_thread();
     let locked = runtime
         .block_on(
-            client_for(&path)
+            client_of_store(&path)
                 .mutex("name")
                 .timeout_factor(0.25)
                 .try_lock(),

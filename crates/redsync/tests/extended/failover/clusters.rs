@@ -14,15 +14,15 @@ use tokio::time::timeout;
 
 const EXPIRY: Duration = secs(8);
 
-async fn connect(cluster: &Cluster) -> Redsync {
+async fn connect_guarded(cluster: &Cluster) -> Redsync {
     let builder = Redsync::builder().urls([cluster.url()]).max_expiry(EXPIRY);
     builder.connect().await.expect("the cluster answers")
 }
 
 /// Makes all servers look as if they had not failed over for an hour, so that the first lock does
 /// not wait.
-pub(super) async fn settle(cluster: &Cluster) {
-    let redsync = connect(cluster).await;
+pub(super) async fn age_markers(cluster: &Cluster) {
+    let redsync = connect_guarded(cluster).await;
     // Each primary gets its marker when the client connects to it.
     for number in 0..30 {
         let _ = redsync.mutex(format!("settle {number}")).try_lock().await;
@@ -67,8 +67,11 @@ async fn take_and_release(mutex: &redsync::Mutex) {
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_on_all_shards_are_taken_waited_for_handed_over_and_released() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let (first, second) = (connect(&cluster).await, connect(&cluster).await);
+    age_markers(&cluster).await;
+    let (first, second) = (
+        connect_guarded(&cluster).await,
+        connect_guarded(&cluster).await,
+    );
     let mut tasks = Vec::new();
     for number in 0..30 {
         let name = format!("lock {number}");
@@ -96,8 +99,8 @@ async fn locks_on_all_shards_are_taken_waited_for_handed_over_and_released() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_list_has_the_locks_of_several_shards() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let redsync = connect(&cluster).await;
+    age_markers(&cluster).await;
+    let redsync = connect_guarded(&cluster).await;
     let guards = [
         redsync.mutex("a").held().await,
         redsync.mutex("b").held().await,
@@ -112,8 +115,11 @@ async fn a_list_has_the_locks_of_several_shards() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_survives_that_its_slot_moves_back_and_forth() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let (first, second) = (connect(&cluster).await, connect(&cluster).await);
+    age_markers(&cluster).await;
+    let (first, second) = (
+        connect_guarded(&cluster).await,
+        connect_guarded(&cluster).await,
+    );
     let slot = cluster.slot_of("name");
     let mutex = first.mutex("name").expiry(EXPIRY);
     let guard = mutex.held().await;
@@ -143,8 +149,8 @@ async fn a_lock_survives_that_its_slot_moves_back_and_forth() {
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_extend_their_leases_while_their_slot_is_moving() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let redsync = connect(&cluster).await;
+    age_markers(&cluster).await;
+    let redsync = connect_guarded(&cluster).await;
     let read = redsync.rw_mutex("name").read().expiry(EXPIRY);
     let (plain, fenced) = (read.held().await, read.fenced().held().await);
     let moving = begin_move(&cluster, "name");
@@ -172,8 +178,8 @@ const FAR_AHEAD: u64 = 9_000_000_000_000_000;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_that_gets_the_lease_while_the_slot_moves_is_among_the_readers() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let redsync = connect(&cluster).await;
+    age_markers(&cluster).await;
+    let redsync = connect_guarded(&cluster).await;
     let first = redsync
         .rw_mutex("name")
         .read()
@@ -201,8 +207,8 @@ async fn a_reader_that_gets_the_lease_while_the_slot_moves_is_among_the_readers(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_minimum_hold_begins_while_the_slot_moves() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let redsync = connect(&cluster).await;
+    age_markers(&cluster).await;
+    let redsync = connect_guarded(&cluster).await;
     let mutex = redsync.mutex("name").expiry(EXPIRY);
     let began = Stopwatch::start();
     let guard = mutex.hold_at_least(EXPIRY * 2).held().await;
@@ -221,8 +227,11 @@ async fn a_minimum_hold_begins_while_the_slot_moves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn permits_are_counted_across_the_move_of_their_slot() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let semaphore = connect(&cluster).await.semaphore("name", 8).expiry(EXPIRY);
+    age_markers(&cluster).await;
+    let semaphore = connect_guarded(&cluster)
+        .await
+        .semaphore("name", 8)
+        .expiry(EXPIRY);
     let _permit = semaphore.acquire_many(3).await.unwrap();
     let moving = begin_move(&cluster, "name");
 
@@ -275,8 +284,8 @@ fn patient(redsync: &Redsync, name: &str) -> redsync::Mutex {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_outlasts_tryagain_and_then_moved() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let redsync = connect(&cluster).await;
+    age_markers(&cluster).await;
+    let redsync = connect_guarded(&cluster).await;
     // TRYAGAIN from the owner, then MOVED: it has only some of the keys that a release names.
     let guard = patient(&redsync, "a").held().await;
     let moving = begin_move(&cluster, "a");
@@ -290,8 +299,8 @@ async fn a_request_outlasts_tryagain_and_then_moved() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_outlasts_ask_tryagain_and_then_moved() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let redsync = connect(&cluster).await;
+    age_markers(&cluster).await;
+    let redsync = connect_guarded(&cluster).await;
     // ASK, TRYAGAIN from the importer, then MOVED.
     let guard = patient(&redsync, "b").held().await;
     let moving = begin_move(&cluster, "b");
@@ -306,8 +315,8 @@ async fn a_request_outlasts_ask_tryagain_and_then_moved() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_outlasts_a_move_that_is_cancelled() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let redsync = connect(&cluster).await;
+    age_markers(&cluster).await;
+    let redsync = connect_guarded(&cluster).await;
     // ASK, then MOVED from an importer that has given up. The owner keeps the slot.
     let (slot, mutex) = (cluster.slot_of("c"), patient(&redsync, "c"));
     let (owner, _moving) = (cluster.owner(slot), begin_move(&cluster, "c"));
@@ -329,8 +338,8 @@ async fn a_request_outlasts_a_move_that_is_cancelled() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_follows_moved_and_then_ask() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let redsync = connect(&cluster).await;
+    age_markers(&cluster).await;
+    let redsync = connect_guarded(&cluster).await;
     // MOVED, then ASK from the new owner.
     let slot = cluster.slot_of("d");
     cluster.move_slot(slot, another(cluster.owner(slot)));
@@ -341,8 +350,8 @@ async fn a_request_follows_moved_and_then_ask() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_is_down_is_not_answered_with_the_url_that_the_user_has_written() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let redsync = connect(&cluster).await;
+    age_markers(&cluster).await;
+    let redsync = connect_guarded(&cluster).await;
     let slot = cluster.slot_of("name");
     cluster
         .server(cluster.owner(slot))
@@ -363,12 +372,12 @@ async fn a_cluster_that_is_down_is_not_answered_with_the_url_that_the_user_has_w
 #[tokio::test(flavor = "multi_thread")]
 async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
+    age_markers(&cluster).await;
     let names: Vec<String> = (0..6).map(|number| format!("lock {number}")).collect();
     let rivals = [
-        connect(&cluster).await,
-        connect(&cluster).await,
-        connect(&cluster).await,
+        connect_guarded(&cluster).await,
+        connect_guarded(&cluster).await,
+        connect_guarded(&cluster).await,
     ];
     let is_over = Arc::new(AtomicBool::new(false));
     // How many clients have had their lock often enough.
@@ -433,8 +442,8 @@ async fn no_two_clients_hold_a_lock_while_its_slot_moves_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_primary_s_locks_wait_after_its_failover_and_those_of_others_do_not() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let redsync = connect(&cluster).await;
+    age_markers(&cluster).await;
+    let redsync = connect_guarded(&cluster).await;
     let victim = cluster.owner(0);
     let (lost, kept) = (
         name_on(&cluster, victim),
@@ -453,8 +462,8 @@ async fn a_primary_s_locks_wait_after_its_failover_and_those_of_others_do_not() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_keeps_its_lock_when_its_primary_hangs_and_a_replica_takes_over() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let redsync = connect(&cluster).await;
+    age_markers(&cluster).await;
+    let redsync = connect_guarded(&cluster).await;
     let guard = redsync.mutex("name").expiry(EXPIRY).held().await;
 
     // It refuses nothing, so only the other servers can tell the client.
@@ -493,7 +502,7 @@ async fn silence_alone_makes_the_client_find_the_successor_of_a_hung_primary() {
 )]
 async fn locks_of_servers_without_names_are_taken_also_while_their_slots_move() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
+    age_markers(&cluster).await;
     let set = |server: &RedisServer, name, value| server.accepts(&["CONFIG", "SET", name, value]);
     for server in primaries(&cluster) {
         server.command(&[
@@ -555,8 +564,8 @@ async fn a_server_without_a_cluster_is_named_as_such() {
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_go_on_after_a_pause_if_the_slot_with_a_server_s_marker_moves() {
     let cluster = Cluster::start();
-    settle(&cluster).await;
-    let redsync = connect(&cluster).await;
+    age_markers(&cluster).await;
+    let redsync = connect_guarded(&cluster).await;
     let first = cluster.owner(0);
     let name = name_on(&cluster, first);
     let mutex = redsync.mutex(&name).expiry(EXPIRY);
@@ -570,7 +579,7 @@ async fn locks_go_on_after_a_pause_if_the_slot_with_a_server_s_marker_moves() {
     cluster.move_slot(cluster.slot_of(marker), another(first));
     let error = mutex.try_lock().await.unwrap_err().to_string();
     assert_contains(&error, &["restarted or failed over"]);
-    settle(&cluster).await;
-    let redsync = connect(&cluster).await;
+    age_markers(&cluster).await;
+    let redsync = connect_guarded(&cluster).await;
     take_and_release(&redsync.mutex(&name).expiry(EXPIRY)).await;
 }

@@ -14,7 +14,11 @@ const EXPIRY: Duration = secs(8);
 
 /// Connects to a primary that looks as if it had not failed over for an hour.
 async fn settled(url: &str, primary: &RedisServer) -> Redsync {
-    let _ = connect(url).await.mutex("name").try_lock().await;
+    let _ = connect_with_defaults(url)
+        .await
+        .mutex("name")
+        .try_lock()
+        .await;
     let key = primary
         .keys()
         .into_iter()
@@ -30,10 +34,10 @@ async fn settled(url: &str, primary: &RedisServer) -> Redsync {
         ),
         None,
     );
-    connect(url).await
+    connect_with_defaults(url).await
 }
 
-async fn connect(url: &str) -> Redsync {
+async fn connect_with_defaults(url: &str) -> Redsync {
     Redsync::connect([url]).await.unwrap()
 }
 
@@ -59,7 +63,7 @@ async fn watch(guards: &[&Guard], time: Duration) {
 /// Starts a client that only waits for the lock `name`, and returns when it is in the queue of
 /// `primary`.
 async fn wait_on(url: &str, primary: &RedisServer) -> JoinHandle<Guard> {
-    let mutex = connect(url).await.mutex("name");
+    let mutex = connect_with_defaults(url).await.mutex("name");
     let waiting = tokio::spawn(async move { mutex.held().await });
     wait_until("the waiter is in the queue", DEADLINE, || {
         primary.waiting("name") == 1
@@ -119,7 +123,10 @@ async fn holders_keep_their_locks_while_neither_primary_takes_writes() {
     );
     brief.unlock().await.unwrap();
     // A waiter gets the free lease first, because the holder has just been renewed.
-    let (mutex, end) = (connect(&url).await.mutex("name"), plain.valid_until());
+    let (mutex, end) = (
+        connect_with_defaults(&url).await.mutex("name"),
+        plain.valid_until(),
+    );
     wait_until("the guard is renewed", DEADLINE, || {
         plain.valid_until() > end
     });

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use redsync::{Guard, LockOptions, Redsync};
 use redsync_testkit::{Cluster, RedisServer, secs, wait_until};
 
-use super::clusters::settle;
+use super::clusters::age_markers;
 use crate::support::{DEADLINE, Held, assert_contains, assert_free, client_for, soon};
 
 /// Server 0 keeps its slot.
@@ -62,7 +62,11 @@ async fn a_holder_follows_its_slot_to_a_former_replica_only_if_that_has_an_old_m
         cluster.server(4).command(&["CLUSTER", "FAILOVER"]);
         let target = cluster.await_failover(1);
         // A name in one of the target's slots makes the client write its marker.
-        connect(&cluster).await.inspect("c").await.unwrap();
+        connect_without_renewal(&cluster)
+            .await
+            .inspect("c")
+            .await
+            .unwrap();
         if is_old {
             cluster.server(target).age_markers();
         }
@@ -107,7 +111,10 @@ async fn a_minimum_hold_begins_on_a_new_shard() {
     let mut cluster = settled_for(secs(600)).await;
     let new = cluster.add_primary();
     await_uptime(cluster.server(new), 2);
-    let mutex = connect(&cluster).await.mutex(NAME).hold_at_least(secs(300));
+    let mutex = connect_without_renewal(&cluster)
+        .await
+        .mutex(NAME)
+        .hold_at_least(secs(300));
     let guard = mutex.held().await;
     cluster.move_slot(cluster.slot_of(NAME), new);
 
@@ -217,7 +224,7 @@ async fn a_client_that_connects_while_the_marker_moves_writes_a_new_one_afterwar
     let marker = marker_on(cluster.server(0));
     let moving = cluster.begin_move(cluster.slot_of(&marker), 1);
     moving.move_key(&marker);
-    let mutex = connect(&cluster).await.mutex(NAME);
+    let mutex = connect_without_renewal(&cluster).await.mutex(NAME);
     _ = mutex.try_lock().await;
 
     moving.finish();
@@ -328,7 +335,7 @@ async fn settled() -> Cluster {
 async fn settled_for(node_timeout: Duration) -> Cluster {
     let cluster = Cluster::with_node_timeout(node_timeout);
     assert_eq!(cluster.owner(cluster.slot_of(NAME)), 0);
-    settle(&cluster).await;
+    age_markers(&cluster).await;
     cluster
 }
 
@@ -336,7 +343,7 @@ async fn holder(cluster: &Cluster) -> (Redsync, Guard) {
     holder_for(cluster, secs(7)).await
 }
 
-async fn connect(cluster: &Cluster) -> Redsync {
+async fn connect_without_renewal(cluster: &Cluster) -> Redsync {
     let options = LockOptions::new().timeout_factor(0.25).renew(false);
     let builder = Redsync::builder().lock_options(options);
     builder.urls(cluster.url()).connect().await.unwrap()

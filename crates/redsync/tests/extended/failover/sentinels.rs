@@ -32,7 +32,7 @@ fn start() -> Sentinels {
         .start()
 }
 
-async fn connect_to(url: &str) -> Redsync {
+async fn connect_guarded_to(url: &str) -> Redsync {
     Redsync::builder()
         .urls([url])
         .max_expiry(EXPIRY)
@@ -41,14 +41,14 @@ async fn connect_to(url: &str) -> Redsync {
         .expect("the sentinels name a primary")
 }
 
-async fn connect(sentinels: &Sentinels) -> Redsync {
-    connect_to(&sentinels.url("mymaster")).await
+async fn connect_guarded(sentinels: &Sentinels) -> Redsync {
+    connect_guarded_to(&sentinels.url("mymaster")).await
 }
 
 /// Makes the servers look as if they had not failed over for an hour, so that the first lock does
 /// not wait.
-async fn settle(sentinels: &Sentinels) {
-    connect(sentinels).await;
+async fn age_markers(sentinels: &Sentinels) {
+    connect_guarded(sentinels).await;
     age_marker(sentinels.server(sentinels.primary()));
 }
 
@@ -109,13 +109,13 @@ async fn a_holder_keeps_its_lock_and_the_waiters_their_order_through_failovers()
     let rounds: usize =
         std::env::var("REDSYNC_FAILOVERS").map_or(1, |rounds| rounds.parse().unwrap());
     let sentinels = start();
-    settle(&sentinels).await;
+    age_markers(&sentinels).await;
     let exclusive = Exclusive::default();
     for round in 0..rounds {
         let clients = [
-            connect(&sentinels).await,
-            connect(&sentinels).await,
-            connect(&sentinels).await,
+            connect_guarded(&sentinels).await,
+            connect_guarded(&sentinels).await,
+            connect_guarded(&sentinels).await,
         ];
         let name = format!("lock {round}");
         let guard = clients[0].mutex(&name).expiry(EXPIRY).held().await;
@@ -208,12 +208,15 @@ async fn lose_a_lease(sentinels: &Sentinels, holder: &Redsync) -> Guard {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_takes_over_without_a_lease_grants_it_to_nobody_else() {
     let sentinels = start();
-    settle(&sentinels).await;
-    let (holder, other) = (connect(&sentinels).await, connect(&sentinels).await);
+    age_markers(&sentinels).await;
+    let (holder, other) = (
+        connect_guarded(&sentinels).await,
+        connect_guarded(&sentinels).await,
+    );
     let guard = lose_a_lease(&sentinels, &holder).await;
     let took_over = Instant::now();
     // One client was connected before the failover, and one starts after it.
-    let late = connect(&sentinels).await;
+    let late = connect_guarded(&sentinels).await;
     assert!(withheld(&other).await.is_some() && withheld(&late).await.is_some());
     // The holder's expiry counts, and not that of the client that asks.
     let short = late.mutex("name").expiry(secs(1)).timeout_factor(0.5);
@@ -237,8 +240,8 @@ async fn a_replica_that_takes_over_without_a_lease_grants_it_to_nobody_else() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_with_too_short_an_expiry_learns_of_its_loss_on_time() {
     let sentinels = start();
-    settle(&sentinels).await;
-    let holder = connect(&sentinels).await;
+    age_markers(&sentinels).await;
+    let holder = connect_guarded(&sentinels).await;
     let guard = holder.mutex("name").expiry(secs(3)).held().await;
     sentinels.kill_primary();
 
@@ -249,7 +252,10 @@ async fn a_holder_with_too_short_an_expiry_learns_of_its_loss_on_time() {
 async fn without_the_guard_a_failover_gives_the_lock_to_two_clients() {
     let sentinels = start();
     let url = format!("{}?failover=off", sentinels.url("mymaster"));
-    let (holder, other) = (connect_to(&url).await, connect_to(&url).await);
+    let (holder, other) = (
+        connect_guarded_to(&url).await,
+        connect_guarded_to(&url).await,
+    );
     let guard = lose_a_lease(&sentinels, &holder).await;
     let second = other
         .mutex("name")
@@ -266,8 +272,8 @@ async fn without_the_guard_a_failover_gives_the_lock_to_two_clients() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_primary_that_loses_its_data_or_its_role_for_a_moment_grants_nothing_for_a_while() {
     let sentinels = start();
-    settle(&sentinels).await;
-    let redsync = connect(&sentinels).await;
+    age_markers(&sentinels).await;
+    let redsync = connect_guarded(&sentinels).await;
     assert_eq!(withheld(&redsync).await, None);
 
     sentinels.server(sentinels.primary()).flushall();
@@ -277,8 +283,8 @@ async fn a_primary_that_loses_its_data_or_its_role_for_a_moment_grants_nothing_f
             .is_some_and(|wait| wait > EXPIRY - secs(1))
     );
 
-    settle(&sentinels).await;
-    let redsync = connect(&sentinels).await;
+    age_markers(&sentinels).await;
+    let redsync = connect_guarded(&sentinels).await;
     assert_eq!(withheld(&redsync).await, None);
     let first = sentinels.failover();
     sentinels.await_new_primary(first);
@@ -334,8 +340,8 @@ fn assert_primary_was_left(error: &Error) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_leaves_a_primary_that_the_sentinels_no_longer_name() {
     let sentinels = Sentinels::start();
-    settle(&sentinels).await;
-    let redsync = connect(&sentinels).await;
+    age_markers(&sentinels).await;
+    let redsync = connect_guarded(&sentinels).await;
     let old = replace_for_maintenance(&sentinels);
     let replaced = Stopwatch::start();
     let error = loop {
@@ -372,8 +378,8 @@ async fn a_client_leaves_a_primary_that_the_sentinels_no_longer_name() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_that_was_idle_asks_the_sentinels_before_an_extension_counts() {
     let sentinels = Sentinels::start();
-    settle(&sentinels).await;
-    let redsync = connect(&sentinels).await;
+    age_markers(&sentinels).await;
+    let redsync = connect_guarded(&sentinels).await;
     let guard = redsync
         .mutex("name")
         .expiry(EXPIRY)
@@ -396,7 +402,7 @@ async fn a_reply_that_was_long_under_way_waits_for_a_new_word_of_the_sentinels()
     // The client waits for a reply for 2 s.
     const LONG: Duration = secs(40);
     let sentinels = Sentinels::start();
-    settle(&sentinels).await;
+    age_markers(&sentinels).await;
     let url = sentinels.url("mymaster");
     let redsync = Redsync::builder()
         .urls([url])
@@ -443,8 +449,8 @@ async fn a_reply_that_was_long_under_way_waits_for_a_new_word_of_the_sentinels()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_keeps_its_lock_while_its_primary_is_replaced_for_maintenance() {
     let sentinels = start();
-    settle(&sentinels).await;
-    let guard = connect(&sentinels)
+    age_markers(&sentinels).await;
+    let guard = connect_guarded(&sentinels)
         .await
         .mutex("name")
         .expiry(EXPIRY)
@@ -463,8 +469,8 @@ async fn a_holder_keeps_its_lock_while_its_primary_is_replaced_for_maintenance()
 #[tokio::test(flavor = "multi_thread")]
 async fn hung_sentinels_delay_no_lock() {
     let sentinels = Sentinels::start();
-    settle(&sentinels).await;
-    let redsync = connect(&sentinels).await;
+    age_markers(&sentinels).await;
+    let redsync = connect_guarded(&sentinels).await;
     sentinels.sentinels().iter().for_each(RedisServer::pause);
     let (began, mut slow) = (Instant::now(), 0);
     while began.elapsed() < secs(5) {
@@ -489,12 +495,12 @@ async fn silent_sentinels_use_up_no_deadline() {
             .await
     };
     let sentinels = Sentinels::start();
-    settle(&sentinels).await;
+    age_markers(&sentinels).await;
     sentinels.sentinels()[1..]
         .iter()
         .for_each(RedisServer::pause);
 
-    let redsync = connect(&sentinels).await;
+    let redsync = connect_guarded(&sentinels).await;
     assert!(lock(&redsync, "of a new client").await.unwrap().is_some());
 
     sentinels.sentinels()[0].pause();
@@ -511,7 +517,7 @@ async fn a_former_primary_that_is_promoted_again_grants_nothing_for_a_while() {
         // The server was never a replica, so this changes nothing else.
         assert_eq!(server.command(&[command, "NO", "ONE"]).text(), "OK");
         assert!(
-            withheld(&connect_to(&url).await).await.is_some(),
+            withheld(&connect_guarded_to(&url).await).await.is_some(),
             "{command}"
         );
     }
@@ -522,19 +528,19 @@ async fn resetting_a_server_s_counters_costs_no_lock_and_hides_no_later_promotio
     let (server, url) = start_aged().await;
     for command in ["SLAVEOF", "REPLICAOF"] {
         server.command(&[command, "NO", "ONE"]);
-        let redsync = connect_to(&url).await;
+        let redsync = connect_guarded_to(&url).await;
         assert!(withheld(&redsync).await.is_some());
         age_marker(&server);
-        let redsync = connect_to(&url).await;
+        let redsync = connect_guarded_to(&url).await;
         let guard = redsync.mutex("name").expiry(EXPIRY).held().await;
 
         server.command(&["CONFIG", "RESETSTAT"]);
-        assert_eq!(withheld(&connect_to(&url).await).await, None);
+        assert_eq!(withheld(&connect_guarded_to(&url).await).await, None);
         guard.extend().await.unwrap();
         guard.unlock().await.unwrap();
     }
     server.command(&["SLAVEOF", "NO", "ONE"]);
-    connect_to(&url).await;
+    connect_guarded_to(&url).await;
     age_marker(&server);
     // Redis 6 does not count resets.
     if let Some(earlier) = last_reset(&server) {
@@ -545,7 +551,7 @@ async fn resetting_a_server_s_counters_costs_no_lock_and_hides_no_later_promotio
         });
         // No client sees the counter at zero.
         server.command(&["SLAVEOF", "NO", "ONE"]);
-        assert!(withheld(&connect_to(&url).await).await.is_some());
+        assert!(withheld(&connect_guarded_to(&url).await).await.is_some());
     }
 }
 
@@ -568,7 +574,7 @@ async fn released_clients_accept_the_marker() {
         ["CONFIG", "RESETSTAT", ""],
     ] {
         server.command(commands.split(|word| word.is_empty()).next().unwrap());
-        connect_to(&url).await;
+        connect_guarded_to(&url).await;
         let about = server.command(&["INFO", "all"]);
         let field = |name: &str| {
             about
@@ -595,19 +601,19 @@ async fn released_clients_accept_the_marker() {
     }
     // They do not write the other key.
     server.command(&["REPLICAOF", "NO", "ONE"]);
-    connect_to(&url).await;
+    connect_guarded_to(&url).await;
     age_marker(&server);
     server.command(&["DEL", &format!("{MARKER}:counters")]);
-    assert_eq!(withheld(&connect_to(&url).await).await, None);
+    assert_eq!(withheld(&connect_guarded_to(&url).await).await, None);
 }
 
 /// Starts a server that looks as if it had been the primary for an hour.
 async fn start_aged() -> (RedisServer, String) {
     let server = RedisServer::start();
     let url = format!("{}?failover=on", server.url());
-    connect_to(&url).await;
+    connect_guarded_to(&url).await;
     age_marker(&server);
-    assert_eq!(withheld(&connect_to(&url).await).await, None);
+    assert_eq!(withheld(&connect_guarded_to(&url).await).await, None);
     (server, url)
 }
 

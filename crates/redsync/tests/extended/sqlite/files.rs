@@ -19,12 +19,12 @@ fn directory() -> TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
 
-fn client_for(node: SqliteNode) -> Redsync {
+fn client_of_store(node: SqliteNode) -> Redsync {
     Redsync::new(node).expect("one node")
 }
 
 async fn use_once(node: SqliteNode) {
-    client_for(node)
+    client_of_store(node)
         .mutex("name")
         .lock()
         .await
@@ -35,7 +35,7 @@ async fn use_once(node: SqliteNode) {
 }
 
 async fn refusal(path: impl AsRef<Path>) -> String {
-    let redsync = client_for(SqliteNode::new(path));
+    let redsync = client_of_store(SqliteNode::new(path));
     redsync
         .mutex("name")
         .try_lock()
@@ -118,7 +118,7 @@ async fn a_url_sets_the_mode_of_a_store() {
 async fn a_name_with_an_encoded_blank_keeps_its_store() {
     let directory = directory();
     let path = directory.path().join("my%20locks.db");
-    let held = client_for(SqliteNode::new(&path))
+    let held = client_of_store(SqliteNode::new(&path))
         .mutex("name")
         .held()
         .await;
@@ -264,7 +264,7 @@ async fn a_store_refuses_other_kinds_of_files_at_once() {
 async fn a_store_reserves_space_before_it_grants() {
     let directory = directory();
     let path = directory.path().join("locks.db");
-    let redsync = client_for(SqliteNode::new(&path));
+    let redsync = client_of_store(SqliteNode::new(&path));
     redsync.inspect("name").await.unwrap();
     assert!(
         fs::metadata(&files(&path)[1]).unwrap().len() < 100_000,
