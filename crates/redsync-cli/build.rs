@@ -21,7 +21,6 @@ fn main() {
     }
 
     // A published package lacks the testkit, and so leaves out the unit tests that need it.
-    println!("cargo:rustc-check-cfg=cfg(has_testkit)");
     if Path::new("../../testing/testkit").exists() {
         println!("cargo:rustc-cfg=has_testkit");
     }

@@ -123,13 +123,13 @@ mod auto_traits;
 #[cfg(feature = "blocking")]
 pub mod blocking;
 pub mod clock;
-#[cfg(all(doctest, feature = "_repository"))]
+#[cfg(all(doctest, has_testkit))]
 mod doctests;
 mod engine;
 mod error;
 mod events;
 mod fork;
-#[cfg(all(test, feature = "_repository"))]
+#[cfg(all(test, has_testkit))]
 mod fuzz;
 pub mod go;
 pub mod inspect;

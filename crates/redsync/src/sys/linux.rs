@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg(feature = "_repository")]
+    #[cfg(has_testkit)]
     fn a_zombie_has_ended() {
         let mut child = std::process::Command::new("sleep")
             .arg("60")

@@ -14,9 +14,11 @@ pub(crate) mod config;
 mod connection;
 pub(crate) mod dialect;
 pub(crate) mod doctor;
-#[cfg(all(test, feature = "_repository"))]
+#[cfg(all(test, has_testkit))]
 mod fuzz;
 mod ops;
+#[cfg(all(test, has_testkit))]
+mod overdue_tests;
 pub(crate) mod route;
 mod wire;
 

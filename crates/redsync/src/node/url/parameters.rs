@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg(feature = "_repository")]
+    #[cfg(has_testkit)]
     fn the_manual_has_each_name_that_sets_something() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/urls.md");
         let page = std::fs::read_to_string(page).unwrap();

@@ -436,6 +436,7 @@ const RELOCATE_INTERVAL_DURING_MOVE: Duration = Duration::from_secs(8);
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 
     use super::*;
@@ -499,6 +500,23 @@ mod tests {
 
             assert_eq!(shares, !has_lax_scripts && !was_replica);
         }
+    }
+
+    #[tokio::test]
+    async fn an_overdue_renewal_does_not_read_the_marker() {
+        let (node, connection, _server) = connect(Capabilities::default());
+        let epoch = connection.epoch.as_ref().unwrap();
+        let request = || async { Overdue::check_send().map(|()| Value::Nil) };
+        let exchange = node.exchange_with_epoch(&connection, epoch, SlotRole::Owner, request);
+        let overdue = Overdue {
+            patience: MINUTE,
+            may_send: false,
+        };
+
+        let reply = overdue.scope(|| exchange.now_or_never());
+
+        assert!(matches!(reply, Some(Err(_))));
+        assert!(!connection.wire.awaits_replies());
     }
 
     const MINUTE: Duration = Duration::from_secs(60);

@@ -292,7 +292,7 @@ fn a_label_does_not_show_the_end_of_a_password_as_a_primarys_name() {
 }
 
 #[test]
-#[cfg(feature = "_repository")]
+#[cfg(has_testkit)]
 fn each_url_of_the_manual_is_valid() {
     let page = std::fs::read_to_string(concat!(
         env!("CARGO_MANIFEST_DIR"),

@@ -64,3 +64,24 @@ fn into_string(value: Value) -> Option<String> {
     };
     Some(String::from_utf8_lossy(&text).into_owned())
 }
+
+#[cfg(all(test, has_testkit))]
+mod tests {
+    use redsync_testkit::RedisServer;
+
+    use super::*;
+    use crate::node::redis::RedisNode;
+    use crate::node::redis::overdue_tests::{assert_is_not_renewed, holding, overdue, renewal};
+
+    #[tokio::test]
+    async fn an_overdue_renewal_sends_no_probe() {
+        let server = RedisServer::start();
+        let node = holding(RedisNode::open(&server.url()).unwrap()).await;
+        let connection = node.route.single().unwrap().current().unwrap();
+
+        let probe = overdue(LeaseProbe::send(&connection, &renewal())).await;
+
+        assert!(probe.is_none());
+        assert_is_not_renewed(&server);
+    }
+}
