@@ -17,9 +17,9 @@ pub(crate) mod doctor;
 #[cfg(all(test, has_testkit))]
 mod fuzz;
 mod ops;
-#[cfg(all(test, has_testkit))]
-mod overdue_tests;
 pub(crate) mod route;
+#[cfg(all(test, has_testkit))]
+mod tests;
 mod wire;
 
 use std::fmt;

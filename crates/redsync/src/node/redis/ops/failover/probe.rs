@@ -67,21 +67,30 @@ fn into_string(value: Value) -> Option<String> {
 
 #[cfg(all(test, has_testkit))]
 mod tests {
-    use redsync_testkit::RedisServer;
+    use futures_util::FutureExt;
+    use redsync_testkit::{RedisServer, secs};
 
     use super::*;
-    use crate::node::redis::RedisNode;
-    use crate::node::redis::overdue_tests::{assert_is_not_renewed, holding, overdue, renewal};
+    use crate::node::redis::route::Route;
+    use crate::protocol::{Expiry, LockName, Token};
 
     #[tokio::test]
     async fn an_overdue_renewal_sends_no_probe() {
         let server = RedisServer::start();
-        let node = holding(RedisNode::open(&server.url()).unwrap()).await;
-        let connection = node.route.single().unwrap().current().unwrap();
+        let route = Route::open(&server.url(), None).unwrap();
+        let connection = route.single().unwrap().connection().await.unwrap();
+        let claim = Claim::new(
+            LockName::new("name").unwrap(),
+            Token::from_text("token").unwrap(),
+            Expiry::new(secs(8)).unwrap(),
+        );
+        let overdue = Overdue {
+            patience: secs(2),
+            may_send: false,
+        };
 
-        let probe = overdue(LeaseProbe::send(&connection, &renewal())).await;
+        let probe = overdue.scope(|| LeaseProbe::send(&connection, &claim).now_or_never());
 
-        assert!(probe.is_none());
-        assert_is_not_renewed(&server);
+        assert!(matches!(probe, Some(None)));
     }
 }

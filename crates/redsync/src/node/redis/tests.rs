@@ -135,7 +135,7 @@ async fn guarded(url: &str, primaries: &[RedisServer]) -> RedisNode {
 }
 
 /// Gives `node` a lease, and renews that once, so that the server has the script.
-pub(super) async fn holding(node: RedisNode) -> RedisNode {
+async fn holding(node: RedisNode) -> RedisNode {
     let claim = claim(SHORT);
     let acquired = node.acquire(&claim).await.unwrap();
     assert!(matches!(acquired, Acquired::Granted(_)), "{acquired:?}");
@@ -154,7 +154,7 @@ async fn renew_late(node: &RedisNode, server: &RedisServer) -> Result<Extended, 
 }
 
 /// Polls `request` as one that must send no further command.
-pub(super) async fn overdue<T>(request: impl Future<Output = T>) -> T {
+async fn overdue<T>(request: impl Future<Output = T>) -> T {
     let overdue = Overdue {
         patience: secs(LONG),
         may_send: false,
@@ -164,7 +164,7 @@ pub(super) async fn overdue<T>(request: impl Future<Output = T>) -> T {
 }
 
 /// Returns a claim that asks for a longer expiry than the lease has.
-pub(super) fn renewal() -> Claim {
+fn renewal() -> Claim {
     claim(LONG)
 }
 
@@ -183,7 +183,7 @@ fn assert_is_cut_off<T: std::fmt::Debug>(result: &Result<T, NodeFault>) {
 }
 
 #[track_caller]
-pub(super) fn assert_is_not_renewed(server: &RedisServer) {
+fn assert_is_not_renewed(server: &RedisServer) {
     let left = server.pttl(NAME);
     assert!((1..=SHORT as i64 * 1000).contains(&left), "{left} ms");
 }
