@@ -35,7 +35,7 @@ pub(crate) struct Contest<'a> {
 impl Rounds {
     /// Runs all contestants in turns. Reports the medians of each after `cells`, with its ratio to
     /// the last contestant, which is the baseline. If rslock takes part, each row also has the
-    /// ratio to rslock.
+    /// ratio to rslock. Each ratio is followed by its quartiles.
     pub(crate) async fn compare(
         self,
         report: &mut Report,
@@ -81,43 +81,42 @@ impl Rounds {
             .map(|at| &figures[at]);
         for ((contestant, figures), server_us) in contestants.iter().zip(&figures).zip(&server_us) {
             let of = |figure: fn(&Round) -> f64| median(figures.iter().map(figure));
-            // The median of the ratios within each round. A round's contestants run back to back,
-            // so a temporary slowdown of the machine tends to affect both sides of a ratio.
-            let ratio = |other: &[Round], figure: fn(&Round) -> f64| {
-                median(
-                    figures
-                        .iter()
-                        .zip(other)
-                        .map(|(ours, theirs)| figure(ours) / figure(theirs)),
-                )
+            // The ratios within each round. A round's contestants run back to back, so a temporary
+            // slowdown of the machine tends to affect both sides of a ratio.
+            let ratios = |other: &[Round], figure: fn(&Round) -> f64| {
+                let rounds = figures.iter().zip(other);
+                Quartiles::of(rounds.map(|(ours, theirs)| figure(ours) / figure(theirs)))
             };
+            let speed = |round: &Round| round.pairs_per_second;
+            let cpu = |round: &Round| round.cpu_us;
             let mut row = cells.to_vec();
             row.extend([
                 ("contestant", json!(contestant.name())),
-                (
-                    "pairs_per_second",
-                    json!(of(|round| round.pairs_per_second)),
-                ),
+                ("pairs_per_second", json!(of(speed))),
                 ("p50_us", json!(of(|round| round.p50_us))),
                 ("p99_us", json!(of(|round| round.p99_us))),
-                ("cpu_us", json!(of(|round| round.cpu_us))),
+                ("cpu_us", json!(of(cpu))),
                 ("server_us", json!(median(server_us.iter().copied()))),
-                (
-                    "speed_ratio",
-                    json!(ratio(baseline, |round| round.pairs_per_second)),
-                ),
-                ("cpu_ratio", json!(ratio(baseline, |round| round.cpu_us))),
-                (
-                    "failed",
-                    json!(figures.iter().map(|round| round.failed).sum::<usize>()),
-                ),
             ]);
+            row.extend(ratios(baseline, speed).cells([
+                "speed_ratio",
+                "speed_ratio_q1",
+                "speed_ratio_q3",
+            ]));
+            row.extend(ratios(baseline, cpu).cells(["cpu_ratio", "cpu_ratio_q1", "cpu_ratio_q3"]));
+            let failed: usize = figures.iter().map(|round| round.failed).sum();
+            row.push(("failed", json!(failed)));
             if let Some(rslock) = rslock {
-                row.push((
+                row.extend(ratios(rslock, speed).cells([
                     "speed_to_rslock",
-                    json!(ratio(rslock, |round| round.pairs_per_second)),
-                ));
-                row.push(("cpu_to_rslock", json!(ratio(rslock, |round| round.cpu_us))));
+                    "speed_to_rslock_q1",
+                    "speed_to_rslock_q3",
+                ]));
+                row.extend(ratios(rslock, cpu).cells([
+                    "cpu_to_rslock",
+                    "cpu_to_rslock_q1",
+                    "cpu_to_rslock_q3",
+                ]));
             }
             report.row(&row)?;
         }
@@ -132,12 +131,46 @@ pub(crate) fn histogram() -> Histogram<u64> {
 }
 
 pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    match values.len() {
-        0 => 0.0,
-        odd if odd % 2 == 1 => values[odd / 2],
-        even => f64::midpoint(values[even / 2 - 1], values[even / 2]),
+    Quartiles::of(values).median
+}
+
+/// The middle half of some values lies between `lower` and `upper`.
+#[derive(Debug, Default, PartialEq)]
+struct Quartiles {
+    lower: f64,
+    median: f64,
+    upper: f64,
+}
+
+impl Quartiles {
+    /// A quartile that falls between two values is interpolated. Without values, all are zero.
+    fn of(values: impl Iterator<Item = f64>) -> Self {
+        let mut values: Vec<f64> = values.collect();
+        values.sort_by(f64::total_cmp);
+        let Some(last) = values.len().checked_sub(1) else {
+            return Self::default();
+        };
+
+        let quartile = |number: usize| {
+            let (at, quarters) = (last * number / 4, last * number % 4);
+            match quarters {
+                0 => values[at],
+                _ => values[at] + (values[at + 1] - values[at]) * quarters as f64 / 4.0,
+            }
+        };
+        Self {
+            lower: quartile(1),
+            median: quartile(2),
+            upper: quartile(3),
+        }
+    }
+
+    fn cells(self, [median, lower, upper]: [&'static str; 3]) -> [(&'static str, Value); 3] {
+        [
+            (median, json!(self.median)),
+            (lower, json!(self.lower)),
+            (upper, json!(self.upper)),
+        ]
     }
 }
 
@@ -149,5 +182,17 @@ mod tests {
     fn the_median_of_an_even_number_is_the_mean_of_the_middle_two() {
         assert_eq!(median([9.0, 1.0, 2.0].into_iter()), 2.0);
         assert_eq!(median([4.0, 1.0, 2.0, 9.0].into_iter()), 3.0);
+    }
+
+    #[test]
+    fn quartiles_between_two_values_are_interpolated() {
+        let quartiles = |values: &[f64]| {
+            let found = Quartiles::of(values.iter().copied());
+            [found.lower, found.median, found.upper]
+        };
+
+        assert_eq!(quartiles(&[5.0, 1.0, 4.0, 2.0, 3.0]), [2.0, 3.0, 4.0]);
+        assert_eq!(quartiles(&[8.0, 0.0]), [2.0, 4.0, 6.0]);
+        assert_eq!(quartiles(&[7.0]), [7.0; 3]);
     }
 }
