@@ -1,5 +1,5 @@
 //! Instructions and allocations of a pair, beside the floor's. No other work on the machine changes
-//! them much, so CI holds them.
+//! them much, so CI holds them. Each limit on instructions is about a tenth above the count.
 //!
 //! This program runs itself under callgrind twice, with different numbers of pairs. The difference
 //! leaves out the start and the end.
@@ -21,7 +21,8 @@ use crate::report::Report;
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Fail if a ratio without the failover guard is larger, or if a count with it exceeds its own limit
+    /// Fail if one node without the failover guard has a larger ratio of instructions, or if another
+    /// count exceeds its own limit
     #[arg(long, value_name = "RATIO")]
     at_most: Option<f64>,
 }
@@ -69,7 +70,7 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         Ok::<(), Box<dyn Error>>(())
     };
 
-    let most = [options.at_most.unwrap_or(f64::MAX); 2];
+    let most = [options.at_most.unwrap_or(f64::MAX), MOST_ALLOCATIONS];
     let floor = of_a_pair("floor", &urls[..1])?;
     add_rows("redsync", 1, of_a_pair("redsync", &urls[..1])?, floor, most)?;
     add_rows(
@@ -77,7 +78,7 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         3,
         of_a_pair("redsync", &urls)?,
         of_a_pair("floor", &urls)?,
-        most,
+        [MOST_ON_THREE_NODES, MOST_ALLOCATIONS],
     )?;
     add_rows("go", 1, of_a_pair("go", &urls[..1])?, floor, most)?;
     for &guard in Guard::value_variants() {
@@ -110,9 +111,9 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
 /// Returns the most instructions and allocations of a pair with `guard`, relative to the floor's.
 const fn limits_of(guard: Guard) -> [f64; 2] {
     match guard {
-        Guard::On => [1.35, 1.05],
-        Guard::Sentinel => [1.39, 1.05],
-        Guard::Cluster => [1.68, 1.2],
+        Guard::On => [1.47, 1.05],
+        Guard::Sentinel => [1.5, 1.05],
+        Guard::Cluster => [1.79, 1.2],
     }
 }
 
@@ -225,8 +226,14 @@ impl CountedRun {
 
 const PAIRS: u32 = 2_000;
 
+/// The most allocations of a pair without the failover guard, relative to the floor's.
+const MOST_ALLOCATIONS: f64 = 1.15;
+
+/// The most instructions of a pair on three nodes, relative to the floor's.
+const MOST_ON_THREE_NODES: f64 = 1.12;
+
 /// The most instructions up to a cluster's first pair.
-const MOST_FOR_FIRST_PAIR: f64 = 6e6;
+const MOST_FOR_FIRST_PAIR: f64 = 4.9e6;
 
 /// The functions by which Rust calls mimalloc, or the C library's allocator.
 const ALLOCATING: [&str; 6] = [
