@@ -42,6 +42,8 @@ impl TokenState {
         at_most: Duration,
         patience: Option<Patience>,
     ) -> Result<(), Error> {
+        // Only in `redsync::go`: if the program repeats its value, an earlier attempt's release could
+        // delete this one's lease. `repeated_token` keeps their requests in order.
         if let Some(token) = &self.repeated_token {
             token.wait_for_clear_majority(self).await;
         }
