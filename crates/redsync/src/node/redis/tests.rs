@@ -64,8 +64,8 @@ async fn an_overdue_renewal_joins_no_batch() {
     let server = RedisServer::start();
     let node = holding(RedisNode::open(&server.url()).unwrap()).await;
     server.pause();
-    let ping = |_| node.route.execute(Command::new("PING"));
-    let mut others = join_all((0..FEW_CALLERS).map(ping));
+    let query = |_| node.route.execute(Command::new("INFO"));
+    let mut others = join_all((0..FEW_CALLERS).map(query));
     assert!(poll!(&mut others).is_pending());
 
     let claim = renewal();
@@ -117,7 +117,7 @@ async fn an_overdue_request_sends_no_query() {
     let node = holding(RedisNode::open(&server.url()).unwrap()).await;
     let connection = node.route.single().unwrap();
 
-    let reply = overdue(connection.exchange(&Command::new("PING"))).await;
+    let reply = overdue(connection.exchange(&Command::new("INFO"))).await;
 
     assert_is_cut_off(&reply);
 }
