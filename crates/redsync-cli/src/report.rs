@@ -113,8 +113,15 @@ impl Report {
         }
     }
 
-    /// Like [`note`](Self::note), but for an outcome or for progress. It is always one plain line, and the
-    /// JSON also gets the members of the object `facts`.
+    /// Like [`note`](Self::note), but for what a subcommand has found or done. Scripts read that through a
+    /// terminal too, so it is always one plain line.
+    pub(crate) fn outcome(&self, kind: &str, message: &str) {
+        if !self.quiet {
+            self.warn(Layout::PLAIN, Severity::Note, kind, message);
+        }
+    }
+
+    /// Like [`outcome`](Self::outcome), but the JSON also gets the members of the object `facts`.
     pub(crate) fn note_with(&self, kind: &str, message: &str, facts: Value) {
         if self.quiet {
             return;

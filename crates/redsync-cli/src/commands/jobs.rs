@@ -57,7 +57,7 @@ pub(crate) async fn jobs(
         if args.check {
             report.warning("no_job", &message);
         } else {
-            report.note("no_job", &message);
+            report.outcome("no_job", &message);
         }
     }
 

@@ -57,7 +57,7 @@ pub(crate) async fn lead(
             .fence()
             .map(|term| format!(" in term {term}"))
             .unwrap_or_default();
-        report.note(
+        report.outcome(
             "leads",
             &format!("this candidate leads {:?}{term}", run.name),
         );
@@ -105,7 +105,7 @@ pub(crate) async fn lead(
                     in_words(pause)
                 );
                 if status.success() {
-                    report.note("ended", &message);
+                    report.outcome("ended", &message);
                 } else {
                     report.warning("ended", &message);
                 }

@@ -36,7 +36,7 @@ pub(crate) async fn leader(
         return Ok(match state {
             LeaderState::Led(_) => Exit::Success,
             LeaderState::Vacant => {
-                report.note("vacant", &format!("no candidate leads {name:?}"));
+                report.outcome("vacant", &format!("no candidate leads {name:?}"));
                 Exit::Failure
             }
             _ => {
@@ -47,7 +47,7 @@ pub(crate) async fn leader(
                 } else {
                     &reasons
                 };
-                report.note(
+                report.outcome(
                     "unknown",
                     &format!("it is not clear who leads {name:?}: {why}"),
                 );

@@ -137,7 +137,7 @@ fn report_summary(listing: &Listing, none: Option<&str>, report: &Report) {
             &format!("{names} leases on a minority of nodes only; -v shows them"),
         );
     } else if let Some(none) = none {
-        report.note("none", none);
+        report.outcome("none", none);
     }
 }
 

@@ -62,6 +62,8 @@ fn errors_outcomes_and_json_keep_their_lines_at_a_narrow_terminal() {
         ("redsync run --expiry 0s job true", "invalid"),
         ("redsync once --every 1d job true", "ran on"),
         ("redsync doctor --json", "can_lock"),
+        ("redsync ls none", "no held lock"),
+        ("redsync leader the-scheduler", "no candidate"),
     ] {
         let screen = shown(&machine, 20, script);
 
