@@ -44,10 +44,6 @@ impl RepeatDetector {
         let last = self.last.lock().replace(token.clone());
         last.as_ref() == Some(token) && !self.has_repeated.swap(true, Ordering::Relaxed)
     }
-
-    pub(crate) fn has_repeated(&self) -> bool {
-        self.has_repeated.load(Ordering::Relaxed)
-    }
 }
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ impl TokenState {
             .too_late_at(sent + config.trusted() * 3 / 4)
             .with_patience(patience);
         if let Some(token) = &self.repeated_token {
-            token.order_acquire(self, &mut answers);
+            answers = token.order_acquire(self, answers);
         }
         let state = Arc::clone(self);
         let on_reply = move |index, result| state.record_acquire_reply(index, number, result);

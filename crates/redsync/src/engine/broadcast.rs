@@ -102,7 +102,7 @@ pub(crate) struct Answers<T> {
 enum Request<T> {
     /// It waits for its reply, within the timeout.
     Open(Answer<'static, T>),
-    /// It waits on after the timeout, for [`AtTimeout::WaitLonger`]. The future has its own timer.
+    /// It waits on after the timeout, as [`AtTimeout`] allows. The future has its own timer.
     Overdue(Cold<'static, NodeResult<T>>),
     /// It has its result, which the caller has not taken yet.
     Returned(NodeResult<T>),
@@ -113,13 +113,15 @@ enum AtTimeout<T> {
     Drop,
     /// For a call that has time, such as one without a limit: it goes on if its node is known to reply late.
     WaitLonger(Patience, WaitLonger<T>),
-    /// For a renewal: it counts as a timeout here, but this function goes on waiting for its reply.
-    PassOn(Box<dyn Fn(TimedOut<T>) + Send + Sync>),
+    /// A function takes it. Unless that returns the rest of the wait, it counts as a timeout here.
+    PassOn(Box<dyn Fn(TimedOut<T>) -> RestOfWait<T> + Send + Sync>),
 }
 
+/// The wait for a reply after its timeout, if there is one.
+type RestOfWait<T> = Option<Cold<'static, NodeResult<T>>>;
+
 /// A pointer to [`Engine::wait_longer`]. A direct call would compile that function for every `T`.
-type WaitLonger<T> =
-    fn(&Arc<Engine>, TimedOut<T>, RequestKind, Patience) -> Option<Cold<'static, NodeResult<T>>>;
+type WaitLonger<T> = fn(&Arc<Engine>, TimedOut<T>, RequestKind, Patience) -> RestOfWait<T>;
 
 impl<T> Answers<T> {
     /// Returns the next reply with the index of its node. At the deadline, returns a
@@ -222,10 +224,7 @@ impl<T> Answers<T> {
                 drop(timed_out);
                 None
             }
-            AtTimeout::PassOn(pass_on) => {
-                pass_on(timed_out);
-                None
-            }
+            AtTimeout::PassOn(pass_on) => pass_on(timed_out),
             AtTimeout::WaitLonger(patience, wait_longer) => {
                 wait_longer(&self.engine, timed_out, self.kind, *patience)
             }
@@ -294,7 +293,7 @@ impl<T> Answers<T> {
     /// Passes each request that times out to `take`, instead of dropping it.
     pub(super) fn pass_on_timeouts(
         mut self,
-        take: impl Fn(TimedOut<T>) + Send + Sync + 'static,
+        take: impl Fn(TimedOut<T>) -> RestOfWait<T> + Send + Sync + 'static,
     ) -> Self {
         self.at_timeout = AtTimeout::PassOn(Box::new(take));
         self

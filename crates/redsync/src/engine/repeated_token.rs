@@ -16,29 +16,45 @@ use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
 use std::mem::take;
 use std::ops::Range;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 
 use tokio::sync::Notify;
 
 use crate::engine::acquire::Vote;
-use crate::engine::broadcast::Answers;
+use crate::engine::broadcast::{Answers, NodeResult};
 use crate::engine::lock_order::{MANY_TOKENS, Ordered};
+use crate::engine::patience::TimedOut;
 use crate::engine::state::TokenState;
+use crate::error::NodeError;
 use crate::node::{Acquired, Answer, Claim, NodeFault, Released};
 use crate::protocol::{Instant, LockName, Token};
 use crate::runtime::cold::Cold;
 
 /// The [`RepeatedToken`]s of one client. Each lasts as long as one of its attempts does.
 #[derive(Debug, Default)]
-pub(crate) struct RepeatedTokens(Ordered<HashMap<(LockName, Token), Weak<RepeatedToken>>>);
+pub(crate) struct RepeatedTokens(Ordered<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    tokens: HashMap<(LockName, Token), Weak<RepeatedToken>>,
+    /// The lock and the token of the latest attempt.
+    latest: Option<(LockName, Token)>,
+    /// True once two attempts have had the same lock and token, in a row or at the same time.
+    has_repeated: bool,
+}
 
 impl RepeatedTokens {
     /// Returns what the attempts with the lock and the token of `claim` share.
     pub(super) fn of(self: &Arc<Self>, claim: &Claim, nodes: usize) -> Arc<RepeatedToken> {
         let key = (claim.name.clone(), claim.token.clone());
         let mut all = self.0.lock();
-        if let Some(known) = all.get(&key).and_then(Weak::upgrade) {
+        let known = all.tokens.get(&key).and_then(Weak::upgrade);
+        let previous = all.latest.replace(key.clone());
+        all.has_repeated |= known.is_some() || previous.as_ref() == Some(&key);
+        if let Some(known) = known {
             return known;
         }
 
@@ -54,7 +70,7 @@ impl RepeatedTokens {
             key: key.clone(),
             all: Arc::clone(self),
         });
-        all.insert(key, Arc::downgrade(&token));
+        all.tokens.insert(key, Arc::downgrade(&token));
         token
     }
 }
@@ -107,8 +123,8 @@ impl RepeatedToken {
     pub(super) fn order_acquire(
         self: &Arc<Self>,
         attempt: &Arc<TokenState>,
-        requests: &mut Answers<Vote>,
-    ) {
+        mut requests: Answers<Vote>,
+    ) -> Answers<Vote> {
         let mut state = self.state.lock();
         let previous = state.user();
         // If this attempt fails, it must not release the leases of a holder.
@@ -116,22 +132,28 @@ impl RepeatedToken {
             state.set_user(attempt);
         }
 
+        let confirming = Arc::new(Confirming {
+            attempt: Arc::clone(attempt),
+            has_granted: state.nodes.iter().map(|_| AtomicBool::new(false)).collect(),
+        });
         requests.change_each(|index, request| {
             if state.is_clear(index) {
                 return Some(request);
             }
-            let (token, attempt) = (Arc::clone(self), Arc::clone(attempt));
-            Some(Box::pin(token.confirmed(attempt, index, request)))
+            let (token, confirming) = (Arc::clone(self), Arc::clone(&confirming));
+            Some(Box::pin(token.confirmed(confirming, index, request)))
         });
         // Before `previous`, whose destructor may lock it.
         drop(state);
+
+        requests.pass_on_timeouts(move |request| confirming.wait_longer(request))
     }
 
     /// Sends `request` at once, because the runtime may be idle by the time that the releases to node
     /// `index` have ended. If the node grants it, checks after those that the lease is still there.
     async fn confirmed(
         self: Arc<Self>,
-        attempt: Arc<TokenState>,
+        confirming: Arc<Confirming>,
         index: usize,
         request: Answer<'static, Vote>,
     ) -> Result<Vote, NodeFault> {
@@ -140,8 +162,10 @@ impl RepeatedToken {
             return Ok(vote);
         }
 
+        confirming.has_granted[index].store(true, Relaxed);
+        let attempt = &confirming.attempt;
         let is_released = |_: &State| attempt.is_released();
-        self.wait_for_releases(&attempt, index..index + 1, is_released)
+        self.wait_for_releases(attempt, index..index + 1, is_released)
             .await;
         let (node, claim) = (&attempt.engine.nodes[index], &attempt.config.claim);
         let has_lease = async || {
@@ -192,6 +216,34 @@ impl RepeatedToken {
             }
             engine.timeout_at(Some(end), changed).await;
         }
+    }
+}
+
+/// The grants of one attempt that have to be confirmed.
+struct Confirming {
+    attempt: Arc<TokenState>,
+    /// For each node, true once it has made such a grant.
+    has_granted: Box<[AtomicBool]>,
+}
+
+impl Confirming {
+    /// Gives `request` a second timeout if it has begun its second round trip. Otherwise a node that is
+    /// slow, but answers in time, would fail.
+    fn wait_longer(&self, request: TimedOut<Vote>) -> Option<Cold<'static, NodeResult<Vote>>> {
+        let TimedOut { index, sent, reply } = request;
+        if !self.has_granted[index].load(Relaxed) {
+            return None;
+        }
+
+        let engine = Arc::clone(&self.attempt.engine);
+        let limit = self.attempt.config.timing.timeout * 2;
+        Some(Box::pin(async move {
+            let node = engine.node_name(index);
+            match engine.timeout_at(Some(sent + limit), reply).await {
+                Some(reply) => reply.map_err(|fault| NodeError::failed(node, fault)),
+                None => Err(NodeError::timeout(index, node, limit)),
+            }
+        }))
     }
 }
 
@@ -267,7 +319,7 @@ impl RepeatedToken {
     pub(super) fn may_recall(&self, attempt: &TokenState) -> bool {
         let state = self.state.lock();
         let is_used_by_another = state.is_in_use && !state.is_user(attempt);
-        !is_used_by_another && !attempt.engine.custom_tokens.has_repeated()
+        !is_used_by_another && !self.all.0.lock().has_repeated
     }
 }
 
@@ -275,8 +327,12 @@ impl Drop for RepeatedToken {
     fn drop(&mut self) {
         let mut all = self.all.0.lock();
         // A new attempt may have replaced the entry already.
-        if all.get(&self.key).is_some_and(|it| it.strong_count() == 0) {
-            all.remove(&self.key);
+        if all
+            .tokens
+            .get(&self.key)
+            .is_some_and(|it| it.strong_count() == 0)
+        {
+            all.tokens.remove(&self.key);
         }
     }
 }
@@ -354,5 +410,31 @@ impl Drop for ReleaseInFlight {
         state.nodes[self.index].in_flight.remove(&self.number);
         drop(state);
         self.token.changed.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::Expiry;
+
+    /// Returns whether a client has seen a repeat after attempts with these locks and tokens.
+    fn has_repeated(attempts: &[(&str, &str)]) -> bool {
+        let all = Arc::<RepeatedTokens>::default();
+        for (name, token) in attempts {
+            let claim = Claim::new(
+                LockName::new(*name).unwrap(),
+                Token::from_text(*token).unwrap(),
+                Expiry::new(std::time::Duration::from_secs(8)).unwrap(),
+            );
+            all.of(&claim, 1);
+        }
+        all.0.lock().has_repeated
+    }
+
+    #[test]
+    fn only_the_same_token_for_the_same_lock_is_a_repeat() {
+        assert!(has_repeated(&[("a", "1"), ("a", "1"), ("a", "2")]));
+        assert!(!has_repeated(&[("a", "1"), ("b", "1"), ("b", "2")]));
     }
 }

@@ -241,6 +241,34 @@ async fn the_wait_for_a_release_leaves_a_slow_server_its_whole_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_check_of_a_grant_leaves_a_slow_node_its_whole_timeout() {
+    let (nodes, redsync) = scripted_client(3);
+    nodes[2].answers_after(Kind::ALL, || sleep(ms(1_800)));
+    let mut mutex = mutex(&redsync, VALUE);
+    mutex.lock().await.unwrap();
+    sleep(secs(2)).await;
+    mutex.unlock().await.unwrap();
+    nodes[1].refuses_connection(Kind::ALL);
+
+    assert_eq!(outcome(mutex.try_lock().await), "ok");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_not_granted_gets_only_one_timeout() {
+    let (nodes, redsync) = scripted_client(3);
+    let mut mutex = mutex(&redsync, VALUE);
+    mutex.lock().await.unwrap();
+    nodes[2].hangs(Kind::ALL);
+    mutex.unlock().await.unwrap();
+    nodes[1].refuses_connection(Kind::ALL);
+    let began = Instant::now();
+
+    mutex.try_lock().await.unwrap_err();
+
+    assert!(began.elapsed() < ms(3_500), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_holder_releases_although_another_mutex_has_used_its_value_since() {
     let (nodes, redsync) = scripted_client(1);
     let (mut first, mut second) = (mutex(&redsync, VALUE), mutex(&redsync, VALUE));

@@ -120,7 +120,10 @@ impl TokenState {
             IfLate::Wait(patience) => answers.with_patience(Some(patience)),
             IfLate::CountLater => {
                 let (state, extension) = (Arc::clone(self), Arc::clone(extension));
-                answers.pass_on_timeouts(move |request| state.keep_overdue(&extension, request))
+                answers.pass_on_timeouts(move |request| {
+                    state.keep_overdue(&extension, request);
+                    None
+                })
             }
         };
 
