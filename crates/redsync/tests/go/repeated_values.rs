@@ -243,7 +243,8 @@ async fn the_wait_for_a_release_leaves_a_slow_server_its_whole_timeout() {
 #[tokio::test(start_paused = true)]
 async fn the_check_of_a_grant_leaves_a_slow_node_its_whole_timeout() {
     let (nodes, redsync) = scripted_client(3);
-    nodes[2].answers_after(Kind::ALL, || sleep(ms(1_800)));
+    nodes[2].answers_after(&[Kind::Acquire], || sleep(ms(1_800)));
+    delay_releases(&nodes[2], ms(100));
     let mut mutex = mutex(&redsync, VALUE);
     mutex.lock().await.unwrap();
     sleep(secs(2)).await;
