@@ -227,7 +227,10 @@ struct Confirming {
 }
 
 impl Confirming {
-    /// Gives `request` a second timeout if it has begun its second round trip. Otherwise a node that is
+    /// The request, the inspection, its source after `NOSCRIPT`, and the request again.
+    const ROUND_TRIPS: u32 = 4;
+
+    /// Gives `request` a timeout for each round trip if its node has granted it. Otherwise a node that is
     /// slow, but answers in time, would fail.
     fn wait_longer(&self, request: TimedOut<Vote>) -> Option<Cold<'static, NodeResult<Vote>>> {
         let TimedOut { index, sent, reply } = request;
@@ -236,7 +239,7 @@ impl Confirming {
         }
 
         let engine = Arc::clone(&self.attempt.engine);
-        let limit = self.attempt.config.timing.timeout * 2;
+        let limit = self.attempt.config.timing.timeout * Self::ROUND_TRIPS;
         Some(Box::pin(async move {
             let node = engine.node_name(index);
             match engine.timeout_at(Some(sent + limit), reply).await {
