@@ -230,16 +230,18 @@ impl Confirming {
     /// The request, the inspection, its source after `NOSCRIPT`, and the request again.
     const ROUND_TRIPS: u32 = 4;
 
-    /// Gives `request` a timeout for each round trip if its node has granted it. Otherwise a node that is
-    /// slow, but answers in time, would fail.
+    /// Gives `request` a timeout for each round trip if its node has granted it, and the attempt still
+    /// needs that vote. Otherwise a node that is slow, but answers in time, would fail.
     fn wait_longer(&self, request: TimedOut<Vote>) -> Option<Cold<'static, NodeResult<Vote>>> {
         let TimedOut { index, sent, reply } = request;
-        if !self.has_granted[index].load(Relaxed) {
+        let attempt = &self.attempt;
+        let is_decided = attempt.is_valid() || attempt.is_released();
+        if is_decided || !self.has_granted[index].load(Relaxed) {
             return None;
         }
 
-        let engine = Arc::clone(&self.attempt.engine);
-        let limit = self.attempt.config.timing.timeout * Self::ROUND_TRIPS;
+        let (engine, config) = (Arc::clone(&attempt.engine), &attempt.config);
+        let limit = (config.timing.timeout * Self::ROUND_TRIPS).min(config.trusted());
         Some(Box::pin(async move {
             let node = engine.node_name(index);
             match engine.timeout_at(Some(sent + limit), reply).await {

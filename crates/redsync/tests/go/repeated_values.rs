@@ -13,7 +13,7 @@ use redsync_testkit::{ms, secs};
 use tokio::runtime::Builder;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::ported::{outcome, scripted_client};
+use crate::support::ported::{outcome, scripted_client, scripted_nodes_and_client};
 use crate::support::scripted::{Kind, Scripted};
 
 #[tokio::test(start_paused = true)]
@@ -252,6 +252,22 @@ async fn the_check_of_a_grant_leaves_a_slow_node_its_whole_timeout() {
     nodes[1].refuses_connection(Kind::ALL);
 
     assert_eq!(outcome(mutex.try_lock().await), "ok");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_does_not_wait_longer_for_the_check_of_a_grant() {
+    let (nodes, client) = scripted_nodes_and_client(3);
+    let redsync = client.clone().into();
+    nodes[2].answers_after(&[Kind::Acquire], || sleep(ms(1_800)));
+    delay_releases(&nodes[2], ms(100));
+    let mut mutex = mutex(&redsync, VALUE);
+    mutex.lock().await.unwrap();
+    sleep(secs(2)).await;
+    mutex.unlock().await.unwrap();
+
+    mutex.lock().await.unwrap();
+
+    assert!(client.drain(secs(3)).await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,6 +7,12 @@ use super::scripted::Scripted;
 
 /// Returns `count` nodes and their client, which follow tokio's paused time.
 pub(crate) fn scripted_client(count: usize) -> (Vec<Scripted>, Redsync) {
+    let (nodes, client) = scripted_nodes_and_client(count);
+    (nodes, client.into())
+}
+
+/// The same, with the client that has the library's own interface.
+pub(crate) fn scripted_nodes_and_client(count: usize) -> (Vec<Scripted>, redsync::Redsync) {
     let clock = TokioClock::new();
     let nodes: Vec<_> = (0..count)
         .map(|_| Scripted::with_clock(clock.clone()))
@@ -14,7 +20,7 @@ pub(crate) fn scripted_client(count: usize) -> (Vec<Scripted>, Redsync) {
     let builder = redsync::Redsync::builder()
         .clock(clock)
         .restart_guard(false);
-    (nodes.clone(), builder.nodes(nodes).build().unwrap().into())
+    (nodes.clone(), builder.nodes(nodes).build().unwrap())
 }
 
 /// Returns a result in short: `ok`, `taken`, `other`, or the entries of `NoQuorum`, such as
