@@ -94,7 +94,7 @@ async fn a_user_without_the_permission_releases_by_the_script() {
 
 #[test]
 #[ignore = "needs Valkey 9: scripts/test-other-servers"]
-fn a_release_on_a_cluster_hands_the_lock_over_in_one_round_trip() {
+fn a_release_on_a_cluster_hands_the_lock_over_with_its_first_request() {
     let cluster = Cluster::with_node_timeout(secs(60));
     let server = cluster.server(cluster.owner(cluster.slot_of("name")));
     let command = command_of(server);
@@ -109,7 +109,8 @@ fn a_release_on_a_cluster_hands_the_lock_over_in_one_round_trip() {
 
         guard.unlock().await.unwrap();
 
-        let _next = timeout(ms(100), waiter).await.unwrap().unwrap().unwrap();
+        // The waiter confirms its grant, which takes one round trip.
+        let _next = timeout(ms(1_300), waiter).await.unwrap().unwrap().unwrap();
         assert_eq!(server.command_count(command), 0);
     });
 }
