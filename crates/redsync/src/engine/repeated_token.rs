@@ -12,7 +12,7 @@
 //! The rest of the engine only passes its requests through this type.
 
 use std::any::Any;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::future::poll_fn;
 use std::mem::take;
 use std::ops::Range;
@@ -99,8 +99,8 @@ struct State {
 /// The releases to one node.
 #[derive(Clone, Debug, Default)]
 struct Releases {
-    /// The number of each, and when it was sent.
-    in_flight: BTreeMap<u64, Instant>,
+    /// The number of each, and when it was sent, in that order.
+    in_flight: Vec<(u64, Instant)>,
     /// True if one was dropped, because the token was in use.
     is_due: bool,
 }
@@ -308,7 +308,7 @@ impl RepeatedToken {
     ) -> Answer<'static, Released> {
         state.last_number += 1;
         let (releases, number) = (&mut state.nodes[index], state.last_number);
-        releases.in_flight.insert(number, now);
+        releases.in_flight.push((number, now));
         releases.is_due = false;
 
         let release = ReleaseInFlight {
@@ -363,7 +363,7 @@ impl State {
 
     /// Returns when the last release that is in flight to these `nodes` was sent.
     fn last_sent(&self, nodes: Range<usize>) -> Option<Instant> {
-        let last = |it: &Releases| it.in_flight.values().next_back().copied();
+        let last = |it: &Releases| it.in_flight.last().map(|(_, sent)| *sent);
         self.nodes[nodes].iter().filter_map(last).max()
     }
 }
@@ -405,14 +405,16 @@ impl ReleaseInFlight {
 
     fn is_stopped(&self) -> bool {
         let state = self.token.state.lock();
-        !state.nodes[self.index].in_flight.contains_key(&self.number)
+        let in_flight = &state.nodes[self.index].in_flight;
+        in_flight.iter().all(|(number, _)| *number != self.number)
     }
 }
 
 impl Drop for ReleaseInFlight {
     fn drop(&mut self) {
         let mut state = self.token.state.lock();
-        state.nodes[self.index].in_flight.remove(&self.number);
+        let in_flight = &mut state.nodes[self.index].in_flight;
+        in_flight.retain(|(number, _)| *number != self.number);
         drop(state);
         self.token.changed.notify_waiters();
     }

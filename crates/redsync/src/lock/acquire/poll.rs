@@ -8,6 +8,7 @@ use crate::error::Error;
 use crate::lock::guard::Guard;
 use crate::protocol::{Instant, RetryDelay};
 use crate::random;
+use crate::runtime::cold::Cold;
 use crate::wait::{TryLimit, WaitLimit};
 
 use super::CallSoFar;
@@ -19,7 +20,21 @@ use super::split_vote::try_once;
 /// `tries`.
 ///
 /// Cancel safe: if the caller drops this future, a background task releases what the nodes granted.
-pub(super) async fn poll(
+#[inline(never)]
+pub(super) fn poll<'a>(
+    engine: &'a Arc<Engine>,
+    settings: &'a Arc<Settings>,
+    delay: &'a RetryDelay,
+    so_far: Option<CallSoFar>,
+    began: Instant,
+    tries: &'a mut u32,
+) -> Cold<'a, Result<Guard, Error>> {
+    Box::pin(try_until_limit(
+        engine, settings, delay, so_far, began, tries,
+    ))
+}
+
+async fn try_until_limit(
     engine: &Arc<Engine>,
     settings: &Arc<Settings>,
     delay: &RetryDelay,
