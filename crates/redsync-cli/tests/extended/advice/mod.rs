@@ -598,6 +598,7 @@ async fn assert_stops_within(
 
     // A frozen replica keeps its connection, as one behind a partition does.
     servers[1..].iter().for_each(RedisServer::pause);
+    // The claim is about time: after this long, the primary must refuse writes.
     let began = Stopwatch::start();
     while began.net() < time {
         sleep(ms(50)).await;
