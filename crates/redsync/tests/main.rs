@@ -48,7 +48,7 @@ mod fencing {
 mod go {
     mod behaviour;
     mod broken_connections;
-    mod repeated_values;
+    mod own_values;
     mod results;
     mod version_4;
 }

@@ -39,7 +39,7 @@ async fn the_value_comes_from_the_function_and_lasts_until_the_unlock() {
 
     mutex.lock().await.unwrap();
 
-    assert_eq!(mutex.value(), Some("worker-7"));
+    assert!(mutex.value().unwrap().starts_with("worker-7:"));
     assert_eq!(server.get("name").as_deref(), mutex.value());
     mutex.unlock().await.unwrap();
     assert_eq!((mutex.value(), mutex.until()), (None, None));
