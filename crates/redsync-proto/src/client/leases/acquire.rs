@@ -326,9 +326,10 @@ impl Leases {
             }
             Extended::NotHeld | Extended::HeldByAnother(_) => {
                 if self.advance_last_reply(node, number) {
-                    // An unanswered request may still bring a lease. A pushed one may have come
-                    // after this reply.
-                    let may_come = self.requests.pending(node) > 0;
+                    // An unanswered request may still bring a lease. The node may also have refused
+                    // before a grant that the client has read first, from a reply or a push.
+                    let may_come = self.requests.pending(node) > 0
+                        || request.is_some_and(|request| request.may_overtake_grant);
                     let record = &mut self.nodes[node];
                     if record.state == NodeState::Granted {
                         let may_come = may_come || record.last_push > RequestNumber::default();

@@ -45,6 +45,8 @@ pub(super) struct Request {
     trusted: Duration,
     /// The latest lease end that a reply to this request can prove.
     pub(super) end: Instant,
+    /// True for an extension that was sent while an unanswered request could still bring the lease.
+    pub(super) may_overtake_grant: bool,
 }
 
 /// What a request asks a node to do.
@@ -155,6 +157,8 @@ impl Requests {
 
         let trusted = self.trusted(node, trusted);
         let end = sent + trusted;
+        let may_overtake_grant = matches!(kind, Kind::Extend | Kind::Retake)
+            && (self.pending(node) > 0 || self.has(node, Kind::Retake));
 
         self.insert(Request {
             node,
@@ -164,6 +168,7 @@ impl Requests {
             sent,
             trusted,
             end,
+            may_overtake_grant,
         });
     }
 

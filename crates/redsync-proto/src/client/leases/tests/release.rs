@@ -30,6 +30,28 @@ fn not_held_is_not_certain_where_the_answer_to_acquiring_was_never_seen() {
 }
 
 #[test]
+fn a_refusal_that_may_have_overtaken_the_grant_spares_no_release() {
+    let (mut leases, acquire) = acquired(3, &[0, 1], 8000);
+    let number = extend(&mut leases, 1, 8000, false);
+    grant(&mut leases, 2, acquire, None, at(2));
+    for node in [1, 2] {
+        leases.extended(node, number, &Extended::NotHeld, at(3));
+    }
+    assert_eq!(leases.release(false, at(4)), [0, 2]);
+}
+
+#[test]
+fn a_refusal_that_may_have_overtaken_a_retake_spares_no_release() {
+    let (mut leases, acquire) = acquired(3, &[0, 1], 8000);
+    leases.refused(2, acquire, at(0));
+    let (retake, _) = leases.extend(crate::IfFree::Retake, term(8000), at(1));
+    let number = extend(&mut leases, 2, 8000, false);
+    leases.extended(2, retake, &Extended::Retaken, at(3));
+    leases.extended(2, number, &Extended::NotHeld, at(3));
+    assert_eq!(leases.release(false, at(4)), [0, 1, 2]);
+}
+
+#[test]
 fn what_may_be_taken_again_is_released_until_that_is_answered() {
     let (mut leases, _) = acquired(1, &[0], 8000);
     let number = extend(&mut leases, 1000, 8000, true);
