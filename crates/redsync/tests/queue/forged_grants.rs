@@ -1,9 +1,11 @@
 //! Forged grants. Another user of the server may read the queue and publish, but may not write.
 
-use crate::support::{DEADLINE, Held, assert_taken, before_expiry, client_for, patient_builder};
+use crate::support::{
+    DEADLINE, Held, assert_taken, before_expiry, client_for, cluster, patient_builder,
+};
 use redsync::clock::{Clock, SystemClock};
 use redsync::{Fence, Guard, Redsync};
-use redsync_testkit::{RedisServer, Stopwatch, ms, secs, wait_until};
+use redsync_testkit::{Front, Quirk, RedisServer, Stopwatch, ms, secs, wait_until};
 use tokio::task::JoinHandle;
 
 /// Starts a server with a user that may read and publish.
@@ -192,4 +194,26 @@ async fn a_confirmed_hand_over_needs_no_second_look() {
             "{nodes} nodes: {took:?}"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_on_a_cluster_confirms_a_push_whatever_its_name() {
+    let server = cluster();
+    let front = Front::before(&server, &[Quirk::ShardedMessagesAsPlain]);
+    let [first, second] = [server.url(), front.url()].map(|url| {
+        let redsync = client_for([format!("{url}?failover=off")]);
+        redsync.mutex("name").expiry(secs(600))
+    });
+    let holder = first.held().await;
+    let waiter = tokio::spawn(async move { second.held().await });
+    wait_until("the waiter is in the queue", DEADLINE, || {
+        server.waiting("name") == 1
+    });
+    let scripts = || front.command_count("EVALSHA") + front.command_count("EVAL");
+    let before = scripts();
+
+    holder.unlock().await.unwrap();
+
+    let _guard = before_expiry(waiter).await.unwrap();
+    assert!(scripts() > before, "the waiter has trusted the push");
 }

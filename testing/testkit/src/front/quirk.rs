@@ -61,6 +61,8 @@ pub enum Quirk {
     LuaOff,
     /// Sends a channel's messages as plain arrays, also after `HELLO 3`.
     MessagesAsArrays,
+    /// Calls a sharded message `message`, as Redis 7.0.0 does.
+    ShardedMessagesAsPlain,
     /// Refuses other commands on a connection that has subscribed, also after `HELLO 3`.
     OnlyListensAfterSubscribe,
     /// Answers `SET … NX GET` with nil, also if the key exists.

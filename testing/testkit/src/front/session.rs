@@ -255,6 +255,12 @@ impl Downstream<'_> {
                 replies.send(frame).map_err(io::Error::other)?;
                 continue;
             }
+            if self.shared.quirks.contains(&Quirk::ShardedMessagesAsPlain) {
+                let kind = frame.bytes[0];
+                frame.elements[0] = Frame::bulk(b"message");
+                frame = Frame::array(frame.elements);
+                frame.bytes[0] = kind;
+            }
             if self.shared.quirks.contains(&Quirk::MessagesAsArrays) {
                 frame = Frame::array(frame.elements);
             }
