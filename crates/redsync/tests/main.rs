@@ -121,6 +121,7 @@ mod runtime {
 
 mod servers {
     mod compatible_servers;
+    mod full_servers;
     mod old_servers;
     mod permissions;
 }

@@ -60,7 +60,7 @@ end
 --#include lib/readers.lua: READERS, is_shared, reads_until, last_end, grant_to_reader, end_reader
 --#include lib/hand_over.lua: hand_over
 
-now = now or now_micros(FENCE)
+now = now or now_micros(FENCE, true)
 local yields = ARGV[2] == '1'
 
 -- The tokens of this request. They get the reply, so they need no push.
@@ -76,6 +76,12 @@ for i = 3, #ARGV, 6 do
   -- SAFETY RULE (protocol §5): on Garnet, a key can expire while a script runs.
   if token == holder and restarts and not yields and redis.call('PEXPIRE', LEASE, expiry) == 0 then
     holder, has_value = false, false
+  end
+
+  -- A full server refuses ZADD only as a script's first write. So a harmless one lets a holder
+  -- confirm or yield its lease there.
+  if reads or token == holder and yields then
+    redis.call('ZREMRANGEBYRANK', QUEUE, '1', '0')
   end
 
   if (token == holder or reads) and not yields then

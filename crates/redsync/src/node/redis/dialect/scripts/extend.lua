@@ -36,6 +36,8 @@ if holder then
 end
 
 if ARGV[3] == '1' then
+  -- A full server refuses SET only as a script's first write, so a harmless one precedes it.
+  redis.call('PEXPIRE', KEYS[1], ARGV[2])
   set_expiring(KEYS[1], ARGV[1], ARGV[2])
   if ARGV[4] ~= '0' then
     raised(KEYS[3] or KEYS[2], ARGV[4], ARGV[5])

@@ -16,9 +16,9 @@ if holder ~= token then
   end
 end
 
--- The clock is unreadable if the server refuses TIME and is out of memory. Then there is no
+-- The clock is unreadable if the server refuses both TIME and its fallback. Then there is no
 -- handover, and the waiters find the lock free at their next request.
-local has_clock, now = pcall(now_micros, FENCE)
+local has_clock, now = pcall(now_micros, FENCE, true)
 if not has_clock then
   if holder ~= token then
     error(now)
