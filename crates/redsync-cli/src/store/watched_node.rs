@@ -8,11 +8,10 @@ use std::time::Duration;
 use redsync::inspect::{Holder, Search};
 use redsync::node::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, FaultKind, IfFree, Listener, Look, Node,
-    NodeFault, Offer, Offered, Page, Place, Released, Succession, Uptime,
+    NodeFault, Offer, Offered, Page, Place, Released, ServerRun, Succession, Uptime,
 };
 use redsync::redis::RedisNode;
 use redsync::{LockName, Token};
-use redsync_proto::ServerRun;
 
 /// A server, and its refusal of the latest request for a lock.
 #[derive(Debug)]

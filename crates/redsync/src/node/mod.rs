@@ -66,8 +66,8 @@ pub use self::messages::{
 pub use self::sqlite::{Sharing, SqliteNode};
 pub use self::url::redacted;
 pub use crate::protocol::{
-    Acquired, Expiry, Extended, IfFree, OwnerLabel, Payload, Proposal, Released, Round, Ticket,
-    Uptime,
+    Acquired, Expiry, Extended, IfFree, OwnerLabel, Payload, Proposal, Released, Round, ServerRun,
+    Ticket, Uptime,
 };
 pub use crate::tokens::{drawn_reader_token, drawn_token, random_token, this_process};
 
@@ -79,7 +79,7 @@ pub(crate) use self::open::open;
 pub(crate) use self::url::InvalidUrl;
 pub(crate) use crate::protocol::{Holder, TimeLeft, show_owner};
 
-use crate::protocol::{LockName, ServerRun, Token};
+use crate::protocol::{LockName, Token};
 
 /// The timeout for connecting to a server, or opening a store. Lookups of addresses and passwords do
 /// not count against it.
@@ -149,16 +149,15 @@ pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, NodeFault>> + Sen
 /// | method | without it |
 /// | --- | --- |
 /// | [`may_fail_over`](Node::may_fail_over) | **A failover can give a lock two holders.** |
-/// | `server_run`, which is hidden: `self.inner.server_run()` | **On a single server, a waiter does not notice a restart,** and may get a lock that is held. |
+/// | [`server_run`](Node::server_run) | **On a single server, a waiter does not notice a restart,** and may get a lock that is held. |
 /// | [`connecting`](Node::connecting) | Connecting counts against the timeout of a request. |
-/// | `recall`, which is hidden: `self.inner.recall(name, token, succession, age)` | An attempt that fails on a hung server can leave its lock taken for one expiry. |
-/// | `checking_primary`, which is hidden: `self.inner.checking_primary()` | With Sentinel and `failover=off`, an idle client may get its next lock from a former primary. |
+/// | [`recall`](Node::recall) | An attempt that fails on a hung server can leave its lock taken for one expiry. |
+/// | [`checking_primary`](Node::checking_primary) | With Sentinel and `failover=off`, an idle client may get its next lock from a former primary. |
 /// | [`offer`](Node::offer), [`holders`](Node::holders) | Semaphores are slower. |
 ///
 /// Put `#[deny(clippy::missing_trait_methods)]` on the wrapper's `impl Node`, so that Clippy reports
 /// a forgotten method, including one that a later release adds. It also asks for the hidden
-/// `paused_clock`, which a wrapper can forward in the same way. The type that `server_run` returns is in
-/// the crate `redsync-proto`.
+/// `paused_clock`, which a wrapper can forward in the same way.
 pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// Returns a text that two nodes share if, and only if, they are the same store. A server that
     /// is listed twice would vote twice. Redis: the server's run id, or without one its address.
@@ -305,7 +304,6 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// Sends a release behind the requests of `token` that a hung server has not executed yet, and
     /// waits for no reply. The token is `age` old. [`release`](Self::release) still follows, but it may
     /// wait for a new connection, and the process may exit before that opens.
-    #[doc(hidden)]
     fn recall(&self, name: &LockName, token: &Token, succession: Succession, age: Duration) {
         let _ = (name, token, succession, age);
     }
@@ -313,14 +311,12 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// Returns a future that ends when the node has checked which server is its primary, if a new lock
     /// should wait for that. It has a timeout of its own. A caller with little time stops waiting, and
     /// sends its request anyway.
-    #[doc(hidden)]
     fn checking_primary(&self) -> Option<Answer<'_, ()>> {
         None
     }
 
     /// Returns the run of the server that the node last connected to, without a request. `None` if
     /// the node cannot tell. Only a `RedisNode` with a connection of its own can.
-    #[doc(hidden)]
     fn server_run(&self) -> Option<ServerRun> {
         None
     }
