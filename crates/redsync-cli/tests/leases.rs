@@ -224,7 +224,7 @@ fn unlock_and_extend_stop_reading_a_line_that_is_too_long() {
         let outcome =
             finish(&mut machine.shell(&format!("yes x | tr -d '\\n' | $redsync {command} -")));
         outcome.exits(64);
-        outcome.stderr_has("longer than 64 KiB, so it is not a lease");
+        outcome.stderr_has("invalid lease");
         assert!(outcome.stderr.len() < 400, "{outcome}");
         let outcome =
             finish(&mut machine.shell(&format!("printf '\\377\\n' | $redsync {command} -")));

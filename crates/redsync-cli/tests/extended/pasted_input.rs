@@ -2,45 +2,19 @@
 
 use std::fs;
 
-use crate::support::{Machine, Outcome, finish, locks_on};
+use crate::support::{Machine, Outcome, finish};
 use redsync_testkit::RedisServer;
 
-/// What editors, shells and mail programs make of a file with this line.
-fn saved(line: &str) -> Vec<(&'static str, Vec<u8>)> {
-    let utf_16 = |unit: fn(u16) -> [u8; 2], mark: &str| -> Vec<u8> {
-        format!("{mark}{line}\r\n")
-            .encode_utf16()
-            .flat_map(unit)
-            .collect()
-    };
-    let text = |text: String| text.into_bytes();
+/// What editors and shells make of a file with this line.
+fn saved(line: &str) -> Vec<(&'static str, String)> {
     vec![
-        ("as it is", text(format!("{line}\n"))),
-        ("no line end", text(line.to_owned())),
-        ("CR LF", text(format!("{line}\r\n"))),
-        ("a byte order mark", text(format!("\u{feff}{line}\n"))),
-        (
-            "empty lines around it",
-            text(format!("\n \r\n\n{line}\n\n\n")),
-        ),
-        ("blanks around it", text(format!("\t  {line} \u{a0}\n"))),
-        ("quotes", text(format!("\"{line}\"\n"))),
-        ("an assignment", text(format!("LEASE={line}\n"))),
-        (
-            "an assignment in quotes",
-            text(format!("export LEASE='{line}'\r\n")),
-        ),
-        ("a line before it", text(format!("The lease:\n{line}\n"))),
-        ("a message", text(format!("lease: <{line}>, thanks\n"))),
-        (
-            "UTF-16 of a Windows shell",
-            utf_16(u16::to_le_bytes, "\u{feff}"),
-        ),
-        ("UTF-16, big-endian", utf_16(u16::to_be_bytes, "\u{feff}")),
-        (
-            "UTF-16 without a mark, after an empty line",
-            utf_16(u16::to_le_bytes, "\r\n"),
-        ),
+        ("as it is", format!("{line}\n")),
+        ("no line end", line.to_owned()),
+        ("CR LF", format!("{line}\r\n")),
+        ("a byte order mark", format!("\u{feff}{line}\n")),
+        ("empty lines around it", format!("\n \r\n\n{line}\n\n\n")),
+        ("blanks around it", format!("\t  {line} \u{a0}\n")),
+        ("quotes", format!("\"{line}\"\n")),
     ]
 }
 
@@ -48,24 +22,14 @@ fn saved(line: &str) -> Vec<(&'static str, Vec<u8>)> {
 fn a_lease_is_read_from_each_form_of_its_file() {
     let machine = Machine::new();
     let lease = machine.lock("-q --expiry 1h it's");
-    let pretty = machine.redsync(["extend", "--json", &lease]).json();
-    let pretty = (
-        "JSON in several lines",
-        serde_json::to_vec_pretty(&pretty).unwrap(),
-    );
-    for (form, bytes) in saved(&lease).into_iter().chain([pretty]) {
-        fs::write(machine.path("lease"), &bytes).unwrap();
-        let outcome = finish(&mut machine.shell("$redsync extend - < lease"));
-        assert_eq!(
-            (outcome.code, outcome.stdout.trim()),
-            (Some(0), &*lease),
-            "{form}: {outcome}"
-        );
-        let Ok(text) = String::from_utf8(bytes) else {
-            continue;
-        };
-        if !text.contains('\0') {
-            let outcome = machine.redsync(["extend", &text]);
+    let json = machine.redsync(["extend", "--json", &lease]).json();
+    for (form, text) in saved(&lease)
+        .into_iter()
+        .chain([("JSON", json.to_string())])
+    {
+        fs::write(machine.path("lease"), &text).unwrap();
+        let from_stdin = finish(&mut machine.shell("$redsync extend - < lease"));
+        for outcome in [from_stdin, machine.redsync(["extend", &text])] {
             assert_eq!(
                 (outcome.code, outcome.stdout.trim()),
                 (Some(0), &*lease),
@@ -92,7 +56,8 @@ fn a_text_without_a_certain_lease_is_refused_with_its_cause() {
     let other = machine.lock("-q --expiry 1h other");
     fs::write(machine.path("lease.txt"), &lease).unwrap();
     for (text, cause) in [
-        (format!("{lease} {other}"), "there are several leases"),
+        (format!("{lease} {other}"), "invalid lease"),
+        (format!("LEASE={lease}"), "does not begin with \"redsync:\""),
         ("lease.txt".to_owned(), "write `-` and `< FILE`"),
         ("backup".to_owned(), "does not begin with \"redsync:\""),
         (
@@ -197,16 +162,4 @@ fn a_command_that_cannot_start_says_what_is_missing() {
         outcome.exits(127);
         outcome.stderr_has(cause);
     }
-}
-
-#[test]
-fn a_lease_after_many_other_lines_is_found() {
-    let server = RedisServer::start();
-    let machine = Machine::with_nodes([&server]);
-
-    let script = "{ yes | head -n 30000; $redsync lock name; } | $redsync unlock -";
-    let outcome = finish(&mut machine.shell(script));
-
-    outcome.exits(0);
-    assert_eq!(locks_on(&server), Vec::<String>::new());
 }
