@@ -34,6 +34,21 @@ fn redsync_reads_the_file_as_people_save_it() {
 }
 
 #[test]
+fn a_file_in_another_encoding_is_refused_with_the_cause() {
+    let text = "redis://127.0.0.1:1\n";
+    let utf_32 = "\u{feff}".chars().chain(text.chars()).map(u32::from);
+    for bytes in [
+        b"redis://:Z\xfcrich@127.0.0.1:1\n".to_vec(),
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        utf_32.flat_map(u32::to_le_bytes).collect(),
+    ] {
+        let outcome = with_file(&bytes, "$redsync ls");
+        outcome.exits(64);
+        outcome.stderr_has("line 1 is neither UTF-8 nor UTF-16 with a byte order mark");
+    }
+}
+
+#[test]
 fn a_faulty_file_runs_no_command_and_shows_no_password() {
     // Root reads every file, unless it gives up its capabilities.
     let unreadable = if rustix::process::geteuid().is_root() {

@@ -10,7 +10,6 @@ mod topic;
 
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 use core::time::Duration;
 
 pub use self::message::Message;
@@ -24,28 +23,6 @@ pub fn bare(text: &str) -> &str {
 /// Returns true if `c` is one of the characters that [`bare`] removes.
 pub fn is_padding(c: char) -> bool {
     c.is_whitespace() || c.is_control() || "\"'`\u{feff}\u{200b}“”‘’«»".contains(c)
-}
-
-/// Decodes a file as people save it: UTF-8, or the UTF-16 that a Windows shell writes. `None` if it
-/// is neither.
-pub fn decoded(bytes: &[u8]) -> Option<String> {
-    match utf_16(bytes) {
-        Some(units) => String::from_utf16(&units).ok(),
-        None => String::from_utf8(bytes.to_vec()).ok(),
-    }
-}
-
-/// Returns the code units of a file that begins with a byte order mark of UTF-16, or with a zero
-/// byte in its first character.
-pub fn utf_16(bytes: &[u8]) -> Option<Vec<u16>> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, ..] => u16::from_be_bytes,
-        _ => return None,
-    };
-
-    // Drops an odd last byte: the caller may have read only the first half of a line end.
-    Some(bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect())
 }
 
 /// Escapes `text` to one line and cuts it after `most` characters, for a terminal, a log or a
@@ -92,6 +69,9 @@ const fn is_shown(letter: char) -> bool {
 /// Says why a server does not vote yet, after "is" or "are". The client cannot tell a restart from a
 /// server's first start, or from the first use of the failover guard on it.
 pub const NEW_OR_RESTARTED: &str = "new to redsync, or recently restarted or failed over";
+
+/// Says why a file cannot be decoded, after its name and "is".
+pub const UNKNOWN_ENCODING: &str = "neither UTF-8 nor UTF-16 with a byte order mark";
 
 /// Formats a duration for messages: `0.4 s`, `6.2 s`, `45 s`, `2 min 5 s`, `3 h 10 min`, `12 days`.
 pub fn in_words(duration: Duration) -> String {

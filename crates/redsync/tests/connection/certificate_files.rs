@@ -78,7 +78,6 @@ fn saved_forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
         "UTF-16, big-endian",
         utf_16(&format!("\u{feff}{text}"), u16::to_be_bytes),
     ));
-    forms.push(("UTF-16 without a mark", utf_16(text, u16::to_le_bytes)));
     let half_a_letter = [
         vec![0xff, 0xfe, 0x00, 0xd8],
         utf_16(&format!("\n{text}"), u16::to_le_bytes),

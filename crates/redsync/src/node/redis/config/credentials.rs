@@ -12,9 +12,10 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 
+use encoding_rs::UTF_8;
+
 use super::account::Account;
-use crate::protocol::words::Message;
-use crate::protocol::words::decoded;
+use crate::protocol::words::{Message, UNKNOWN_ENCODING};
 
 /// A user and a password for a server: what the function of
 /// [`Builder::credentials`](crate::Builder::credentials) returns.
@@ -101,12 +102,10 @@ pub(crate) fn read_password_file(path: &Path) -> Result<String, Message> {
 /// Strips what editors and shells add: a byte order mark, blanks and line ends. PowerShell writes
 /// UTF-16.
 fn parse_password(bytes: &[u8]) -> Result<String, Message> {
-    let text = match bytes {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => decoded(bytes),
-        // A password may contain any character, so a zero byte proves nothing.
-        _ => String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let text = text.ok_or("it is not text")?;
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    if is_malformed || text.contains('\0') {
+        return Err(Message::new(format!("it is {UNKNOWN_ENCODING}")).with_fix("save it as UTF-8"));
+    }
 
     match text.trim_start_matches('\u{feff}').trim() {
         "" => Err("it is empty".into()),
@@ -139,6 +138,14 @@ mod tests {
         }
         for bytes in [b"".as_slice(), b"\n", b"user\npassword\n", b"\xc3"] {
             assert!(parse_password(bytes).is_err(), "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn another_encoding_is_refused_with_the_cause() {
+        for bytes in [b"Z\xfcrich".as_slice(), b"p\0w\0", b"\xff\xfe\0\0p\0\0\0"] {
+            let error = parse_password(bytes).unwrap_err();
+            assert!(error.cause().contains(UNKNOWN_ENCODING), "{bytes:?}");
         }
     }
 }

@@ -5,10 +5,10 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{self, Path, PathBuf};
 
+use encoding_rs::UTF_8;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
 use crate::protocol::words::Message;
-use crate::protocol::words::utf_16;
 
 /// A file's name and its content.
 #[derive(Clone, PartialEq, Eq)]
@@ -163,14 +163,7 @@ impl Pem {
 
     /// Decodes the file. The text around the sections may be damaged, so this never fails.
     fn text(&self) -> String {
-        let is_utf_16 = matches!(
-            *self.content,
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'-', 0, ..] | [0, b'-', ..]
-        );
-        match utf_16(&self.content).filter(|_| is_utf_16) {
-            Some(units) => String::from_utf16_lossy(&units),
-            None => String::from_utf8_lossy(&self.content).into_owned(),
-        }
+        UTF_8.decode(&self.content).0.into_owned()
     }
 }
 
