@@ -43,7 +43,7 @@ fn utf_16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
     text.encode_utf16().flat_map(bytes).collect()
 }
 
-/// Returns the same text as editors, mail programs and env files save it.
+/// Returns the same text as editors and OpenSSL save it.
 fn saved_forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     let indented: String = text.lines().map(|line| format!("  {line} \n")).collect();
     let forms = [
@@ -59,12 +59,10 @@ fn saved_forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
                 "# from the -----BEGIN CERTIFICATE----- on\nsubject=CN = x\n{text}issuer=CN = y\n"
             ),
         ),
-        ("text before it in the line", format!("ca: {text}")),
         (
-            "quoted, with escaped line ends",
-            format!("\"{}\"", text.replace('\n', "\\n")),
+            "appended files with byte order marks",
+            text.replace("-----BEGIN", "\u{feff}-----BEGIN"),
         ),
-        ("on one line", text.replace('\n', " ")),
     ];
     let mut forms: Vec<_> = forms
         .into_iter()
@@ -144,7 +142,7 @@ async fn an_unusable_certificate_file_is_refused_with_the_cause() {
         (
             "ca.pem",
             OTHER_KEY,
-            "ca.pem holds no certificate in PEM form, only: private key",
+            "ca.pem holds no certificate in PEM form",
         ),
         ("ca.pem", &own[..own.len() / 2], "ca.pem is cut off"),
         (
@@ -155,7 +153,7 @@ async fn an_unusable_certificate_file_is_refused_with_the_cause() {
         (
             "ca.pem",
             &format!("{OTHER}{damaged}"),
-            "ca.pem holds a damaged certificate",
+            "ca.pem is cut off or damaged",
         ),
         ("ca.pem", "hello", "ca.pem holds no certificate in PEM form"),
         (
@@ -166,12 +164,22 @@ async fn an_unusable_certificate_file_is_refused_with_the_cause() {
         (
             "client.key",
             OTHER,
-            "client.key holds no private key in PEM form, only: certificate",
+            "client.key holds no private key in PEM form",
         ),
     ] {
         let error = case.connect(file, content).await.unwrap_err();
         assert_contains(&error, &[said]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_certificate_file_in_another_encoding_is_refused_with_the_cause() {
+    let case = Case::new();
+    let content = utf_16(&case.read("ca.pem"), u16::to_le_bytes);
+
+    let error = case.connect("ca.pem", content).await.unwrap_err();
+
+    assert_contains(&error, &["neither UTF-8 nor UTF-16 with a byte order mark"]);
 }
 
 /// A holder whose URL names copies of the server's files.

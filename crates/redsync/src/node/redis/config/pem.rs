@@ -1,14 +1,15 @@
-//! Reads files of certificates and keys, in PEM or DER. It tolerates what editors and consoles add:
-//! text around the sections, UTF-16, quotes and escaped line ends.
+//! Reads files of certificates and keys, in PEM or DER. rustls parses them, and this module explains
+//! why a file is unusable.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{self, Path, PathBuf};
 
 use encoding_rs::UTF_8;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::protocol::words::Message;
+use crate::protocol::words::{Message, UNKNOWN_ENCODING};
 
 /// A file's name and its content.
 #[derive(Clone, PartialEq, Eq)]
@@ -57,14 +58,12 @@ impl Pem {
         Ok(read)
     }
 
-    /// True if the file is truncated in or right after a `BEGIN` line. The earlier sections then
-    /// parse, although some are missing.
+    /// True if the file is truncated at the start of a `BEGIN` line. The earlier sections then parse,
+    /// although some are missing.
     fn ends_in_begin_line(&self) -> bool {
         let text = self.text();
-        let last = text.trim_end().lines().next_back().unwrap_or_default();
-        !last.is_empty()
-            && ("-----BEGIN ".starts_with(last)
-                || last.starts_with("-----BEGIN ") && !last.contains("-----END "))
+        let last = text.trim_end().lines().next_back();
+        last.is_some_and(|last| "-----BEGIN ".starts_with(last))
     }
 
     /// Returns all certificates in the file. The error is a message for a person, and names the
@@ -74,16 +73,13 @@ impl Pem {
             return Ok(vec![CertificateDer::from(self.content.clone())]);
         }
 
-        let text = self.text();
-        let sections = sections(&text).filter(|section| section.is_certificate());
-        let certificates: Vec<_> = sections
-            .map(|section| self.read(section, "CERTIFICATE"))
-            .collect::<Result<_, _>>()?;
+        let certificates = CertificateDer::pem_slice_iter(self.text().as_bytes())
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|error| self.unusable("certificate", &error))?;
         if certificates.is_empty() {
-            Err(self.missing_message("certificate"))
-        } else {
-            Ok(certificates)
+            return Err(self.missing("certificate"));
         }
+        Ok(certificates)
     }
 
     /// Returns the first private key in the file. The error is a message for a person, and names
@@ -91,60 +87,49 @@ impl Pem {
     pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, Message> {
         if self.der_begins_with(INTEGER) {
             let key = PrivateKeyDer::try_from(self.content.clone());
-            return key.map_err(|_| self.missing_message("private key"));
+            return key.map_err(|_| self.missing("private key"));
         }
 
         let text = self.text();
-        let Some(section) = sections(&text).find(|section| section.label.ends_with("PRIVATE KEY"))
-        else {
-            return Err(self.missing_message("private key"));
-        };
-        if section.label.starts_with("ENCRYPTED") || section.body.contains("ENCRYPTED") {
+        PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
             let path = &self.path;
-            return Err(Message::new(format!("{path} holds an encrypted key"))
-                .with_fix(format!("decrypt it: openssl pkey -in {path} -out FILE")));
-        }
-
-        self.read(section, section.label)
+            if text.contains("ENCRYPTED") {
+                Message::new(format!("{path} holds an encrypted key"))
+                    .with_fix(format!("decrypt it: openssl pkey -in {path} -out FILE"))
+            } else {
+                self.unusable("private key", &error)
+            }
+        })
     }
 
-    /// Reads a section under the label that the parser knows.
-    fn read<T: PemObject>(&self, section: Section<'_>, label: &str) -> Result<T, Message> {
+    /// Describes `error`. Its own text would quote the file, which may hold a key.
+    fn unusable(&self, wanted: &str, error: &pem::Error) -> Message {
         let path = &self.path;
-        let kind = label.to_ascii_lowercase();
-        if !section.has_end {
-            return Err(format!("{path} is cut off: a {kind} in it has no END line").into());
+        match error {
+            pem::Error::NoItemsFound => self.missing(wanted),
+            pem::Error::MissingSectionEnd { .. } => {
+                format!("{path} is cut off: a section in it has no END line").into()
+            }
+            _ => format!("{path} is cut off or damaged").into(),
         }
-
-        let data = section.data();
-        let clean = format!("-----BEGIN {label}-----\n{data}\n-----END {label}-----\n");
-        T::from_pem_slice(clean.as_bytes())
-            .map_err(|_| format!("{path} holds a damaged {kind}").into())
     }
 
-    /// Returns the message for a file that lacks the expected certificate or key. It names what the
-    /// file contains instead.
-    fn missing_message(&self, wanted: &str) -> Message {
+    /// Explains why the file has no certificate or key.
+    fn missing(&self, wanted: &str) -> Message {
         let (path, text) = (&self.path, self.text());
-        if text.trim_matches(is_blank).is_empty() {
-            return format!("{path} is empty").into();
-        }
-        if self.der_begins_with(INTEGER) {
-            return Message::new(format!(
+        if text.trim().is_empty() {
+            format!("{path} is empty").into()
+        } else if self.der_begins_with(INTEGER) {
+            Message::new(format!(
                 "{path} holds no {wanted} in PEM form, but a key or a PKCS #12 archive"
             ))
             .with_fix(format!(
                 "convert an archive: openssl pkcs12 -in {path} -out FILE -nodes"
-            ));
-        }
-
-        match sections(&text).next() {
-            Some(Section { label, .. }) => format!(
-                "{path} holds no {wanted} in PEM form, only: {}",
-                label.to_ascii_lowercase()
-            )
-            .into(),
-            None => format!("{path} holds no {wanted} in PEM form").into(),
+            ))
+        } else if text.contains(['\0', char::REPLACEMENT_CHARACTER]) {
+            format!("{path} holds no {wanted} in DER form, and is {UNKNOWN_ENCODING}").into()
+        } else {
+            format!("{path} holds no {wanted} in PEM form").into()
         }
     }
 
@@ -161,52 +146,16 @@ impl Pem {
         *first == tag
     }
 
-    /// Decodes the file. The text around the sections may be damaged, so this never fails.
+    /// Decodes the file, and trims its lines. rustls would silently skip a section that is indented,
+    /// or that follows the byte order mark of an appended file.
     fn text(&self) -> String {
-        UTF_8.decode(&self.content).0.into_owned()
+        let (text, ..) = UTF_8.decode(&self.content);
+        let lines: Vec<&str> = text
+            .lines()
+            .map(|line| line.trim_matches(is_blank))
+            .collect();
+        lines.join("\n")
     }
-}
-
-/// The text between `-----BEGIN LABEL-----` and the matching end line.
-#[derive(Clone, Copy)]
-struct Section<'a> {
-    label: &'a str,
-    body: &'a str,
-    has_end: bool,
-}
-
-impl Section<'_> {
-    fn is_certificate(&self) -> bool {
-        matches!(self.label, "CERTIFICATE" | "X509 CERTIFICATE")
-    }
-
-    /// Returns the body without line ends, also without those that JSON and env files write as
-    /// `\n`.
-    fn data(&self) -> String {
-        let body = self.body.replace("\\n", "").replace("\\r", "");
-        body.chars()
-            .filter(|letter| !is_blank(*letter) && !"\"'".contains(*letter))
-            .collect()
-    }
-}
-
-/// Returns the sections of a PEM file, wherever they begin in a line.
-fn sections(text: &str) -> impl Iterator<Item = Section<'_>> {
-    text.split("-----BEGIN ").skip(1).filter_map(|part| {
-        let (label, rest) = part.split_once("-----")?;
-        let (body, has_end) = rest
-            .split_once("-----END ")
-            .map_or((rest, false), |(body, _)| (body, true));
-        let section = Section {
-            label,
-            body,
-            has_end,
-        };
-
-        // All data begins with a sequence, which is an M in base64. Anything else is prose that
-        // mentions the `BEGIN` line.
-        (section.data().starts_with('M') || body.contains("ENCRYPTED")).then_some(section)
-    })
 }
 
 fn is_blank(letter: char) -> bool {
