@@ -9,13 +9,12 @@ use std::time::Duration;
 use redsync::node::NodeFault;
 use redsync::redis::Severity;
 use redsync::{Error, ErrorKind, InvalidLease, NodeError, Remedy};
-use redsync_proto::words::Message;
+use redsync_proto::words::{Message, shortened};
 use serde_json::{Value, json};
 
 use crate::exit::Exit;
 use crate::log;
 use crate::show::layout::Layout;
-use crate::text::messages::shortened;
 
 /// The format and the amount of output.
 #[derive(Clone, Copy, Debug)]
@@ -81,7 +80,7 @@ impl Report {
             ..
         } = explanation;
         if self.json {
-            let message = shortened(&message.to_string());
+            let message = shortened(&message.to_string(), MAX_MESSAGE_CHARS);
             let mut object =
                 json!({ "error": kind, "message": message, "nodes": nodes, "remedy": remedy });
             for (name, value) in facts {
@@ -91,7 +90,7 @@ impl Report {
             return;
         }
 
-        let line = |text| one_line(&shortened(text));
+        let line = |text| one_line(&shortened(text, MAX_MESSAGE_CHARS));
         let cause = line(message.cause());
         match message.fix() {
             Some(fix) => write_line(&format_args!("redsync: {cause}\n  {}", line(fix))),
@@ -105,7 +104,7 @@ impl Report {
     }
 
     fn warn(&self, layout: Layout, severity: Severity, kind: &str, message: &str) {
-        let message = &shortened(message);
+        let message = &shortened(message, MAX_MESSAGE_CHARS);
         if self.json {
             write_line(&json!({ "warning": kind, "message": message }));
         } else {
@@ -414,3 +413,6 @@ pub(crate) fn one_line(message: &str) -> String {
         .map(|c| if c.is_control() { ' ' } else { c })
         .collect()
 }
+
+/// Leaves room for the longest name of a lock, and for a command that grants permissions.
+const MAX_MESSAGE_CHARS: usize = 2_000;

@@ -25,6 +25,20 @@ pub fn is_padding(c: char) -> bool {
     c.is_whitespace() || c.is_control() || "\"'`\u{feff}\u{200b}“”‘’«»".contains(c)
 }
 
+/// Cuts the middle out of a `text` of more than `most` characters. A message that quotes long input
+/// thus keeps its end, which says what was expected.
+pub fn shortened(text: &str, most: usize) -> String {
+    let length = text.chars().count();
+    if length <= most {
+        return text.into();
+    }
+
+    let kept = most / 2;
+    let start = text.chars().take(kept);
+    let end = text.chars().skip(length - kept);
+    start.chain(['…']).chain(end).collect()
+}
+
 /// Escapes `text` to one line and cuts it after `most` characters, for a terminal, a log or a
 /// message.
 ///
@@ -121,6 +135,12 @@ mod tests {
         assert_eq!(clean("abcdefg", 6), "abcdef…");
         assert_eq!(clean("abc\u{1b}d", 6), "abc…");
         assert_eq!(clean(&"x".repeat(3_000_000), 10), "xxxxxxxxxx…");
+    }
+
+    #[test]
+    fn a_long_message_keeps_its_start_and_its_end() {
+        assert_eq!(shortened("äbcdéf", 6), "äbcdéf");
+        assert_eq!(shortened("äbcdéfg", 6), "äbc…éfg");
     }
 
     #[test]

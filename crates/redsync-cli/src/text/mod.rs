@@ -1,7 +1,6 @@
 //! Parses what people type and paste, tolerating common mistakes, and formats names and messages.
 
 pub(crate) mod lease_text;
-pub(crate) mod messages;
 pub(crate) mod names;
 pub(crate) mod secrets;
 pub(crate) mod variables;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::de::{Deserialize, DeserializeOwned, Deserializer, Error, MapAccess, Visitor};
 
 use super::LockOptions;
-use crate::protocol::words::{Message, duration};
+use crate::protocol::words::{Message, duration, shortened};
 use crate::protocol::{InvalidOption, OwnerLabel, Payload};
 use crate::wait::Wait;
 
@@ -152,17 +152,10 @@ fn check(options: &LockOptions) -> Result<(), InvalidOption> {
     Ok(())
 }
 
-/// A `reason` may quote a value of any length. Its end says what was expected, so a long
-/// one is shortened in the middle.
+/// Shortens `reason`, which may quote a value of any length.
 fn bad_value<E: Error>(key: &str, reason: impl fmt::Display) -> E {
-    let mut letters: Vec<char> = reason.to_string().chars().collect();
-    if letters.len() > 200 {
-        letters.splice(60..letters.len() - 100, ['…']);
-    }
-    E::custom(format_args!(
-        "invalid {key}: {}",
-        String::from_iter(letters)
-    ))
+    let reason = shortened(&reason.to_string(), 200);
+    E::custom(format_args!("invalid {key}: {reason}"))
 }
 
 const KEYS: &[&str] = &[
