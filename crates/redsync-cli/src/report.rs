@@ -70,6 +70,18 @@ impl Report {
         failure.exit
     }
 
+    /// Prints clap's `text` about a wrong command line, and returns the exit code.
+    pub(crate) fn usage_error(&self, text: &str) -> Exit {
+        if self.json {
+            return self.failure(&Failure::usage(text.trim_end()));
+        }
+
+        let text = shortened(text, MAX_MESSAGE_CHARS);
+        let lines: Vec<String> = text.lines().map(one_line).collect();
+        write_line(&lines.join("\n"));
+        Exit::Usage
+    }
+
     fn explain(&self, explanation: &Explanation) {
         let Explanation {
             kind,

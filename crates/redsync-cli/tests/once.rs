@@ -244,7 +244,7 @@ fn once_needs_a_period_in_whole_seconds() {
 fn a_mistyped_option_gets_a_suggestion_of_its_own_command() {
     let outcome = Machine::new().redsync(["once", "--evry", "24h", "job", "true"]);
     outcome.stderr_has("'--every'");
-    outcome.stderr_has("once --help");
+    outcome.stderr_has("Usage: redsync once ");
 }
 
 #[test]

@@ -158,11 +158,7 @@ fn a_suggested_command_quotes_the_name() {
         ),
         (&["ask", name], " '{a $(touch x)}:redsync:slot:0' "),
     ] {
-        let outcome = machine.redsync(words);
-        assert!(
-            outcome.stderr.lines().last().unwrap().contains(word),
-            "{outcome}"
-        );
+        machine.redsync(words).stderr_has(word);
     }
 }
 

@@ -100,7 +100,7 @@ fn a_name_that_ls_or_status_prints_works_as_input() {
     }
     let hint = machine.redsync(["status", "-dash"]);
     hint.exits(64);
-    hint.stderr_has("write -- before a name that begins with -");
+    hint.stderr_has("as a value, use '-- -");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use crate::help::subcommands;
 use crate::support::{Machine, finish};
 use redsync_testkit::RedisServer;
+use serde_json::json;
 
 #[test]
 fn a_usage_error_exits_with_64_and_suggests_a_correction() {
@@ -14,9 +15,9 @@ fn a_usage_error_exits_with_64_and_suggests_a_correction() {
         ("run --wait soon backup -- true", "write 500ms, 8s"),
         ("run --try --wait 1s backup -- true", "--wait"),
         ("run", "<NAME>"),
-        ("run", " (see redsync run --help)"),
-        ("run backup", " (see redsync run --help)"),
-        ("rum backup -- true", " (see redsync --help)"),
+        ("run", "Usage: redsync run "),
+        ("run backup", "Usage: redsync run "),
+        ("rum backup -- true", "try '--help'"),
         ("run -c true", "<NAME>"),
         (
             "run -- true",
@@ -48,17 +49,14 @@ fn a_usage_error_exits_with_64_and_suggests_a_correction() {
         ),
         ("run --tyr backup -- true", "unexpected argument '--tyr'"),
         ("run --tyr backup true", "unexpected argument '--tyr'"),
-        (
-            "run backup --tyr true",
-            "unexpected argument '--tyr' found (see redsync run --help)",
-        ),
+        ("run backup --tyr true", "unexpected argument '--tyr' found"),
         (
             "run backup --exipry 1s true",
-            "argument '--exipry' found; tip: a similar argument exists: '--expiry' (",
+            "tip: a similar argument exists: '--expiry'",
         ),
         (
             "status --nod x backup",
-            "tip: a similar argument exists: '--node' (",
+            "tip: a similar argument exists: '--node'",
         ),
         ("run backup -f true", "unexpected argument '-f'"),
         ("run -E 256 backup true", "256 is not in 0..=255"),
@@ -118,18 +116,23 @@ fn a_usage_error_exits_with_64_and_suggests_a_correction() {
         let outcome = machine.redsync(arguments.split(' '));
         outcome.exits(64);
         outcome.says(said);
-        outcome.stderr_starts_with("redsync: ");
         outcome.stdout_is("");
-        let said = outcome.said();
-        let lines = said
-            .lines()
-            .filter(|line| !line.contains("this machine only"))
-            .count();
-        assert_eq!(lines, 1, "{arguments}: {outcome}");
     }
     let nameless = machine.redsync(["run", "", "--", "true"]);
     nameless.exits(64);
     nameless.stderr_has("invalid name: it is empty");
+}
+
+#[test]
+fn a_usage_error_is_one_json_object_under_json() {
+    let outcome = Machine::new().redsync(["--json", "status", "--tyr", "backup"]);
+
+    outcome.exits(64);
+    let mut error = outcome.stderr_json();
+    let message = error["message"].take();
+    assert!(message.as_str().unwrap().contains("'--tyr'"), "{outcome}");
+    let rest = json!({ "error": "usage", "message": null, "nodes": [], "remedy": null });
+    assert_eq!(error, rest);
 }
 
 #[test]
