@@ -15,15 +15,37 @@ use core::time::Duration;
 pub use self::message::Message;
 pub use self::topic::Topic;
 
-/// Returns `text` without blanks, quotes and byte order marks around it.
+/// Returns `text` without blanks, quotes and invisible characters around it.
+///
+/// The keys of locks depend on the result, because `REDSYNC_PREFIX` is read this way. So the set of
+/// characters must not change, and the low quotes stay.
 pub fn bare(text: &str) -> &str {
-    text.trim_matches(is_padding)
+    text.trim_matches(|c| match c {
+        '„' | '‚' => false,
+        '\u{200b}' => true,
+        c => is_blank(c) || is_quote(c) || c.is_control(),
+    })
 }
 
-/// Returns true if `c` is one of the characters that [`bare`] removes.
-pub fn is_padding(c: char) -> bool {
-    c.is_whitespace() || c.is_control() || "\"'`\u{feff}\u{200b}“”‘’«»".contains(c)
+/// Returns true for whitespace and for a byte order mark.
+pub fn is_blank(c: char) -> bool {
+    c.is_whitespace() || c == '\u{feff}'
 }
+
+/// Returns true for a quote, also for one that a word processor has replaced.
+pub fn is_quote(c: char) -> bool {
+    QUOTES.iter().any(|family| family.contains(c))
+}
+
+/// Returns true if `close` ends a quotation that `open` began.
+pub fn are_paired_quotes(open: char, close: char) -> bool {
+    QUOTES
+        .iter()
+        .any(|family| family.contains(open) && family.contains(close))
+}
+
+/// Two families of quotes. Any character of a family closes a quotation that one of them opened.
+const QUOTES: [&str; 2] = ["\"“”„«»", "'‘’‚`"];
 
 /// Cuts the middle out of a `text` of more than `most` characters. A message that quotes long input
 /// thus keeps its end, which says what was expected.
@@ -107,6 +129,19 @@ pub fn in_words(duration: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_prefix_loses_exactly_these_characters() {
+        for c in char::MIN..=char::MAX {
+            let is_listed = "\"'`\u{feff}\u{200b}“”‘’«»".contains(c);
+            let is_removed = bare(c.encode_utf8(&mut [0; 4])).is_empty();
+            assert_eq!(
+                is_removed,
+                is_listed || c.is_whitespace() || c.is_control(),
+                "{c:?}"
+            );
+        }
+    }
 
     #[test]
     fn nothing_reaches_the_terminal_that_is_more_than_text() {

@@ -1,7 +1,7 @@
 //! Splits a list of node addresses. It accepts what env files and editors add: quotes, comments, a
 //! byte order mark, or the variable's name in front.
 
-use redsync_proto::words::Message;
+use redsync_proto::words::{Message, are_paired_quotes, is_blank, is_quote};
 
 /// The environment variable that names the nodes.
 pub(crate) const NODES: &str = "REDSYNC_NODES";
@@ -22,7 +22,7 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, Message> {
         text = text.trim_start_matches(is_separator);
         if let Some(rest) = open
             .last()
-            .and_then(|quote| strip_closing_quote(quote, text, str::strip_prefix))
+            .and_then(|quote| text.strip_prefix(|c| are_paired_quotes(*quote, c)))
         {
             open.pop();
             text = rest;
@@ -49,12 +49,9 @@ pub(crate) fn split<'a>(mut text: &'a str) -> Result<Vec<&'a str>, Message> {
             let mut address = text[..end].trim_end_matches(is_separator);
             // The last closing quote belongs to the first opening one.
             for first in 0..open.len() {
-                let strip = |address: &'a str, quote| {
-                    strip_closing_quote(
-                        quote,
-                        address.trim_end_matches(is_separator),
-                        str::strip_suffix,
-                    )
+                let strip = |address: &'a str, quote: &char| {
+                    let address = address.trim_end_matches(is_separator);
+                    address.strip_suffix(|c| are_paired_quotes(*quote, c))
                 };
                 if let Some(inner) = open[first..].iter().try_fold(address, strip) {
                     address = inner.trim_end_matches(is_separator);
@@ -143,30 +140,13 @@ fn strip_variable_name(text: &str) -> Option<&str> {
     name.strip_prefix(NODES)?.trim_start().strip_prefix('=')
 }
 
-/// Removes the quote that closes `open` from `text`, at the end that `strip` looks at.
-fn strip_closing_quote<'a>(
-    open: &char,
-    text: &'a str,
-    strip: impl Fn(&'a str, char) -> Option<&'a str>,
-) -> Option<&'a str> {
-    let kind = QUOTES.iter().find(|kind| kind.contains(*open))?;
-    kind.chars().find_map(|quote| strip(text, quote))
-}
-
-/// Two families of quotes. Any character of a family closes a quotation that one of them opened.
-const QUOTES: [&str; 2] = ["\"“”„«»", "'‘’‚`"];
-
-pub(crate) fn is_quote(c: char) -> bool {
-    QUOTES.iter().any(|kind| kind.contains(c))
-}
-
 /// Bounds the search for an address's closing quotes, which is quadratic in their number.
 const MAX_OPEN_QUOTES: usize = 32;
 
 const LINE_ENDS: [char; 2] = ['\n', '\r'];
 
 fn is_separator(c: char) -> bool {
-    matches!(c, ',' | ';' | '\u{feff}') || c.is_whitespace()
+    matches!(c, ',' | ';') || is_blank(c)
 }
 
 /// Returns true if `text` starts with a URL scheme. RFC 3986, 3.1: a letter, then letters, digits,

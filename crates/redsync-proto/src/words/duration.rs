@@ -6,7 +6,7 @@ use alloc::format;
 use alloc::string::String;
 use core::time::Duration;
 
-use super::{Message, bare};
+use super::{Message, bare, is_blank, is_quote};
 
 /// Parses `500ms`, `8s`, `1.5s`, `10m`, `1m30s`, `1h`. Every number needs a unit, because `8` is
 /// ambiguous. Blanks, capital letters and the wide characters of East Asian keyboards are accepted.
@@ -33,7 +33,7 @@ pub fn parse_wait(text: &str) -> Result<Duration, Message> {
 /// Like [`parse`], but accepts `0s`.
 pub fn parse_or_zero(text: &str) -> Result<Duration, Message> {
     let text: String = text.chars().map(to_halfwidth).collect();
-    let mut rest = text.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\"'“”„‘’".contains(c));
+    let mut rest = text.trim_matches(|c| is_blank(c) || is_quote(c));
     if rest.is_empty() {
         return Err(Message::new("the duration is empty").with_fix(SYNTAX_HINT));
     }

@@ -28,7 +28,7 @@ use self::scheme::{Kind, Scheme};
 use self::secret::{HIDDEN, has_password};
 use self::server::ServerUrl;
 use crate::error::debug_error;
-use crate::protocol::words::Message;
+use crate::protocol::words::{Message, are_paired_quotes, is_blank};
 
 /// A node URL that cannot be used, and the reason. Shows no password.
 #[derive(Clone, PartialEq, Eq)]
@@ -206,22 +206,10 @@ fn is_parameter(text: &str) -> bool {
             .all(|letter| letter.is_ascii_lowercase() || letter == b'_')
 }
 
-fn is_blank(c: char) -> bool {
-    c.is_whitespace() || c == '\u{feff}'
-}
-
 fn unquoted(text: &str) -> Option<&str> {
-    const QUOTES: [(char, char); 6] = [
-        ('"', '"'),
-        ('\'', '\''),
-        ('“', '”'),
-        ('„', '“'),
-        ('‘', '’'),
-        ('«', '»'),
-    ];
-    QUOTES
-        .iter()
-        .find_map(|(open, close)| text.strip_prefix(*open)?.strip_suffix(*close))
+    let mut inner = text.chars();
+    let (open, close) = (inner.next()?, inner.next_back()?);
+    are_paired_quotes(open, close).then_some(inner.as_str())
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use std::task::Poll;
 use encoding_rs::UTF_8;
 
 use super::account::Account;
-use crate::protocol::words::{Message, UNKNOWN_ENCODING};
+use crate::protocol::words::{Message, UNKNOWN_ENCODING, is_blank};
 
 /// A user and a password for a server: what the function of
 /// [`Builder::credentials`](crate::Builder::credentials) returns.
@@ -107,7 +107,7 @@ fn parse_password(bytes: &[u8]) -> Result<String, Message> {
         return Err(Message::new(format!("it is {UNKNOWN_ENCODING}")).with_fix("save it as UTF-8"));
     }
 
-    match text.trim_start_matches('\u{feff}').trim() {
+    match text.trim_matches(is_blank) {
         "" => Err("it is empty".into()),
         lines if lines.contains(['\r', '\n']) => {
             Err(Message::new("it has several lines").with_fix("write only the password into it"))

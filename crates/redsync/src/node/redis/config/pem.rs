@@ -9,7 +9,7 @@ use encoding_rs::UTF_8;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::protocol::words::{Message, UNKNOWN_ENCODING};
+use crate::protocol::words::{Message, UNKNOWN_ENCODING, is_blank};
 
 /// A file's name and its content.
 #[derive(Clone, PartialEq, Eq)]
@@ -156,10 +156,6 @@ impl Pem {
             .collect();
         lines.join("\n")
     }
-}
-
-fn is_blank(letter: char) -> bool {
-    letter.is_whitespace() || letter == '\u{feff}'
 }
 
 /// DER tags.
