@@ -14,6 +14,7 @@ pub(crate) mod job_control;
 pub(crate) mod process_table;
 pub(crate) mod reaper;
 pub(crate) mod run_lock;
+pub(crate) mod search_path;
 pub(crate) mod setuid;
 pub(crate) mod shell_text;
 pub(crate) mod signals;

@@ -2,13 +2,12 @@
 //! the program in PATH, and checks the file's owner and setuid bit.
 
 use std::ffi::{OsStr, OsString};
+use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::{env, fs};
 
-use rustix::fs::{Access, access};
 use rustix::process::geteuid;
 
+use crate::process::search_path;
 use crate::report::Report;
 use crate::sys;
 
@@ -38,23 +37,11 @@ pub(crate) fn warn_if_setuid(command: &[OsString], report: &Report) {
 /// processes.
 fn foreign_owner(program: &OsStr) -> Option<u32> {
     let user = geteuid();
-    let file = fs::metadata(find_in_path(program)?).ok()?;
+    let file = fs::metadata(search_path::find(program)?).ok()?;
     let is_setuid = file.mode() & 0o4000 != 0;
     if user.is_root() || !is_setuid || file.uid() == user.as_raw() {
         return None;
     }
 
     sys::may_setuid_hinder_signals().then(|| file.uid())
-}
-
-/// Searches PATH as execvp(3) does.
-pub(crate) fn find_in_path(program: &OsStr) -> Option<PathBuf> {
-    if program.as_encoded_bytes().contains(&b'/') {
-        return Some(Path::new(program).to_owned());
-    }
-
-    let is_program = |path: &PathBuf| path.is_file() && access(path, Access::EXEC_OK).is_ok();
-    env::split_paths(&env::var_os("PATH")?)
-        .map(|directory| directory.join(program))
-        .find(is_program)
 }

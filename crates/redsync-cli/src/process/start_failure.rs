@@ -1,18 +1,16 @@
 //! Explains why a command did not start. The error of execve(2) is often misleading, so this also
 //! reads the start of the program's file.
 
-use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use redsync_proto::words::Message;
-use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
 use crate::exit::Exit;
-use crate::process::setuid;
+use crate::process::search_path;
 use crate::report::Failure;
 use crate::text::secrets::masked;
 
@@ -57,26 +55,18 @@ pub(crate) fn start_failure(command: &[OsString], error: &io::Error) -> Failure 
 /// Returns how a start of `command` would fail, if its program is missing or may not be executed.
 pub(crate) fn certain_failure(command: &[OsString]) -> Option<Failure> {
     let name = command.first()?;
-    let files: Vec<PathBuf> = if name.as_encoded_bytes().contains(&b'/') {
-        vec![name.into()]
-    } else {
-        // Without PATH, execvp(3) searches some of these.
-        let path = env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/bin:/usr/bin".into());
-        env::split_paths(&path)
-            .map(|directory| directory.join(name))
-            .collect()
-    };
-
-    let executable = files
-        .iter()
-        .find(|file| file.is_file() && access(*file, Access::EXEC_OK).is_ok());
-    let error = match executable {
+    let error = match search_path::find(name) {
         Some(file)
             if interpreter(file.as_os_str()).is_none_or(|file| Path::new(&file).exists()) =>
         {
             return None;
         }
-        None if files.iter().any(|file| file.exists()) => Errno::ACCESS,
+        None if search_path::candidates(name)
+            .iter()
+            .any(|file| file.exists()) =>
+        {
+            Errno::ACCESS
+        }
         _ => Errno::NOENT,
     };
     Some(start_failure(command, &error.into()))
@@ -125,7 +115,7 @@ fn read_head(program: &OsStr) -> Option<Vec<u8>> {
     let mut head = Vec::new();
     // The kernel reads 256 bytes of a script's first line too. Only a regular file is opened,
     // because a FIFO would block.
-    let path = setuid::find_in_path(program).filter(|path| path.is_file())?;
+    let path = search_path::find(program)?;
     let file = File::open(path).ok()?;
     file.take(256).read_to_end(&mut head).ok()?;
     Some(head)
