@@ -3,7 +3,9 @@
 
 use std::env;
 
+use anstream::adapter::strip_str;
 use redsync::node::redacted;
+use redsync_proto::words::bare;
 
 /// Hides everything in `text` that may be a password, in whichever argument it stands. Call this
 /// before quoting or cutting an argument.
@@ -17,9 +19,25 @@ pub(crate) fn masked(mut text: String) -> String {
             let is_option = suspect.contains('=')
                 && (suspect.contains(',') || suspect.to_lowercase().contains("pas"));
             if is_option || suspect.contains('@') || suspect.contains("://") {
-                text = text.replace(suspect, &redacted(suspect));
+                for spelling in [suspect, bare(suspect)].into_iter().flat_map(spellings) {
+                    text = text.replace(&spelling, &redacted(suspect));
+                }
             }
         }
     }
     text
+}
+
+/// Returns the ways in which a message may quote `argument`: as it is, escaped by `{:?}`, or without
+/// the control characters that clap drops.
+fn spellings(argument: &str) -> impl Iterator<Item = String> {
+    let quoted = format!("{argument:?}");
+    let escaped = quoted[1..quoted.len() - 1].to_owned();
+    [
+        argument.to_owned(),
+        escaped,
+        strip_str(argument).to_string(),
+    ]
+    .into_iter()
+    .filter(|spelling| !spelling.is_empty())
 }

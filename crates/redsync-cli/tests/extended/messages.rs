@@ -257,6 +257,20 @@ fn a_usage_error_hides_a_password_that_it_would_quote_or_cut() {
 }
 
 #[test]
+fn a_usage_error_hides_a_password_that_it_would_trim_or_escape() {
+    let machine = Machine::new();
+    for url in [
+        "redis://:hunter2@127.0.0.1:1\r",
+        "redis://:hunter\"2@127.0.0.1:1",
+        "redis://:hunter\u{1}2@127.0.0.1:1",
+    ] {
+        let outcome = machine.redsync(["run", "--expiry", url, "job", "true"]);
+        outcome.exits(64);
+        outcome.stderr_lacks("hunter");
+    }
+}
+
+#[test]
 fn nodes_that_fail_for_one_reason_share_one_sentence() {
     let servers = servers(3);
     servers[1..].iter().for_each(RedisServer::kill);
