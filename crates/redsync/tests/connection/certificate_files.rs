@@ -60,6 +60,10 @@ fn saved_forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
             ),
         ),
         (
+            "appended to a file without a last line end",
+            text.replace("\n-----BEGIN", "-----BEGIN"),
+        ),
+        (
             "appended files with byte order marks",
             text.replace("-----BEGIN", "\u{feff}-----BEGIN"),
         ),

@@ -146,10 +146,12 @@ impl Pem {
         *first == tag
     }
 
-    /// Decodes the file, and trims its lines. rustls would silently skip a section that is indented,
-    /// or that follows the byte order mark of an appended file.
+    /// Decodes the file, and puts each `BEGIN` at the start of a line. rustls would silently skip a
+    /// section that is indented, or that was appended to a file without a last line end.
     fn text(&self) -> String {
         let (text, ..) = UTF_8.decode(&self.content);
+        let text = text.replace('\u{feff}', "");
+        let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
         let lines: Vec<&str> = text
             .lines()
             .map(|line| line.trim_matches(is_blank))
