@@ -73,7 +73,9 @@ impl Report {
     /// Prints clap's `text` about a wrong command line, and returns the exit code.
     pub(crate) fn usage_error(&self, text: &str) -> Exit {
         if self.json {
-            return self.failure(&Failure::usage(text.trim_end()));
+            let message = text.trim_start_matches("error: ").split("\n\n").next();
+            let lines: Vec<&str> = message.unwrap_or(text).lines().map(str::trim).collect();
+            return self.failure(&Failure::usage(lines.join(" ")));
         }
 
         let text = shortened(text, MAX_MESSAGE_CHARS);

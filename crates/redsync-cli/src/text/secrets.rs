@@ -6,6 +6,7 @@ use std::env;
 use anstream::adapter::strip_str;
 use redsync::node::redacted;
 use redsync_proto::words::bare;
+use redsync_proto::words::duration::to_halfwidth;
 
 /// Hides everything in `text` that may be a password, in whichever argument it stands. Call this
 /// before quoting or cutting an argument.
@@ -28,14 +29,16 @@ pub(crate) fn masked(mut text: String) -> String {
     text
 }
 
-/// Returns the ways in which a message may quote `argument`: as it is, escaped by `{:?}`, or without
-/// the control characters that clap drops.
+/// Returns the ways in which a message may quote `argument`: as it is, escaped, in the narrow letters
+/// of a duration, or without the control characters that clap drops.
 fn spellings(argument: &str) -> impl Iterator<Item = String> {
     let quoted = format!("{argument:?}");
     let escaped = quoted[1..quoted.len() - 1].to_owned();
     [
         argument.to_owned(),
+        escaped.chars().map(to_halfwidth).collect(),
         escaped,
+        argument.escape_debug().to_string(),
         strip_str(argument).to_string(),
     ]
     .into_iter()

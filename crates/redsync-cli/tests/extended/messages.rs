@@ -263,6 +263,8 @@ fn a_usage_error_hides_a_password_that_it_would_trim_or_escape() {
         "redis://:hunter2@127.0.0.1:1\r",
         "redis://:hunter\"2@127.0.0.1:1",
         "redis://:hunter\u{1}2@127.0.0.1:1",
+        "redis://:hunter\n'2@127.0.0.1:1",
+        "redis://:hunter\u{ff12}@127.0.0.1:1",
     ] {
         let outcome = machine.redsync(["run", "--expiry", url, "job", "true"]);
         outcome.exits(64);

@@ -124,13 +124,22 @@ fn a_usage_error_exits_with_64_and_suggests_a_correction() {
 }
 
 #[test]
+fn a_usage_error_forges_no_line_and_turns_no_option_into_a_name() {
+    let machine = Machine::new();
+    let forged = machine.redsync(["run", "--expiry", "a\nredsync: forged", "job", "true"]);
+    forged.stderr_lacks("\nredsync: forged");
+    let mistyped = machine.redsync(["run", "--bogus", "job", "--", "true"]);
+    mistyped.stderr_lacks("-- --bogus");
+}
+
+#[test]
 fn a_usage_error_is_one_json_object_under_json() {
     let outcome = Machine::new().redsync(["--json", "status", "--tyr", "backup"]);
 
     outcome.exits(64);
     let mut error = outcome.stderr_json();
     let message = error["message"].take();
-    assert!(message.as_str().unwrap().contains("'--tyr'"), "{outcome}");
+    assert_eq!(message, "unexpected argument '--tyr' found");
     let rest = json!({ "error": "usage", "message": null, "nodes": [], "remedy": null });
     assert_eq!(error, rest);
 }

@@ -111,7 +111,7 @@ pub fn parse_or_zero(text: &str) -> Result<Duration, Message> {
 
 /// Returns the ASCII character that a wide one stands for; see Unicode, "Halfwidth and Fullwidth
 /// Forms".
-fn to_halfwidth(c: char) -> char {
+pub fn to_halfwidth(c: char) -> char {
     match c {
         '\u{ff01}'..='\u{ff5e}' => char::from_u32(u32::from(c) - 0xfee0).unwrap_or(c),
         _ => c,
