@@ -49,13 +49,17 @@ pub(crate) fn parse_lease(text: &str) -> Result<Lease, Failure> {
     }
 }
 
-/// Returns the first line that is not blank. Does not wait for the end of stdin.
+/// Returns the first line that is not blank, or the lines of an indented JSON object. Does not wait
+/// for the end of stdin.
 fn read_stdin() -> Result<String, Failure> {
+    let mut text = String::new();
     for line in io::stdin().lock().take(MAX_BYTES).lines() {
         let line = line
             .map_err(|error| Failure::usage(format!("cannot read a lease from stdin: {error}")))?;
-        if !bare(&line).is_empty() {
-            return Ok(line);
+        text.push_str(&line);
+        let is_unfinished = serde_json::from_str::<Value>(bare(&text)).is_err_and(|it| it.is_eof());
+        if !is_unfinished {
+            return Ok(text);
         }
     }
     Err(Failure::usage(

@@ -23,10 +23,10 @@ fn a_lease_is_read_from_each_form_of_its_file() {
     let machine = Machine::new();
     let lease = machine.lock("-q --expiry 1h it's");
     let json = machine.redsync(["extend", "--json", &lease]).json();
-    for (form, text) in saved(&lease)
-        .into_iter()
-        .chain([("JSON", json.to_string())])
-    {
+    for (form, text) in saved(&lease).into_iter().chain([
+        ("JSON", json.to_string()),
+        ("indented JSON", format!("{json:#}")),
+    ]) {
         fs::write(machine.path("lease"), &text).unwrap();
         let from_stdin = finish(&mut machine.shell("$redsync extend - < lease"));
         for outcome in [from_stdin, machine.redsync(["extend", &text])] {
