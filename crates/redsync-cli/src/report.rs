@@ -75,7 +75,7 @@ impl Report {
         if self.json {
             let message = text.trim_start_matches("error: ").split("\n\n").next();
             let lines: Vec<&str> = message.unwrap_or(text).lines().map(str::trim).collect();
-            return self.failure(&Failure::usage(lines.join(" ")));
+            return self.failure(&Failure::usage(lines.join("; ").replace(":; ", ": ")));
         }
 
         let text = shortened(text, MAX_MESSAGE_CHARS);
