@@ -1,6 +1,7 @@
 //! Takes a lock for a subcommand. The library does the waiting. Beside it, this module shows the
 //! `progress`, and cancels the wait on a signal.
 
+mod pause;
 mod progress;
 
 use std::cell::Cell;
@@ -11,7 +12,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use redsync::inspect::{Holder, Inspection, TimeLeft};
-use redsync::node::{OwnerLabel, Payload, drawn_reader_token, drawn_token, this_process};
+use redsync::node::{
+    OwnerLabel, Payload, ServerRun, drawn_reader_token, drawn_token, this_process,
+};
 use redsync::{
     Builder, Error, ErrorKind, Guard, Guards, LockOptions, NodeError, Permit, Token, Wait,
 };
@@ -81,7 +84,8 @@ pub(crate) async fn acquire(
     };
     let mutex = mutex.with(wait.options()?);
 
-    let locking = async {
+    let locking = async |limit| {
+        let mutex = mutex.clone().wait(limit);
         if args.no_fence {
             mutex.lock().await
         } else {
@@ -104,7 +108,8 @@ pub(crate) async fn acquire_all(
 
     let locks = client.redsync.lock_all(&wait.names).with(wait.options()?);
 
-    let locking = async {
+    let locking = async |limit| {
+        let locks = locks.clone().wait(limit);
         if args.no_fence {
             locks.lock().await
         } else {
@@ -140,7 +145,8 @@ pub(crate) async fn acquire_slots(
     };
 
     let semaphore = client.redsync.semaphore(name, slots).with(wait.options()?);
-    let acquiring = async {
+    let acquiring = async |limit| {
+        let semaphore = semaphore.clone().wait(limit);
         if args.no_fence {
             semaphore
                 .acquire_many(permits)
@@ -324,6 +330,9 @@ impl<'a> Waiting<'a> {
     /// Returns how long the restart guard withholds the vote of a restarted node: as long as this
     /// lock may stay closed. `None` if the guard is off.
     fn restart_guard(&self) -> Option<Duration> {
+        if self.client.redsync.has_default_pause() {
+            return Some(self.lease().min(ServerRun::LONGEST_WAIT));
+        }
         let at_least = match self.policy {
             HoldPolicy::Renewed { at_least, .. } => at_least.unwrap_or_default(),
             HoldPolicy::UntilExpiry => Duration::ZERO,
@@ -335,7 +344,10 @@ impl<'a> Waiting<'a> {
     /// length, and the remedy.
     fn long_guard(&self) -> Option<(&'static str, Duration, &'static str)> {
         let guard = self.restart_guard()?;
-        let max_expiry = self.client.max_expiry;
+        let max_expiry = self
+            .client
+            .max_expiry
+            .filter(|_| self.client.redsync.has_restart_guard());
         let lease = max_expiry.unwrap_or(self.lease());
 
         let (option, remedy) = match max_expiry {
@@ -356,7 +368,7 @@ impl<'a> Waiting<'a> {
                 "use a shorter value, since redsync renews the lock for as long as the work takes",
             ),
         };
-        Some((option, lease, remedy))
+        Some((option, max_expiry.unwrap_or(guard), remedy))
     }
 
     /// Returns the end of a message about restarted nodes and its fix, if an option keeps them from
@@ -375,7 +387,7 @@ impl<'a> Waiting<'a> {
             .saturating_add(self.args.lock_delay.unwrap_or_default())
     }
 
-    /// Builds the library's lock options from the arguments.
+    /// Builds the library's lock options from the arguments, without the wait's limit.
     fn options(&self) -> Result<LockOptions, Failure> {
         let args = self.args;
         let owner = match &args.owner {
@@ -406,18 +418,13 @@ impl<'a> Waiting<'a> {
             }
         }
 
-        // Uses `lock` for `--try` too, because `try_lock` does not return the holder.
-        Ok(match args.wait() {
-            _ if args.gives_up_at_once() => options.wait(Wait::tries(1)),
-            Some(wait) => options.wait(Wait::up_to(wait).with_whole_first_try()),
-            None => options,
-        })
+        Ok(options)
     }
 
     /// Waits for the result of `locking`, and shows the progress meanwhile.
     async fn complete<T>(
         &self,
-        locking: impl Future<Output = Result<T, Error>>,
+        locking: impl AsyncFn(Wait) -> Result<T, Error>,
         signals: &mut Signals,
         report: &Report,
     ) -> Result<T, Failure> {
@@ -425,7 +432,7 @@ impl<'a> Waiting<'a> {
         let locked = async {
             let mut outcome = tokio::select! {
                 biased;
-                outcome = locking => outcome,
+                outcome = self.outlast_pauses(locking) => outcome,
                 never = self.warn_of_foreign_key(report) => match never {},
                 never = self.show_progress(report) => match never {},
             };

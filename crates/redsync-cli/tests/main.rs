@@ -6,6 +6,7 @@ mod argument_splitting;
 mod ask;
 mod at_least;
 mod completions;
+mod default_pause;
 mod doctor;
 mod explain;
 mod failover;

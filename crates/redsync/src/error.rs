@@ -220,6 +220,9 @@ pub enum NodeError {
         /// The option that makes the wait longer than usual.
         #[doc(hidden)]
         prolonged_by: Option<&'static str>,
+        /// True if this is the pause of a plain server, which the program has not asked for.
+        #[doc(hidden)]
+        is_by_default: bool,
     },
     /// The node did not answer in time.
     #[non_exhaustive]
@@ -446,6 +449,7 @@ impl NodeError {
             node,
             wait,
             prolonged_by: None,
+            is_by_default: false,
         }
     }
 

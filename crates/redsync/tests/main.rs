@@ -29,6 +29,7 @@ mod connection {
 }
 
 mod failover {
+    mod default_pause;
     mod jobs;
     mod replicas;
     mod restarted_nodes;

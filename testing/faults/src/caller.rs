@@ -115,7 +115,6 @@ impl Caller {
             time: self.world.now()..NEVER,
             outcome: Outcome::Pending,
             unpolled_from: NEVER,
-            refused_at: None,
             reported_losses: 0,
             recorded_at: None,
         };

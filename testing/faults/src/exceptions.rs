@@ -21,7 +21,6 @@ macro_rules! exceptions {
 
 exceptions! {
     KEYS_DISAPPEAR_UNNOTICED: "docs/reference/limits.md", "Keys can disappear unnoticed.";
-    RESTARTS_GO_UNNOTICED: "docs/reference/limits.md", "A restart or failover can go unnoticed";
     LONG_LEASES_OUTLAST_THE_RESTART_GUARD: "crates/redsync/src/lock/guard.rs",
         "does not cover a longer lease on a node that restarts";
     OLDER_REQUESTS_ARRIVE_LATE: "crates/redsync/src/lock/guard.rs",

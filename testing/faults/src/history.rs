@@ -46,8 +46,6 @@ pub(crate) struct Call {
     pub(crate) outcome: Outcome,
     /// When the caller stopped polling it for a while, or [`NEVER`].
     pub(crate) unpolled_from: Millis,
-    /// When a node first refused the call because of another holder.
-    pub(crate) refused_at: Option<Millis>,
     /// How often `on_lost` was called.
     pub(crate) reported_losses: usize,
     /// When the nodes confirmed that the job has run.

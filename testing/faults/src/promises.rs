@@ -583,15 +583,7 @@ impl History {
             .any(|it| it.expiry > scenario.terms.expiry);
 
         self.data_losses(since..later.time.start).any(|loss| {
-            // Without the restart guard, a call distrusts a restart only if it has seen a holder before.
-            let has_seen_holder = call.refused_at.is_some_and(|at| {
-                let reply = at..at + scenario.latency + 1;
-                reply.end < loss.during.start.min(call.unpolled_from)
-                    && self.is_calm(call.client, call.time.start..reply.end)
-            });
             except::KEYS_DISAPPEAR_UNNOTICED.applies_if(loss.effect == Effect::Flush)
-                || except::RESTARTS_GO_UNNOTICED
-                    .applies_if(!scenario.has_restart_guard && !has_seen_holder)
                 || except::LONG_LEASES_OUTLAST_THE_RESTART_GUARD.applies_if(has_long_lease)
         })
     }

@@ -359,10 +359,6 @@ impl World {
                         .push((name.clone(), loss.during.end));
                 }
             }
-            if let Some(call) = Caller::call_in(token).filter(|_| time_left(&look, token).is_none())
-            {
-                history.calls[call].refused_at.get_or_insert(now);
-            }
         }
     }
 

@@ -1,26 +1,31 @@
-//! A single server that restarts while callers wait, without the restart guard, which makes every
-//! client ignore a restarted server's grants until earlier leases have expired.
+//! A client's only server restarts or is replaced by a replica, under the default settings.
 //!
-//! A holds the lock, and B and C ask for it again and again. The server restarts once, with all its
-//! data or with none. Each caller's [`Witness`] remembers the holder that it saw. After the
-//! restart, such a caller ignores grants until that holder's lease must have expired, unless it
-//! sees the same holder again. A "newcomer" saw no holder before the restart, so it trusts any
-//! grant. Requests take no time: the main model checks their delays.
+//! Two processes take the lock again and again. One that leaves is followed by a new one, which has met
+//! no server. A former primary serves its connected clients for as long as the rules assume. The real
+//! [`ServerRun`] decides whether a grant counts. Requests take no time: the main model checks their delays.
 
 use std::time::Duration;
 
-use redsync_proto::{ServerRun, Witness};
+use redsync_proto::ServerRun;
 use stateright::{Model, Path, Property};
 
 use crate::rules::Rule;
-use crate::time::{self, TICK};
+use crate::time::{self, ticks};
 
-const NAMES: [&str; 3] = ["A", "B", "C"];
+const NAMES: [&str; 2] = ["A", "B"];
 
 const EXPIRY: u8 = 3;
 
+const RIVAL_TICKS: u8 = ServerRun::RIVAL_TIME.as_secs() as u8;
+
+/// The last tick at which the server may be replaced.
+const LAST_CHANGE: u8 = EXPIRY;
+
 /// The search ends after this tick.
-const LAST_TICK: u8 = 2 * EXPIRY + 1;
+const LAST_TICK: u8 = LAST_CHANGE + RIVAL_TICKS + EXPIRY + 1;
+
+/// The age of a replica at tick 0.
+const OLD: u8 = 100;
 
 /// The model. It can break one protocol rule on purpose, to show that the checker notices.
 #[derive(Clone, Copy, Debug)]
@@ -31,131 +36,167 @@ pub(crate) struct Restart {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct State {
     now: u8,
-    /// The lock's key on the server: the index of its owner, and the tick at which it expires.
-    key: Option<(usize, u8)>,
-    /// When the server restarted, and whether it kept its data.
-    restart: Option<(u8, bool)>,
-    callers: [Caller; 3],
-    /// True once a caller that saw a holder before the restart has taken the lock while another
-    /// still held it.
-    has_witness_overlapped: bool,
-    /// True once a caller has ignored a grant without a reason: it saw no holder before the
-    /// restart, or saw the same one afterwards.
-    ignored_valid_grant: bool,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Caller {
-    is_done: bool,
-    /// The caller believes that it holds the lock until this tick.
-    valid_until: Option<u8>,
-    witness: Witness,
-    /// The last holder that the caller saw before the restart.
-    seen_holder: Option<SeenHolder>,
+    /// True if the address is loopback.
+    is_local: bool,
+    hides_uptime: bool,
+    /// The lock's key on the first and the second server: its owner, and the tick at which it expires.
+    keys: [Option<(usize, u8)>; 2],
+    /// When and how the second server took the address.
+    change: Option<(u8, Change)>,
+    /// When a client first saw the promoted server.
+    marker: Option<u8>,
+    clients: [Client; 2],
+    /// True once a client has started beside a holder, although the limits do not allow for that.
+    has_second_holder: bool,
+    /// True once a client has ignored a grant of the first local server.
+    has_needless_wait: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct SeenHolder {
-    index: usize,
-    /// True if the caller saw it again after the restart, which shows that the data survived.
-    seen_after_restart: bool,
+pub(crate) enum Change {
+    Restart { keeps_data: bool },
+    Promotion,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Client {
+    /// The server that it is connected to.
+    server: Option<usize>,
+    /// True if it has been connected to the first server. Its sign shows that to the other client.
+    has_met_first: bool,
+    /// When it found the second server in place of the first.
+    reconnected_at: Option<u8>,
+    /// It believes that it holds the lock until this tick.
+    valid_until: Option<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Tick,
+    Connect(usize),
     /// A waiter requests the lock, or a holder renews it.
     Request(usize),
-    /// A holder releases the lock, or a waiter gives up.
+    /// A client releases the lock, and its process ends.
     Leave(usize),
-    Restart {
-        keeps_data: bool,
-    },
+    Change(Change),
 }
 
 impl Restart {
     pub(crate) const NAME: &str = "one-restarts";
     pub(crate) const WORDS: &str =
-        "one server restarts under a holder and two waiters; no restart guard";
+        "one server restarts, or a replica replaces it; no option is set";
 
-    /// Sends one caller's request for the lock, and applies the reply.
-    fn request(self, state: &mut State, index: usize) {
-        let run = ServerRun {
-            number: state.restart.is_some().into(),
-            uptime: TICK * u32::from(state.now - state.restart.map_or(0, |(at, _)| at)),
+    /// Returns what the handshakes of `client` have shown of its server.
+    fn evidence(self, state: &State, client: Client) -> ServerRun {
+        let ago = |tick: u8| ticks(state.now - tick);
+        let change = state.change.filter(|_| client.server == Some(1));
+        let uptime = match change {
+            None => ago(0),
+            Some((at, Change::Restart { .. })) => ago(at),
+            Some((_, Change::Promotion)) => ago(0) + ticks(OLD),
         };
-        let (holder, has_rival) = (state.holder(), state.active_holders() > 0);
-        let caller = &mut state.callers[index];
-        if let Some(holder) = holder.filter(|holder| *holder != index) {
-            caller.seen_holder = match state.restart {
-                None => Some(SeenHolder {
-                    index: holder,
-                    seen_after_restart: false,
-                }),
-                Some(_) => caller.seen_holder.map(|seen| SeenHolder {
-                    seen_after_restart: seen.seen_after_restart || seen.index == holder,
-                    ..seen
-                }),
-            };
-            match self.broken {
-                Some(Rule::WitnessesDoubtRestarts) => return,
-                Some(Rule::OnlyTheSameHolderEndsDoubt) => caller.witness = Witness::default(),
-                Some(Rule::TheSameHolderEndsDoubt) if state.restart.is_some() => return,
-                _ => {}
+        let uptime = Some(uptime).filter(|_| !state.hides_uptime);
+        let is_other_met = change.is_some() && state.clients.iter().any(|it| it.has_met_first);
+
+        let mut run = ServerRun {
+            age: uptime
+                .into_iter()
+                .chain(client.reconnected_at.map(ago))
+                .min(),
+            is_first: state.is_local && !is_other_met,
+            since_promotion: change.and(state.marker).map(ago),
+        };
+        match self.broken {
+            Some(Rule::YoungServersPause) => run.age = client.reconnected_at.map(ago),
+            Some(Rule::OnlyFirstServersAreSpared) => run.is_first = state.is_local,
+            Some(Rule::PromotedServersPause) => run.since_promotion = None,
+            Some(Rule::FormerPrimariesAreAwaited) => {
+                run.since_promotion = run.since_promotion.map(|it| it + ServerRun::RIVAL_TIME);
             }
-            return caller.witness.saw(NAMES[holder], run);
+            Some(Rule::OtherRunIdsPause) => run.age = uptime,
+            _ => {}
         }
-        // A caller keeps the key even if it ignores the grant.
-        state.key = Some((index, state.now + EXPIRY));
-        let uptime = caller.witness.uptime(run);
-        if time::quarantine(EXPIRY)
-            .vote(uptime, Duration::ZERO)
-            .is_ok()
-        {
-            caller.valid_until = Some(state.now + EXPIRY);
-            state.has_witness_overlapped |= has_rival && caller.seen_holder.is_some();
-        } else {
-            state.ignored_valid_grant |= caller
-                .seen_holder
-                .is_none_or(|seen| seen.seen_after_restart);
+        run
+    }
+
+    /// Sends one client's request to its `server`, and applies the reply.
+    fn request(self, state: &mut State, index: usize, server: usize) {
+        let (client, until) = (state.clients[index], state.now + EXPIRY);
+        let owner = state.keys[server].map(|(owner, _)| owner);
+        if client.valid_until.is_some() {
+            // Renewals never wait. A holder whose renewal is refused has lost the lock.
+            let is_renewed = owner == Some(index);
+            state.clients[index].valid_until = is_renewed.then_some(until);
+            if is_renewed {
+                state.keys[server] = Some((index, until));
+            }
+            return;
         }
+        if owner.is_some_and(|owner| owner != index) {
+            return;
+        }
+
+        // A waiter keeps the key even if it ignores the grant.
+        state.keys[server] = Some((index, until));
+        let quarantine = match self.broken {
+            Some(Rule::PausesOutlastLeases) => time::quarantine(EXPIRY - 1),
+            _ => time::quarantine(EXPIRY),
+        };
+        let uptime = self.evidence(state, client).uptime(quarantine);
+        if quarantine.vote(uptime, Duration::ZERO).is_err() {
+            state.has_needless_wait |= state.is_local && server == 0;
+            return;
+        }
+
+        // The documented limit: a new client cannot know of a restart that the server hides.
+        let is_hidden = state.hides_uptime && !client.has_met_first && !state.is_promoted();
+        state.has_second_holder |= state.holders() > 0 && !is_hidden;
+        state.clients[index].valid_until = Some(until);
     }
 }
 
 impl State {
-    fn holder(&self) -> Option<usize> {
-        self.key
-            .filter(|(_, until)| self.now < *until)
-            .map(|(holder, _)| holder)
+    fn holders(&self) -> usize {
+        let holders = self.clients.iter().filter(|it| it.valid_until.is_some());
+        holders.count()
     }
 
-    fn believes_it_holds(&self, index: usize) -> bool {
-        self.callers[index]
-            .valid_until
-            .is_some_and(|until| self.now < until)
+    fn is_promoted(&self) -> bool {
+        matches!(self.change, Some((_, Change::Promotion)))
     }
 
-    fn active_holders(&self) -> usize {
-        (0..NAMES.len())
-            .filter(|index| self.believes_it_holds(*index))
-            .count()
-    }
-
-    /// True if a caller that never saw a holder before the restart has got the lock since. Only the
-    /// restart guard would have stopped it.
-    fn has_newcomer(&self) -> bool {
-        self.restart.is_some()
-            && self.callers[1..]
-                .iter()
-                .any(|it| it.seen_holder.is_none() && it.valid_until.is_some())
-    }
-
-    fn leave(&mut self, index: usize) {
-        self.key.take_if(|(holder, _)| *holder == index);
-        self.callers[index] = Caller {
-            is_done: true,
-            ..Caller::default()
+    /// Returns the server that answers this client's requests, if any does.
+    fn server_of(&self, index: usize) -> Option<usize> {
+        let is_up = |server: &usize| match self.change {
+            Some((at, Change::Promotion)) if *server == 0 => self.now <= at + RIVAL_TICKS,
+            Some(_) => *server == 1,
+            None => true,
         };
+        self.clients[index].server.filter(is_up)
+    }
+
+    fn tick(&mut self) {
+        self.now += 1;
+        for key in &mut self.keys {
+            key.take_if(|(_, until)| *until <= self.now);
+        }
+        for client in &mut self.clients {
+            client.valid_until.take_if(|until| *until <= self.now);
+        }
+    }
+
+    fn connect(&mut self, index: usize) {
+        if self.is_promoted() {
+            self.marker.get_or_insert(self.now);
+        }
+
+        let client = &mut self.clients[index];
+        client.server = Some(self.change.is_some().into());
+        if self.change.is_none() {
+            client.has_met_first = true;
+        } else if client.has_met_first {
+            client.reconnected_at = Some(self.now);
+        }
     }
 }
 
@@ -164,41 +205,47 @@ impl Model for Restart {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        let mut state = State::default();
-        self.request(&mut state, 0);
-        vec![state]
+        let state = |is_local, hides_uptime| State {
+            is_local,
+            hides_uptime,
+            ..State::default()
+        };
+        vec![state(false, false), state(true, false), state(false, true)]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         steps.extend((state.now < LAST_TICK).then_some(Step::Tick));
-        for index in (0..NAMES.len()).filter(|index| !state.callers[*index].is_done) {
+        for (index, client) in state.clients.iter().enumerate() {
+            if client.server != Some(state.change.is_some().into()) {
+                steps.push(Step::Connect(index));
+            }
             steps.extend([Step::Request(index), Step::Leave(index)]);
         }
-        if state.restart.is_none() {
-            steps.extend([true, false].map(|keeps_data| Step::Restart { keeps_data }));
+        if state.change.is_none() && state.now <= LAST_CHANGE {
+            let restarts = [true, false].map(|keeps_data| Change::Restart { keeps_data });
+            steps.extend(restarts.map(Step::Change));
+            steps.push(Step::Change(Change::Promotion));
         }
     }
 
     fn next_state(&self, before: &State, step: Step) -> Option<State> {
         let mut state = before.clone();
         match step {
-            Step::Tick => state.now += 1,
-            Step::Request(index) if state.callers[index].valid_until.is_none() => {
-                self.request(&mut state, index);
+            Step::Tick => state.tick(),
+            Step::Connect(index) => state.connect(index),
+            Step::Request(index) => self.request(&mut state, index, before.server_of(index)?),
+            Step::Leave(index) => {
+                // The next process has another token, so it cannot use a key that is left behind.
+                for key in &mut state.keys {
+                    key.take_if(|(owner, _)| *owner == index);
+                }
+                state.clients[index] = Client::default();
             }
-            Step::Request(index)
-                if state.believes_it_holds(index) && state.holder() == Some(index) =>
-            {
-                let until = state.now + EXPIRY;
-                (state.key, state.callers[index].valid_until) = (Some((index, until)), Some(until));
-            }
-            // A holder whose renewal fails has lost the lock.
-            Step::Request(index) | Step::Leave(index) => state.leave(index),
-            Step::Restart { keeps_data } => {
-                (state.restart, state.key) = (
-                    Some((state.now, keeps_data)),
-                    state.key.filter(|_| keeps_data),
-                );
+            Step::Change(change) => {
+                state.change = Some((state.now, change));
+                if change == (Change::Restart { keeps_data: true }) {
+                    state.keys.swap(0, 1);
+                }
             }
         }
         Some(state)
@@ -207,29 +254,25 @@ impl Model for Restart {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(
-                "a caller that saw a holder never starts beside one",
-                |_, state: &State| !state.has_witness_overlapped,
+                "only a hidden restart gives a second holder",
+                |_, state: &State| !state.has_second_holder,
             ),
             Property::always(
-                "only a newcomer makes a second holder",
-                |_, state: &State| state.active_holders() < 2 || state.has_newcomer(),
-            ),
-            Property::always(
-                "no caller doubts a server without a reason",
-                |_, state: &State| !state.ignored_valid_grant,
+                "the first local server grants at once",
+                |_, state: &State| !state.has_needless_wait,
             ),
             Property::sometimes(
-                "a waiter gets the lock after the server lost its data",
+                "a client gets the lock from a promoted server",
                 |_, state: &State| {
-                    matches!(state.restart, Some((_, false)))
-                        && state.believes_it_holds(1)
-                        && state.callers[1].seen_holder.is_some()
+                    let holds = |it: &Client| it.server == Some(1) && it.valid_until.is_some();
+                    state.is_promoted() && state.now == LAST_TICK && state.clients.iter().any(holds)
                 },
             ),
-            // The known limitation: without the restart guard, two holders remain possible.
-            Property::sometimes("a newcomer starts beside the holder", |_, state: &State| {
-                state.active_holders() > 1
-            }),
+            // The known limitation.
+            Property::sometimes(
+                "a new client misses a hidden restart",
+                |_, state: &State| state.holders() > 1,
+            ),
         ]
     }
 }
@@ -238,10 +281,16 @@ impl Model for Restart {
 pub(crate) fn steps(path: Path<State, Step>) -> Vec<String> {
     let words = |step: Step| match step {
         Step::Tick => "time passes".to_owned(),
+        Step::Connect(index) => format!("{} connects", NAMES[index]),
         Step::Request(index) => format!("{} requests or renews the lock", NAMES[index]),
-        Step::Leave(index) => format!("{} releases the lock, or gives up", NAMES[index]),
-        Step::Restart { keeps_data: true } => "the server restarts with its data".to_owned(),
-        Step::Restart { keeps_data: false } => "the server restarts without its data".to_owned(),
+        Step::Leave(index) => format!("{} ends, and a new process follows", NAMES[index]),
+        Step::Change(Change::Restart { keeps_data: true }) => {
+            "the server restarts with its data".to_owned()
+        }
+        Step::Change(Change::Restart { keeps_data: false }) => {
+            "the server restarts without its data".to_owned()
+        }
+        Step::Change(Change::Promotion) => "a replica without the lock is promoted".to_owned(),
     };
     path.into_actions().into_iter().map(words).collect()
 }

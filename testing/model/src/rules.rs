@@ -77,13 +77,19 @@ rules! {
         "if that request arrives late, it leaves the holder's lease as it is", "it sets the lease to half an expiry";
     HoldersLeaveTheQueue, "holder-stays-queued", in "three-regains",
         "its release goes to that node too", "it forgets the queue entry";
-    // What guards waiters against the restart of a single server.
-    WitnessesDoubtRestarts, "restart-unnoticed", in "one-restarts",
-        "a call that has seen a holder ignores a server that started later", "it forgets the holder";
-    OnlyTheSameHolderEndsDoubt, "any-holder-ends-doubt", in "one-restarts",
-        "another holder on the restarted server does not end the doubt", "it does";
-    TheSameHolderEndsDoubt, "doubt-despite-the-holder", in "one-restarts",
-        "the same holder on the restarted server ends the doubt", "the caller waits out the expiry";
+    // What guards the clients of a single server by default.
+    PausesOutlastLeases, "short-pause", in "one-restarts",
+        "a pause lasts as long as a lease", "it ends a tick earlier";
+    YoungServersPause, "restart-unnoticed", in "one-restarts",
+        "a young server grants nothing", "a new client trusts it";
+    OnlyFirstServersAreSpared, "local-servers-are-spared", in "one-restarts",
+        "a local server pauses if a living client has met another one there", "no local server pauses";
+    PromotedServersPause, "promotion-unnoticed", in "one-restarts",
+        "a promoted server grants nothing for a while", "only its start counts";
+    FormerPrimariesAreAwaited, "no-rival-time", in "one-restarts",
+        "that pause is 12 s longer, for the former primary", "it lasts for one expiry";
+    OtherRunIdsPause, "run-id-unnoticed", in "one-restarts",
+        "a client that reconnects to another run id waits too", "it believes only the uptime";
     // What guards against failovers.
     MarkersNameTheHistory, "run-id-only", in "failover-back",
         "a marker names its server's run id and replication id", "it names the run id only";

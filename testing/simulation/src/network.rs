@@ -160,13 +160,14 @@ impl Node for Connection {
 
     fn server_run(&self) -> Option<ServerRun> {
         self.link.as_ref()?;
-        let uptime = match self.server.uptime() {
-            Uptime::AtLeast(uptime) => uptime,
-            _ => Duration::MAX,
+        let age = match self.server.uptime() {
+            Uptime::AtLeast(uptime) => Some(uptime),
+            _ => None,
         };
         Some(ServerRun {
-            number: self.server.restarts(),
-            uptime,
+            age,
+            is_first: age.is_none(),
+            since_promotion: None,
         })
     }
 

@@ -64,7 +64,9 @@ impl<'a> Withheld<'a> {
         let expiry = self.expiry?;
         match report.uptime {
             _ if report.answer.is_err() => None,
-            Uptime::Unknown => Some(Abstention::UnknownUptime),
+            Uptime::Unknown if self.client.redsync.has_restart_guard() => {
+                Some(Abstention::UnknownUptime)
+            }
             _ if self.client.is_replica(&report.node) => {
                 report.withheld_for(expiry).map(Abstention::Replica)
             }

@@ -5,6 +5,7 @@ pub mod course;
 pub mod failover;
 pub mod leases;
 pub mod overload;
+pub(crate) mod pause;
 pub(crate) mod quarantine;
 pub(crate) mod quorum;
 pub(crate) mod race;
@@ -12,6 +13,5 @@ pub mod resharding;
 pub(crate) mod retry;
 pub mod timetable;
 pub(crate) mod validity;
-pub(crate) mod witness;
 #[doc(hidden)]
 pub mod young_marker;

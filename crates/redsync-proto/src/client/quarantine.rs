@@ -40,6 +40,11 @@ impl Quarantine {
         Self(expiry.as_duration().saturating_add(drift.as_duration()))
     }
 
+    /// Returns how long it lasts.
+    pub const fn as_duration(self) -> Duration {
+        self.0
+    }
+
     /// Checks the vote of a node that has been up for `uptime`, on a request that was sent `ago`.
     ///
     /// # Errors

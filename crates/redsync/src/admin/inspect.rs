@@ -10,7 +10,9 @@ use std::time::Duration;
 use crate::error::{Error, NodeError};
 use crate::node::{Holder, Look, QueueEntry, Remedy, TimeLeft, Uptime};
 use crate::protocol::words::Message;
-use crate::protocol::{Drift, DriftFactor, Expiry, Fence, LockName, Quarantine, Quorum, Ticket};
+use crate::protocol::{
+    Drift, DriftFactor, Expiry, Fence, LockName, Pause, Quarantine, Quorum, ServerRun, Ticket,
+};
 use crate::redsync::Redsync;
 
 /// # Inspecting locks and nodes
@@ -71,6 +73,8 @@ impl Redsync {
                 waiting,
                 fence,
                 uptime,
+                run: node.server_run(),
+                has_default_pause: self.has_default_pause(),
                 max_expiry: self.engine.defaults.max_expiry,
             }
         });
@@ -132,6 +136,22 @@ impl Redsync {
     pub fn has_restart_guard(&self) -> bool {
         self.engine.defaults.restart_guard == Some(true)
     }
+
+    /// Returns true if the client has one plain node, and has not set the restart guard.
+    #[doc(hidden)]
+    pub fn has_default_pause(&self) -> bool {
+        self.engine.defaults.restart_guard.is_none()
+    }
+
+    /// Returns the default pause of the only node for leases that last for `lease`, even if it is over.
+    /// Sends no request.
+    #[doc(hidden)]
+    pub fn default_pause(&self, lease: Duration) -> Option<Pause> {
+        let run = self.engine.nodes[0]
+            .server_run()
+            .filter(|_| self.has_default_pause())?;
+        run.pause(quarantine_of(Expiry::new(lease).ok()?)?)
+    }
 }
 
 /// Each node's view of a lock, and the view of the majority: the result of [`Redsync::inspect`].
@@ -160,6 +180,8 @@ pub struct NodeReport {
     pub fence: Option<Fence>,
     /// For how long the node has certainly not lost any lease that it granted.
     pub uptime: Uptime,
+    run: Option<ServerRun>,
+    has_default_pause: bool,
     /// The longest expiry of any client, if there is such a limit.
     max_expiry: Option<Expiry>,
 }
@@ -169,13 +191,24 @@ impl NodeReport {
     /// For a lock that may stay closed for longer, as with
     /// [`hold_at_least`](crate::Mutex::hold_at_least), pass that time.
     ///
-    /// It applies if the [restart guard](crate::Mutex::restart_guard) is on, and assumes the
+    /// It applies unless the [restart guard](crate::Mutex::restart_guard) is off, and assumes the
     /// default drift factor.
     pub fn withheld_for(&self, expiry: Duration) -> Option<Duration> {
-        let expiry = self.max_expiry.max(Expiry::new(expiry).ok())?;
-        let quarantine = Quarantine::of(expiry, Drift::of(expiry, DriftFactor::default()).ok()?);
-        quarantine.vote(self.uptime, Duration::ZERO).err()?.wait
+        let max_expiry = self.max_expiry.filter(|_| !self.has_default_pause);
+        let quarantine = quarantine_of(max_expiry.max(Expiry::new(expiry).ok())?)?;
+        let uptime = match self.run {
+            run if self.has_default_pause => run?.uptime(quarantine),
+            Some(run) => run.uptime_under_guard(quarantine, self.uptime),
+            None => self.uptime,
+        };
+        quarantine.vote(uptime, Duration::ZERO).err()?.wait
     }
+}
+
+/// Returns the quarantine with the default drift factor.
+fn quarantine_of(expiry: Expiry) -> Option<Quarantine> {
+    let drift = Drift::of(expiry, DriftFactor::default()).ok()?;
+    Some(Quarantine::of(expiry, drift))
 }
 
 /// Why a node is unfit to hold locks.
@@ -396,6 +429,8 @@ mod tests {
                 waiting: 0,
                 fence: None,
                 uptime: Uptime::Unbroken,
+                run: None,
+                has_default_pause: false,
                 max_expiry: None,
             }
         });

@@ -1,4 +1,4 @@
-//! Remembers the *candidates*: the tokens with which this client asks for a lock under the restart guard.
+//! Remembers the *candidates*: the tokens with which this client asks for a lock while a grant may not count.
 //!
 //! A new server grants leases that do not count. Such a lease refuses the client's other calls, which
 //! would then report a holder where there is none. So a call that a candidate has refused checks the
@@ -51,10 +51,16 @@ impl Drop for Candidate {
 }
 
 impl TokenState {
-    /// Makes this token a candidate, if its call has the restart guard.
+    /// Makes this token a candidate, if a grant to it may not count.
     #[inline]
     pub(crate) fn become_candidate(&self) {
-        if !self.config.settings.restart_policy.is_guard() {
+        let settings = &*self.config.settings;
+        let policy = settings
+            .role
+            .slots_behind()
+            .unwrap_or(settings)
+            .restart_policy;
+        if !policy.may_withhold(&self.engine.nodes) {
             return;
         }
 
@@ -77,6 +83,9 @@ impl TokenState {
         let settings = &*self.config.settings;
         let settings = settings.role.slots_behind().unwrap_or(settings);
         let quarantine = settings.restart_policy.quarantine()?;
+        let uptime = settings
+            .restart_policy
+            .uptime(&*self.engine.nodes[index], uptime);
         let ago = self.engine.clock.now().saturating_since(sent);
         let withheld = quarantine.vote(uptime, ago).err()?;
         if withheld.wait.is_none() || !self.is_other_candidate(holder, sent) {
@@ -88,9 +97,6 @@ impl TokenState {
     /// Returns true if `holder` is another candidate, or was one when this token's request was `sent`.
     /// A semaphore's reservation counts too, because it is no permit either.
     pub(super) fn is_other_candidate(&self, holder: &Holder, sent: Instant) -> bool {
-        if !self.config.settings.restart_policy.is_guard() {
-            return false;
-        }
         if self.config.settings.role.is_slot_reserved_for(holder) {
             return true;
         }

@@ -17,10 +17,13 @@ impl fmt::Display for Error {
             } => wait.and(*prolonged_by),
             _ => None,
         });
-        match option.filter(|_| matches!(self, Self::NoQuorum { .. })) {
-            Some(option) => write!(f, "; the wait is this long because of {option}"),
-            None => Ok(()),
+        if !matches!(self, Self::NoQuorum { .. }) {
+            return Ok(());
         }
+        if let Some(option) = option {
+            write!(f, "; the wait is this long because of {option}")?;
+        }
+        f.write_str(NodeError::way_out_of_pause(self.nodes()))
     }
 }
 
@@ -359,6 +362,25 @@ impl NodeError {
         message
     }
 
+    /// Returns the end of the library's message, if one of `errors` is the default pause. A test may meet
+    /// it, because a server in a container looks like a remote one.
+    pub(crate) fn way_out_of_pause(errors: &[Self]) -> &'static str {
+        let is_paused = |error: &Self| {
+            matches!(
+                error,
+                Self::Withheld {
+                    is_by_default: true,
+                    ..
+                }
+            )
+        };
+        if errors.iter().any(is_paused) {
+            "; for a server that only tests use, set restart_guard(false)"
+        } else {
+            ""
+        }
+    }
+
     /// Returns the part of the message that follows the names of `count` nodes with this error.
     fn message_after_names(&self, count: usize) -> Message {
         let by_count = |one: &'static str, several| if count == 1 { one } else { several };
@@ -535,6 +557,7 @@ mod tests {
             node: node.into(),
             wait: Some(Duration::from_secs(seconds)),
             prolonged_by: None,
+            is_by_default: false,
         };
         let late = |node: &str| NodeError::timeout(0, node.into(), Duration::from_secs(1));
         let nodes = [
@@ -561,6 +584,7 @@ mod tests {
                 node: "redis://a".into(),
                 wait,
                 prolonged_by: None,
+                is_by_default: false,
             }
             .to_string();
             assert!(

@@ -93,7 +93,8 @@ impl fmt::Display for Error {
         if !failures.is_empty() {
             parts.push(error::NodeError::grouped(&failures).to_string());
         }
-        write!(f, "no quorum: {}", parts.join("; "))
+        let way_out = error::NodeError::way_out_of_pause(&failures);
+        write!(f, "no quorum: {}{way_out}", parts.join("; "))
     }
 }
 

@@ -272,10 +272,8 @@ impl Node for Voter {
         self.node.listen(client, listener);
     }
 
-    // Only a client with a single node detects restarts in this way. A voter is one of several
-    // nodes, whose restarts the restart guard covers.
     fn server_run(&self) -> Option<crate::protocol::ServerRun> {
-        None
+        self.node.server_run()
     }
 
     // The builder reads this cell before it wraps the nodes.

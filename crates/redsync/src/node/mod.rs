@@ -48,6 +48,7 @@ pub(crate) mod redis;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
 pub(crate) mod url;
+pub(crate) mod watch;
 
 use std::fmt;
 use std::future::Future;
@@ -149,7 +150,7 @@ pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, NodeFault>> + Sen
 /// | method | without it |
 /// | --- | --- |
 /// | [`may_fail_over`](Node::may_fail_over) | **A failover can give a lock two holders.** |
-/// | [`server_run`](Node::server_run) | **On a single server, a waiter does not notice a restart,** and may get a lock that is held. |
+/// | [`server_run`](Node::server_run) | **On a single server, a restart or a promotion can give a lock two holders.** |
 /// | [`connecting`](Node::connecting) | Connecting counts against the timeout of a request. |
 /// | [`recall`](Node::recall) | An attempt that fails on a hung server can leave its lock taken for one expiry. |
 /// | [`checking_primary`](Node::checking_primary) | With Sentinel and `failover=off`, an idle client may get its next lock from a former primary. |
@@ -315,8 +316,8 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
         None
     }
 
-    /// Returns the run of the server that the node last connected to, without a request. `None` if
-    /// the node cannot tell. Only a `RedisNode` with a connection of its own can.
+    /// Returns what the node's handshakes have shown of its server's start and promotion, without a
+    /// request. `None` if the node cannot tell. Only a `RedisNode` with a connection of its own can.
     fn server_run(&self) -> Option<ServerRun> {
         None
     }

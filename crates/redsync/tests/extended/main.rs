@@ -23,6 +23,7 @@ mod failover {
     mod other_clusters;
     mod overlapping_calls;
     mod planned;
+    mod remote_restarts;
     mod resharding;
     mod sentinels;
     mod unguarded_clusters;

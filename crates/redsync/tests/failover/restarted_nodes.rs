@@ -584,7 +584,7 @@ async fn a_promoted_replica_votes_again_after_the_quarantine() {
     promote(&replica);
 
     let (took, locked) = timed(timeout(
-        DEADLINE,
+        3 * DEADLINE,
         redsync
             .mutex("name")
             .expiry(SHORT)
@@ -594,7 +594,8 @@ async fn a_promoted_replica_votes_again_after_the_quarantine() {
     .await;
 
     assert!(locked.expect("the call ends").unwrap().is_valid());
-    assert!(took < secs(4), "{took:?}");
+    // A former primary is assumed to serve for 12 s more.
+    assert!(took < secs(16), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,4 @@
-//! A single server that restarts, without the restart guard. A caller that has seen a holder does
-//! not trust it for one expiry.
+//! A single server that restarts, without the restart guard, while callers wait.
 
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -11,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{DEADLINE, Held, assert_taken, connect_urls, patient_builder, soon};
 
-/// The doubt lasts longer than any test.
+/// Its pause lasts longer than any test.
 const LONG: Duration = secs(300);
 
 async fn mutex(server: &RedisServer, expiry: Duration) -> Mutex {
@@ -129,21 +128,6 @@ async fn a_waiter_gets_the_lock_one_expiry_after_the_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_holder_on_the_restarted_server_ends_the_doubt() {
-    let server = RedisServer::builder().persistent().start();
-    let holder = mutex(&server, LONG).await.held().await;
-    let waiter = queue(&server, mutex(&server, LONG).await);
-
-    server.restart();
-    wait_until("the waiter has renewed its entry", DEADLINE, || {
-        server.command_count("zadd") > 0
-    });
-    holder.unlock().await.unwrap();
-
-    drop(soon(waiter).await.unwrap().unwrap());
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_without_the_restart_guard_trusts_the_restarted_server() {
     let server = RedisServer::start();
     let _holder = mutex(&server, LONG).await.held().await;
@@ -256,7 +240,13 @@ async fn a_refusal_that_is_read_after_the_restart_counts_for_the_run_before() {
 
     server.restart();
     let reconnecting = async {
-        while redsync.mutex("other").try_lock().await.is_err() {
+        while redsync
+            .mutex("other")
+            .restart_guard(false)
+            .try_lock()
+            .await
+            .is_err()
+        {
             tokio::task::yield_now().await;
         }
     };
@@ -270,24 +260,6 @@ async fn a_refusal_that_is_read_after_the_restart_counts_for_the_run_before() {
     soon(granted).await;
 
     assert_waits(&waiter).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_same_holder_ends_the_doubt_of_a_waiter_that_reconnects_slowly() {
-    let server = RedisServer::builder().persistent().start();
-    let proxy = Proxy::before(&server);
-    let holder = mutex(&server, LONG).await.held().await;
-    let distant = Redsync::connect(proxy.url()).await.unwrap();
-    let waiter = queue(&server, distant.mutex("app:name").expiry(LONG));
-
-    proxy.delay_new(ms(200));
-    server.restart();
-    wait_until("the waiter has renewed its entry", DEADLINE, || {
-        server.command_count("zadd") > 0
-    });
-    holder.unlock().await.unwrap();
-
-    drop(soon(waiter).await.unwrap().unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -306,7 +278,13 @@ async fn lock_all_distrusts_a_restart_for_a_name_whose_holder_it_has_not_seen() 
     first.unlock().await.unwrap();
     let _holder = redsync.mutex("b").held().await;
     server.restart();
-    while redsync.mutex("other").try_lock().await.is_err() {
+    while redsync
+        .mutex("other")
+        .restart_guard(false)
+        .try_lock()
+        .await
+        .is_err()
+    {
         tokio::task::yield_now().await;
     }
     let waiter = tokio::spawn(call);

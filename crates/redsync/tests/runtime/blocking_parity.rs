@@ -16,6 +16,14 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ),
     ("Redsync::health", "it is hidden, and serves the command"),
     (
+        "Redsync::default_pause",
+        "it is hidden, and serves the command",
+    ),
+    (
+        "Redsync::has_default_pause",
+        "it is hidden, and serves the command",
+    ),
+    (
         "Guards::extend_without_retries",
         "it is hidden, and serves the command",
     ),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::engine::broadcast::uptime_if;
-use crate::engine::settings::RestartPolicy;
+use crate::engine::restart_policy::RestartPolicy;
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;

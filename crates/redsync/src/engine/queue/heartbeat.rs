@@ -13,7 +13,6 @@ use crate::engine::acquire::Vote;
 use crate::engine::broadcast::uptime_if;
 use crate::engine::patience::{Patience, TimedOut};
 use crate::engine::request_timer::RequestTimer;
-use crate::engine::witness::SharedWitness;
 use crate::error::NodeError;
 use crate::events::RequestKind;
 use crate::node::overdue::Overdue;
@@ -213,16 +212,12 @@ impl Request {
         let timeout = timeouts.max().unwrap_or_default();
         let expiries = configs.clone().map(|config| config.settings.chosen_expiry);
         let patience = Patience::of(expiries.max().unwrap_or_default());
-        let has_witness = configs
-            .clone()
-            .any(|config| config.settings.restart_policy.witness().is_some());
         let has_restart_guard = configs.any(|config| config.settings.restart_policy.is_guard());
 
         let node = Arc::clone(&engine.nodes[index]);
         let client = engine.client.clone();
         let first = parts.first().map(|(entry, _)| entry.clone());
         let answer = Box::pin(async move {
-            let generation = SharedWitness::generation_before_request(&*node, has_witness).await?;
             let entered = match kind {
                 RequestKind::Yield => node.yield_lease(&client, &places[0]).await?,
                 _ => node.enter(&client, &places).await?,
@@ -238,16 +233,16 @@ impl Request {
                 .iter()
                 .any(|placed| matches!(placed, Placed::Granted(_)));
             let name = &places[0].claim.name;
-            let needs_uptime = (has_restart_guard && has_granted)
-                || first.is_some_and(|entry| {
-                    let state = &entry.waiter.state;
-                    state.is_other_candidate(&entered.holder, entry.sent)
-                });
+            let needs_uptime = has_restart_guard
+                && (has_granted
+                    || first.is_some_and(|entry| {
+                        let state = &entry.waiter.state;
+                        state.is_other_candidate(&entered.holder, entry.sent)
+                    }));
             let uptime = uptime_if(needs_uptime, &*node, name).await?;
             Ok(Vote {
                 reply: entered,
                 uptime,
-                generation,
             })
         });
 
@@ -338,5 +333,5 @@ impl Drop for Request {
 /// One waiter's entry in a request, and the number under which its token registered the request.
 type Part = (Asked<Arc<WaiterHandle>>, RequestNumber);
 
-/// A node's reply, with its uptime and the server's generation before the request.
+/// A node's reply, with its uptime.
 pub(super) type Reply = Result<Vote<Entered>, NodeError>;

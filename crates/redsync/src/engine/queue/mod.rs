@@ -180,7 +180,6 @@ impl Queue {
         let Vote {
             reply: entered,
             uptime,
-            generation,
         } = vote;
         let index = request.index;
         let answers = request.parts.iter().zip(&entered.places);
@@ -190,11 +189,9 @@ impl Queue {
             let state = &entry.waiter.state;
             match *placed {
                 Placed::Queued(_) => {
-                    state.tell_witness(index, generation, Some(&entered.holder));
                     state.lock().leases.queued(index, *number, now);
                 }
                 Placed::Granted(fence) => {
-                    state.tell_witness(index, generation, None);
                     if let Err(withheld) = state.granted(index, *number, fence, uptime, now) {
                         withheld_votes.push((entry, withheld));
                     }
@@ -433,10 +430,6 @@ impl TokenState {
 
     /// Records a grant that node `index` pushed, and returns whether it counts.
     pub(super) fn pushed(&self, index: usize, grant: &Grant, uptime: Uptime) -> Push {
-        if let Some(run) = self.engine.nodes[index].server_run() {
-            self.tell_witness(index, run.number, None);
-        }
-
         let now = self.engine.clock.now();
         let uptime = (!self.needs_confirmation(index, grant, now))
             .then(|| self.effective_uptime(index, uptime));

@@ -17,6 +17,7 @@ use crate::engine::state::TokenState;
 
 use crate::engine::lock_order::{Ordered, QUEUES};
 use crate::engine::role::SharedByRoles;
+use crate::node::watch::Presence;
 use crate::node::{Grant, Listener, Node, Succession};
 use crate::protocol::overload::LoadMonitor;
 use crate::protocol::{Instant, LockName, Round, Ticket, Token};
@@ -24,6 +25,8 @@ use crate::protocol::{Instant, LockName, Round, Ticket, Token};
 /// The waiters of one [`Redsync`](crate::Redsync), by lock.
 pub(crate) struct Waiters {
     pub(crate) engine: Arc<Engine>,
+    /// Each handle of the program has the waiters, so it keeps this.
+    _presence: Option<Arc<Presence>>,
     queues: Opaque<Ordered<BTreeMap<LockName, Arc<Queue>>, QUEUES>>,
     /// False if `queues` is empty. This lets uncontended locks skip the mutex.
     has_queues: AtomicBool,
@@ -35,6 +38,7 @@ pub(crate) struct Waiters {
 impl Waiters {
     pub(crate) fn new(engine: Arc<Engine>) -> Arc<Self> {
         let waiters = Arc::new(Self {
+            _presence: engine.presence.upgrade(),
             engine,
             queues: opaque(Ordered::default()),
             has_queues: AtomicBool::new(false),

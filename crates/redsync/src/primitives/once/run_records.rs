@@ -78,6 +78,9 @@ pub enum Guess {
     /// The job has a schedule, and the nodes started after its time or less than five minutes
     /// before it.
     Restarted,
+    /// The job has a period, and its only server is too young to know the last run. The
+    /// [restart guard](crate::Mutex::restart_guard) is not set.
+    YoungServer,
 }
 
 /// When a caller arrived. It gets a turn only if the job was due then.

@@ -99,7 +99,6 @@ impl PermitAcquisition {
         let mut door = mutex.checked(door)?;
         door.is_fenced = false;
         door.chosen_expiry = slot.expiry();
-        door.restart_policy.share_witness(&slot.restart_policy);
 
         let offers = Offers::of(&call.waiters, &slot.name, slots);
         let capacity = CapacityLease::new(&slot, &offers, slots)?;

@@ -18,6 +18,7 @@ use super::addresses::Addresses;
 use super::capabilities::Capabilities;
 use super::databases::follow_scripts;
 use super::epoch::{EpochSource, PrimaryEpoch};
+use super::forgetting::{Evidence, ServerWatch};
 use super::handshake::{Established, Handshake, HandshakeMode, RawConnection};
 use super::membership::Membership;
 use super::open::Connection;
@@ -80,6 +81,7 @@ pub(super) struct Dialler {
     /// Present for a member of a cluster.
     pub(super) membership: Option<Arc<Membership>>,
     pub(super) lookups: Lookups,
+    pub(super) watch: ServerWatch,
     pub(super) predecessors: Arc<Predecessors>,
 }
 
@@ -88,6 +90,7 @@ pub(super) struct Dialled {
     pub(super) connection: Arc<Connection>,
     pub(super) is_gone: watch::Receiver<bool>,
     pub(super) server_info: Option<ServerInfo>,
+    pub(super) evidence: Evidence,
     /// The address of its server, unless that is a replica that grants no locks.
     pub(super) primary_address: Option<SocketAddr>,
 }
@@ -98,6 +101,8 @@ struct Greeted {
     capabilities: Capabilities,
     /// `None` if the server refuses INFO.
     server_info: Option<ServerInfo>,
+    /// The reply to the watch's question, or empty.
+    answer_for_watch: String,
     address: Option<SocketAddr>,
     /// True for a replica, unless it accepts writes and the URL has `failover=off`.
     grants_no_locks: bool,
@@ -110,6 +115,7 @@ impl Dialler {
         predecessors: Arc<Predecessors>,
     ) -> Self {
         Self {
+            watch: ServerWatch::new(address.failover),
             address,
             pushes,
             awaited_slots: Mutex::default(),
@@ -278,6 +284,7 @@ impl Dialler {
             mut established,
             mut capabilities,
             mut server_info,
+            answer_for_watch,
             address,
             grants_no_locks,
         } = self.greet_first_usable(&endpoint, better_than).await?;
@@ -290,6 +297,13 @@ impl Dialler {
             self.test_subscription(&mut established.open).await?;
         }
         capabilities.flaws = self.count_flaws(&capabilities, gives_up_pushes);
+
+        let mut evidence = Evidence::default();
+        if let Some(info) = &server_info {
+            let (open, account) = (&mut established.open, &self.address.account);
+            let (reached, answers) = ((&endpoint, address), (info, &*answer_for_watch));
+            evidence = self.watch.examine(open, reached, answers, account).await?;
+        }
 
         let (mut connection, is_gone) = self.start_driver(established, capabilities);
         match self.address.failover {
@@ -312,6 +326,7 @@ impl Dialler {
             connection: Arc::new(connection),
             is_gone,
             server_info,
+            evidence,
             primary_address: address.filter(|_| !grants_no_locks),
         })
     }
@@ -388,12 +403,14 @@ impl Dialler {
         better_than: Option<HandshakeMode>,
     ) -> Cold<'a, Result<Greeted, NodeFault>> {
         Box::pin(async move {
+            let mut commands = Vec::from(greeting());
+            commands.extend(self.watch.question());
             let handshake = Handshake {
                 endpoint,
                 addresses,
                 login: &self.address.login,
                 account: &self.address.account,
-                commands: &greeting(),
+                commands: &commands,
                 fallback: Some(&scripts::PROBE.by_source(&[PROBE_KEY])),
                 better_than,
                 on_connected: &|| self.is_connected.store(true, Ordering::Relaxed),
@@ -446,6 +463,8 @@ impl Dialler {
             Capabilities::from_replies(established.hello.as_ref(), server_info.as_ref());
         capabilities.handshake = mode;
         capabilities.needs_sources = check_scripts(open, mode, answers.next(), account).await?;
+        let answer_for_watch = answers.next().map(|answer| Reply::read(answer, account));
+        let answer_for_watch = answer_for_watch.and_then(|reply| replies::text(reply).ok());
         let product = server_info.as_ref().map(|server_info| server_info.product);
         capabilities.has_left_database = follow_scripts(open, product, account).await?;
         let is_replica = server_info.as_ref().is_some_and(ServerInfo::is_replica);
@@ -465,6 +484,7 @@ impl Dialler {
             established,
             capabilities,
             server_info,
+            answer_for_watch: answer_for_watch.unwrap_or_default(),
             address,
             grants_no_locks: is_replica && (!may_use_replica || info::is_read_only(&info[1])),
         })

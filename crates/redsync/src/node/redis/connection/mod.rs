@@ -17,6 +17,7 @@ pub(crate) mod discovery;
 mod driver;
 pub(crate) mod epoch;
 pub(crate) mod exchange;
+mod forgetting;
 pub(crate) mod handshake;
 pub(crate) mod lax_servers;
 pub(crate) mod membership;

@@ -372,7 +372,9 @@ impl Shared {
     /// Records what a new connection has shown of its server. The caller has locked `connections`, so
     /// that no request uses the connection before.
     fn record_server(&self, dialled: &Dialled) {
-        self.history.record(dialled.server_info.clone());
+        if let Some(info) = self.history.record(dialled.server_info.clone()) {
+            self.dialler.watch.record(info, dialled.evidence);
+        }
         *self.dialler.used_address.lock() = dialled.primary_address;
         let is_genuine = dialled.connection.capabilities.is_genuine;
         self.was_genuine.store(is_genuine, Ordering::Relaxed);

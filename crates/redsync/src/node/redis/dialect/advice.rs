@@ -24,6 +24,14 @@ pub(crate) fn turn_on_persistence(has_log: bool) -> String {
     ))
 }
 
+/// Says to reach `setting`, but only by the procedure, for the same reason.
+pub(crate) fn keep_records_of_jobs(setting: &str) -> String {
+    Topic::Persistence.after(&format!(
+        "if you run jobs, switch to {setting}, which slows every write, and erases the data if its \
+         steps are out of order"
+    ))
+}
+
 pub(crate) fn turn_off_eviction() -> String {
     Topic::Eviction.after(
         "keep the locks on another server; or set maxmemory-policy noeviction on it and its \

@@ -11,7 +11,6 @@ use super::product::Product;
 use super::risky_settings;
 use crate::clock::node::TimerInstant;
 use crate::node::{NodeFault, Remedy, Uptime};
-use crate::protocol::ServerRun;
 use crate::sync::Mutex;
 
 /// A server's INFO at one moment. Providers and compatible servers leave out any of it.
@@ -206,15 +205,29 @@ impl ServerInfo {
         Uptime::AtLeast(now - since)
     }
 
-    /// Returns the server's current generation, or `None` if it does not report its uptime.
-    pub(crate) fn generation(&self, now: TimerInstant) -> Option<ServerRun> {
-        let Uptime::AtLeast(uptime) = self.uptime(now) else {
-            return None;
-        };
-        Some(ServerRun {
-            number: self.generation,
-            uptime,
-        })
+    pub(crate) const fn started(&self) -> Option<TimerInstant> {
+        self.started
+    }
+
+    pub(crate) const fn took_over_at(&self) -> Option<TimerInstant> {
+        self.took_over_at
+    }
+
+    /// Returns true if the client has seen no restart, replacement or promotion since an `earlier` INFO.
+    pub(crate) fn continues(&self, earlier: &Self) -> bool {
+        self.generation == earlier.generation && self.took_over_at == earlier.took_over_at
+    }
+
+    /// Returns true for a primary outside a cluster that may have been a replica. `stats` is the reply
+    /// to `INFO stats`, or empty.
+    ///
+    /// A primary that restarts from a snapshot also names a former history. But it has counted no change
+    /// of role, and no input from another primary.
+    pub(crate) fn may_be_promoted(&self, stats: &str) -> bool {
+        let counts = self.command_counts.as_ref();
+        let was_never_replica = field(stats, "total_net_repl_input_bytes") == Some("0")
+            && counts.is_some_and(|it| it.role_changes == [0; 3] && it.last_reset.is_none());
+        self.has_former_history && !self.is_replica && !self.is_cluster && !was_never_replica
     }
 
     /// Returns true if the server reports its run id, replication id and uptime, as Redis and

@@ -37,11 +37,13 @@ pub(super) fn finding(severity: Severity, risk: RiskySetting) -> Finding {
     Finding::new(severity, risk.kind, risk.message).with_fix(risk.fix)
 }
 
-/// Finds replicas that may take over an address whose URL does not allow for that.
+/// Finds replicas that may take over an address whose URL does not allow for that. `has_pause` is true if
+/// the client waits after a start.
 pub(super) async fn unguarded_failover(
     route: &Route,
     name: &LockName,
     info: &str,
+    has_pause: bool,
 ) -> Option<Finding> {
     if info::field(info, "connected_slaves")? == "0" {
         return None;
@@ -58,8 +60,12 @@ pub(super) async fn unguarded_failover(
             Err(fault) => is_denied(&fault) || !faults::is_command_refusal(&fault),
         };
 
-    let message =
-        "it has replicas: if one takes over this address, it may grant a lock that is still held";
+    let message = if has_pause && can_be_guarded && route.failover() == Failover::Never {
+        "it has replicas: if one takes over this address, holders may lose their locks; and if this \
+         server serves for over 12 s more, the replica may grant a lock that is still held"
+    } else {
+        "it has replicas: if one takes over this address, it may grant a lock that is still held"
+    };
     let fix = if can_be_guarded && route.follows_primary() {
         "to prevent that, remove failover=off from the URL; new locks then pause after a failover"
     } else if can_be_guarded && route.failover() == Failover::Off {
@@ -105,6 +111,34 @@ pub(super) fn unguarded_restart(route: &Route, info: &str, fsync: &str) -> Optio
                 .with_fix("turn the restart guard on")
         }
     })
+}
+
+/// Finds what a restart costs while the default pause protects the locks. `fsync` is empty if it is unknown.
+pub(super) fn forgotten_jobs(info: &str, fsync: &str) -> Option<Finding> {
+    let (event, setting, fix) = match (info::field(info, "aof_enabled"), fsync) {
+        _ if Product::from_info(info) == Product::Dragonfly => (
+            "a restart",
+            "Dragonfly has no append-only file".to_owned(),
+            "keep jobs that must not run twice on another server".to_owned(),
+        ),
+        (Some("0"), _) => (
+            "a restart",
+            "appendonly no".to_owned(),
+            advice::keep_records_of_jobs("appendonly yes"),
+        ),
+        (None, _) | (_, "" | "always") => return None,
+        (_, fsync) => (
+            "a crash of its machine",
+            format!("appendfsync {fsync}"),
+            advice::keep_records_of_jobs("appendfsync always"),
+        ),
+    };
+
+    let message = format!(
+        "{event} can erase the records of jobs, so a job may run again ({setting}); new locks \
+         pause until the forgotten ones have expired"
+    );
+    Some(Finding::new(Severity::Note, "forgets_jobs", message).with_fix(fix))
 }
 
 /// Without an uptime, the restart guard would refuse every lock on a server that cannot fail over.

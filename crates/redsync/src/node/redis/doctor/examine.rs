@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::confirmations::{check_replicas, check_shards};
 use super::data_loss::{
-    finding, hidden_replicas, lock_loss_risks, supports_restart_guard, unguarded_failover,
-    unguarded_restart,
+    finding, forgotten_jobs, hidden_replicas, lock_loss_risks, supports_restart_guard,
+    unguarded_failover, unguarded_restart,
 };
 use super::failover_time::{
     Tuning, failover_pause, longest_cut_off, slow_failover, unbacked_cut_off,
@@ -105,6 +105,8 @@ pub(crate) async fn examine(
         replicas_needed,
     } = read_report(|command| route.execute(command)).await?;
 
+    // Present if the node belongs to a client that has only this one, and has not turned the guard off.
+    let run = route.single().and_then(|server| server.server_run());
     let tuning = Tuning::of(route, &info, !replicas_needed.is_empty());
     let mut findings = Vec::new();
     let mut withheld_for = None;
@@ -136,7 +138,7 @@ pub(crate) async fn examine(
         findings.extend(proxy_note);
 
         if !route.may_fail_over() {
-            findings.extend(unguarded_failover(route, &name, &info).await);
+            findings.extend(unguarded_failover(route, &name, &info, run.is_some()).await);
         }
         match route.shards().await? {
             Some(shards) => findings.extend(examine_primaries(route, shards).await),
@@ -156,12 +158,24 @@ pub(crate) async fn examine(
             findings.extend(slow);
         }
 
-        if !restart_guard {
+        if !restart_guard && run.is_some() && supports_restart_guard(&info) {
+            findings.extend(forgotten_jobs(&info, &fsync));
+        } else if !restart_guard {
             let risk = unguarded_restart(route, &info, &fsync);
             advises_restart_guard =
                 risk.is_some() && (route.may_fail_over() || supports_restart_guard(&info));
             findings.extend(risk);
-        } else if let Some(withheld) = withheld(uptime.unwrap_or(Uptime::Unknown), max_expiry) {
+        }
+
+        let withheld = if restart_guard {
+            let uptime = uptime.unwrap_or(Uptime::Unknown);
+            withheld_by(max_expiry, |quarantine| {
+                run.map_or(uptime, |run| run.uptime_under_guard(quarantine, uptime))
+            })
+        } else {
+            run.and_then(|run| withheld_by(expiry, |quarantine| run.uptime(quarantine)))
+        };
+        if let Some(withheld) = withheld {
             withheld_for = withheld.wait;
             // If the server refuses the marker script, an earlier finding explains the unknown
             // uptime.
@@ -606,10 +620,13 @@ fn check_latency(round_trip: Duration, timeout: RequestTimeout) -> Option<Findin
 
 /// Returns why the restart guard withholds a node's vote, if it does.
 pub(super) fn withheld(uptime: Uptime, expiry: Expiry) -> Option<Withheld> {
+    withheld_by(expiry, |_| uptime)
+}
+
+fn withheld_by(expiry: Expiry, uptime: impl Fn(Quarantine) -> Uptime) -> Option<Withheld> {
     let drift = Drift::of(expiry, DriftFactor::default()).ok()?;
-    Quarantine::of(expiry, drift)
-        .vote(uptime, Duration::ZERO)
-        .err()
+    let quarantine = Quarantine::of(expiry, drift);
+    quarantine.vote(uptime(quarantine), Duration::ZERO).err()
 }
 
 /// Returns the finding for a withheld vote. `permit_info` is the command that permits INFO, if the

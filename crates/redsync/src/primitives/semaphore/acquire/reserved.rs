@@ -127,10 +127,6 @@ impl PermitAcquisition {
         let (engine, clock) = (&self.call.engine, &self.call.engine.clock);
         let (began, step) = (clock.now(), self.offers.time_step());
 
-        // SAFETY RULE (protocol §10): a waiter does not trust a server that has restarted. It may
-        // not have seen a holder, because offers name none.
-        door.state.distrust_restarts();
-
         let searching = async {
             let schedule = SearchSchedule { step, time };
             let mut next = began + schedule.first(began.saturating_since(self.call.began));

@@ -10,11 +10,13 @@ use std::time::Duration;
 use super::{ReconnectingConnection, Shared};
 use crate::clock::node::{CoarseInstant, TimerInstant};
 use crate::node::redis::connection::epoch::PrimaryEpoch;
+use crate::node::redis::connection::forgetting::Evidence;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::is_lasting_refusal;
 use crate::node::redis::dialect::info::ServerInfo;
 use crate::node::redis::dialect::replies;
+use crate::node::watch::Watch;
 use crate::node::{CONNECT_TIMEOUT, NodeFault, Uptime};
 use crate::protocol::ServerRun;
 use crate::runtime::cold::{self, Cold};
@@ -78,14 +80,19 @@ impl ReconnectingConnection {
         })
     }
 
-    /// Returns the server's generation and uptime, without waiting for a reply.
+    /// Implements [`Node::server_run`](crate::node::Node::server_run).
     #[inline]
     pub(crate) fn server_run(&self) -> Option<ServerRun> {
-        let known = self.known_info()?;
-        if known.is_replica() {
+        let watch = &self.shared.dialler.watch;
+        if Watch::beginning().is_some_and(|client| watch.add(client)) {
+            self.disconnect();
+        }
+
+        let (run, is_replica) = watch.run()?;
+        if is_replica {
             self.look_for_promotion();
         }
-        known.generation(TimerInstant::now())
+        Some(run)
     }
 
     /// Reads INFO again in the background, if the server was a replica and may grant leases now. A
@@ -110,10 +117,8 @@ impl ReconnectingConnection {
                 && !server_info.is_replica()
                 && connections.uses(&asked)
             {
-                shared.history.record_again(server_info);
-                drop(connections);
-                // A waiter that sees the same holder again need not distrust the new generation.
-                shared.dialler.interrupt_waiters();
+                let promoted = shared.history.record_again(server_info);
+                shared.dialler.watch.record(promoted, Evidence::default());
             }
         });
     }

@@ -1,0 +1,111 @@
+//! The pause of one plain server after its restart or promotion, with no option set.
+
+use redsync::Redsync;
+use redsync_testkit::{RedisServer, wait_until};
+
+use crate::support::{Machine, SOON};
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: abstract sockets")]
+async fn a_short_pause_does_not_count_against_try_or_wait() {
+    let server = RedisServer::start();
+    let _living_client = Redsync::connect(server.url()).await.unwrap();
+    let machine = machine(&server);
+    server.restart();
+
+    let calls = [
+        "--try a",
+        "--wait 200ms b",
+        "--try --slots 2 c",
+        "--try --and d e",
+        "--try -q f",
+    ]
+    .map(|options| machine.start_sh(&format!("--expiry 4s {options}"), "echo ran"));
+
+    for call in calls {
+        let outcome = call.outcome();
+        outcome.exits(0);
+        outcome.stdout_is("ran\n");
+    }
+}
+
+#[test]
+fn a_try_does_not_wait_for_a_pause_of_over_30_s_and_says_how_long_it_lasts() {
+    let server = promoted();
+
+    let outcome = machine(&server).run_sh("--try --expiry 55s job", "echo ran");
+
+    outcome.exits(69);
+    outcome.stderr_has("recently restarted or failed over, so it grants no lock for");
+    outcome.stderr_lacks("restart_guard(false)");
+    let unguarded = machine(&server).run_sh("--try --restart-guard off job", "echo ran");
+    unguarded.stdout_is("ran\n");
+}
+
+#[test]
+fn a_try_that_waits_says_why() {
+    let server = promoted();
+    let machine = machine(&server);
+    let waiting = machine.start_sh("--try job", "echo ran");
+
+    waiting.wait_for_stderr("this node does not vote for another");
+}
+
+#[test]
+fn status_and_doctor_show_the_pause() {
+    let server = promoted();
+    let machine = machine(&server);
+
+    let status = machine.redsync(["status", "job"]);
+    let doctor = machine.redsync(["doctor", "--expiry", "55s"]);
+
+    status.stdout_has("recently restarted or failed over");
+    doctor.exits(69);
+    doctor.stdout_has("no lock can be taken for another");
+}
+
+#[test]
+fn doctor_notes_the_records_of_jobs_and_warns_only_with_the_guard_off() {
+    let server = RedisServer::start();
+
+    let default = machine(&server).redsync(["doctor"]);
+    let off = machine(&server).redsync(["doctor", "--restart-guard", "off"]);
+
+    default.exits(0);
+    for part in [
+        "note: a restart can erase the records of jobs",
+        "appendonly yes",
+        "redsync explain persistence",
+    ] {
+        default.stdout_has(part);
+    }
+    off.exits(1);
+    off.stdout_has("warning: a restart makes it forget who holds its locks");
+}
+
+#[test]
+fn a_periodic_job_on_a_young_server_runs_with_a_warning_even_under_quiet() {
+    let server = RedisServer::start();
+    let call = || machine(&server).redsync(["once", "-q", "--every", "1d", "job", "echo", "ran"]);
+
+    let (first, second) = (call(), call());
+
+    first.stdout_is("ran\n");
+    first.stderr_has("may have run already");
+    second.stdout_is("");
+    second.stderr_is("");
+}
+
+fn machine(server: &RedisServer) -> Machine {
+    Machine::with_urls(&server.url()).with_default_restart_guard()
+}
+
+fn promoted() -> RedisServer {
+    let primary = RedisServer::start();
+    let replica = RedisServer::builder().replica_of(&primary).start();
+    wait_until("the replica follows", SOON, || {
+        replica.info("replication").contains("link_status:up")
+    });
+    replica.command(&["REPLICAOF", "NO", "ONE"]);
+    replica
+}

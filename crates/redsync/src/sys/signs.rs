@@ -1,0 +1,44 @@
+//! Shows a text to the other processes on this machine, for as long as its owner lives.
+//!
+//! On Linux, such a *sign* is the name of an abstract socket. Like a loopback address, it reaches one
+//! network namespace, and it needs no file and no permission. Other systems have no signs.
+#![cfg_attr(
+    not(feature = "redis"),
+    allow(dead_code, reason = "only a Redis node shows signs")
+)]
+
+/// A sign, which is shown until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Sign {
+    #[cfg(target_os = "linux")]
+    _socket: std::os::unix::net::UnixDatagram,
+}
+
+impl Sign {
+    /// Shows `text`, which must be unique. `None` if the process may not open the socket.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn show(text: &str) -> Option<Self> {
+        use std::os::linux::net::SocketAddrExt;
+        use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+        let name = SocketAddr::from_abstract_name(text).ok()?;
+        let socket = UnixDatagram::bind_addr(&name).ok()?;
+        // Nothing reads it, so it must accept nothing.
+        _ = socket.shutdown(std::net::Shutdown::Both);
+        Some(Self { _socket: socket })
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) const fn show(_text: &str) -> Option<Self> {
+        None
+    }
+}
+
+/// Returns true if `is_wanted` accepts the text of any sign that this process can see.
+pub(crate) fn any(is_wanted: impl Fn(&str) -> bool) -> bool {
+    // See proc_net(5). The last column is the socket's name, with `@` before an abstract one.
+    let sockets = std::fs::read("/proc/thread-self/net/unix").unwrap_or_default();
+    let sockets = String::from_utf8_lossy(&sockets);
+    let mut names = sockets.lines().filter_map(|line| line.split_once(" @"));
+    names.any(|(_, name)| is_wanted(name))
+}

@@ -1,0 +1,328 @@
+//! The pause of one plain server after its start or promotion, with no option set. Most of these tests
+//! run in paused time, on a simulated network in which an address need not be loopback.
+
+use std::time::Duration;
+
+use redsync::{Error, Guess, Mutex, NodeError, Redsync, go};
+use redsync_testkit::{Front, Proxy, Quirk, RedisServer, secs, servers, wait_until};
+use tokio::time::{Instant, sleep};
+
+use crate::support::network::{Condition, Network, simulate};
+use crate::support::{
+    DEADLINE, Held, assert_contains, assert_free, client_for, connect_urls, patient_builder,
+};
+
+/// Its pause is one minute, of which a slow machine does not use up half.
+const LONG: Duration = secs(300);
+const DAY: Duration = secs(24 * 3_600);
+
+#[test]
+fn a_young_remote_server_grants_nothing_for_one_minute_at_most() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let mutex = remote(network, &server).mutex("name").expiry(LONG);
+        let began = Instant::now();
+
+        let error = mutex.try_lock().await.unwrap_err();
+        let _guard = mutex.lock().await.unwrap();
+
+        assert_contains(&error, &["grants no lock for", "restart_guard(false)"]);
+        let waited = began.elapsed();
+        assert!(secs(30) < waited && waited < secs(62), "{waited:?}");
+    });
+}
+
+#[test]
+fn the_pause_covers_the_lock_delay_but_no_minimum_hold() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let mutex = remote(network, &server).mutex("name").expiry(secs(20));
+
+        let delayed = pause_of(&mutex.clone().lock_delay(secs(35))).await;
+        let held_long = pause_of(&mutex.hold_at_least(LONG)).await;
+
+        assert!(delayed > Some(secs(21)), "{delayed:?}");
+        assert!(held_long < Some(secs(21)), "{held_long:?}");
+    });
+}
+
+#[test]
+fn each_kind_of_lock_waits_for_a_young_remote_server() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let redsync = remote(network, &server);
+        let (reader, writer) = (redsync.mutex("r").shared(), redsync.mutex("w").fenced());
+        let errors = [
+            reader.expiry(LONG).try_lock().await.err(),
+            writer.expiry(LONG).try_lock().await.err(),
+            redsync
+                .lock_all(["a", "b"])
+                .expiry(LONG)
+                .try_lock()
+                .await
+                .err(),
+            redsync
+                .semaphore("s", 2)
+                .expiry(LONG)
+                .try_acquire()
+                .await
+                .err(),
+        ];
+
+        for error in errors {
+            assert!(wait_in(&error.unwrap()) > secs(30));
+        }
+    });
+}
+
+#[test]
+fn a_try_during_the_pause_does_not_take_its_own_waiter_for_a_holder() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let mutex = remote(network, &server).mutex("name").expiry(LONG);
+        let trying = async {
+            sleep(secs(1)).await;
+            assert!(server.get("name").is_some());
+            pause_of(&mutex).await
+        };
+
+        let (_guard, pause) = tokio::join!(mutex.held(), trying);
+
+        assert!(pause.is_some());
+    });
+}
+
+#[test]
+fn the_go_interface_waits_for_each_young_remote_server() {
+    let servers = servers(3);
+    simulate(async |_| {
+        let redsync = go::Redsync::new(servers.iter().map(Network::remote_url)).unwrap();
+        let mut mutex = redsync.new_mutex("name", [go::set_expiry(LONG)]);
+
+        let error = mutex.try_lock().await.unwrap_err();
+
+        assert_contains(&error, &["grant no lock for", "restart_guard(false)"]);
+    });
+}
+
+#[test]
+fn without_the_guard_or_an_uptime_a_remote_server_grants_at_once() {
+    let server = RedisServer::start();
+    let fronts = [
+        Quirk::InfoWithout("uptime_in_seconds"),
+        Quirk::TimeOfDayAsUptime,
+    ]
+    .map(|quirk| Front::before(&server, &[quirk]));
+    simulate(async |network| {
+        assert_free(&network.client(&Network::remote_url(&server)).mutex("name")).await;
+        for front in &fronts {
+            let url = front.url().replace("127.0.0.1", "192.0.2.1");
+            assert_free(&network.builder().urls(url).build().unwrap().mutex("name")).await;
+        }
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_local_server_grants_at_once_after_a_restart_that_no_client_has_outlived() {
+    let server = RedisServer::start();
+    for _ in 0..2 {
+        assert_free(&local(&server).await).await;
+        server.restart();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: abstract sockets")]
+async fn a_local_server_pauses_while_a_guard_from_before_its_restart_lives() {
+    let server = RedisServer::start();
+    // The guard outlives its client, which has no pause itself.
+    let holder = client_for([server.url()])
+        .mutex("name")
+        .expiry(LONG)
+        .held()
+        .await;
+
+    server.restart();
+
+    assert!(pause_of(&local(&server).await).await.is_some());
+    assert!(holder.is_valid());
+    assert_free(&local(&RedisServer::start()).await).await;
+}
+
+#[test]
+fn a_client_that_reconnects_to_another_run_id_waits_although_the_uptime_is_hidden() {
+    let server = RedisServer::start();
+    let front = Front::before(&server, &[Quirk::InfoWithout("uptime_in_seconds")]);
+    simulate(async |network| {
+        let url = front.url().replace("127.0.0.1", "192.0.2.1");
+        let mutex = network.builder().urls(url).build().unwrap().mutex("name");
+        assert_free(&mutex).await;
+
+        server.restart();
+        network.set_one(0, Condition::Refusing);
+        sleep(secs(1)).await;
+
+        assert!(pause_of(&mutex).await > Some(secs(6)));
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promoted_server_pauses_for_12_s_more_and_all_prefixes_share_its_marker() {
+    let server = promoted();
+
+    for prefix in ["", "a:", "b:"] {
+        for guard in [None, Some(true)] {
+            let mut builder = patient_builder().urls(server.url()).prefix(prefix);
+            if let Some(guard) = guard {
+                builder = builder.restart_guard(guard);
+            }
+            let mutex = builder.build().unwrap().mutex("name").expiry(secs(50));
+            let pause = pause_of(&mutex).await;
+            assert!(pause > Some(secs(51)), "{prefix} {guard:?}: {pause:?}");
+        }
+    }
+
+    let markers = server
+        .keys()
+        .into_iter()
+        .filter(|key| key.ends_with("marker"));
+    assert_eq!(Vec::from_iter(markers), ["{}:redsync:marker"]);
+    server.age_markers();
+    assert_free(&local(&server).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_who_may_not_write_the_shared_marker_uses_that_of_its_prefix() {
+    let server = promoted();
+    let follower = RedisServer::builder().replica_of(&server).start();
+    await_link(&follower);
+    let rules = "ACL SETUSER app on >secret ~lock:* ~{lock:*}:redsync:* &* +@all -client";
+    server.command(&Vec::from_iter(rules.split(' ')));
+    let url = server.url().replace("://", "://app:secret@");
+    let redsync = patient_builder().urls(url).prefix("lock:").build().unwrap();
+
+    assert!(
+        pause_of(&redsync.mutex("name").expiry(LONG))
+            .await
+            .is_some()
+    );
+    assert!(server.get("{lock:}:redsync:marker").is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failover_off_no_guard_and_several_nodes_ignore_a_promotion_and_write_no_marker() {
+    let (server, other) = (promoted(), RedisServer::start());
+
+    let off = connect_urls(format!("{}?failover=off", server.url())).await;
+    assert_free(&off.unwrap().mutex("off")).await;
+    assert_free(&client_for([server.url()]).mutex("unguarded")).await;
+    connect_urls([server.url(), other.url()]).await.unwrap();
+
+    assert_eq!(server.get("{}:redsync:marker"), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_primary_that_restarts_from_a_snapshot_is_not_promoted() {
+    let primary = RedisServer::start();
+    let replica = RedisServer::builder().replica_of(&primary).start();
+    await_link(&replica);
+    primary.command(&["SAVE"]);
+    drop(replica);
+    primary.restart();
+
+    assert_free(&local(&primary).await).await;
+    assert_eq!(primary.get("{}:redsync:marker"), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_renews_during_the_pause() {
+    let (primary, replica) = primary_and_replica();
+    let address = Proxy::before(&primary);
+    let redsync = connect_urls(address.url()).await.unwrap();
+    let holder = redsync.mutex("name").expiry(LONG).held().await;
+    wait_until("the replica has the lock", DEADLINE, || {
+        replica.get("name").is_some()
+    });
+
+    replica.command(&["REPLICAOF", "NO", "ONE"]);
+    address.lead_to(&replica);
+    primary.kill();
+
+    holder.extend().await.unwrap();
+    assert!(
+        pause_of(&redsync.mutex("other").expiry(LONG))
+            .await
+            .is_some()
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_on_a_young_server_runs_as_a_guess_and_then_not_again() {
+    let server = RedisServer::start();
+    let redsync = connect_urls(server.url()).await.unwrap();
+
+    for job in [
+        redsync.once("a", DAY),
+        redsync.once("b", DAY).at_most_once(),
+    ] {
+        let turn = job.begin().await.unwrap().unwrap();
+        assert_eq!(turn.guess(), Some(Guess::YoungServer));
+        turn.finish().await.unwrap();
+        assert!(job.begin().await.unwrap().is_none());
+    }
+}
+
+#[test]
+fn a_job_that_runs_at_most_once_is_refused_by_a_young_remote_server_without_a_record() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let job = remote(network, &server).once("job", DAY).at_most_once();
+
+        assert_contains(&job.begin().await.unwrap_err(), &["in doubt"]);
+
+        let turn = job.clone().run_if_unknown(true).begin().await;
+        turn.unwrap().unwrap().finish().await.unwrap();
+        assert!(job.begin().await.unwrap().is_none());
+    });
+}
+
+fn remote(network: &Network, server: &RedisServer) -> Redsync {
+    let builder = network.builder().urls(Network::remote_url(server));
+    builder.build().unwrap()
+}
+
+async fn local(server: &RedisServer) -> Mutex {
+    let redsync = connect_urls(server.url()).await.unwrap();
+    redsync.mutex("name").expiry(LONG)
+}
+
+/// Returns for how long the server still pauses. `None` if a try gets an answer.
+async fn pause_of(mutex: &Mutex) -> Option<Duration> {
+    mutex.try_lock().await.err().as_ref().map(wait_in)
+}
+
+fn wait_in(error: &Error) -> Duration {
+    match error.nodes() {
+        [NodeError::Withheld { wait, .. }] => wait.unwrap(),
+        _ => panic!("{error}"),
+    }
+}
+
+fn promoted() -> RedisServer {
+    let (_primary, replica) = primary_and_replica();
+    replica.command(&["REPLICAOF", "NO", "ONE"]);
+    replica
+}
+
+fn primary_and_replica() -> (RedisServer, RedisServer) {
+    let primary = RedisServer::start();
+    let replica = RedisServer::builder().replica_of(&primary).start();
+    await_link(&replica);
+    (primary, replica)
+}
+
+fn await_link(replica: &RedisServer) {
+    wait_until("the replica follows", DEADLINE, || {
+        replica.info("replication").contains("link_status:up")
+    });
+}
