@@ -272,6 +272,36 @@ async fn a_job_on_a_young_server_runs_as_a_guess_and_then_not_again() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_record_on_a_young_server_may_come_from_a_snapshot() {
+    let server = RedisServer::start();
+    let job = connect_urls(server.url()).await.unwrap().once("job", DAY);
+    job.begin().await.unwrap().unwrap().finish().await.unwrap();
+    let record = server.keys().into_iter().find(|key| key.contains(":done:"));
+    let record = record.unwrap();
+    let aged = server.pttl(&record) - DAY.as_millis() as i64;
+    server.command(&["PEXPIRE", &record, &aged.to_string()]);
+
+    let turn = job.begin().await.unwrap().unwrap();
+
+    assert_eq!(turn.guess(), Some(Guess::YoungServer));
+}
+
+#[test]
+fn a_job_on_an_old_server_is_a_guess_only_after_a_promotion() {
+    for (server, guess) in [
+        (RedisServer::start(), None),
+        (promoted(), Some(Guess::YoungServer)),
+    ] {
+        let front = Front::before(&server, &[Quirk::InfoShows("uptime_in_seconds", "900000")]);
+        simulate(async |network| {
+            let redsync = network.builder().urls(front.url()).build().unwrap();
+            let turn = redsync.once("job", DAY).at_most_once().begin().await;
+            assert_eq!(turn.unwrap().unwrap().guess(), guess);
+        });
+    }
+}
+
 #[test]
 fn a_job_that_runs_at_most_once_is_refused_by_a_young_remote_server_without_a_record() {
     let server = RedisServer::start();
