@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redsync::{
-    Error, ErrorKind, Guard, Guards, Leadership, Lease, LockOptions, Lost, Redsync, Token, Wait,
+    Error, ErrorKind, Guard, Guards, Leadership, Lease, LockOptions, Lost, Redsync, Wait,
 };
 use redsync_simulation::rules::Ending;
 use redsync_simulation::{Millis, Random};
@@ -48,11 +48,6 @@ impl Caller {
             redsync,
             random,
         }
-    }
-
-    /// Returns the index of the call that has drawn `token`.
-    pub(crate) fn call_in(token: &Token) -> Option<usize> {
-        token.owner()?.strip_prefix("call-")?.parse().ok()
     }
 
     pub(crate) async fn run(mut self) {

@@ -88,8 +88,9 @@ fn a_misspelt_variable_is_reported_unless_quiet() {
 
 #[test]
 fn doctor_names_the_option_of_the_restart_guard() {
-    let server = RedisServer::start();
-    let machine = Machine::with_nodes([&server]).with_default_restart_guard();
+    let cluster = redsync_testkit::Cluster::start();
+    let url = format!("{}?failover=off", cluster.url());
+    let machine = Machine::with_urls(&url).with_default_restart_guard();
     machine.redsync(["doctor"]).stderr_has("--restart-guard on");
 }
 

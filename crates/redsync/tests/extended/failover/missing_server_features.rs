@@ -173,7 +173,9 @@ async fn a_replica_that_takes_writes_grants_nothing_until_it_is_promoted() {
         .unwrap();
 
     replica.command(&["REPLICAOF", "NO", "ONE"]);
-    assert_free(&patient(&idle)).await;
+    assert_free(&patient(&idle).restart_guard(false)).await;
+    let paused = patient(&idle).try_lock().await.unwrap_err();
+    assert_contains(&paused, &["grants no lock for"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

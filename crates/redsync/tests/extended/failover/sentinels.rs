@@ -257,8 +257,10 @@ async fn without_the_guard_a_failover_gives_the_lock_to_two_clients() {
         connect_guarded_to(&url).await,
     );
     let guard = lose_a_lease(&sentinels, &holder).await;
+    // The replica is so young that its start would cause a pause.
     let second = other
         .mutex("name")
+        .restart_guard(false)
         .expiry(EXPIRY)
         .wait(EXPIRY / 2)
         .held()
