@@ -8,6 +8,7 @@ use stateright::{Checker, HasDiscoveries, Model, Path, UniformChooser};
 use crate::acknowledgement::{self, Acknowledgement};
 use crate::at_least::{self, AtLeast};
 use crate::configuration::Search;
+use crate::eviction::{self, Eviction};
 use crate::failover::{self, Deployment, Resharding};
 use crate::once::{self, Once};
 use crate::restart::{self, Restart};
@@ -58,6 +59,7 @@ pub fn configurations(is_quick: bool) -> Vec<&'static str> {
     let jobs = once::ALL.into_iter().map(|once| (once.name, once.is_quick));
     let others = [
         Restart::NAME,
+        Eviction::NAME,
         Acknowledgement::NAME,
         MultiLockModel::NAME,
         Tries::NAME,
@@ -114,6 +116,7 @@ fn search(name: &str, broken: Option<Rule>, threads: usize, seed: u64) -> Option
     match name {
         Acknowledgement::NAME => Some(run(&Acknowledgement { broken }, threads, seed)),
         Restart::NAME => Some(run(&Restart { broken }, threads, seed)),
+        Eviction::NAME => Some(run(&Eviction { broken }, threads, seed)),
         MultiLockModel::NAME => Some(run(&MultiLockModel { broken }, threads, seed)),
         Tries::NAME => Some(run(&Tries { broken }, threads, seed)),
         AtLeast::NAME => Some(run(&AtLeast { broken }, threads, seed)),
@@ -199,6 +202,16 @@ impl Searched for Restart {
 
     fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
         restart::steps(path)
+    }
+}
+
+impl Searched for Eviction {
+    fn title(&self) -> (&'static str, &'static str) {
+        (Self::NAME, Self::WORDS)
+    }
+
+    fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
+        eviction::steps(path)
     }
 }
 

@@ -35,6 +35,7 @@
 //! | `moves` | what can happen next |
 //! | `failover` | a smaller model: a promoted replica may lack leases |
 //! | `restart` | a smaller model: a single server restarts while callers wait |
+//! | `eviction` | a smaller model: a single server evicts leases, and the ledger restores them |
 //! | `acknowledgement` | a smaller model: grants that count once `WAIT` confirms them |
 //! | `several` | a smaller model: callers that want several names at once |
 //! | `tries` | a smaller model: callers that try a free lock at the same moment |
@@ -54,6 +55,7 @@ mod client;
 mod configuration;
 mod driver;
 mod ending;
+mod eviction;
 mod failover;
 mod moves;
 pub mod node;

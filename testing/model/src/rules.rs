@@ -90,6 +90,17 @@ rules! {
         "that pause is 12 s longer, for the former primary", "it lasts for one expiry";
     OtherRunIdsPause, "run-id-unnoticed", in "one-restarts",
         "a client that reconnects to another run id waits too", "it believes only the uptime";
+    // The ledger of a server that evicts keys.
+    EvictedLeasesAreRestored, "no-restore", in "one-evicts",
+        "each script first restores an evicted lease from the ledger", "it only writes the ledger";
+    RenewalsMoveTheEntry, "entry-not-renewed", in "one-evicts",
+        "a renewal moves the end of the ledger's entry", "the entry keeps its first end";
+    HandoversAreCopied, "handover-not-copied", in "one-evicts",
+        "a handover copies the new lease into the ledger", "it only removes the old entry";
+    ReleasesRemoveTheEntry, "entry-outlives-release", in "one-evicts",
+        "a release removes the ledger's entry", "it leaves the entry";
+    OnlyKeepersAreCopied, "any-lease-copied", in "one-evicts",
+        "a lease is copied only if its client keeps the ledger", "any lease is copied";
     // What guards against failovers.
     MarkersNameTheHistory, "run-id-only", in "failover-back",
         "a marker names its server's run id and replication id", "it names the run id only";
