@@ -80,7 +80,7 @@
 //!
 //! * A paused process can resume after its lock has expired, and still write. Only a resource that
 //!   compares [fences](Mutex::fenced) can reject the write.
-//! * A server that was flushed, or that evicts keys, still votes although it has lost its leases.
+//! * A server that was flushed, or that evicts any key (`allkeys-*`), still votes although it has lost its leases.
 //!   [`Redsync::health_warnings`] reports such servers.
 //! * Programs that use other libraries poll. On a busy lock they may never succeed, unless you set
 //!   [`barging`](Mutex::barging).

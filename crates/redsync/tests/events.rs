@@ -926,7 +926,7 @@ fn an_unfit_server_is_reported_again_only_for_another_reason_or_process() {
         for _ in 0..3 {
             reconnect().await;
         }
-        server.command(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+        server.command(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lfu"]);
         reconnect().await;
         server.restart();
         reconnect().await;

@@ -122,6 +122,7 @@ mod runtime {
 
 mod servers {
     mod compatible_servers;
+    mod evicting_servers;
     mod full_servers;
     mod old_servers;
     mod permissions;

@@ -18,7 +18,7 @@ use crate::wait::wait_until;
 pub enum Provider {
     /// A whole Redis, also behind HAProxy or stunnel.
     Redis,
-    /// ElastiCache with nodes, Memorystore, Aiven, DigitalOcean: no CONFIG, `volatile-lru`, and a
+    /// ElastiCache with nodes, and Memorystore: no CONFIG, `volatile-lru`, and a
     /// replica.
     ElastiCache,
     /// ElastiCache in cluster mode, MemoryDB, Memorystore Cluster: two primaries without CONFIG.

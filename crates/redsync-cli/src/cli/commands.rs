@@ -46,7 +46,7 @@ pub(crate) enum Command {
     /// 30s away (less for a job that runs more often than every five minutes). If the job has
     /// already run for that time, redsync prints who ran it, unless you pass --quiet.
     ///
-    /// The nodes keep a record of the last run, which `redsync jobs` shows. FLUSHDB or eviction
+    /// The nodes keep a record of the last run, which `redsync jobs` shows. FLUSHDB
     /// deletes that record without warning. To retry a failed run, repeat the `once` command. To
     /// repeat a run that is already on record, use `redsync run NAME -- COMMAND`.
     #[command(

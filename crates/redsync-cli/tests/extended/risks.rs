@@ -8,9 +8,15 @@ fn a_quiet_command_names_a_servers_risk_when_it_is_new() {
     let server = RedisServer::builder().config("maxmemory", "100mb").start();
     let machine = Machine::with_nodes([&server]);
     let said = |options: &str| machine.run_sh(options, "true").stderr;
-    for policy in ["allkeys-lru", "volatile-lru", "noeviction", "volatile-lru"] {
+    for policy in [
+        "allkeys-lru",
+        "allkeys-lfu",
+        "noeviction",
+        "allkeys-lfu",
+        "volatile-lru",
+    ] {
         server.command(&["CONFIG", "SET", "maxmemory-policy", policy]);
-        let is_risk = policy != "noeviction";
+        let is_risk = policy.starts_with("allkeys");
         assert_eq!(said("-q job").contains(policy), is_risk, "{policy}");
         assert_eq!(
             (said("-q job"), said("-q other")),

@@ -86,7 +86,7 @@ impl Redsync {
     }
 
     /// Reports nodes that are unfit to hold locks: a replica grants nothing, and a server that
-    /// evicts keys forgets leases.
+    /// evicts keys forgets leases, unless the ledger protects them.
     ///
     /// The event `node is unfit to hold locks` reports the same each time a connection is made.
     /// A Redis node reports what it saw when it connected, so a setting that has changed since shows

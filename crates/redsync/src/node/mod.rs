@@ -196,7 +196,7 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     }
 
     /// Returns a short warning to the operator for each reason why this store is unfit to hold
-    /// locks. Empty if none is known. Redis: the server is a replica, or it may evict keys.
+    /// locks. Empty if none is known. Redis: the server is a replica, or it may evict locks.
     fn health_warnings(&self) -> Answer<'_, Vec<String>>;
 
     /// Grants the lease if the name is free. Otherwise names the holder and changes nothing.

@@ -287,18 +287,20 @@ async fn an_old_record_on_a_young_server_may_come_from_a_snapshot() {
     assert_eq!(turn.guess(), Some(Guess::YoungServer));
 }
 
-#[test]
-fn a_job_on_an_old_server_is_a_guess_only_after_a_promotion() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_on_an_old_server_is_a_guess_only_after_a_promotion() {
+    let promoted = promoted();
+    local(&promoted).await;
+    promoted.age_markers();
+
     for (server, guess) in [
         (RedisServer::start(), None),
-        (promoted(), Some(Guess::YoungServer)),
+        (promoted, Some(Guess::YoungServer)),
     ] {
         let front = Front::before(&server, &[Quirk::InfoShows("uptime_in_seconds", "900000")]);
-        simulate(async |network| {
-            let redsync = network.builder().urls(front.url()).build().unwrap();
-            let turn = redsync.once("job", DAY).at_most_once().begin().await;
-            assert_eq!(turn.unwrap().unwrap().guess(), guess);
-        });
+        let job = connect_urls(front.url()).await.unwrap().once("job", DAY);
+        let turn = job.at_most_once().begin().await.unwrap().unwrap();
+        assert_eq!(turn.guess(), guess);
     }
 }
 

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize};
 
 use super::handshake::HandshakeMode;
 use crate::node::redis::dialect::info::{DeleteIf, ServerInfo};
+use crate::node::redis::dialect::ledger::Ledger;
 use crate::node::redis::dialect::slots::field_value;
 use crate::node::redis::wire::Value;
 use crate::protocol::Pattern;
@@ -40,6 +41,7 @@ pub(crate) struct Capabilities {
     pub(crate) checks_each_grant: bool,
     /// The server's own command to delete a key that has a certain value, if it has one.
     pub(crate) delete_if: Option<DeleteIf>,
+    pub(crate) ledger: Ledger,
     pub(super) handshake: HandshakeMode,
     /// How many things it lacks for a reason that may pass: each step by which the handshake was
     /// reduced, the pushes, and the proof that the server is genuine.
@@ -107,6 +109,7 @@ impl Capabilities {
             is_genuine,
             is_cluster: server_info.map_or(says_cluster, |server_info| server_info.is_cluster),
             has_pushes: hello.is_some(),
+            ledger: Ledger::Unneeded,
             handshake: HandshakeMode::Full,
             flaws: 0,
             needs_sources: false,
@@ -120,6 +123,14 @@ impl Capabilities {
             set_get: ProbedCapability::untested_if(is_genuine),
             unsharded: DeferredProbe::untested_if(is_genuine && !says_cluster),
             keeps_hash_tags: DeferredProbe::untested_if(is_genuine),
+        }
+    }
+
+    /// Records whether the connection keeps the ledger. Only scripts may change leases then.
+    pub(super) fn set_ledger(&mut self, ledger: Ledger) {
+        self.ledger = ledger;
+        if ledger.is_kept() {
+            self.delete_if = None;
         }
     }
 

@@ -21,7 +21,7 @@ use super::epoch::{EpochSource, PrimaryEpoch};
 use super::forgetting::{Evidence, ServerWatch};
 use super::handshake::{Established, Handshake, HandshakeMode, RawConnection};
 use super::membership::Membership;
-use super::open::Connection;
+use super::open::{Connection, Preloaded};
 use super::predecessor::Predecessors;
 use super::reconnecting::SentinelWatch;
 use super::sentinel::Sentinels;
@@ -36,10 +36,11 @@ use crate::node::redis::config::lookups::{LOOKUP_TIMEOUT, Lookups};
 use crate::node::redis::dialect::client::{Command, Reply};
 use crate::node::redis::dialect::faults::{
     UNDER_SENTINEL, disconnect_before_use, is_denial, is_for_subscriptions_only, no_scripts,
-    scripts_denied,
+    scripts_denied, unless_transient,
 };
 use crate::node::redis::dialect::info::{self, ServerInfo};
 use crate::node::redis::dialect::keys::Key;
+use crate::node::redis::dialect::ledger::Ledger;
 use crate::node::redis::dialect::pushes::Pushes;
 use crate::node::redis::dialect::slots::HostAndPort;
 use crate::node::redis::dialect::{replies, scripts};
@@ -101,8 +102,8 @@ struct Greeted {
     capabilities: Capabilities,
     /// `None` if the server refuses INFO.
     server_info: Option<ServerInfo>,
-    /// The reply to the watch's question, or empty.
-    answer_for_watch: String,
+    /// The reply to `INFO stats`, or empty.
+    statistics: String,
     address: Option<SocketAddr>,
     /// True for a replica, unless it accepts writes and the URL has `failover=off`.
     grants_no_locks: bool,
@@ -284,7 +285,7 @@ impl Dialler {
             mut established,
             mut capabilities,
             mut server_info,
-            answer_for_watch,
+            statistics,
             address,
             grants_no_locks,
         } = self.greet_first_usable(&endpoint, better_than).await?;
@@ -301,7 +302,7 @@ impl Dialler {
         let mut evidence = Evidence::default();
         if let Some(info) = &server_info {
             let (open, account) = (&mut established.open, &self.address.account);
-            let (reached, answers) = ((&endpoint, address), (info, &*answer_for_watch));
+            let (reached, answers) = ((&endpoint, address), (info, &*statistics));
             evidence = self.watch.examine(open, reached, answers, account).await?;
         }
 
@@ -322,8 +323,15 @@ impl Dialler {
             }
         }
 
+        let connection = Arc::new(connection);
+        if connection.capabilities.ledger.is_kept() {
+            // Not at the first request: a hung server reads few bytes from a client that has exited.
+            connection.preload(Preloaded::Acquire);
+            connection.preload(Preloaded::Release);
+        }
+
         Ok(Dialled {
-            connection: Arc::new(connection),
+            connection,
             is_gone,
             server_info,
             evidence,
@@ -403,14 +411,12 @@ impl Dialler {
         better_than: Option<HandshakeMode>,
     ) -> Cold<'a, Result<Greeted, NodeFault>> {
         Box::pin(async move {
-            let mut commands = Vec::from(greeting());
-            commands.extend(self.watch.question());
             let handshake = Handshake {
                 endpoint,
                 addresses,
                 login: &self.address.login,
                 account: &self.address.account,
-                commands: &commands,
+                commands: &greeting(),
                 fallback: Some(&scripts::PROBE.by_source(&[PROBE_KEY])),
                 better_than,
                 on_connected: &|| self.is_connected.store(true, Ordering::Relaxed),
@@ -463,8 +469,24 @@ impl Dialler {
             Capabilities::from_replies(established.hello.as_ref(), server_info.as_ref());
         capabilities.handshake = mode;
         capabilities.needs_sources = check_scripts(open, mode, answers.next(), account).await?;
-        let answer_for_watch = answers.next().map(|answer| Reply::read(answer, account));
-        let answer_for_watch = answer_for_watch.and_then(|reply| replies::text(reply).ok());
+        let mut optional = || Reply::read(answers.next()?, account).ok();
+        let statistics = replies::text(Ok(optional().unwrap_or(Reply::Nil)))?;
+        let (known, mut answer) = (server_info.as_ref(), optional());
+        if answer.is_none()
+            && mode != HandshakeMode::KeysOnly
+            && let Some(question) = Ledger::second_question(known, &statistics)
+        {
+            let reply = open.request(&question).await;
+            let reply = reply.map_err(|error| disconnect_before_use(&error))?;
+            answer = Reply::read(unless_transient(reply, account)?, account).ok();
+        }
+        let ledger = Ledger::choose(known, capabilities.is_cluster, &statistics, answer.as_ref());
+        capabilities.set_ledger(ledger);
+        if let Some(info) = &mut server_info {
+            let warning = info.eviction_warning(ledger, &account.acl_user());
+            info.health_warnings.extend(warning);
+        }
+
         let product = server_info.as_ref().map(|server_info| server_info.product);
         capabilities.has_left_database = follow_scripts(open, product, account).await?;
         let is_replica = server_info.as_ref().is_some_and(ServerInfo::is_replica);
@@ -484,7 +506,7 @@ impl Dialler {
             established,
             capabilities,
             server_info,
-            answer_for_watch: answer_for_watch.unwrap_or_default(),
+            statistics,
             address,
             grants_no_locks: is_replica && (!may_use_replica || info::is_read_only(&info[1])),
         })
@@ -602,7 +624,7 @@ pub(super) const PROBE_KEY: Key<'_> = ["{}:redsync:none", "", ""];
 
 /// Returns the commands of the handshake. They fit into the ten segments that TCP sends before it
 /// waits for a reply.
-fn greeting() -> [Command; 5] {
+fn greeting() -> [Command; 7] {
     let [server, replication, memory] = ServerInfo::commands();
     // A process that is exiting has no time for a second round trip after NOSCRIPT.
     let release = scripts::RELEASE.load();
@@ -612,6 +634,8 @@ fn greeting() -> [Command; 5] {
         memory,
         ServerInfo::command_stats(),
         release,
+        Command::new("INFO").arg("stats"),
+        Ledger::question(),
     ]
 }
 

@@ -81,14 +81,8 @@ impl ServerWatch {
         needs_more
     }
 
-    /// Returns the command that the greeting must add for [`examine`](Self::examine), if any.
-    pub(super) fn question(&self) -> Option<Command> {
-        self.marker_prefix()
-            .map(|_| Command::new("INFO").arg("stats"))
-    }
-
-    /// Examines a new connection to `endpoint`, which has reached `peer`. `stats` answers the
-    /// [`question`](Self::question). Only a promoted server gets further requests.
+    /// Examines a new connection to `endpoint`, which has reached `peer`. `stats` is its reply to
+    /// `INFO stats`. Only a promoted server gets further requests.
     pub(super) async fn examine(
         &self,
         open: &mut RawConnection,

@@ -34,7 +34,7 @@ pub(crate) struct Connection {
     pub(crate) capabilities: Capabilities,
     pub(crate) channels: Arc<Channels>,
     /// For each [`Preloaded`] script, whether it has been sent.
-    preloaded: [AtomicBool; 7],
+    preloaded: [AtomicBool; 9],
     /// True once an attempt has been [recalled](crate::node::Node::recall) on it.
     pub(crate) has_recalled: AtomicBool,
     /// Present if the server may fail over.
@@ -108,8 +108,12 @@ impl Connection {
             Preloaded::Extend => &scripts::EXTEND,
             Preloaded::ExtendShared => &scripts::EXTEND_SHARED,
             Preloaded::ReleaseShared => &scripts::RELEASE_SHARED,
+            Preloaded::Acquire => &scripts::ACQUIRE,
+            Preloaded::Release => &scripts::RELEASE,
         };
-        let reply = self.wire.send(&source.load());
+        let reply = self
+            .wire
+            .send(&self.capabilities.ledger.script(source).load());
         // Set after sending, so that no other thread's call overtakes the load.
         self.preloaded[script as usize].store(true, Ordering::Release);
 
@@ -168,4 +172,8 @@ pub(crate) enum Preloaded {
     /// The process may exit before a hung server replies. The handshake loads the other release
     /// script.
     ReleaseShared,
+    /// Only with a ledger, where it replaces `SET`. The reason is that of `Enter`.
+    Acquire,
+    /// Only with a ledger, because the handshake has loaded the other variant.
+    Release,
 }

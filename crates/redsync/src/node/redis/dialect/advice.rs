@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::ledger::KEY_PATTERN;
 use crate::protocol::words::Topic;
 
 /// Says to write every change to disk, on a server that `has_log` or not.
@@ -36,6 +37,14 @@ pub(crate) fn turn_off_eviction() -> String {
     Topic::Eviction.after(
         "keep the locks on another server; or set maxmemory-policy noeviction on it and its \
          replicas, which makes a full server refuse writes",
+    )
+}
+
+/// Says to let `user` keep the ledger.
+pub(crate) fn permit_ledger(user: &str) -> String {
+    format!(
+        "to let redsync protect them, run on every server: ACL SETUSER {user} ~{KEY_PATTERN} +evalsha \
+         +time +zadd +zrem +zrank +zscore +zrange +zrangebyscore +zremrangebyrank"
     )
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::client::Command;
+use super::ledger::Ledger;
 use super::product::Product;
 use super::risky_settings;
 use crate::clock::node::TimerInstant;
@@ -29,6 +30,9 @@ pub(crate) struct ServerInfo {
     /// True for a member of a cluster.
     pub(crate) is_cluster: bool,
     pub(crate) delete_if: Option<DeleteIf>,
+    /// False if it shows that it has no memory limit, or the policy `noeviction`.
+    pub(crate) may_evict: bool,
+    eviction_policy: Option<String>,
     /// True if its version runs scripts without checking `min-replicas-to-write`.
     pub(crate) has_lax_scripts: bool,
     /// True if the server was a replica before, or if it is a primary that restarted with its data.
@@ -65,7 +69,7 @@ impl ServerInfo {
     /// Reads the replies to [`commands`](Self::commands), all of which had arrived at `now`. `None`
     /// if the server has refused them all.
     pub(crate) fn read(answers: &[String; 3], now: TimerInstant) -> Option<Self> {
-        let [server, replication, _memory] = answers;
+        let [server, replication, memory] = answers;
         if answers.iter().all(String::is_empty) {
             return None;
         }
@@ -86,6 +90,8 @@ impl ServerInfo {
                 .iter()
                 .any(|mode| field(server, mode) == Some("cluster")),
             delete_if: DeleteIf::of(product, server),
+            may_evict: risky_settings::may_evict(memory),
+            eviction_policy: risky_settings::eviction_policy(memory),
             has_lax_scripts: product.has_lax_scripts(server),
             has_former_history: former.bytes().any(|digit| digit != b'0'),
             // SAFETY RULE (protocol §10): the uptime is rounded down. The server counts both its
@@ -242,6 +248,12 @@ impl ServerInfo {
 
     pub(crate) const fn is_replica(&self) -> bool {
         self.is_replica
+    }
+
+    /// Returns the warning that the server may evict the locks of `user`, in spite of the `ledger`.
+    pub(crate) fn eviction_warning(&self, ledger: Ledger, user: &str) -> Option<String> {
+        let risk = risky_settings::eviction(self.eviction_policy.as_ref()?, ledger, user)?;
+        Some(risk.in_words())
     }
 
     /// Adds the warning that matters only under Sentinel. A cluster stops a primary that is cut off
@@ -677,20 +689,18 @@ mod tests {
     }
 
     #[test]
-    fn a_memory_limit_is_a_health_warning_only_with_eviction() {
-        let memory = |limit, policy| {
-            health_warnings(&format!(
-                "maxmemory:{limit}\r\nmaxmemory_policy:{policy}\r\n"
-            ))
+    fn eviction_is_a_health_warning_unless_the_ledger_outlasts_it() {
+        let warns = |limit, policy, ledger| {
+            let memory = format!("maxmemory:{limit}\r\nmaxmemory_policy:{policy}\r\n");
+            let info = ServerInfo::read(&[String::new(), String::new(), memory], now());
+            info.unwrap().eviction_warning(ledger, "app").is_some()
         };
-        assert_eq!(memory("0", "allkeys-lru").len(), 0);
-        assert_eq!(memory("1000", "noeviction").len(), 0);
-        assert_eq!(
-            memory("1000", "volatile-ttl"),
-            [format!(
-                "it evicts keys when its memory is full, even locks (maxmemory-policy volatile-ttl); {}",
-                super::super::advice::turn_off_eviction()
-            )]
-        );
+        assert!(!warns(0, "allkeys-lru", Ledger::Denied));
+        assert!(!warns(1000, "noeviction", Ledger::Denied));
+        assert!(!warns(1000, "volatile-ttl", Ledger::Shared));
+        assert!(warns(1000, "allkeys-lru", Ledger::Shared));
+        for ledger in [Ledger::Denied, Ledger::Refused, Ledger::Untested] {
+            assert!(warns(1000, "volatile-ttl", ledger));
+        }
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod client;
 pub(crate) mod faults;
 pub(crate) mod info;
 pub(crate) mod keys;
+pub(crate) mod ledger;
 pub(crate) mod product;
 pub(crate) mod pushes;
 pub(crate) mod replies;

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 
 use super::advice;
 use super::info::{SHOWN, field, is_read_only, replica_count};
+use super::ledger::Ledger;
 use super::product::Product;
 use crate::protocol::words::{Topic, clean};
 
@@ -55,24 +56,38 @@ pub(crate) fn replica(info: &str) -> Option<RiskySetting> {
 pub(crate) fn risks(info: &str) -> impl Iterator<Item = RiskySetting> {
     let active_replica = (field(info, "role") == Some("active-replica")).then_some(ACTIVE_REPLICA);
     let garnet = (Product::from_info(info) == Product::Garnet).then_some(GARNET);
-    [eviction(info), active_replica, garnet]
-        .into_iter()
-        .flatten()
+    [active_replica, garnet].into_iter().flatten()
 }
 
-fn eviction(info: &str) -> Option<RiskySetting> {
-    // If a provider hides the limit, assume that there is one.
-    let is_limited = field(info, "maxmemory") != Some("0");
-    let policy =
-        field(info, "maxmemory_policy").filter(|policy| is_limited && *policy != "noeviction")?;
+/// Returns false if the server shows that it evicts no keys.
+pub(crate) fn may_evict(info: &str) -> bool {
+    field(info, "maxmemory") != Some("0") && field(info, "maxmemory_policy") != Some("noeviction")
+}
 
-    let policy = clean(policy, SHOWN);
+/// Returns the policy by which the server evicts keys, if it shows one. If a provider hides the limit,
+/// there is assumed to be one.
+pub(crate) fn eviction_policy(info: &str) -> Option<String> {
+    let policy = field(info, "maxmemory_policy").filter(|_| may_evict(info))?;
+    Some(clean(policy, SHOWN))
+}
+
+/// Returns a risk unless the `ledger` protects the locks of `user` from this `policy`.
+pub(crate) fn eviction(policy: &str, ledger: Ledger, user: &str) -> Option<RiskySetting> {
+    let spares_ledger = policy.starts_with("volatile-");
+    if spares_ledger && ledger.works() {
+        return None;
+    }
+
     let message =
         format!("it evicts keys when its memory is full, even locks (maxmemory-policy {policy})");
+    let fix = match ledger {
+        Ledger::Denied if spares_ledger => advice::permit_ledger(user),
+        _ => advice::turn_off_eviction(),
+    };
     Some(RiskySetting {
         kind: "evicts_keys",
         message: message.into(),
-        fix: advice::turn_off_eviction().into(),
+        fix: fix.into(),
     })
 }
 

@@ -5,14 +5,21 @@ use crate::node::redis::config::address::Failover;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::is_denied;
 use crate::node::redis::dialect::keys::Keys;
+use crate::node::redis::dialect::ledger::{Ledger, has_evicted};
 use crate::node::redis::dialect::product::Product;
 use crate::node::redis::dialect::risky_settings::RiskySetting;
 use crate::node::redis::dialect::{advice, faults, info, risky_settings, scripts};
 use crate::node::redis::route::Route;
 use crate::protocol::LockName;
+use crate::protocol::words::Topic;
 
 /// Finds what makes a server lose locks while it runs.
-pub(super) fn lock_loss_risks(info: &str, replicas_needed: &str, route: &Route) -> Vec<Finding> {
+pub(super) fn lock_loss_risks(
+    info: &str,
+    replicas_needed: &str,
+    route: &Route,
+    ledger: Ledger,
+) -> Vec<Finding> {
     let is_under_sentinel = route.may_fail_over() && route.sentinel_server().is_some();
     let is_cut_off_serious = is_under_sentinel && risky_settings::grants_when_cut_off(info);
     let cut_off =
@@ -29,8 +36,46 @@ pub(super) fn lock_loss_risks(info: &str, replicas_needed: &str, route: &Route) 
     }
     risks
         .map(|risk| finding(Severity::Warning, risk))
+        .chain(eviction(info, ledger, &route.account().acl_user()))
         .chain(replica_findings)
         .collect()
+}
+
+/// Says what eviction means for the locks of `user`.
+fn eviction(info: &str, ledger: Ledger, user: &str) -> Option<Finding> {
+    if let Some(policy) = risky_settings::eviction_policy(info) {
+        let protected = || {
+            let message = format!(
+                "it evicts keys when its memory is full (maxmemory-policy {policy}), but the locks \
+                 are protected against eviction"
+            );
+            Finding::new(Severity::Note, "keeps_ledger", message)
+        };
+        let risk = risky_settings::eviction(&policy, ledger, user);
+        return Some(risk.map_or_else(protected, |risk| finding(Severity::Warning, risk)));
+    }
+
+    if !risky_settings::may_evict(info) || !has_evicted(info) {
+        return None;
+    }
+    let message = "it has evicted keys, and hides its maxmemory-policy";
+    Some(if ledger.works() {
+        let message =
+            format!("{message}; the locks are protected unless that is an allkeys policy");
+        Finding::new(Severity::Note, "hidden_eviction", message)
+            .with_fix(Topic::Eviction.after("look the policy up in the provider's console"))
+    } else {
+        let fix = match ledger {
+            Ledger::Denied => advice::permit_ledger(user),
+            _ => advice::turn_off_eviction(),
+        };
+        Finding::new(
+            Severity::Warning,
+            "evicts_keys",
+            format!("{message}; it may evict locks"),
+        )
+        .with_fix(fix)
+    })
 }
 
 pub(super) fn finding(severity: Severity, risk: RiskySetting) -> Finding {

@@ -27,6 +27,7 @@ use crate::node::redis::connection::subscriptions::MAX_FAILED_SUBSCRIPTIONS;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::is_denied;
 use crate::node::redis::dialect::keys::Keys;
+use crate::node::redis::dialect::ledger::Ledger;
 use crate::node::redis::dialect::product::Product;
 use crate::node::redis::dialect::replies::last_text;
 use crate::node::redis::dialect::{faults, info, keys, risky_settings};
@@ -87,6 +88,7 @@ pub(crate) async fn examine(
         .map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
     connect(route, Some(&name)).await?;
     let max_expiry = max_expiry.unwrap_or(expiry);
+    let ledger = route.ledger(&name).await?;
 
     let cut_off = route
         .open_connection(&name)
@@ -141,8 +143,8 @@ pub(crate) async fn examine(
             findings.extend(unguarded_failover(route, &name, &info, run.is_some()).await);
         }
         match route.shards().await? {
-            Some(shards) => findings.extend(examine_primaries(route, shards).await),
-            None => findings.extend(lock_loss_risks(&info, &replicas_needed, route)),
+            Some(shards) => findings.extend(examine_primaries(route, shards, ledger).await),
+            None => findings.extend(lock_loss_risks(&info, &replicas_needed, route, ledger)),
         }
         findings.extend(check_replicas(
             &info,
@@ -543,7 +545,7 @@ async fn read_report<F: Future<Output = Result<Reply, NodeFault>>>(
 }
 
 /// Examines each primary of a cluster, because each keeps a part of the locks.
-async fn examine_primaries(route: &Route, shards: Vec<Shard>) -> Vec<Finding> {
+async fn examine_primaries(route: &Route, shards: Vec<Shard>, ledger: Ledger) -> Vec<Finding> {
     let (mut findings, mut of_replicas) = (Vec::new(), Vec::new());
     for (address, server) in shards {
         let found = match read_report(|command| server.execute(command)).await {
@@ -554,7 +556,7 @@ async fn examine_primaries(route: &Route, shards: Vec<Shard>) -> Vec<Finding> {
             }) => {
                 let needed = server.address().replicas;
                 of_replicas.push((address.clone(), check_replicas(&info, needed)));
-                lock_loss_risks(&info, &replicas_needed, route)
+                lock_loss_risks(&info, &replicas_needed, route, ledger)
             }
             // The fault names the server.
             Err(fault) => {

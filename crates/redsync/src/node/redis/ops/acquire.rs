@@ -3,7 +3,8 @@
 //! A plain lock takes one command, `SET name token NX PX expiry GET`. It replies nil if the name was free,
 //! and otherwise with the holder's token. This file has that case.
 //!
-//! * [`scripted`] has the leases that need a Lua script, such as those of readers and fenced locks.
+//! * [`scripted`] has the leases that need a Lua script, such as those of readers and fenced locks, and all on a
+//!   server that may evict keys.
 //! * [`cautious_set`] has the first request on a connection, and servers without `SET NX GET`.
 
 mod cautious_set;
@@ -12,7 +13,9 @@ mod scripted;
 use std::sync::atomic::Ordering;
 
 use self::cautious_set::set_cautiously;
-use self::scripted::{acquire_by_script, acquire_checked, acquire_fenced, acquire_with_all_keys};
+use self::scripted::{
+    acquire_by_script, acquire_checked, acquire_fenced, acquire_with_all_keys, acquire_with_ledger,
+};
 use super::eval::preload;
 use super::hints::Hints;
 use super::permissions::{
@@ -21,6 +24,7 @@ use super::permissions::{
 use crate::node::redis::connection::capabilities::Probe;
 use crate::node::redis::connection::open::Preloaded;
 use crate::node::redis::dialect::client::Reply;
+use crate::node::redis::dialect::faults::is_denied;
 use crate::node::redis::dialect::replies::unexpected;
 use crate::node::redis::dialect::{keys, scripts};
 use crate::node::redis::route::Route;
@@ -66,7 +70,27 @@ fn acquire_lease<'a>(route: &'a Route, hints: &'a Hints, claim: &'a Claim) -> An
         });
     }
 
-    // A plain lock.
+    match route.known_ledger(&claim.name) {
+        Some(ledger) if !ledger.is_kept() => acquire_by_set(route, hints, claim),
+        _ => Box::pin(async move {
+            if route.ledger(&claim.name).await?.is_kept() {
+                match acquire_with_ledger(route, claim).await {
+                    // A user that was set up for another library may lack EVALSHA.
+                    Err(fault) if route.is_own_client() && is_denied(&fault) => {}
+                    acquired => return acquired,
+                }
+            }
+            acquire_by_set(route, hints, claim).await
+        }),
+    }
+}
+
+/// Acquires a plain lease on a server without a ledger.
+fn acquire_by_set<'a>(
+    route: &'a Route,
+    hints: &'a Hints,
+    claim: &'a Claim,
+) -> Answer<'a, Acquired> {
     Box::pin(async move {
         if hints.has_large_values.load(Ordering::Relaxed) {
             return acquire_by_script(route, claim).await;

@@ -44,7 +44,8 @@ pub(crate) fn add_to_batch<'a>(
     }
 
     Overdue::check_send().ok()?;
-    let begin = |is_uncached| BATCH.head(is_uncached || connection.capabilities.needs_sources);
+    let script = connection.capabilities.ledger.script(&BATCH);
+    let begin = |is_uncached| script.head(is_uncached || connection.capabilities.needs_sources);
     let epoch = connection.epoch.as_ref().filter(|_| effect != Effect::None);
     let sent = epoch.map(|_| NodeClock::now());
     let read_marker = epoch.map(PrimaryEpoch::read_command);

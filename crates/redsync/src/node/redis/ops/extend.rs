@@ -6,6 +6,7 @@ use super::eval::{preload, run_on_primary};
 use crate::node::redis::connection::open::Preloaded;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::keys::Keys;
+use crate::node::redis::dialect::ledger::Ledger;
 use crate::node::redis::dialect::replies::{
     fence_arguments, holder_with_time, parse_fence, unexpected,
 };
@@ -145,12 +146,16 @@ async fn extend_in_batch(
 }
 
 /// Returns the command that extends a lease, without a fence and on any connection.
-pub(crate) fn plain_extension(claim: &Claim) -> Command {
+pub(crate) fn plain_extension(claim: &Claim, ledger: Ledger) -> Command {
     let keys = Keys::new(&claim.name);
     let script = if claim.token.is_shared() {
-        scripts::EXTEND_SHARED.by_source(&[keys.lease(), keys.readers()])
+        ledger.call(
+            &scripts::EXTEND_SHARED,
+            &[keys.lease(), keys.readers()],
+            true,
+        )
     } else {
-        scripts::EXTEND.by_source(&[keys.lease()])
+        ledger.call(&scripts::EXTEND, &[keys.lease()], true)
     };
 
     // The three zeros mean: do not retake a free lock, no fence, no retention.

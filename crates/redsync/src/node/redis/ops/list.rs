@@ -1,10 +1,12 @@
 //! Lists held locks: `SCAN` finds a few keys at a time, and `list.lua` picks the locks among them.
+//! `SCAN` misses evicted keys, so the names in the ledger follow.
 
 use super::eval::evaluate;
 use crate::node::redis::connection::capabilities::Capabilities;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::{is_denied, is_denied_command, is_lasting_refusal};
 use crate::node::redis::dialect::keys::{Key, Keys};
+use crate::node::redis::dialect::ledger::{KEY_PATTERN, Ledger, SHARED_KEY};
 use crate::node::redis::dialect::replies::{holder_with_time, parse_fence, unexpected};
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::route::Route;
@@ -27,7 +29,7 @@ pub(crate) async fn list_page(
         return Ok(Page::new(Vec::new(), Some(BEGINNING.to_owned())));
     }
 
-    let (next, names) = scan_step(route, search, from)
+    let (next, names) = find_names(route, search, from)
         .await
         .map_err(|fault| with_listing_rights(route, fault))?;
     let mut page = Page::new(Vec::new(), next);
@@ -74,24 +76,85 @@ async fn read_locks(
     parse_listing(&reply, names).ok_or_else(|| unexpected("the list script", &reply))
 }
 
-/// Takes one step of a `SCAN`. A cluster's servers are scanned one after the other, so there `from`
-/// is a server's index, a space and its cursor.
-async fn scan_step(
+/// Returns the next names that may be locks, and the cursor after them.
+async fn find_names(
     route: &Route,
     search: &Search,
     from: &str,
-) -> Result<(Option<String>, Vec<LockName>), NodeFault> {
+) -> Result<Step<LockName>, NodeFault> {
+    let Some(cursor) = from.strip_prefix(IN_LEDGER) else {
+        let (mut next, keys) = scan_step(route, search.pattern.as_str(), "string", from).await?;
+        if next.is_none() && ledger_of(route).await?.is_kept() {
+            next = Some(format!("{IN_LEDGER}{BEGINNING}"));
+        }
+        return Ok((next, lock_names(keys)));
+    };
+
+    let (next, mut names) = match ledger_of(route).await? {
+        Ledger::PerSlot => {
+            let (next, ledgers) = scan_step(route, KEY_PATTERN, "zset", cursor).await?;
+            let names = join_all(ledgers.iter().map(|key| whole_ledger(route, key))).await;
+            (
+                next,
+                names.into_iter().collect::<Result<Vec<_>, _>>()?.concat(),
+            )
+        }
+        _ => ledger_page(route, SHARED_KEY, cursor).await?,
+    };
+    names.retain(|name| search.pattern.matches(name));
+    Ok((
+        next.map(|next| format!("{IN_LEDGER}{next}")),
+        lock_names(names),
+    ))
+}
+
+/// Returns the ledger of any server. A cluster's members should all have one policy.
+async fn ledger_of(route: &Route) -> Result<Ledger, NodeFault> {
+    let any = LockName::new("any").map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
+    route.ledger(&any).await
+}
+
+/// Returns all names in the ledger of a cluster's slot.
+async fn whole_ledger(route: &Route, key: &str) -> Result<Vec<String>, NodeFault> {
+    let (mut next, mut names) = (Some(BEGINNING.to_owned()), Vec::new());
+    while let Some(cursor) = next {
+        let page = ledger_page(route, key, &cursor).await?;
+        next = page.0;
+        names.extend(page.1);
+    }
+    Ok(names)
+}
+
+/// Returns the next names in the ledger at `key`. A renewal only moves a name to a later page.
+async fn ledger_page(route: &Route, key: &str, cursor: &str) -> Result<Step<String>, NodeFault> {
+    let script = scripts::LEDGER_NAMES
+        .by_source(&[[key, "", ""]])
+        .arg(cursor);
+    let reply = match route.execute(script).await {
+        // The ledger may be untested.
+        Err(fault) if is_lasting_refusal(&fault) => return Ok((None, Vec::new())),
+        reply => reply?,
+    };
+    let (next, names) = parse_scan(&reply).ok_or_else(|| unexpected("the ledger", &reply))?;
+    Ok(((next != BEGINNING).then_some(next), names))
+}
+
+/// Takes one step of a `SCAN` for keys of the type `kind`. A cluster's servers are scanned one after
+/// the other, so there `from` is a server's index, a space and its cursor.
+async fn scan_step(
+    route: &Route,
+    pattern: &str,
+    kind: &str,
+    from: &str,
+) -> Result<Step<String>, NodeFault> {
     let (number, cursor) = from.split_once(' ').unwrap_or(("0", from));
     let cursor = if cursor.is_empty() { BEGINNING } else { cursor };
-    let scan = Command::new("SCAN")
-        .arg(cursor)
-        .arg("MATCH")
-        .arg(search.pattern.as_str());
+    let scan = Command::new("SCAN").arg(cursor).arg("MATCH").arg(pattern);
     let scan = scan.arg("COUNT").number(COUNT);
 
     // Not all compatible servers know TYPE. The script ignores keys of other types anyway.
     let scan = if route.is_one_genuine_server() {
-        scan.arg("TYPE").arg("string")
+        scan.arg("TYPE").arg(kind)
     } else {
         scan
     };
@@ -145,8 +208,8 @@ fn explain_scan_fault(fault: NodeFault) -> NodeFault {
     }
 }
 
-/// Reads `{cursor, {key, …}}`. Leaves out keys that cannot be a lock's name.
-fn parse_scan(reply: &Reply) -> Option<(String, Vec<LockName>)> {
+/// Reads `{cursor, {key, …}}`. Leaves out keys that are not UTF-8.
+fn parse_scan(reply: &Reply) -> Option<(String, Vec<String>)> {
     let Reply::Array(parts) = reply else {
         return None;
     };
@@ -155,13 +218,20 @@ fn parse_scan(reply: &Reply) -> Option<(String, Vec<LockName>)> {
     };
 
     let name = |key: &Reply| match key {
-        Reply::Text(key) => LockName::new(std::str::from_utf8(key).ok()?).ok(),
+        Reply::Text(key) => String::from_utf8(key.clone()).ok(),
         _ => None,
     };
     Some((
         String::from_utf8(cursor.clone()).ok()?,
         keys.iter().filter_map(name).collect(),
     ))
+}
+
+/// Leaves out keys that cannot be a lock's name.
+fn lock_names(keys: Vec<String>) -> Vec<LockName> {
+    keys.into_iter()
+        .filter_map(|key| LockName::new(key).ok())
+        .collect()
 }
 
 /// Reads `{number, holder, milliseconds left, number of waiters, counter, …}`.
@@ -187,6 +257,12 @@ fn parse_listing(reply: &Reply, names: &[LockName]) -> Option<Vec<Listed>> {
     };
     parts.chunks(5).map(parse_listing).collect()
 }
+
+/// The cursor for the next step, if there is one, and what this step has found.
+type Step<T> = (Option<String>, Vec<T>);
+
+/// Precedes a cursor once the scan of the locks' own keys is complete.
+const IN_LEDGER: &str = "ledger:";
 
 /// The first cursor of a scan. In a reply, it means that the scan is complete.
 const BEGINNING: &str = "0";
@@ -222,6 +298,6 @@ mod tests {
         ]);
         let (cursor, names) = parse_scan(&reply).unwrap();
         assert_eq!(cursor, "18446744073709551615");
-        assert_eq!(names, [LockName::new("a").unwrap()]);
+        assert_eq!(lock_names(names), [LockName::new("a").unwrap()]);
     }
 }

@@ -137,7 +137,10 @@ fn release_on_own_client<'a>(
         };
 
         if is_denied(&fault) {
-            let delete = scripts::DELETE.by_source(&[Keys::new(name).lease()]);
+            let delete = route
+                .ledger(name)
+                .await?
+                .call(&scripts::DELETE, &keys[..1], true);
             // A script that is denied midway may have ended the lease itself.
             let has_run = origin(&fault) != Origin::Command;
             match route.execute(delete.arg(token.as_str())).await {
@@ -166,16 +169,20 @@ pub(crate) fn recall(
     // handshake has loaded this script, which also releases readers. But the server may have lost it,
     // and nobody would follow NOSCRIPT up. So the source follows, once for each connection.
     let keys = Keys::new(name).all();
-    let send = |call| {
+    let send = |by_source| {
+        let call = connection
+            .capabilities
+            .ledger
+            .call(&scripts::RELEASE, &keys, by_source);
         let release = with_arguments(call, token, succession);
         drop(connection.wire.send(&release));
     };
     let needs_source = connection.capabilities.needs_sources;
     if !needs_source {
-        send(scripts::RELEASE.by_hash(&keys));
+        send(false);
     }
     if needs_source || !connection.has_recalled.swap(true, Relaxed) {
-        send(scripts::RELEASE.by_source(&keys));
+        send(true);
     }
 }
 

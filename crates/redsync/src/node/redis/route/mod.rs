@@ -16,7 +16,7 @@ mod subscriptions;
 
 use std::fmt;
 use std::pin::pin;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use self::checked_prefixes::CheckedPrefixes;
@@ -34,10 +34,11 @@ use crate::node::redis::connection::reconnecting::{
 use crate::node::redis::connection::uptime::UptimeReadings;
 use crate::node::redis::dialect::client::Client;
 use crate::node::redis::dialect::info::ServerHistory;
+use crate::node::redis::dialect::ledger::Ledger;
 use crate::node::redis::dialect::pushes::{Channels, Pushes};
 use crate::node::redis::dialect::slots::slot_of;
 use crate::node::redis::wire::Command;
-use crate::node::{InvalidUrl, NodeFault, Remedy};
+use crate::node::{CONNECT_TIMEOUT, InvalidUrl, NodeFault, Remedy};
 use crate::protocol::LockName;
 use crate::sync::Mutex;
 
@@ -59,6 +60,8 @@ enum Server {
         /// The INFO of the present and the previous server.
         history: ServerHistory,
         readings: UptimeReadings,
+        /// Chosen by the first INFO.
+        ledger: OnceLock<Ledger>,
         /// The client's subscriptions.
         channels: Arc<Channels>,
         /// As in `Capabilities::counts_receivers`.
@@ -103,6 +106,7 @@ impl Route {
             client: Arc::new(client),
             history: ServerHistory::default(),
             readings: UptimeReadings::default(),
+            ledger: OnceLock::new(),
             channels: Arc::default(),
             counts_receivers: ProbedCapability::untested_if(true),
             shares_database: ProbedCapability::untested_if(true),
@@ -133,9 +137,13 @@ impl Route {
                     .unless_replaced(slot, &address, pin!(server.connect()))
                     .await?;
             }
-            Server::Client { client, .. } => {
+            Server::Client { client, ledger, .. } => {
                 if let Some(connecting) = client.connecting() {
                     connecting.await?;
+                }
+                // Here, because the first request may have no time for another round trip.
+                if ledger.get().is_none() {
+                    _ = tokio::time::timeout(CONNECT_TIMEOUT, self.own_client_ledger()).await;
                 }
             }
         }
@@ -154,7 +162,9 @@ impl Route {
                     .known_server(slot)
                     .is_some_and(|(_, server)| is_open(&server))
             }
-            Server::Client { client, .. } => client.connecting().is_none(),
+            Server::Client { client, ledger, .. } => {
+                client.connecting().is_none() && ledger.get().is_some()
+            }
         }
     }
 

@@ -6,11 +6,14 @@
 //! once per process. The names after the colon are the file's locals that the script uses. A file
 //! in `lib/` includes nothing; its header says what must precede it.
 //!
-//! Each script declares every key that it uses, the lease first: proxies choose the shard by it,
+//! A script that touches leases has a variant in `ledger/`, for servers that may evict keys. The variant
+//! names the script's leases and tokens, and includes the script.
+//!
+//! Each script declares every key that it uses except the ledger, the lease first: proxies choose the shard by it,
 //! and Dragonfly refuses other keys. Each works in Lua 5.1 and 5.4, and takes a score as a text or
 //! as a number.
 
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
 use super::client::{Command, Effect};
 use super::keys::Key;
@@ -20,35 +23,43 @@ pub(crate) struct Script {
     source: String,
     hash: [u8; 40],
     effect: Effect,
+    /// The file of its variant with the ledger, if it touches leases.
+    ledger_file: Option<&'static str>,
+    with_ledger: OnceLock<Box<Self>>,
 }
 
-/// Declares scripts, each with its effect and its file.
+/// Declares scripts, each with its effect, its file, and the file of its variant with the ledger.
 macro_rules! scripts {
-    ($($name:ident, $effect:ident: $file:literal;)*) => {
-        $(pub(crate) static $name: LazyLock<Script> =
-            LazyLock::new(|| Script::new(Effect::$effect, include_str!($file)));)*
+    ($($name:ident, $effect:ident: $file:literal $(, $variant:literal)?;)*) => {
+        $(pub(crate) static $name: LazyLock<Script> = LazyLock::new(|| Script {
+            $(ledger_file: Some(include_str!($variant)),)?
+            ..Script::new(Effect::$effect, include_str!($file))
+        });)*
 
-        const FILES: &[(&str, &str)] = &[$(($file, include_str!($file))),*];
+        const FILES: &[(&str, &str)] =
+            &[$(($file, include_str!($file)), $(($variant, include_str!($variant)),)?)*];
     };
 }
 
 scripts! {
-    ACQUIRE, Grants: "acquire.lua";
-    ACQUIRE_CHECKED, Grants: "acquire_checked.lua";
-    ACQUIRE_FENCED, Grants: "acquire_fenced.lua";
-    ACQUIRE_SHARED, Grants: "acquire_shared.lua";
-    BATCH, Grants: "batch.lua";
-    DELETE, None: "delete.lua";
-    DISPLACE, None: "displace.lua";
-    ENTER, Queues: "enter.lua";
-    EXTEND, Grants: "extend.lua";
-    EXTEND_SHARED, Grants: "extend_shared.lua";
-    RELEASE, None: "release.lua";
-    RELEASE_SHARED, None: "release_shared.lua";
-    INSPECT, None: "inspect.lua";
-    HOLDERS, None: "holders.lua";
-    OFFER, None: "offer.lua";
-    LIST, None: "list.lua";
+    ACQUIRE, Grants: "acquire.lua", "ledger/acquire.lua";
+    ACQUIRE_CHECKED, Grants: "acquire_checked.lua", "ledger/acquire_checked.lua";
+    ACQUIRE_FENCED, Grants: "acquire_fenced.lua", "ledger/acquire_fenced.lua";
+    ACQUIRE_SHARED, Grants: "acquire_shared.lua", "ledger/acquire_shared.lua";
+    BATCH, Grants: "batch.lua", "ledger/batch.lua";
+    DELETE, None: "delete.lua", "ledger/delete.lua";
+    DISPLACE, None: "displace.lua", "ledger/displace.lua";
+    ENTER, Queues: "enter.lua", "ledger/enter.lua";
+    EXTEND, Grants: "extend.lua", "ledger/extend.lua";
+    EXTEND_SHARED, Grants: "extend_shared.lua", "ledger/extend_shared.lua";
+    RELEASE, None: "release.lua", "ledger/release.lua";
+    RELEASE_SHARED, None: "release_shared.lua", "ledger/release_shared.lua";
+    INSPECT, None: "inspect.lua", "ledger/inspect.lua";
+    HOLDERS, None: "holders.lua", "ledger/holders.lua";
+    OFFER, None: "offer.lua", "ledger/offer.lua";
+    LIST, None: "list.lua", "ledger/list.lua";
+    LEDGER_ACCESS, None: "ledger/access.lua";
+    LEDGER_NAMES, None: "ledger/names.lua";
     SPREAD, None: "spread.lua";
     ECHO, None: "echo.lua";
     PROBE, None: "probe.lua";
@@ -59,17 +70,19 @@ scripts! {
 }
 
 /// The files that an include line can name, besides whole scripts.
-const LIB: [(&str, &str); 10] = [
+const LIB: [(&str, &str); 12] = [
     ("lib/clock.lua", include_str!("lib/clock.lua")),
     ("lib/expiry.lua", include_str!("lib/expiry.lua")),
     ("lib/fence.lua", include_str!("lib/fence.lua")),
     ("lib/hand_over.lua", include_str!("lib/hand_over.lua")),
+    ("lib/ledger.lua", include_str!("lib/ledger.lua")),
     ("lib/permissions.lua", include_str!("lib/permissions.lua")),
     ("lib/queue.lua", include_str!("lib/queue.lua")),
     ("lib/raise.lua", include_str!("lib/raise.lua")),
     ("lib/readers.lua", include_str!("lib/readers.lua")),
     ("lib/release_body.lua", include_str!("lib/release_body.lua")),
     ("lib/wake.lua", include_str!("lib/wake.lua")),
+    ("lib/with_ledger.lua", include_str!("lib/with_ledger.lua")),
 ];
 
 impl Script {
@@ -83,7 +96,18 @@ impl Script {
             hash,
             source,
             effect,
+            ledger_file: None,
+            with_ledger: OnceLock::new(),
         }
+    }
+
+    /// Returns the variant with the ledger. `None` if the script touches no lease.
+    pub(super) fn with_ledger(&self) -> Option<&Self> {
+        let file = self.ledger_file?;
+        Some(
+            self.with_ledger
+                .get_or_init(|| Box::new(Self::new(self.effect, file))),
+        )
     }
 
     /// True if the script may grant or extend a lease, or queue a waiter.
@@ -94,6 +118,13 @@ impl Script {
     /// Returns the command that loads the script into the server's cache without running it.
     pub(crate) fn load(&self) -> Command {
         Command::new("SCRIPT").arg("LOAD").arg(&self.source)
+    }
+
+    /// Returns a call without keys that a server also runs while it pauses writes, as in a planned
+    /// failover. Servers before Redis 7 refuse it.
+    pub(super) fn read_only_call(&self) -> Command {
+        let source = ["#!lua flags=no-writes,allow-stale\n", &self.source];
+        Command::new("EVAL").arg(source.concat()).number(0)
     }
 
     /// Returns the start of a call, up to the number of keys.

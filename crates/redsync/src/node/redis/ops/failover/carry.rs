@@ -90,8 +90,11 @@ impl FailoverGuard<'_> {
             return false;
         };
 
-        let script =
-            scripts::DISPLACE.by_source(&[Keys::new(&claim.name).lease(), [epoch.key(), "", ""]]);
+        let keys = [Keys::new(&claim.name).lease(), [epoch.key(), "", ""]];
+        let script = connection
+            .capabilities
+            .ledger
+            .call(&scripts::DISPLACE, &keys, true);
         let pause = u64::try_from(epoch.present().cut_off.as_micros()).unwrap_or_default();
         let reply = connection
             .wire

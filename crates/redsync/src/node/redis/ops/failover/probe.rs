@@ -21,9 +21,10 @@ impl LeaseProbe {
     /// holds the lease, so a refused write also proves that it does.
     pub(super) async fn send(connection: &Connection, claim: &Claim) -> Option<Self> {
         Overdue::check_send().ok()?;
-        let [info, reply] = connection
-            .wire
-            .send_all([&Command::new("INFO"), &plain_extension(claim)]);
+        let [info, reply] = connection.wire.send_all([
+            &Command::new("INFO"),
+            &plain_extension(claim, connection.capabilities.ledger),
+        ]);
         let info = into_string(info.await.ok()?)?;
 
         let lease = match reply.await.ok()? {

@@ -1,0 +1,30 @@
+-- Finds out whether this user can keep the ledger. Changes nothing, and declares no key, so that it runs
+-- for every user and on every member of a cluster.
+--
+-- Reply  {the word for the shared ledger, the word for that of a cluster's slot}
+--        denied: the user lacks a permission; refused: the server refuses a command that it needs;
+--        unreachable: the script may not touch the key; used: it has live entries; empty: it has none
+-- Called by the handshake, and for a program's own client.
+
+local function access(key)
+  -- From Redis 7 on, a script can ask without an entry in the ACL log.
+  local needed = {{'time'}, {'evalsha', '', '1', key}, {'zadd', key, '0', ''}, {'zrem', key, ''}, {'zscore', key, ''},
+    {'zrank', key, ''}, {'zrange', key, '0', '0'}, {'zrangebyscore', key, '0', '0'}, {'zremrangebyrank', key, '0', '0'}}
+  for _, command in ipairs(redis.acl_check_cmd and needed or {}) do
+    local is_known, is_permitted = pcall(redis.acl_check_cmd, unpack(command))
+    if not (is_known and is_permitted) then
+      return is_known and 'denied' or 'refused'
+    end
+  end
+
+  local time = redis.pcall('TIME')
+  local live = time[1] and redis.pcall('ZRANGEBYSCORE', key, time[1] .. '000', '+inf', 'LIMIT', '0', '1') or time
+  if not live.err then
+    return live[1] and 'used' or 'empty'
+  elseif string.find(live.err, 'user executing') then
+    return 'denied'
+  end
+  return time[1] and 'unreachable' or 'refused'
+end
+
+return {access('{}:redsync:ledger'), access('{0}:redsync:ledger')}

@@ -1,0 +1,14 @@
+-- acquire.lua with the ledger. It takes the place of a plain SET.
+
+--#include lib/ledger.lua: sweep, take_free
+
+local swept_at = sweep(2)
+if swept_at and take_free(KEYS[1], ARGV[1], ARGV[2], swept_at) then
+  return false
+end
+
+--#include lib/with_ledger.lua: with_ledger
+
+return with_ledger({{lease = KEYS[1]}}, {ARGV[1]}, function()
+  --#include acquire.lua
+end, swept_at)

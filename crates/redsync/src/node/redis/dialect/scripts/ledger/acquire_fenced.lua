@@ -1,0 +1,8 @@
+-- acquire_fenced.lua with the ledger.
+
+--#include lib/ledger.lua
+--#include lib/with_ledger.lua: with_ledger
+
+return with_ledger({{lease = KEYS[1], fence = KEYS[2]}}, {ARGV[1]}, function()
+  --#include acquire_fenced.lua
+end)

@@ -1,0 +1,160 @@
+-- Runs any script with the ledger. Before the script, it puts evicted leases back. Afterwards, it copies
+-- the leases into the ledger. So no script's own logic knows of eviction.
+--
+-- Needs from lib/: ledger.lua.
+--
+-- A *lock* is a table of the keys that the script has declared: `lease`, and perhaps `fence` and
+-- `readers`. `restore` adds its `entry`, with that entry's `deadline`, `value`, `counter` and `ends`.
+
+-- The value of a lease that readers share, as in readers.lua.
+local SHARED = '0000000000000000000000000000000000000000@readers'
+
+-- An entry names the readers that end last. A stand-in keeps the lock closed for all the others. It has
+-- the form of a reader's token, so that it can be released by force.
+local MAX_READERS = 32
+local STAND_IN = '0000000000000000000000000000000000000000.000000000s@evicted'
+
+-- A full server refuses SET and ZADD only as a script's first write, so a harmless DEL precedes them.
+local function is_evicted(key)
+  return key and redis.call('PTTL', key) == -2 and redis.call('DEL', key)
+end
+
+-- Reads the lock's entry, and puts back those of its keys that the server lacks.
+local function restore(lock, now)
+  local mark = lock.lease .. MARK
+  local rank = try('ZRANK', LEDGER, mark)
+  local found = type(rank) == 'number' and try('ZRANGE', LEDGER, digits(rank + 1), digits(rank + 1), 'WITHSCORES')
+  if not (found and found[1] and string.find(found[1], mark, 1, true) == 1) then
+    return
+  end
+
+  lock.entry, lock.deadline = found[1], tonumber(found[2])
+  lock.value, lock.counter, lock.ends = string.match(lock.entry, '^([^\255]*)\255?(%d*)(.*)', #mark + 1)
+  if lock.deadline <= now then
+    return
+  end
+
+  local left = digits(lock.deadline - now)
+  if is_evicted(lock.lease) then
+    redis.call('SET', lock.lease, lock.value, 'PX', left)
+  elseif try('GET', lock.lease) ~= lock.value then
+    -- A client without the ledger has taken the name since.
+    return
+  end
+
+  if lock.counter ~= '' and is_evicted(lock.fence) then
+    redis.call('SET', lock.fence, lock.counter, 'PX', left)
+  end
+  if lock.ends ~= '' and is_evicted(lock.readers) then
+    for ends_at, reader in string.gmatch(lock.ends, '\255([^\255]*)\255([^\255]*)') do
+      redis.call('ZADD', lock.readers, ends_at, reader)
+    end
+    redis.call('PEXPIRE', lock.readers, left)
+  end
+end
+
+-- Runs a script that changes no lease, and returns its reply.
+local function read_with_ledger(locks, script)
+  local now = now_millis()
+  for _, lock in ipairs(now and locks or {}) do
+    restore(lock, now)
+  end
+  return script()
+end
+
+-- The tokens whose clients keep the ledger, as far as this call has asked.
+local keepers = {}
+
+-- SAFETY RULE (protocol §5): only such a client removes its entry. Any other's lease would come back
+-- after its release, so it is not copied. Call this for a token that no longer waits.
+local function keeps_ledger(token)
+  keepers[token] = keepers[token] or try('ZREM', LEDGER, MARK .. token) == 1
+  return keepers[token]
+end
+
+-- Records that a waiter's client keeps the ledger, for the call that hands the lock to it.
+local function record_waiter(token, expiry)
+  local now = now_millis()
+  if now then
+    try('ZADD', LEDGER, digits(now + expiry), MARK .. token)
+  end
+end
+
+-- Returns the readers' part of an entry, and the last of their ends. nil if none keeps the ledger.
+local function list_readers(key)
+  local last, parts, deadline = try('ZRANGE', key, digits(-MAX_READERS - 1), '-1', 'WITHSCORES'), {}, nil
+  for i = 1, #last, 2 do
+    local reader, ends_at = last[i], last[i + 1]
+    if i == 1 and #last > 2 * MAX_READERS then
+      reader = STAND_IN
+    end
+
+    -- The score 0 belongs to COUNTED in readers.lua. Any reader may have been behind a stand-in.
+    if ends_at == '0' or reader == STAND_IN or keeps_ledger(reader) or keepers[STAND_IN] then
+      parts[#parts + 1] = MARK .. ends_at .. MARK .. reader
+      deadline = ends_at ~= '0' and math.ceil(ends_at / 1000) or nil
+    end
+  end
+  return deadline and table.concat(parts), deadline
+end
+
+-- Makes the lock's entry match its keys. What the script has no key for stays as it is.
+local function copy(lock)
+  local mark, value = lock.lease .. MARK, try('GET', lock.lease)
+  local is_same, ends, deadline = value == lock.value, nil, nil
+  if value == SHARED and lock.readers then
+    ends, deadline = list_readers(lock.readers)
+  elseif value == SHARED then
+    ends, deadline = is_same and lock.ends, lock.deadline
+  elseif type(value) == 'string' and #value <= 512 and keeps_ledger(value) then
+    -- The clock is read last, so that the entry does not end before the lease.
+    local left = redis.call('PTTL', lock.lease)
+    ends, deadline = left >= 0 and '', now_millis() + left
+  end
+
+  if not ends then
+    if lock.entry then
+      try('ZREM', LEDGER, mark, lock.entry)
+    end
+    return
+  end
+
+  local counter = lock.fence and try('GET', lock.fence) or is_same and lock.counter
+  local entry = mark .. value .. MARK .. (type(counter) == 'string' and string.match(counter, '^%d+$') or '') .. ends
+  if entry == lock.entry and math.abs(deadline - lock.deadline) <= 1 then
+    return
+  end
+
+  local is_written = type(try('ZADD', LEDGER, digits(deadline), mark, digits(deadline), entry)) == 'number'
+  if is_written and lock.entry and lock.entry ~= entry then
+    try('ZREM', LEDGER, lock.entry)
+  end
+end
+
+-- Runs a script that may change `locks` for the client of `tokens`, and returns its reply. `now` is the
+-- result of a sweep that the caller has made already.
+local function with_ledger(locks, tokens, script, now)
+  now = now or sweep(#locks + #tokens)
+  if not now then
+    return script()
+  end
+
+  for _, token in ipairs(tokens) do
+    keepers[token] = true
+  end
+  for _, lock in ipairs(locks) do
+    restore(lock, now)
+    if lock.entry then
+      keepers[lock.value] = true
+      for reader in string.gmatch(lock.ends, '\255[^\255]*\255([^\255]*)') do
+        keepers[reader] = true
+      end
+    end
+  end
+
+  local reply = script()
+  for _, lock in ipairs(locks) do
+    copy(lock)
+  end
+  return reply
+end
