@@ -74,6 +74,20 @@ async fn the_redis_node_keeps_the_contract_and_the_suite_leaves_only_short_lived
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_redis_node_keeps_the_contract_with_the_ledger() {
+    let server = evicting_server();
+    let node = RedisNode::open(&server.url()).unwrap();
+    check(Arc::new(node)).await.assert_ok();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_redis_node_keeps_the_contract_with_the_ledger_and_a_custom_client() {
+    let server = Arc::new(evicting_server());
+    let node = RedisNode::with_client(SocketClient::subscribing(server, Version::Actual));
+    check(Arc::new(node)).await.assert_ok();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_sqlite_node_keeps_the_contract_under_two_suites_at_the_same_time() {
     let directory = temporary_directory();
     let path = directory.path().join("leases");
@@ -113,4 +127,10 @@ async fn two_nodes_have_the_same_identity_exactly_if_they_share_a_store() {
         }
         assert!(identities.insert(first), "{} is another store", store[0]);
     }
+}
+
+/// Starts a server on which clients keep the ledger. It has enough memory to evict nothing.
+fn evicting_server() -> RedisServer {
+    let server = RedisServer::builder().config("maxmemory", "100mb");
+    server.config("maxmemory-policy", "volatile-lru").start()
 }

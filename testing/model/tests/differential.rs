@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use redsync::clock::DrivenClock;
 use redsync::node::{MemoryNode, SqliteNode};
-use redsync_testkit::{RedisServer, temporary_directory};
+use redsync_testkit::{RedisServer, ServerBuilder, temporary_directory};
 
 use self::hunt::hunt;
 use self::library::Library;
@@ -49,19 +49,29 @@ const SIGHTS: [&str; 13] = [
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: libfaketime")]
 fn all_kinds_of_nodes_answer_alike() {
+    compare_all_kinds("model, memory, sqlite and redis", RedisServer::builder());
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: libfaketime")]
+fn the_ledger_changes_no_answer() {
+    compare_all_kinds(
+        "model, memory, sqlite and redis with the ledger",
+        evicting(),
+    );
+}
+
+fn compare_all_kinds(title: &str, server: ServerBuilder) {
     let (clock, directory) = (clock(), temporary_directory());
     let beginning = u64::try_from(BEGINNING.as_micros()).unwrap();
-    let server = Arc::new(RedisServer::builder().driven_clock(beginning).start());
+    let server = Arc::new(server.driven_clock(beginning).start());
     let kinds = vec![
         model(),
         memory(&clock),
         file(&clock, directory.path()),
         ("redis", on(server)),
     ];
-    go_on(
-        "model, memory, sqlite and redis",
-        World::new(TimeResolution::Millis, clock, kinds),
-    );
+    go_on(title, World::new(TimeResolution::Millis, clock, kinds));
 }
 
 #[test]
@@ -155,6 +165,12 @@ fn file(clock: &DrivenClock, directory: &Path) -> (&'static str, Kind) {
         clock.clone(),
     ));
     ("sqlite", Kind::Library(Box::new(Library::shared(node))))
+}
+
+/// A server on which clients keep the ledger. It has enough memory to evict nothing.
+fn evicting() -> ServerBuilder {
+    let server = RedisServer::builder().config("maxmemory", "100mb");
+    server.config("maxmemory-policy", "volatile-lru")
 }
 
 fn on(server: Arc<RedisServer>) -> Kind {

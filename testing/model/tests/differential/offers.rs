@@ -12,13 +12,23 @@ use redsync::node::{
 };
 use redsync::redis::RedisNode;
 use redsync::{Fence, LockName, Token};
-use redsync_testkit::{RedisServer, repetitions};
+use redsync_testkit::{RedisServer, ServerBuilder, repetitions};
 
-use super::{BEGINNING, clock, seed};
+use super::{BEGINNING, clock, evicting, seed};
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: libfaketime")]
 fn memory_and_redis_answer_offers_alike() {
+    compare_with(RedisServer::builder());
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: libfaketime")]
+fn the_ledger_changes_no_answer_to_an_offer() {
+    compare_with(evicting());
+}
+
+fn compare_with(server: ServerBuilder) {
     let seed = seed();
     println!("REDSYNC_SEED={seed}");
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -26,12 +36,12 @@ fn memory_and_redis_answer_offers_alike() {
         .build();
     runtime
         .unwrap()
-        .block_on(compare(&mut StdRng::seed_from_u64(seed)));
+        .block_on(compare(server, &mut StdRng::seed_from_u64(seed)));
 }
 
-async fn compare(random: &mut StdRng) {
+async fn compare(server: ServerBuilder, random: &mut StdRng) {
     let (clock, mut micros) = (clock(), u64::try_from(BEGINNING.as_micros()).unwrap());
-    let server = RedisServer::builder().driven_clock(micros).start();
+    let server = server.driven_clock(micros).start();
     let memory = MemoryNode::with_clock(clock.clone());
     let connect = || Client::connect(&memory, &server);
     let mut clients = [connect().await, connect().await];
