@@ -80,6 +80,7 @@ mod runtime {
 
 mod servers {
     mod advised_urls;
+    mod eviction;
     mod lying_nodes;
     mod native_release;
     mod permission_checks;
