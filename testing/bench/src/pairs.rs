@@ -29,6 +29,9 @@ pub(crate) struct Options {
     /// Milliseconds to add to each round trip between the client and the servers
     #[arg(long, value_name = "MILLIS", default_value_t = 0)]
     delay: u64,
+    /// Start the servers with maxmemory 1gb and volatile-lru, so that redsync keeps the ledger
+    #[arg(long, conflicts_with = "guards")]
+    evicting: bool,
     /// The comparison
     #[arg(long, value_enum, default_value = "floor")]
     beside: Baseline,
@@ -64,6 +67,7 @@ impl Options {
             nodes: vec![1, 3],
             tasks: vec![1, 64],
             delay: 0,
+            evicting: false,
             beside: Baseline::Unfenced,
             guards: Vec::new(),
             rounds,
@@ -97,7 +101,15 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
     report.begin(measurement, heading)?;
     // All rows share the servers, so that the restart guard delays only the first row with several
     // nodes.
-    let servers = servers(options.nodes.iter().copied().max().unwrap_or(0));
+    let count = options.nodes.iter().copied().max().unwrap_or(0);
+    let servers = if options.evicting {
+        let builder = RedisServer::builder()
+            .config("maxmemory", "1gb")
+            .config("maxmemory-policy", "volatile-lru");
+        (0..count).map(|_| builder.start()).collect()
+    } else {
+        servers(count)
+    };
     let relay = (options.delay > 0)
         .then(|| Relay::start(&servers, options.delay))
         .transpose()?;
