@@ -160,6 +160,7 @@ fn stage(command: &[String]) -> Stage {
         ("INFO", _) => Stage::Info,
         ("SET", _) => Stage::Acquire,
         ("EVAL" | "EVALSHA", words) => match (keys(), words.saturating_sub(3 + keys())) {
+            (0, _) => Stage::Other,
             (1, 2) | (2, 4) => Stage::Acquire,
             (1 | 2, 5) => Stage::Extend,
             (4, 8..) => Stage::Enter,

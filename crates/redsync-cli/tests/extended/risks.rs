@@ -25,7 +25,10 @@ fn a_quiet_command_names_a_servers_risk_when_it_is_new() {
         );
         assert_eq!(said("job").contains(policy), is_risk, "{policy}");
         assert_eq!(
-            machine.redsync(["doctor", "-q"]).stdout.contains(policy),
+            machine
+                .redsync(["doctor", "-q"])
+                .stdout
+                .contains("even locks"),
             is_risk,
             "{policy}"
         );

@@ -256,7 +256,7 @@ async fn a_recorded_ledger_is_read() {
     let server = cache().start();
     let recorded = r"redis.call('ZADD', KEYS[1],
         '4000000000000', 'plain\255', '4000000000000', 'plain\255' .. ARGV[1] .. '\255',
-        '4000000000001', 'fenced\255', '4000000000001', 'fenced\255' .. ARGV[1] .. '\2551799150000000000',
+        '4000000000001', 'fenced\255', '4000000000001', 'fenced\255' .. ARGV[1] .. '\2551799150000000000:4000000009000',
         '4000000000002', 'read\255', '4000000000002',
         'read\2550000000000000000000000000000000000000000@readers\255\2554000000000002000\255' .. ARGV[2],
         '4000000000003', '\255waiter')";
@@ -292,25 +292,30 @@ async fn a_server_that_does_not_evict_gets_no_ledger() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_client_that_cannot_keep_the_ledger_warns_and_it_still_locks() {
-    let server = cache().user("old", "secret", WITHOUT_LEDGER).start();
-    let front = Front::before(&server, &[Quirk::BarsInScripts("TIME")]);
+    for rules in [WITHOUT_LEDGER, "~* &* +@all -time"] {
+        only_that_client_warns(&cache().user("old", "secret", rules).start()).await;
+    }
+}
+
+async fn only_that_client_warns(server: &RedisServer) {
+    let front = Front::before(server, &[Quirk::BarsInScripts("TIME")]);
     let warnings = async |redsync: Redsync| {
         assert_free(&redsync.mutex("name")).await;
         let warnings = redsync.health_warnings().await.unwrap();
         String::from_iter(warnings.iter().map(ToString::to_string))
     };
 
-    assert_eq!(warnings(connect_to(&server).await).await, "");
+    assert_eq!(warnings(connect_to(server).await).await, "");
     assert_contains(
         &warnings(client_for([front.url()])).await,
         &["it evicts keys"],
     );
-    let denied = warnings(old_client(&server)).await;
+    let denied = warnings(old_client(server)).await;
     assert_eq!(server.command(&["ACL", "LOG"]).array().len(), 0);
 
     let command = &denied[denied.find("ACL SETUSER").unwrap()..];
     server.command(&Vec::from_iter(command.split(' ')));
-    assert_eq!(warnings(old_client(&server)).await, "");
+    assert_eq!(warnings(old_client(server)).await, "");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -123,6 +123,9 @@ fn send_every_request(replies: &VecDeque<Result<Reply, NodeFault>>) {
 /// Takes the input as bytes on the wire, and then as the description of a tree of values.
 #[test]
 fn replies() {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_time().build().unwrap();
+    let _timers = runtime.enter();
     fuzz("replies", include_str!("../../fuzz/replies.txt"), |input| {
         let replies = decode_replies(input).into_iter().take(9);
         let replies: VecDeque<_> = replies

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use redsync::{Error, Redsync};
-use redsync_testkit::{Client, RedisServer, ms, secs, wait_until};
+use redsync_testkit::{Client, Cluster, RedisServer, ms, secs, wait_until};
 use tokio::time::sleep;
 
-use crate::support::{DEADLINE, client_for};
+use crate::support::{DEADLINE, Held, assert_free, client_for};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_and_jobs_survive_a_cache_that_turns_over() {
@@ -21,6 +21,29 @@ async fn locks_and_jobs_survive_a_cache_that_turns_over() {
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_and_jobs_survive_a_queue_that_fills_the_memory() {
     check_each_policy(Pressure::Queue).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_renews_while_its_lease_and_the_ledger_are_on_two_members() {
+    let cluster = Cluster::start();
+    for member in cluster.servers() {
+        member.command(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+        member.command(&["CONFIG", "SET", "maxmemory", "100mb"]);
+    }
+    let redsync = client_for([format!("{}?failover=off", cluster.url())]);
+    let mutex = redsync.mutex("name").expiry(secs(600));
+    let guard = mutex.held().await;
+    let slot = cluster.slot_of("name");
+    let owner = cluster.owner(slot);
+    assert_eq!(cluster.server(owner).keys().len(), 2);
+
+    let moving = cluster.begin_move(slot, (owner + 1) % 3);
+    moving.move_key("name");
+    guard.extend().await.unwrap();
+    moving.finish();
+
+    guard.unlock().await.unwrap();
+    assert_free(&mutex).await;
 }
 
 /// What fills the server's memory.

@@ -386,7 +386,9 @@ async fn a_wrong_password_gets_its_error_whatever_becomes_of_hello_and_sends_no_
             .unwrap_err();
 
         assert_contains(&error, &["wrong user or password"]);
-        for command in ["set", "eval", "evalsha"] {
+        // The greeting has one EVAL, which changes nothing.
+        assert!(front.command_count("eval") <= front.command_count("script"));
+        for command in ["set", "evalsha"] {
             assert_eq!(front.command_count(command), 0, "{quirks:?}");
         }
         let guard = client_for([url("secret")]).mutex("a").held().await;

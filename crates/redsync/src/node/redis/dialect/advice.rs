@@ -40,10 +40,15 @@ pub(crate) fn turn_off_eviction() -> String {
     )
 }
 
-/// Says to let `user` keep the ledger.
-pub(crate) fn permit_ledger(user: &str) -> String {
+/// Says to let `user` keep the ledger. The server refuses a pattern for a user who has all keys.
+pub(crate) fn permit_ledger(user: &str, lacks_key: bool) -> String {
+    let pattern = if lacks_key {
+        format!(" ~{KEY_PATTERN}")
+    } else {
+        String::new()
+    };
     format!(
-        "to let redsync protect them, run on every server: ACL SETUSER {user} ~{KEY_PATTERN} +evalsha \
+        "to let redsync protect them, run on every server: ACL SETUSER {user}{pattern} +evalsha \
          +time +zadd +zrem +zrank +zscore +zrange +zrangebyscore +zremrangebyrank"
     )
 }

@@ -695,11 +695,12 @@ mod tests {
             let info = ServerInfo::read(&[String::new(), String::new(), memory], now());
             info.unwrap().eviction_warning(ledger, "app").is_some()
         };
-        assert!(!warns(0, "allkeys-lru", Ledger::Denied));
-        assert!(!warns(1000, "noeviction", Ledger::Denied));
+        let denied = Ledger::Denied { lacks_key: true };
+        assert!(!warns(0, "allkeys-lru", denied));
+        assert!(!warns(1000, "noeviction", denied));
         assert!(!warns(1000, "volatile-ttl", Ledger::Shared));
         assert!(warns(1000, "allkeys-lru", Ledger::Shared));
-        for ledger in [Ledger::Denied, Ledger::Refused, Ledger::Untested] {
+        for ledger in [denied, Ledger::Refused, Ledger::Untested] {
             assert!(warns(1000, "volatile-ttl", ledger));
         }
     }

@@ -28,8 +28,8 @@ pub(crate) enum Ledger {
     /// As `Shared`, behind a proxy that has not answered the [question](Self::question). Each script
     /// finds out whether it can use the ledger.
     Untested,
-    /// The user lacks a permission for it.
-    Denied,
+    /// The user lacks a command for it, or its key.
+    Denied { lacks_key: bool },
     /// The server cannot keep it.
     Refused,
 }
@@ -37,7 +37,7 @@ pub(crate) enum Ledger {
 impl Ledger {
     /// Returns the command whose reply [`choose`](Self::choose) needs, for the greeting.
     pub(crate) fn question() -> Command {
-        scripts::LEDGER_ACCESS.read_only_call()
+        scripts::LEDGER_ACCESS.read_only_call().arg(SHARED_KEY)
     }
 
     /// Returns the same in a form that Redis 6 understands, unless the server seems to need no ledger.
@@ -45,7 +45,7 @@ impl Ledger {
         let may_need = info.is_none_or(|info| {
             info.product.has_code_of_redis() && (info.may_evict || has_evicted(stats))
         });
-        may_need.then(|| scripts::LEDGER_ACCESS.by_source(&[]))
+        may_need.then(|| scripts::LEDGER_ACCESS.by_source(&[]).arg(SHARED_KEY))
     }
 
     /// `info` is `None` if the server refuses INFO. `stats` is the reply to `INFO stats`, or empty.
@@ -74,7 +74,8 @@ impl Ledger {
             _ => b"refused",
         };
         match word {
-            b"denied" => Self::Denied,
+            b"command denied" => Self::Denied { lacks_key: false },
+            b"key denied" => Self::Denied { lacks_key: true },
             b"refused" => Self::Refused,
             _ if is_cluster && (may_evict || has_evicted(stats)) => Self::PerSlot,
             _ if is_cluster => Self::Unneeded,

@@ -66,7 +66,7 @@ fn eviction(info: &str, ledger: Ledger, user: &str) -> Option<Finding> {
             .with_fix(Topic::Eviction.after("look the policy up in the provider's console"))
     } else {
         let fix = match ledger {
-            Ledger::Denied => advice::permit_ledger(user),
+            Ledger::Denied { lacks_key } => advice::permit_ledger(user, lacks_key),
             _ => advice::turn_off_eviction(),
         };
         Finding::new(

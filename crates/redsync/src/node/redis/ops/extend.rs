@@ -88,6 +88,17 @@ async fn extend_alone(
     }
     let reply = match reply {
         Some(reply) => reply,
+        None if route.has_shards() && route.known_ledger(&claim.name) == Some(Ledger::PerSlot) => {
+            let impatient = |command| arguments(command).failing_while_slot_moves();
+            match Box::pin(run_on_primary(route, &claim.name, script, keys, &impatient)).await {
+                // The lease and the ledger may be on two members for as long as their slot moves. The
+                // holder must not lose its lock for that, so the ledger waits for a later renewal.
+                Err(fault) if fault.code() == Some("TRYAGAIN") => {
+                    route.execute(arguments(script.by_source(keys))).await?
+                }
+                other => other?,
+            }
+        }
         None => run_on_primary(route, &claim.name, script, keys, &arguments).await?,
     };
 

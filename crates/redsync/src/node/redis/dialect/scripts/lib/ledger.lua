@@ -4,8 +4,8 @@
 -- Each score is a deadline, in milliseconds of this server's clock. | stands for the byte 255, which no
 -- name or token has.
 --   name|                the mark. It has the score of the entry, and so finds that by ZRANK.
---   name|value|counter   the entry: a lease, and its fence counter if it has one. For each reader,
---                        |end|token follows, as in readers.lua.
+--   name|value|counter   the entry: a lease, and its fence counter as number:deadline if it has one. For
+--                        each reader, |end|token follows, as in readers.lua.
 --   |token               a waiter whose client keeps the ledger
 --
 -- Each command on the ledger is a pcall, so a server that refuses it locks as if it had none.

@@ -29,7 +29,7 @@ local function restore(lock, now)
   end
 
   lock.entry, lock.deadline = found[1], tonumber(found[2])
-  lock.value, lock.counter, lock.ends = string.match(lock.entry, '^([^\255]*)\255?(%d*)(.*)', #mark + 1)
+  lock.value, lock.counter, lock.ends = string.match(lock.entry, '^([^\255]*)\255?([%d:]*)(.*)', #mark + 1)
   if lock.deadline <= now then
     return
   end
@@ -42,8 +42,9 @@ local function restore(lock, now)
     return
   end
 
-  if lock.counter ~= '' and is_evicted(lock.fence) then
-    redis.call('SET', lock.fence, lock.counter, 'PX', left)
+  local number, kept_until = string.match(lock.counter, '^(%d+):(%d+)$')
+  if number and tonumber(kept_until) > now and is_evicted(lock.fence) then
+    redis.call('SET', lock.fence, number, 'PX', digits(kept_until - now))
   end
   if lock.ends ~= '' and is_evicted(lock.readers) then
     for ends_at, reader in string.gmatch(lock.ends, '\255([^\255]*)\255([^\255]*)') do
@@ -53,11 +54,12 @@ local function restore(lock, now)
   end
 end
 
--- Runs a script that changes no lease, and returns its reply.
+-- Runs a script that changes no lease, and returns its reply. A user who may only read, or a replica,
+-- restores nothing.
 local function read_with_ledger(locks, script)
   local now = now_millis()
   for _, lock in ipairs(now and locks or {}) do
-    restore(lock, now)
+    pcall(restore, lock, now)
   end
   return script()
 end
@@ -98,6 +100,13 @@ local function list_readers(key)
   return deadline and table.concat(parts), deadline
 end
 
+-- Returns the counter's part of an entry.
+local function show_counter(key)
+  local number = try('GET', key)
+  local left = type(number) == 'string' and string.find(number, '^%d+$') and redis.call('PTTL', key) or -1
+  return left >= 0 and number .. ':' .. digits(now_millis() + left) or ''
+end
+
 -- Makes the lock's entry match its keys. What the script has no key for stays as it is.
 local function copy(lock)
   local mark, value = lock.lease .. MARK, try('GET', lock.lease)
@@ -119,8 +128,8 @@ local function copy(lock)
     return
   end
 
-  local counter = lock.fence and try('GET', lock.fence) or is_same and lock.counter
-  local entry = mark .. value .. MARK .. (type(counter) == 'string' and string.match(counter, '^%d+$') or '') .. ends
+  local counter = lock.fence and show_counter(lock.fence) or is_same and lock.counter or ''
+  local entry = mark .. value .. MARK .. counter .. ends
   if entry == lock.entry and math.abs(deadline - lock.deadline) <= 1 then
     return
   end
