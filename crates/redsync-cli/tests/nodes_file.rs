@@ -173,23 +173,6 @@ fn doctor_names_the_file_and_warns_if_all_can_read_its_password() {
 }
 
 #[test]
-fn once_and_lead_without_nodes_say_so_each_time() {
-    let server = RedisServer::start();
-    let (alone, in_fleet) = (Machine::new(), Machine::with_nodes([&server]));
-    for command in ["once --every 1h", "lead --once"] {
-        for (machine, notes) in [(&alone, 1), (&alone, 1), (&in_fleet, 0)] {
-            let outcome = machine.redsync(format!("{command} job true").split_whitespace());
-            outcome.exits(0);
-            assert_eq!(
-                outcome.stderr.matches("this machine only").count(),
-                notes,
-                "{outcome}"
-            );
-        }
-    }
-}
-
-#[test]
 fn the_settings_of_the_file_apply_to_its_nodes_as_people_write_them() {
     let server = RedisServer::start();
     for line in [

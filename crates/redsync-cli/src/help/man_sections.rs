@@ -24,8 +24,8 @@ pub(crate) const FILES: Table = &[
     (
         "$XDG_STATE_HOME/redsync/risks/",
         "Hashes of the warnings that --quiet prints only once. Delete this directory to see them \
-         again. They concern a server that may evict locks, missing nodes for `once` or `lead`, a \
-         mistake in the nodes file or the prefix, an ambiguous schedule, and a key without a TTL that --try finds. If other data has \
+         again. They concern lasting risks, such as a server that may evict locks, or a key \
+         without a TTL that --try finds. If other data has \
          the lock's name, --quiet --try warns only if that key never expires. If redsync cannot \
          write to this directory, it prints these warnings every time, as `doctor` always does.",
     ),

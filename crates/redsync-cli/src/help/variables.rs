@@ -19,13 +19,13 @@ pub(super) const NODE_VARIABLES: Table = &[
         "The node URLs, separated by commas, semicolons or whitespace. A cloud connection string \
          also works: HOST:6380,password=PASSWORD,ssl=True. If set, it must name at least one \
          node. --node overrides it. cron does not pass your variables to its jobs, so use \
-         /etc/redsync/nodes there, and write REDSYNC_NODES_FILE=/etc/redsync/nodes before redsync in the \
-         crontab line.",
+         /etc/redsync/nodes there. With `run`, also write REDSYNC_NODES_FILE=/etc/redsync/nodes \
+         before redsync in the crontab line.",
     ),
     (
         "REDSYNC_NODES_FILE",
         "The nodes file to read instead of /etc/redsync/nodes. It must exist. Set this to `none` \
-         to read no file.",
+         to read no file. Without nodes, `once` and `lead` then use this user's store.",
     ),
     (
         "REDSYNC_MACHINE",

@@ -36,37 +36,6 @@ fn a_quiet_command_names_a_servers_risk_when_it_is_new() {
 }
 
 #[test]
-fn missing_nodes_are_a_risk_for_once_and_lead_but_not_for_run() {
-    let (server, machine) = (RedisServer::start(), Machine::new());
-    let warns = |line: &str| {
-        machine
-            .redsync(line.split(' '))
-            .stderr
-            .contains("this machine only")
-    };
-    assert!(!warns("run -q job true"));
-    for command in [
-        "once -q --every 1h db1-2026",
-        "lead -q --once scheduler-2026",
-    ] {
-        assert!(warns(&format!("{command}-24 true")), "{command}");
-        assert!(!warns(&format!("{command}-25 true")), "{command}");
-        assert!(
-            !warns(&format!("{command}-25 --node {} true", server.url())),
-            "{command}"
-        );
-        assert!(
-            warns(&format!("{command}-26 true")),
-            "the nodes are missing again: {command}"
-        );
-    }
-    assert!(
-        warns("once -q --every 1h web1 true") && warns("once -q --every 1h web2 true"),
-        "these are two jobs"
-    );
-}
-
-#[test]
 fn an_outage_is_no_change_of_a_risk() {
     let server = RedisServer::builder()
         .config("maxmemory", "100mb")

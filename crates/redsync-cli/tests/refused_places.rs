@@ -1,0 +1,45 @@
+//! Calls that would take a lock in the wrong place are refused, and similar calls that are meant work.
+
+use std::fs;
+
+use redsync_testkit::RedisServer;
+
+use crate::support::{Machine, Outcome, finish};
+
+/// Runs `script` without REDSYNC_NODES_FILE, as a user without any setup does. `$file` is a node.
+fn sh(machine: &Machine, script: &str) -> Outcome {
+    let file = format!("sqlite://{}", machine.path("node.db").display());
+    let mut shell = machine.shell(script);
+    finish(shell.env_remove("REDSYNC_NODES_FILE").env("file", file))
+}
+
+#[track_caller]
+fn assert_refused(outcome: &Outcome, cause: &str) {
+    outcome.exits(64);
+    outcome.stdout_is("");
+    outcome.stderr_has(cause);
+}
+
+#[test]
+fn once_and_lead_without_nodes_are_refused_each_time() {
+    let machine = Machine::new();
+    for command in ["once --every 1h", "once --every 1h", "lead --once"] {
+        let outcome = sh(&machine, &format!("$redsync {command} -q job echo ran"));
+        assert_refused(&outcome, "no nodes are configured");
+    }
+
+    let checked = sh(&machine, "$redsync doctor");
+    checked.exits(0);
+    checked.stdout_has("`once` and `lead` need them");
+}
+
+#[test]
+fn run_needs_no_nodes_and_once_can_choose_the_user_s_store() {
+    let machine = Machine::new();
+    let once = "REDSYNC_NODES_FILE=none $redsync once -q --every 1h job echo ran";
+
+    sh(&machine, "$redsync run hello -- echo held").stdout_is("held\n");
+    sh(&machine, &format!("{once}; {once}")).stdout_is("ran\n");
+    sh(&machine, "$redsync jobs").stdout_has("job");
+    machine.redsync(["doctor"]).stdout_lacks("need them");
+}
