@@ -253,20 +253,6 @@ fn a_call_that_departs_from_the_settings_of_the_file_warns() {
 }
 
 #[test]
-fn a_lock_that_has_lost_its_prefix_says_so_once() {
-    let server = RedisServer::start();
-    let script =
-        "$redsync run -q job true; REDSYNC_PREFIX=prod: $redsync run -q job true; echo cron >&2
-                  $redsync run -q job true; $redsync run -q job true";
-    let outcome = with_file(server.url(), script);
-    let lines: Vec<&str> = outcome.stderr.lines().collect();
-    assert!(
-        matches!(lines[..], ["cron", line] if line.contains("is REDSYNC_PREFIX missing?")),
-        "{outcome}"
-    );
-}
-
-#[test]
 fn unlock_with_another_prefix_does_not_claim_that_the_lease_has_ended() {
     let machine = Machine::new();
     let outcome = machine.redsync(["unlock", &machine.lock("--expiry 10m --prefix prod: job")]);

@@ -43,3 +43,45 @@ fn run_needs_no_nodes_and_once_can_choose_the_user_s_store() {
     sh(&machine, "$redsync jobs").stdout_has("job");
     machine.redsync(["doctor"]).stdout_lacks("need them");
 }
+
+#[test]
+fn a_lock_that_has_lost_its_nodes_is_refused_until_it_names_its_place() {
+    let machine = Machine::new();
+    let run = "$redsync run -q backup-2026-12-25 echo ran";
+    sh(
+        &machine,
+        "REDSYNC_NODES=$file $redsync run backup-2026-12-24 true",
+    )
+    .exits(0);
+
+    assert_refused(&sh(&machine, run), "is REDSYNC_NODES missing?");
+    sh(&machine, "$redsync run --node $file backup-2026-12-25 true").exits(0);
+    assert_refused(&sh(&machine, run), "is REDSYNC_NODES missing?");
+
+    sh(&machine, &format!("REDSYNC_NODES_FILE=none {run}; {run}")).stdout_is("ran\nran\n");
+}
+
+#[test]
+fn a_lock_that_has_lost_its_prefix_is_refused_each_time() {
+    let machine = Machine::new();
+    sh(&machine, "REDSYNC_PREFIX=prod: $redsync run job true").exits(0);
+
+    for _ in 0..2 {
+        let outcome = sh(&machine, "$redsync run -q job echo ran");
+        assert_refused(&outcome, "is REDSYNC_PREFIX missing?");
+        sh(&machine, "$redsync run --prefix '' job true").exits(0);
+    }
+}
+
+#[test]
+fn an_option_or_an_enclosing_call_leads_to_no_refusal() {
+    for script in [
+        "$redsync run --node $file job true && $redsync run job true",
+        "$redsync run --prefix test: job true && $redsync run job true",
+        "$redsync run --node $file --prefix a: outer $redsync run job true && $redsync run job true",
+        "REDSYNC_NODES=$file $redsync run job true && $redsync run outer $redsync run job true",
+        "REDSYNC_NODES=$file $redsync run job true && $redsync run other true && $redsync ls",
+    ] {
+        sh(&Machine::new(), script).exits(0);
+    }
+}

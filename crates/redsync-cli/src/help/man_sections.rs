@@ -17,9 +17,9 @@ pub(crate) const FILES: Table = &[
          ~/.local/state.",
     ),
     (
-        "$XDG_STATE_HOME/redsync/last-stores",
-        "Hashes of lock names and of where they were stored. redsync uses them to warn you if \
-         you previously took a lock somewhere else.",
+        "$XDG_STATE_HOME/redsync/last-places",
+        "Hashes of lock names and of where they were stored. redsync uses them to refuse a \
+         call that has lost its REDSYNC_NODES or REDSYNC_PREFIX.",
     ),
     (
         "$XDG_STATE_HOME/redsync/risks/",

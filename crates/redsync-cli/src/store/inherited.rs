@@ -61,6 +61,11 @@ fn is_overridden(variable: &str) -> bool {
     is_set(if variable == MACHINE { NODES } else { MACHINE }) || NodesFile::find().is_some()
 }
 
+/// Returns true if this call runs under the lock of an enclosing one.
+pub(crate) fn is_nested() -> bool {
+    variables::read("REDSYNC_HELD").is_some()
+}
+
 pub(crate) fn is_set(variable: &str) -> bool {
     match variable {
         MACHINE => variables::read(MACHINE).is_some_and(|value| value != "0"),

@@ -20,7 +20,7 @@ fn every_example_succeeds_and_releases_its_lock() {
     let is_about_store = |line: &str| {
         [
             "this machine only",
-            "for this lock used different nodes",
+            "on different nodes",
             "the nodes are new",
         ]
         .iter()

@@ -160,41 +160,6 @@ fn a_lease_of_this_users_store_is_released_under_a_run_on_servers() {
 }
 
 #[test]
-fn a_lock_that_has_lost_its_nodes_says_so_once() {
-    let server = RedisServer::start();
-    let machine = Machine::new();
-    let run = |environment: &str, name: &str| {
-        let script = format!("{environment} $redsync run {name} -- true");
-        let outcome = finish(machine.shell(&script).env("here", server.url()));
-        outcome.exits(0);
-        outcome.stderr
-    };
-    assert_eq!(run("REDSYNC_NODES=$here", "backup-2026-12-24"), "");
-    let note = run("", "-q backup-2026-12-25");
-    assert!(
-        run("", "other").contains("on this machine only"),
-        "the first use without -q"
-    );
-    assert!(
-        note.contains("is REDSYNC_NODES missing?") && note.contains("locks.db"),
-        "{note}"
-    );
-    // Two scripts may take the lock in two stores, and cron mails each note.
-    for (environment, name) in [
-        ("", "backup-2026-12-26"),
-        ("", "other"),
-        ("REDSYNC_NODES=$here", "backup-2026-12-27"),
-    ] {
-        assert_eq!(run(environment, name), "", "{environment} {name}");
-        assert_eq!(
-            run("", "backup-2026-12-28"),
-            "",
-            "after {environment} {name}"
-        );
-    }
-}
-
-#[test]
 fn a_lock_that_follows_the_run_around_it_to_other_nodes_says_so() {
     let server = RedisServer::start();
     let machine = Machine::new();
