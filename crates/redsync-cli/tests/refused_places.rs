@@ -85,3 +85,38 @@ fn an_option_or_an_enclosing_call_leads_to_no_refusal() {
         sh(&Machine::new(), script).exits(0);
     }
 }
+
+#[test]
+fn a_variable_that_would_be_ignored_is_refused() {
+    let machine = Machine::new();
+    for (name, value, instead) in [
+        ("REDSYNC_NODE", "$file", "REDSYNC_NODES"),
+        ("REDSYNC_URL", "$file", "REDSYNC_NODES"),
+        ("REDSYNC_PERFIX", "prod:", "REDSYNC_PREFIX"),
+        ("REDSYNC_EXPIRY", "10m", "--expiry"),
+    ] {
+        let with = |words: &str| sh(&machine, &format!("{name}={value} $redsync {words}"));
+
+        let refused = with("lock -q job");
+        assert_refused(&refused, &format!("{name} is set"));
+        refused.stderr_has(instead);
+
+        let checked = with("doctor");
+        checked.exits(64);
+        checked.stdout_has(name);
+        with("status job").exits(0);
+    }
+}
+
+#[test]
+fn a_variable_that_is_passed_on_or_belongs_to_others_is_accepted() {
+    for script in [
+        "REDSYNC_WAIT= $redsync run job true",
+        "REDSYNC_EXPIRY=5 $redsync run --expiry 5s job true",
+        "REDSYNC_NODE1=other REDSYNC_NODES=$file $redsync run job true",
+        "REDSYNC_PORT=1 REDSYNC_NODE_SERVICE_HOST=a REDSYNC_VERSION=1 $redsync run job true",
+        "$redsync run outer env REDSYNC_WAIT=5s $redsync run job true",
+    ] {
+        sh(&Machine::new(), script).exits(0);
+    }
+}

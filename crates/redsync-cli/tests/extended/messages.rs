@@ -70,23 +70,6 @@ fn a_habit_from_another_tool_gets_the_right_advice() {
 }
 
 #[test]
-fn a_misspelt_variable_is_reported_unless_quiet() {
-    let machine = Machine::new();
-    let status = |arguments: &[&str]| {
-        let mut command = machine.command(arguments);
-        finish(
-            command
-                .env_remove("REDSYNC_NODES")
-                .env("REDSYNC_NODE", "redis://127.0.0.1:1"),
-        )
-    };
-
-    status(&["status", "job"]).stderr_has("set REDSYNC_NODES instead");
-    status(&["doctor"]).stderr_has("set REDSYNC_NODES instead");
-    status(&["status", "-q", "job"]).stderr_is("");
-}
-
-#[test]
 fn doctor_names_the_option_of_the_restart_guard() {
     let cluster = redsync_testkit::Cluster::start();
     let url = format!("{}?failover=off", cluster.url());

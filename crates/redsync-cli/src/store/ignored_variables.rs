@@ -1,0 +1,143 @@
+//! Finds variables that seem meant for redsync, but that it does not read: near misses of its own
+//! variables, and the names of options.
+//!
+//! Scripts and Kubernetes also have variables that begin with `REDSYNC_`, so any other name is left
+//! alone. So is a variable whose value reaches redsync in another way.
+
+use std::env;
+
+use clap::{Arg, CommandFactory};
+use redsync::redis::{Finding, Severity};
+
+use crate::cli::Cli;
+use crate::store::node_list::{MACHINE, NODES};
+use crate::store::nodes::Nodes;
+use crate::store::{inherited, mistakes, nodes_file, settings};
+use crate::text::variables;
+
+/// Returns an error for each variable that `subcommand` would ignore against the user's intention.
+pub(crate) fn find(subcommand: &str, nodes: &Nodes) -> Vec<Finding> {
+    // The enclosing call has accepted them, and may have passed them on.
+    if inherited::is_nested() {
+        return Vec::new();
+    }
+
+    let mut findings = Vec::new();
+    for name in env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        let is_known = read_by_redsync().chain(SET_BY_REDSYNC).any(|it| it == name);
+        if !name.starts_with(START) || is_known {
+            continue;
+        }
+
+        if let Some(value) = variables::read(&name)
+            && !is_passed_on(&value)
+            && let Some(instead) = replacement(&name, &value, subcommand, nodes)
+        {
+            let cause = format!("{name} is set, but redsync does not read it");
+            let fix = format!("unset it to go on as before, or {instead}");
+            findings.push(Finding::new(Severity::Error, "ignored_variable", cause).with_fix(fix));
+        }
+    }
+    findings
+}
+
+/// Returns what to do in place of setting `name`, or `None` if it does not seem meant for this call.
+fn replacement(name: &str, value: &str, subcommand: &str, nodes: &Nodes) -> Option<String> {
+    let word = name.strip_prefix(START)?;
+    let unnumbered = word.trim_end_matches(|c: char| c.is_ascii_digit() || c == '_');
+    // REDSYNC_URL may also say where to download redsync.
+    let meant = if LIKE_NODES.contains(&unnumbered) && !value.starts_with("http") {
+        Some(NODES)
+    } else {
+        read_by_redsync().find(|known| is_near(known, name))
+    };
+
+    match meant {
+        Some(NODES | MACHINE | nodes_file::VARIABLE) if !matches!(nodes, Nodes::User) => None,
+        Some(meant) => Some(format!("rename it to {meant} {}", mistakes::WHEN_TO_MOVE)),
+        None => missing_option(word, subcommand).map(|long| format!("pass --{long} instead")),
+    }
+}
+
+/// Returns the option of `subcommand` that `word` names, unless this call has that option.
+fn missing_option(word: &str, subcommand: &str) -> Option<String> {
+    let word = word.to_ascii_lowercase().replace('_', "-");
+    // REDSYNC_COMMAND and REDSYNC_VERSION describe the program itself.
+    if ["command", "version"].contains(&word.as_str()) {
+        return None;
+    }
+
+    // Many innocent words are one letter away from a short name.
+    let is_meant = |long: &str| long == word || (long.len() > 5 && is_near(long, &word));
+    let cli = Cli::command();
+    let own = cli.find_subcommand(subcommand)?.get_arguments();
+    let mut options = own.chain(cli.get_arguments());
+    let option = options.find(|option| option.get_long().is_some_and(is_meant))?;
+    option
+        .get_long()
+        .filter(|_| !is_given(option))
+        .map(str::to_owned)
+}
+
+fn is_given(option: &Arg) -> bool {
+    let mut before_command = arguments().take_while(|word| word != "--");
+    before_command.any(|word| match word.strip_prefix("--") {
+        Some(long) => long.split('=').next() == option.get_long(),
+        None => option
+            .get_short()
+            .is_some_and(|short| word.starts_with(&format!("-{short}"))),
+    })
+}
+
+/// Returns true if `value` is an argument of this call, or the value of a variable that it reads.
+fn is_passed_on(value: &str) -> bool {
+    let after_option = format!("={value}");
+    arguments().any(|word| word == value || word.ends_with(&after_option))
+        || read_by_redsync().any(|name| variables::read(name).as_deref() == Some(value))
+}
+
+fn arguments() -> impl Iterator<Item = String> {
+    env::args_os()
+        .skip(1)
+        .map(|word| word.to_string_lossy().into_owned())
+}
+
+/// Returns true if `word` is `known` with one letter missing, added or changed, or with two swapped.
+/// Case does not count.
+fn is_near(known: &str, word: &str) -> bool {
+    let (known, word) = (known.to_ascii_lowercase(), word.to_ascii_lowercase());
+    let (mut known, mut word) = (known.as_bytes(), word.as_bytes());
+    while !known.is_empty() && known.first() == word.first() {
+        (known, word) = (&known[1..], &word[1..]);
+    }
+    while !known.is_empty() && known.last() == word.last() {
+        (known, word) = (&known[..known.len() - 1], &word[..word.len() - 1]);
+    }
+
+    match (known, word) {
+        ([a, b], [c, d]) => (a, b) == (d, c),
+        _ => known.len() <= 1 && word.len() <= 1,
+    }
+}
+
+fn read_by_redsync() -> impl Iterator<Item = &'static str> {
+    [NODES, nodes_file::VARIABLE, MACHINE]
+        .into_iter()
+        .chain(settings::NAMES)
+}
+
+const START: &str = "REDSYNC_";
+
+/// The variables that redsync sets for a command, and that resemble an option.
+const SET_BY_REDSYNC: [&str; 2] = ["REDSYNC_SLOT", "REDSYNC_SCHEDULED"];
+
+/// What users write for `NODES`, perhaps with a number.
+const LIKE_NODES: [&str; 7] = [
+    "NODE",
+    "NODES",
+    "NODE_URL",
+    "NODE_URLS",
+    "REDIS_URL",
+    "URL",
+    "URLS",
+];
