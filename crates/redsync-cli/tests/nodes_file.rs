@@ -268,50 +268,6 @@ fn with_file(bytes: impl AsRef<[u8]>, script: &str) -> Outcome {
 }
 
 #[test]
-fn a_suspect_line_counts_as_written_and_quiet_warns_until_it_changes() {
-    let server = RedisServer::start();
-    let machine = Machine::new();
-    let lock = |prefix: &str, name: &str| {
-        fs::write(
-            machine.path("nodes"),
-            format!("{}\nREDSYNC_PREFIX={prefix}\n", server.url()),
-        )
-        .unwrap();
-        finish(
-            machine
-                .command(["lock", "-q", "--expiry", "1h", name])
-                .env("REDSYNC_NODES_FILE", "nodes"),
-        )
-    };
-
-    let calls = [
-        lock("${A}:", "a"),
-        lock("${A}:", "b"),
-        lock("${B}:", "c"),
-        lock("'${B}:'", "d"),
-    ];
-
-    let warnings = calls
-        .each_ref()
-        .map(|call| call.stderr.contains("nodes: line 2: a variable"));
-    assert_eq!(warnings, [true, false, true, false], "{calls:?}");
-    for key in ["${A}:a", "${A}:b", "${B}:c", "${B}:d"] {
-        assert!(server.get(key).is_some(), "{key}: {calls:?}");
-    }
-}
-
-#[test]
-fn doctor_shows_a_suspect_line_and_keeps_its_exit_code() {
-    let server = RedisServer::start();
-
-    let plain = with_file(server.url(), "$redsync doctor -q");
-    let suspect = with_file(format!("; {}", server.url()), "$redsync doctor -q");
-
-    suspect.stdout_has("nodes: line 1: a semicolon");
-    assert_eq!(suspect.code, plain.code, "{suspect}");
-}
-
-#[test]
 fn a_signal_ends_the_wait_for_a_file_that_is_a_pipe() {
     let machine = Machine::new();
     let pipe = machine.fifo("nodes");

@@ -109,7 +109,7 @@ fn a_quiet_try_is_silent_behind_a_simple_lock_that_expires() {
 }
 
 #[test]
-fn a_variable_that_no_shell_has_read_is_used_with_one_warning() {
+fn a_variable_that_no_shell_has_read_is_refused() {
     let server = RedisServer::start();
     for (prefix, is_suspect) in [
         ("${STAGE}:", true),
@@ -133,8 +133,9 @@ fn a_variable_that_no_shell_has_read_is_used_with_one_warning() {
             is_suspect,
             "{first}"
         );
-        assert!(server.get(&format!("{prefix}job")).is_some());
-        with(&["lock", "-q", "again"]).stderr_is("");
+        first.exits(if is_suspect { 64 } else { 0 });
+        assert_eq!(server.get(&format!("{prefix}job")).is_none(), is_suspect);
+        with(&["ls"]).exits(0);
         with(&["doctor", "-v"]).stdout_has(&format!("prefix: {prefix:?}"));
     }
 }

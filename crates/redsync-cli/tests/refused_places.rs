@@ -120,3 +120,34 @@ fn a_variable_that_is_passed_on_or_belongs_to_others_is_accepted() {
         sh(&Machine::new(), script).exits(0);
     }
 }
+
+#[test]
+fn a_misread_line_of_the_nodes_file_is_refused_until_it_is_quoted() {
+    let (server, machine) = (RedisServer::start(), Machine::new());
+    let with = |prefix: &str, words: &str| {
+        let text = format!("{}\nREDSYNC_PREFIX={prefix}\n", server.url());
+        fs::write(machine.path("nodes"), text).unwrap();
+        sh(
+            &machine,
+            &format!("REDSYNC_NODES_FILE=nodes $redsync {words}"),
+        )
+    };
+
+    for _ in 0..2 {
+        assert_refused(&with("${A}:", "lock -q job"), "nodes: line 2: a variable");
+    }
+    let checked = with("${A}:", "doctor -q");
+    checked.exits(64);
+    checked.stdout_has("nodes: line 2: a variable");
+
+    with("'${A}:'", "lock --expiry 1h job").exits(0);
+    assert!(server.get("${A}:job").is_some());
+    with("${A}:", "ls").stdout_has("job");
+    with("${A}:", "unlock --force --yes job").exits(0);
+}
+
+#[test]
+fn a_nested_call_accepts_any_prefix_from_an_option() {
+    let script = "$redsync run --prefix '$a: # b' outer $redsync run job true";
+    sh(&Machine::new(), script).exits(0);
+}

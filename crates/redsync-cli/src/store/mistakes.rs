@@ -6,13 +6,14 @@
 
 use redsync::redis::Finding;
 
+use crate::cli::Global;
 use crate::report::Failure;
-use crate::store::ignored_variables;
-use crate::store::nodes::Nodes;
+use crate::store::nodes::{Nodes, Source};
+use crate::store::{ignored_variables, prefix};
 
 /// Fails with the first mistake.
-pub(crate) fn refuse(subcommand: &str, nodes: &Nodes) -> Result<(), Failure> {
-    match find(subcommand, nodes).into_iter().next() {
+pub(crate) fn refuse(subcommand: &str, nodes: &Nodes, given: &Global) -> Result<(), Failure> {
+    match find(subcommand, nodes, given).into_iter().next() {
         Some(Finding { message, fix, .. }) => {
             Err(Failure::usage(message).with_fix(fix.unwrap_or_default()))
         }
@@ -21,8 +22,13 @@ pub(crate) fn refuse(subcommand: &str, nodes: &Nodes) -> Result<(), Failure> {
 }
 
 /// Returns an error for each mistake that `subcommand` refuses.
-pub(crate) fn find(subcommand: &str, nodes: &Nodes) -> Vec<Finding> {
-    ignored_variables::find(subcommand, nodes)
+pub(crate) fn find(subcommand: &str, nodes: &Nodes, given: &Global) -> Vec<Finding> {
+    let mut mistakes = ignored_variables::find(subcommand, nodes);
+    mistakes.extend(prefix::mistake(given));
+    if let Nodes::Urls(_, Source::File(file)) = nodes {
+        mistakes.extend(file.mistakes(prefix::is_from_option(given)));
+    }
+    mistakes
 }
 
 /// When to make a correction that moves the keys. A job's record stays under its former key.
