@@ -151,3 +151,14 @@ fn a_nested_call_accepts_any_prefix_from_an_option() {
     let script = "$redsync run --prefix '$a: # b' outer $redsync run job true";
     sh(&Machine::new(), script).exits(0);
 }
+
+#[test]
+fn at_most_16_nodes_may_be_files() {
+    let ls = |count: usize| {
+        let nodes: Vec<String> = (0..count).map(|n| format!("--node ${{file}}{n}")).collect();
+        sh(&Machine::new(), &format!("$redsync ls {}", nodes.join(" ")))
+    };
+
+    assert_refused(&ls(17), "17 sqlite: nodes, but the maximum is 16");
+    ls(16).stderr_lacks("maximum");
+}
