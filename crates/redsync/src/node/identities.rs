@@ -1,8 +1,7 @@
 //! Ensures that a store that is listed twice has only one vote.
 //!
-//! [`Redsync::check_nodes`](crate::Redsync::check_nodes) requests each node's identity, but does
-//! not wait for hung nodes. From then on, a node votes once its identity is known and differs from
-//! all others.
+//! A node votes once its identity is known and differs from all others. Its first request also asks
+//! for the identity, unless [`Redsync::check_nodes`](crate::Redsync::check_nodes) has got it.
 
 use std::fmt;
 use std::future::ready;
@@ -51,8 +50,7 @@ pub(crate) struct Identities {
     known: Mutex<Vec<(String, usize)>>,
 }
 
-/// The node votes: its identity is known, the node refuses to return it, or `check_nodes` was never
-/// called.
+/// The node votes: its identity is known, or the node refuses to return it.
 const VOTES: u8 = 0;
 /// The node has not returned its identity yet.
 const UNIDENTIFIED: u8 = 1;
@@ -63,7 +61,7 @@ impl Identities {
     pub(crate) fn new(nodes: &[Arc<dyn Node>]) -> Self {
         Self {
             names: nodes.iter().map(ToString::to_string).collect(),
-            states: nodes.iter().map(|_| AtomicU8::new(VOTES)).collect(),
+            states: nodes.iter().map(|_| AtomicU8::new(UNIDENTIFIED)).collect(),
             known: Mutex::default(),
         }
     }

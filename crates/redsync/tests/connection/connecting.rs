@@ -410,6 +410,22 @@ async fn the_first_grant_of_an_unidentified_duplicate_server_does_not_count() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_server_with_two_urls_has_one_vote_in_a_client_that_was_only_built() {
+    let servers = redsync_testkit::servers(2);
+    let proxy = Proxy::before(&servers[0]);
+    let urls = [servers[0].url(), servers[1].url(), proxy.url()];
+    let builder = Redsync::builder().restart_guard(false).urls(urls);
+    let redsync = builder.build().unwrap();
+    servers[1].set("name", "another", None);
+    let mutex = |name: &str| redsync.mutex(name).timeout_factor(0.25);
+
+    let tried = mutex("name").try_lock().await;
+
+    assert!(!matches!(tried, Ok(Some(_))), "one server voted twice");
+    assert_matches!(mutex("free").try_lock().await, Ok(Some(_)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_empty_list_of_urls_is_refused() {
     let error = Redsync::connect([""; 0]).await.unwrap_err();
 
