@@ -162,3 +162,20 @@ fn at_most_16_nodes_may_be_files() {
     assert_refused(&ls(17), "17 sqlite: nodes, but the maximum is 16");
     ls(16).stderr_lacks("maximum");
 }
+
+#[test]
+fn another_program_s_database_is_refused_unless_it_is_a_store_already() {
+    let add_table = |machine: &Machine| {
+        let database = rusqlite::Connection::open(machine.path("node.db")).unwrap();
+        database.execute_batch("CREATE TABLE orders (id)").unwrap();
+    };
+    let run = "$redsync run -q --node $file job true";
+    let (foreign, shared) = (Machine::new(), Machine::new());
+    sh(&shared, run).exits(0);
+
+    add_table(&foreign);
+    add_table(&shared);
+
+    sh(&foreign, run).exits(73);
+    sh(&shared, run).exits(0);
+}

@@ -78,7 +78,7 @@ fn log_pages(machine: &Machine) -> u32 {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: namespaces")]
-fn a_store_whose_file_is_mounted_works_with_one_warning() {
+fn a_store_whose_file_is_mounted_grants_no_lock() {
     let machine = Machine::new();
     let mounted = |words: &str| {
         finish(&mut machine.shell(&format!(
@@ -88,14 +88,15 @@ fn a_store_whose_file_is_mounted_works_with_one_warning() {
 
     let first = mounted("run -q job true");
 
-    first.exits(0);
+    first.exits(73);
     first.stderr_has("mount its directory");
-    mounted("run -q job true").stderr_is("");
+    mounted("run -q job true").exits(73);
+    mounted("ls").exits(0);
     mounted("doctor").stdout_has("fix: mount its directory");
 }
 
 #[test]
-fn doctor_leaves_another_program_s_database_alone_and_other_calls_warn() {
+fn doctor_and_run_leave_another_program_s_database_alone() {
     let machine = Machine::new();
     let path = machine.path("app.db");
     let setup = "PRAGMA journal_mode = WAL; CREATE TABLE orders (id)";
@@ -112,30 +113,11 @@ fn doctor_leaves_another_program_s_database_alone_and_other_calls_warn() {
         .redsync(["doctor", "--node", &url])
         .stdout_has("another program's database");
 
-    assert!(fs::read(&path).unwrap() == before && !machine.path("app.db-wal").exists());
     let ran = machine.redsync(["run", "-q", "--node", &url, "job", "true"]);
-    ran.exits(0);
-    ran.stderr_has("user_version");
-}
 
-#[test]
-fn doctor_accepts_another_program_s_database_after_its_remedy() {
-    let machine = Machine::new();
-    let path = machine.path("app.db");
-    rusqlite::Connection::open(&path)
-        .unwrap()
-        .execute_batch("CREATE TABLE orders (id)")
-        .unwrap();
-    let url = format!("sqlite://{}", path.display());
-    let refused = machine.redsync(["doctor", "--node", &url]);
-    refused.exits(1);
-    refused.stdout_has("`redsync run setup true`");
-
-    machine
-        .redsync(["run", "--node", &url, "setup", "true"])
-        .exits(0);
-
-    machine.redsync(["doctor", "--node", &url]).exits(0);
+    ran.exits(73);
+    ran.stderr_has("a file of its own");
+    assert!(fs::read(&path).unwrap() == before && !machine.path("app.db-wal").exists());
 }
 
 /// The process that is left behind ends at once if redsync sends it SIGTERM.

@@ -8,9 +8,7 @@ use redsync::{LockOptions, Redsync};
 use redsync_testkit::{ChildTest, child_test, repetitions, secs, temporary_directory};
 use rusqlite::Connection;
 
-use crate::support::{
-    Held, assert_contains, assert_free, assert_matches, assert_taken, patient_builder,
-};
+use crate::support::{Held, assert_contains, assert_free, assert_taken, patient_builder};
 
 fn client(path: impl AsRef<Path>) -> Redsync {
     let options = LockOptions::new().expiry(secs(600)).renew(false);
@@ -121,7 +119,7 @@ async fn the_log_stays_within_its_reserved_space() {
 }
 
 #[tokio::test]
-async fn another_program_s_database_is_changed_only_with_a_warning() {
+async fn another_program_s_database_is_refused_and_not_changed() {
     for version in [0, 1, 4, 7] {
         let directory = temporary_directory();
         let path = directory.path().join("app.db");
@@ -140,16 +138,8 @@ async fn another_program_s_database_is_changed_only_with_a_warning() {
 
         let tried = locks.mutex("name").try_lock().await;
 
-        if version == 0 {
-            assert_matches!(tried, Ok(Some(_)));
-            assert_contains(
-                &locks.health_warnings().await.unwrap()[0],
-                &["user_version"],
-            );
-        } else {
-            assert_contains(&tried.unwrap_err(), &["another program's database"]);
-            assert!(state() == before, "version {version} was changed");
-        }
+        assert_contains(&tried.unwrap_err(), &["another program's database"]);
+        assert!(state() == before, "version {version} was changed");
     }
 }
 

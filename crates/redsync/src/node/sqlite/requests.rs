@@ -22,6 +22,11 @@ impl Store {
         claim: &Claim,
         timeout: Duration,
     ) -> Result<Acquired, NodeFault> {
+        // Forgetting a job writes a note.
+        if !crate::inspect::is_job_note(&claim.name) {
+            self.check_mount()?;
+        }
+
         let name = &claim.name;
         let token = &claim.token;
         let claim = claim.unnamed();
