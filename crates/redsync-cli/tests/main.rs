@@ -26,6 +26,7 @@ mod nodes_file;
 mod once;
 mod options_page;
 mod prefix;
+mod refused_jobs;
 mod refused_places;
 mod run;
 mod schedule;
