@@ -27,6 +27,8 @@ mod nesting;
 #[cfg(unix)]
 mod process;
 #[cfg(unix)]
+mod refusals;
+#[cfg(unix)]
 mod report;
 #[cfg(unix)]
 mod show;

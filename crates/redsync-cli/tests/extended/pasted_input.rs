@@ -121,10 +121,10 @@ fn a_lease_in_place_of_a_name_is_noticed() {
 }
 
 #[test]
-fn blanks_and_quotes_in_a_name_are_no_news_for_cron() {
+fn quotes_in_a_name_are_no_news_for_cron() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    for name in ["stage ", "\"stage\""] {
+    for name in ["'stage'", "\"stage\""] {
         let quiet = machine.redsync(["run", name, "true"]);
         quiet.exits(0);
         quiet.stderr_is("");

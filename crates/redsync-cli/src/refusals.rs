@@ -1,0 +1,60 @@
+//! Refuses command lines that are valid, but would run a job twice, skip it, or run it without its
+//! lock. The checks come before the nodes are opened. They apply only to subcommands that take a
+//! lock, so that the others can still show and remove what such a call has stored.
+
+use redsync_proto::words::is_blank;
+
+use crate::cli::Command;
+use crate::report::{Failure, Report};
+use crate::text::names;
+
+/// Fails if `command` has such a mistake. Notes names that are only unusual.
+pub(crate) fn check(command: &Command, report: &Report) -> Result<(), Failure> {
+    if command.acquire().is_some() {
+        for name in command.names() {
+            check_edges(name, command)?;
+        }
+    }
+
+    names::warn_of_unusual(&command.names(), report);
+    Ok(())
+}
+
+/// Refuses a name that begins or ends with an invisible character. Trimming it would change the
+/// keys, and a finished job would run again.
+fn check_edges(name: &str, command: &Command) -> Result<(), Failure> {
+    let is_invisible = |c: &char| is_blank(*c) || *c == '\u{200b}';
+    let first = name.chars().next().filter(is_invisible);
+    let last = name.chars().next_back().filter(is_invisible);
+    let (edge, character) = match (first, last) {
+        (Some(first), _) => ("begins", first),
+        (None, Some(last)) => ("ends", last),
+        (None, None) => return Ok(()),
+    };
+
+    let (what, how) = match character {
+        '\r' => ("a carriage return", " (dos2unix converts a file)"),
+        '\u{feff}' => ("a byte order mark", " (dos2unix converts a file)"),
+        '\n' => ("a line break", ""),
+        _ => ("a blank", ""),
+    };
+    let cause =
+        format!("the name {name:?} {edge} with {what}, so it is another lock than it seems to be");
+    let when = when_to_rename(command);
+    Err(Failure::usage(cause).with_fix(format!("correct the name{how} {when}")))
+}
+
+/// Says when a name can change without a second holder or a second run.
+const fn when_to_rename(command: &Command) -> &'static str {
+    match command {
+        Command::Once(once) if once.schedule.is_some() => {
+            "on all machines just before the next scheduled time, because the record of the last run \
+             stays under the old name"
+        }
+        Command::Once(_) => {
+            "on all machines just before the job is due again, because the record of the last run \
+             stays under the old name"
+        }
+        _ => "on all machines, while nobody holds the lock under the old name",
+    }
+}

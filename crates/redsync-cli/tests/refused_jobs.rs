@@ -1,0 +1,44 @@
+//! Mistakes in a job's name, command or schedule that redsync refuses, and similar calls that work.
+
+use redsync_testkit::RedisServer;
+
+use crate::support::{Machine, Outcome};
+
+/// Calls `once` with a schedule whose next time no test reaches.
+fn once(machine: &Machine, words: &[&str]) -> Outcome {
+    let start = ["once", "-q", "--schedule", "TZ=UTC 0 0 29 2 */7"];
+    machine.redsync([&start[..], words].concat())
+}
+
+#[test]
+fn a_name_with_an_invisible_edge_takes_no_lock() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    for (name, cause) in [
+        ("job\r", "ends with a carriage return"),
+        ("\u{feff}job", "begins with a byte order mark"),
+        ("job ", "ends with a blank"),
+    ] {
+        let job = once(&machine, &[name, "true"]);
+        job.stderr_has("just before the next scheduled time");
+        let second_name = machine.redsync(["run", "--and", name, "other", "true"]);
+        for outcome in [job, second_name, machine.redsync(["lock", name])] {
+            outcome.exits(64);
+            outcome.stderr_has(cause);
+        }
+    }
+    assert_eq!(server.keys(), Vec::<String>::new());
+}
+
+#[test]
+fn a_blank_may_be_inside_a_name_and_a_refused_name_can_be_released() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    machine.redsync(["run", "two words", "true"]).exits(0);
+
+    server.set("job\r", "q1Zx+/b4u0r3o0B3m9nD3A==", Some(600_000));
+    machine.redsync(["status", "--exit-code", "job\r"]).exits(0);
+    machine
+        .redsync(["unlock", "--force", "--yes", "job\r"])
+        .exits(0);
+}
