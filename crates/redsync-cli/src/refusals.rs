@@ -15,6 +15,11 @@ pub(crate) fn check(command: &Command, report: &Report) -> Result<(), Failure> {
             check_edges(name, command)?;
         }
     }
+    if let Some(run) = command.run()
+        && run.lacks_name
+    {
+        return Err(missing_name(&run.name, command));
+    }
 
     names::warn_of_unusual(&command.names(), report);
     Ok(())
@@ -42,6 +47,17 @@ fn check_edges(name: &str, command: &Command) -> Result<(), Failure> {
         format!("the name {name:?} {edge} with {what}, so it is another lock than it seems to be");
     let when = when_to_rename(command);
     Err(Failure::usage(cause).with_fix(format!("correct the name{how} {when}")))
+}
+
+/// Returns the failure for `PROGRAM -c TEXT` without a name before it.
+fn missing_name(program: &str, command: &Command) -> Failure {
+    let cause = format!(
+        "the lock's name seems to be missing: all jobs that begin with {program:?} would count as one"
+    );
+    let (program, when) = (names::for_shell(program), when_to_rename(command));
+    Failure::usage(cause).with_fix(format!(
+        "write `NAME -- {program} -c TEXT` {when}; to keep that name, write `{program} -- sh -c TEXT`"
+    ))
 }
 
 /// Says when a name can change without a second holder or a second run.

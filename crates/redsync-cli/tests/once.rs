@@ -259,22 +259,3 @@ fn a_long_wait_does_not_sit_out_the_doubt_of_new_servers() {
     outcome.stdout_is("ran\n");
     outcome.stderr_has("may have run already");
 }
-
-#[test]
-fn each_job_that_is_named_after_a_shell_by_mistake_gets_a_warning() {
-    let server = RedisServer::start();
-    let machine = Machine::with_nodes([&server]);
-    let once = |words: &[&str]| machine.redsync([&["once", "-q", "--every", "1h"], words].concat());
-    let warning = "is taken as the lock's name";
-
-    for name in ["sh", "/bin/bash", "python3.11"] {
-        once(&["--", name, "-c", "echo backup"]).stderr_has(warning);
-        once(&["--", name, "-c", "echo backup"]).stderr_lacks(warning);
-        once(&["--", name, "-c", "echo invoices"]).stderr_has(warning);
-    }
-    once(&["sh", "-c", "true"]).stderr_lacks(warning);
-    for name in ["flush", "node1", "nu2027.01.04"] {
-        once(&["--", name, "-c", "true"]).stderr_lacks(warning);
-    }
-    once(&["job", "--", "sh", "-c", "true"]).stderr_lacks(warning);
-}

@@ -42,3 +42,33 @@ fn a_blank_may_be_inside_a_name_and_a_refused_name_can_be_released() {
         .redsync(["unlock", "--force", "--yes", "job\r"])
         .exits(0);
 }
+
+#[test]
+fn a_program_in_place_of_the_name_is_refused() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    for outcome in [
+        once(&machine, &["--", "sh", "-c", "true"]),
+        once(&machine, &["--", "python3.11", "-c", "true"]),
+        once(&machine, &["/bin/bash", "-c", "true"]),
+        machine.redsync(["run", "--", "sh", "-c", "true"]),
+    ] {
+        outcome.exits(64);
+        outcome.stderr_has("the lock's name seems to be missing");
+    }
+}
+
+#[test]
+fn a_job_may_be_named_after_its_program() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    for outcome in [
+        once(&machine, &["psql", "-c", "echo ran"]),
+        once(&machine, &["flush", "-c", "echo ran"]),
+        once(&machine, &["--", "node1", "-c", "echo ran"]),
+        once(&machine, &["sh", "--", "sh", "-c", "echo ran"]),
+        machine.redsync(["run", "sh", "-c", "echo ran"]),
+    ] {
+        outcome.stdout_is("ran\n");
+    }
+}
