@@ -5,6 +5,7 @@
 use redsync_proto::words::is_blank;
 
 use crate::cli::Command;
+use crate::process::shell_text;
 use crate::report::{Failure, Report};
 use crate::text::names;
 
@@ -15,10 +16,17 @@ pub(crate) fn check(command: &Command, report: &Report) -> Result<(), Failure> {
             check_edges(name, command)?;
         }
     }
-    if let Some(run) = command.run()
-        && run.lacks_name
-    {
-        return Err(missing_name(&run.name, command));
+    if let Some(run) = command.run() {
+        if run.lacks_name {
+            return Err(missing_name(&run.name, command));
+        }
+        if shell_text::escapes_lock(&run.command) {
+            let cause =
+                "sh reads `&>` as `& >`, so the job would run in the background, without the lock";
+            return Err(
+                Failure::usage(cause).with_fix("write `>FILE 2>&1`, or `>>FILE 2>&1` to append")
+            );
+        }
     }
 
     names::warn_of_unusual(&command.names(), report);

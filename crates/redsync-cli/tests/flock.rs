@@ -83,22 +83,3 @@ fn an_option_that_redsync_lacks_names_its_counterpart() {
         }
     }
 }
-
-#[test]
-fn a_redirection_of_bash_gets_a_warning_under_dash_and_with_quiet_only_once() {
-    let machine = Machine::new();
-    let warns = |words: &[&str]| {
-        machine
-            .redsync([&["run"], words].concat())
-            .stderr
-            .contains("`&>`")
-    };
-    let quiet = ["-q", "job", "dash", "-c", "true &>/dev/null"];
-    assert_eq!(
-        [warns(&quiet), warns(&quiet), warns(&quiet[1..])],
-        [true, false, true]
-    );
-    assert!(
-        !warns(&["job", "bash", "-c", "true &>/dev/null"]) && !warns(&["job", "-c", "echo '&>'"])
-    );
-}

@@ -72,3 +72,31 @@ fn a_job_may_be_named_after_its_program() {
         outcome.stdout_is("ran\n");
     }
 }
+
+#[test]
+fn a_redirection_of_bash_is_refused_under_dash() {
+    let outcome =
+        Machine::new().redsync(["run", "-q", "job", "dash", "-c", "echo ran; true &>log"]);
+    outcome.exits(64);
+    outcome.stdout_is("");
+    outcome.stderr_has("write `>FILE 2>&1`");
+}
+
+#[test]
+fn that_redirection_works_under_bash_and_as_quoted_text() {
+    let machine = Machine::new();
+    for (shell, text) in [("bash", "true &>log"), ("dash", "echo '&>' >log 2>&1")] {
+        machine.redsync(["run", "job", shell, "-c", text]).exits(0);
+    }
+}
+
+#[test]
+fn an_empty_shell_text_is_refused_but_an_empty_argument_is_not() {
+    let machine = Machine::new();
+    for text in ["", " \n"] {
+        let outcome = machine.redsync(["run", "job", "-c", text]);
+        outcome.exits(64);
+        outcome.stderr_has("the text of -c is empty");
+    }
+    machine.redsync(["run", "job", "echo", "-c", ""]).exits(0);
+}
