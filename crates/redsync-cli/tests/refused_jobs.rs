@@ -1,6 +1,7 @@
 //! Mistakes in a job's name, command or schedule that redsync refuses, and similar calls that work.
 
 use redsync_testkit::RedisServer;
+use rustix::process::Signal;
 
 use crate::support::{Machine, Outcome};
 
@@ -99,4 +100,46 @@ fn an_empty_shell_text_is_refused_but_an_empty_argument_is_not() {
         outcome.stderr_has("the text of -c is empty");
     }
     machine.redsync(["run", "job", "echo", "-c", ""]).exits(0);
+}
+
+/// Sends `signal` to a job that then exits with 0. Returns that call, and whether the next one runs.
+fn interrupt(option: &str, signal: Signal) -> (Outcome, bool) {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let script = "trap 'exit 0' TERM USR1; echo yes > began; while :; do sleep 0.05; done";
+    let call = [
+        "once",
+        option,
+        "--schedule",
+        "TZ=UTC 0 0 29 2 */7",
+        "--unknown",
+        "run",
+        "job",
+        "-c",
+    ];
+
+    let running = machine.start(call.into_iter().chain([script]));
+    machine.wait_for_file("began");
+    running.signal(signal);
+    let outcome = running.outcome();
+
+    let next = machine.redsync(call.into_iter().chain(["echo ran"]));
+    (outcome, next.stdout == "ran\n")
+}
+
+#[test]
+fn a_job_that_exits_with_0_on_sigterm_runs_again() {
+    let (outcome, runs_again) = interrupt("-q", Signal::TERM);
+    outcome.exits(143);
+    outcome.stderr_has("exited with 0 after SIGTERM, so it counts as failed");
+    assert!(runs_again);
+}
+
+#[test]
+fn a_job_stays_done_after_another_signal_or_with_at_most_once() {
+    for (option, signal) in [("-q", Signal::USR1), ("--at-most-once", Signal::TERM)] {
+        let (outcome, runs_again) = interrupt(option, signal);
+        outcome.exits(0);
+        assert!(!runs_again, "{option}");
+    }
 }

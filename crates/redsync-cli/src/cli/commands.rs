@@ -40,7 +40,8 @@ pub(crate) enum Command {
     /// Put the same line in the crontab of every machine, and repeat its schedule in --schedule.
     /// One machine runs the command under the lock NAME, as `run` does. The others wait for it to
     /// finish, then exit with 0 without running it. If the command fails or its machine crashes,
-    /// the next machine runs it. A command that exits with 0 counts as done, even after SIGTERM.
+    /// the next machine runs it. After SIGTERM, SIGINT or SIGQUIT, a command counts as failed even
+    /// if it exits with 0, and redsync then exits with 128 plus the number of the signal.
     ///
     /// Each call counts towards the most recent scheduled time, or the next one if that is at most
     /// 30s away (less for a job that runs more often than every five minutes). If the job has

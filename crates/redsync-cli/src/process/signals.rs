@@ -10,6 +10,7 @@ use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use rustix::process::{Signal, getpid, getppid, kill_process};
 use signal_hook::flag;
 use signal_hook::iterator::SignalsInfo;
@@ -28,7 +29,8 @@ pub(crate) struct Signals {
     /// The senders of INT. `None` without a terminal.
     interrupts: Option<SignalsInfo<WithRawSiginfo>>,
     on_reload: OnReload,
-    requests_exit: bool,
+    /// The first INT, TERM or QUIT.
+    exit_request: Option<Signal>,
     has_seen_ctrl_c: bool,
 }
 
@@ -76,7 +78,7 @@ impl Signals {
             streams,
             interrupts,
             on_reload,
-            requests_exit: false,
+            exit_request: None,
             has_seen_ctrl_c: false,
         })
     }
@@ -100,13 +102,22 @@ impl Signals {
     /// Records a signal that was meant for the whole job, even if only the command got it.
     pub(crate) fn record(&mut self, signal: Signal, is_ctrl_c: bool) {
         self.has_seen_ctrl_c |= is_ctrl_c;
-        self.requests_exit |= [Signal::INT, Signal::TERM, Signal::QUIT].contains(&signal);
+        if [Signal::INT, Signal::TERM, Signal::QUIT].contains(&signal) {
+            self.exit_request.get_or_insert(signal);
+        }
     }
 
     /// Returns true if INT, TERM or QUIT has arrived. Other signals, such as HUP, may be meant for
     /// the command alone.
     pub(crate) const fn requests_exit(&self) -> bool {
-        self.requests_exit
+        self.exit_request.is_some()
+    }
+
+    /// Returns the first INT, TERM or QUIT. Also reads the pending signals, because one that was
+    /// sent to all processes may have ended the command before redsync has handled it.
+    pub(crate) fn exit_request(&mut self) -> Option<Signal> {
+        while self.next().now_or_never().is_some() {}
+        self.exit_request
     }
 
     /// Returns true if `signal`, which [`next`](Self::next) has just returned, may be from Ctrl-C,
