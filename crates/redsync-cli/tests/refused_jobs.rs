@@ -143,3 +143,43 @@ fn a_job_stays_done_after_another_signal_or_with_at_most_once() {
         assert!(!runs_again, "{option}");
     }
 }
+
+/// The fifth Monday of February: 2016, and then 2044.
+const FIFTH_MONDAY: &str = "TZ=UTC 0 0 * 2 mon#5";
+
+#[test]
+fn a_new_job_for_one_day_of_the_month_waits_for_that_day() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let call = || {
+        machine.redsync([
+            "once",
+            "-q",
+            "--schedule",
+            FIFTH_MONDAY,
+            "job",
+            "echo",
+            "ran",
+        ])
+    };
+
+    let (first, second) = (call(), call());
+
+    first.stderr_has("this is not its day");
+    second.stderr_lacks("this is not its day");
+    for outcome in [first, second] {
+        outcome.exits(0);
+        outcome.stdout_is("");
+    }
+}
+
+#[test]
+fn such_a_job_runs_with_unknown_run_and_its_failure_is_made_up() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let call =
+        |words: &[&str]| machine.redsync([&["once", "--schedule", FIFTH_MONDAY], words].concat());
+
+    call(&["--unknown", "run", "job", "-c", "exit 3"]).exits(3);
+    call(&["job", "echo", "ran"]).stdout_is("ran\n");
+}

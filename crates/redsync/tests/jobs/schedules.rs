@@ -407,3 +407,14 @@ async fn without_a_record_and_a_start_the_later_of_two_outcomes_for_one_time_dec
         assert_eq!(job.state(secs(300)), state);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_job_for_one_day_of_the_month_runs_on_another_day_only_if_told_to() {
+    let client = Redsync::connect(["memory:"]).await.unwrap();
+    // The fifth Monday of February: 2016, and then 2044.
+    let job = client.once_at("job", "TZ=UTC 0 0 * 2 mon#5");
+    assert_eq!(job.run(ready(Ok::<_, ()>(1))).await.unwrap(), None);
+
+    let job = job.run_if_unknown(true);
+    assert_eq!(job.run(ready(Ok::<_, ()>(2))).await.unwrap(), Some(Ok(2)));
+}

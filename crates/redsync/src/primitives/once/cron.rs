@@ -120,6 +120,12 @@ impl Cron {
         None
     }
 
+    /// Returns true if a field has `L` or `#`. Most schedulers lack those, and so call the job on
+    /// other days too.
+    pub(super) const fn counts_within_month(&self) -> bool {
+        self.days >> LAST_DAY & 1 == 1 || self.weekdays >> 8 != 0
+    }
+
     fn matches_date(&self, date: Date) -> bool {
         let contains = |bits: u64, value: i8| bits >> value & 1 == 1;
         if !contains(self.months, date.month()) {
