@@ -183,3 +183,27 @@ fn such_a_job_runs_with_unknown_run_and_its_failure_is_made_up() {
     call(&["--unknown", "run", "job", "-c", "exit 3"]).exits(3);
     call(&["job", "echo", "ran"]).stdout_is("ran\n");
 }
+
+#[test]
+fn weekdays_that_quartz_counts_otherwise_are_refused_with_both_readings() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let schedule = "0 0 9 ? * 2-6";
+    for outcome in [
+        machine.redsync(["schedule", schedule]),
+        machine.redsync(["once", "-q", "--schedule", schedule, "job", "true"]),
+    ] {
+        outcome.exits(64);
+        outcome.stderr_has("2-6 is tue-sat in cron, and mon-fri in Quartz");
+    }
+}
+
+#[test]
+fn weekdays_work_as_names_and_as_the_numbers_of_a_crontab() {
+    let machine = Machine::new();
+    for schedule in ["0 0 9 ? * sat", "0 9 * * 6"] {
+        machine
+            .redsync(["schedule", schedule])
+            .stdout_starts_with("Sat ");
+    }
+}

@@ -239,17 +239,3 @@ fn a_schedule_without_its_at_sign_or_its_quotes_gets_a_hint() {
         outcome.stderr_has(hint);
     }
 }
-
-#[test]
-fn a_weekday_that_quartz_counts_otherwise_keeps_its_times_and_gets_a_warning() {
-    const WARNING: &str = "6L is satL here, and friL in Quartz";
-    let (machine, schedule) = (Machine::new(), "0 15 10 ? * 6L");
-    let listed = machine.redsync(["schedule", schedule]);
-    listed.stdout_starts_with("Sat ");
-    listed.stderr_has(WARNING);
-
-    let once = |option| machine.redsync(["once", option, "--schedule", schedule, "job", "true"]);
-    once("-q").stderr_has(WARNING);
-    once("-q").stderr_lacks(WARNING);
-    once("--try").stderr_has(WARNING);
-}

@@ -433,25 +433,6 @@ fn a_task_that_waits_for_its_own_lock_is_reported() {
 }
 
 #[test]
-fn an_ambiguous_schedule_is_reported_once_for_each_client() {
-    let log = log_of(|| async {
-        for _ in 0..2 {
-            let redsync = client_for(["memory:".to_owned()]);
-            for schedule in [
-                "0 0 9 ? * 6L",
-                "0 0 9 ? * 6L",
-                "0 0 9 ? * 2",
-                "0 0 9 ? * mon",
-            ] {
-                drop(redsync.once_at("report", schedule));
-            }
-        }
-    });
-
-    assert_eq!(log.named("schedule is ambiguous").len(), 4);
-}
-
-#[test]
 fn a_token_function_that_repeats_itself_is_reported_once() {
     for (tokens, warnings) in [(["a", "b", "c"], 0), (["a", "a", "a"], 1)] {
         let redsync = client_for(["memory:".to_owned()]);

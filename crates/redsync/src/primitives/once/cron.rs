@@ -8,7 +8,7 @@ mod dialects;
 use jiff::civil::{Date, DateTime};
 
 use self::dialects::advice_for_systemd;
-pub(super) use self::dialects::warning_of_quartz;
+pub(super) use self::dialects::conflict_with_quartz;
 use crate::protocol::words::Message;
 
 /// A parsed cron expression. Each field is a bit set of the values that match.

@@ -1,7 +1,8 @@
-//! Words the advice for schedules that come from other schedulers: systemd's shorthands, which redsync
-//! refuses, and Quartz's numbers for weekdays, which it reads as cron does.
+//! Words the advice for schedules that come from other schedulers: systemd's shorthands, and Quartz's
+//! numbers for weekdays. redsync refuses both.
 
 use super::{WEEKDAY, WEEKDAYS};
+use crate::protocol::words::Message;
 
 /// Returns what to write instead, if `words` are one of systemd's shorthands, perhaps with a time zone.
 pub(super) fn advice_for_systemd(words: &[&str]) -> Option<String> {
@@ -32,8 +33,8 @@ pub(super) fn advice_for_systemd(words: &[&str]) -> Option<String> {
     Some(format!("for systemd's {shorthand}, write '{zone}{fields}'"))
 }
 
-/// Returns a warning if the valid schedule `words` may come from Quartz, and means other weekdays there.
-pub(in crate::primitives::once) fn warning_of_quartz(words: &[&str]) -> Option<String> {
+/// Returns both readings if the valid schedule `words` may come from Quartz, and means other weekdays there.
+pub(in crate::primitives::once) fn conflict_with_quartz(words: &[&str]) -> Option<Message> {
     // A crontab has neither a `?` nor a year.
     if words.len() != 7 && !words.iter().any(|word| word.contains('?')) {
         return None;
@@ -44,9 +45,10 @@ pub(in crate::primitives::once) fn warning_of_quartz(words: &[&str]) -> Option<S
     if WEEKDAY.parse(&here).map(fold_sunday) == WEEKDAY.parse(&in_quartz).map(fold_sunday) {
         return None;
     }
-    Some(format!(
-        "the day of week {field} is {here} here, and {in_quartz} in Quartz; write the names that you mean"
-    ))
+    let cause = format!("the day of week {field} is {here} in cron, and {in_quartz} in Quartz");
+    Some(Message::new(cause).with_fix(format!(
+        "write {here} or {in_quartz}, whichever you mean; a job that has run with these numbers ran on {here}"
+    )))
 }
 
 /// Replaces the numbers of weekdays in `field` by their names, where Sunday has the number `sunday`.
@@ -82,8 +84,9 @@ const fn fold_sunday(weekdays: u64) -> u64 {
 mod tests {
     use super::*;
 
-    fn warning(schedule: &str) -> Option<String> {
-        warning_of_quartz(&schedule.split(' ').collect::<Vec<_>>())
+    fn conflict(schedule: &str) -> Option<String> {
+        conflict_with_quartz(&schedule.split(' ').collect::<Vec<_>>())
+            .map(|message| message.to_string())
     }
 
     #[test]
@@ -96,13 +99,16 @@ mod tests {
             ("0 15 10 ? * mon-5", "mon-fri", "mon-thu"),
             ("0 15 10 ? * 2/2", "tue-sun/2", "mon-sat/2"),
         ] {
-            let readings = format!(" is {here} here, and {in_quartz} in Quartz");
-            assert!(warning(schedule).unwrap().contains(&readings), "{schedule}");
+            let readings = format!(" is {here} in cron, and {in_quartz} in Quartz");
+            assert!(
+                conflict(schedule).unwrap().contains(&readings),
+                "{schedule}"
+            );
         }
     }
 
     #[test]
-    fn other_schedules_get_no_warning() {
+    fn other_schedules_have_one_reading() {
         for schedule in [
             "@weekly",
             "15 10 * * 6L",
@@ -117,7 +123,7 @@ mod tests {
             "0 15 10 ? * */2",
             "0 15 10 ? * mon/2",
         ] {
-            assert_eq!(warning(schedule), None, "{schedule}");
+            assert_eq!(conflict(schedule), None, "{schedule}");
         }
     }
 }
