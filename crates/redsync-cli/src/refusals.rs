@@ -2,11 +2,16 @@
 //! lock. The checks come before the nodes are opened. They apply only to subcommands that take a
 //! lock, so that the others can still show and remove what such a call has stored.
 
-use redsync_proto::words::is_blank;
+use std::env;
+use std::time::Duration;
+
+use redsync::inspect::next_times;
+use redsync_proto::words::{bare, is_blank};
 
 use crate::cli::Command;
 use crate::process::shell_text;
 use crate::report::{Failure, Report};
+use crate::show::time::now_in_millis;
 use crate::text::names;
 
 /// Fails if `command` has such a mistake. Notes names that are only unusual.
@@ -27,6 +32,11 @@ pub(crate) fn check(command: &Command, report: &Report) -> Result<(), Failure> {
                 Failure::usage(cause).with_fix("write `>FILE 2>&1`, or `>>FILE 2>&1` to append")
             );
         }
+    }
+    if let Command::Once(once) = command
+        && let Some(schedule) = &once.schedule
+    {
+        check_cron_zone(schedule)?;
     }
 
     names::warn_of_unusual(&command.names(), report);
@@ -66,6 +76,38 @@ fn missing_name(program: &str, command: &Command) -> Failure {
     Failure::usage(cause).with_fix(format!(
         "write `NAME -- {program} -c TEXT` {when}; to keep that name, write `{program} -- sh -c TEXT`"
     ))
+}
+
+/// Refuses a call at a time that `schedule` has only in the zone of `CRON_TZ`. Some crons ignore that
+/// variable, so only the time of the call shows that this one obeys it.
+fn check_cron_zone(schedule: &str) -> Result<(), Failure> {
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    let variable = env::var("CRON_TZ").unwrap_or_default();
+    let zone = bare(&variable);
+    if zone.is_empty() {
+        return Ok(());
+    }
+
+    let now = Duration::from_millis(now_in_millis());
+    let has_time_now = |schedule: &str| {
+        let times = next_times(schedule, now.saturating_sub(MINUTE), 1).unwrap_or_default();
+        times.iter().any(|(time, _)| *time < now + MINUTE / 2)
+    };
+
+    // This is invalid, and so has no times, if the schedule names its own zone.
+    let in_zone = format!("TZ={zone} {schedule}");
+    if has_time_now(&in_zone) && !has_time_now(schedule) {
+        let cause = format!(
+            "this call follows CRON_TZ={zone}, but --schedule is read in another time zone, so runs would be skipped"
+        );
+        let fix = format!(
+            "write --schedule {} on all machines",
+            names::for_shell(&in_zone)
+        );
+        return Err(Failure::usage(cause).with_fix(fix));
+    }
+    Ok(())
 }
 
 /// Says when a name can change without a second holder or a second run.

@@ -1,9 +1,10 @@
 //! Mistakes in a job's name, command or schedule that redsync refuses, and similar calls that work.
 
+use redsync::clock::{Clock, SystemClock};
 use redsync_testkit::RedisServer;
 use rustix::process::Signal;
 
-use crate::support::{Machine, Outcome};
+use crate::support::{Machine, Outcome, finish};
 
 /// Calls `once` with a schedule whose next time no test reaches.
 fn once(machine: &Machine, words: &[&str]) -> Outcome {
@@ -206,4 +207,28 @@ fn weekdays_work_as_names_and_as_the_numbers_of_a_crontab() {
             .redsync(["schedule", schedule])
             .stdout_starts_with("Sat ");
     }
+}
+
+/// Calls a job that is due in each minute of this hour and the next in UTC, and in no other.
+fn call_in_zones(prefix: &str, zone: &str, cron_zone: &str) -> Outcome {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let hour = SystemClock.wall_micros() / 3_600_000_000;
+    let schedule = format!("{prefix}* {},{} * * *", hour % 24, (hour + 1) % 24);
+    let mut command = machine.command(["once", "--schedule", &schedule, "job", "true"]);
+    finish(command.env("TZ", zone).env("CRON_TZ", cron_zone))
+}
+
+#[test]
+fn a_call_at_a_time_that_only_cron_tz_has_is_refused() {
+    let outcome = call_in_zones("", "Asia/Tokyo", "UTC");
+    outcome.exits(64);
+    outcome.stderr_has("write --schedule 'TZ=UTC * ");
+}
+
+#[test]
+fn cron_tz_may_be_empty_or_ignored_or_repeated_in_the_schedule() {
+    call_in_zones("", "Asia/Tokyo", "").exits(0);
+    call_in_zones("", "UTC", "Asia/Tokyo").exits(0);
+    call_in_zones("TZ=UTC ", "Asia/Tokyo", "UTC").exits(0);
 }
