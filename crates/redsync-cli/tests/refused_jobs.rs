@@ -232,3 +232,36 @@ fn cron_tz_may_be_empty_or_ignored_or_repeated_in_the_schedule() {
     call_in_zones("", "UTC", "Asia/Tokyo").exits(0);
     call_in_zones("TZ=UTC ", "Asia/Tokyo", "UTC").exits(0);
 }
+
+#[test]
+fn force_with_yes_leaves_the_data_of_an_application() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    for (value, expiry) in [
+        ("41", None),
+        (r#"{"paid":true}"#, Some(600_000)),
+        ("md5:0123456789abcdef0123456789abcdef", None),
+    ] {
+        server.set("order", value, expiry);
+
+        let outcome = machine.redsync(["unlock", "--force", "--yes", "order"]);
+
+        outcome.exits(64);
+        outcome.stderr_has("at a terminal without --yes");
+        assert_eq!(server.get("order").as_deref(), Some(value));
+    }
+}
+
+#[test]
+fn force_with_yes_removes_a_value_from_the_go_module() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let value = r#"{"host": "web-1"}:0123456789abcdef0123456789abcdef"#;
+    server.set("job", value, Some(600_000));
+
+    machine
+        .redsync(["unlock", "--force", "--yes", "job"])
+        .exits(0);
+
+    assert_eq!(server.get("job"), None);
+}
