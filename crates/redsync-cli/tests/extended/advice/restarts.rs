@@ -67,14 +67,19 @@ fn a_changed_user_outlasts_a_restart() {
 #[test]
 fn a_users_line_gives_another_server_the_same_user() {
     let first = RedisServer::builder().user("shop", "secret", "~* +set (~log:* +get)");
-    let (first, second) = (first.start(), RedisServer::start());
+    let second = RedisServer::builder().user("shop", "leaked", "~* +@all");
+    let (first, second) = (first.start(), second.start());
     let line_on = |server: &RedisServer| {
         let listed = server.command(&["ACL", "LIST"]);
         let mut lines = listed.array().iter().map(|line| line.text().to_owned());
-        lines.find(|line| line.starts_with("user shop ")).unwrap()
+        let line = lines.find(|line| line.starts_with("user shop ")).unwrap();
+        // `reset` adds this flag, which is no permission.
+        line.replace(" sanitize-payload", "")
     };
+    assert_contains(&settings_in_one_line(), &["`reset` after the name"]);
 
-    enter(&line_on(&first).replacen("user", "ACL SETUSER", 1), &second);
+    let command = line_on(&first).replacen("user shop", "ACL SETUSER shop reset", 1);
+    enter(&command, &second);
 
     assert_eq!(line_on(&second), line_on(&first));
 }
@@ -112,6 +117,11 @@ fn a_password_outlasts_a_restart_if_it_stands_where_the_topic_says() {
         let needs_password = reply.unwrap().error().is_some();
         assert_eq!(needs_password, is_kept, "{is_rewritten} {line_start}");
     }
+}
+
+fn settings_in_one_line() -> String {
+    let text = explained("(redsync explain settings)");
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Builds a module that has no commands. Like a real one, it refuses to be loaded twice.
