@@ -223,3 +223,16 @@ async fn a_holder_keeps_its_lock_while_the_function_panics() {
 
     survives_a_new_connection(&server, &guard).await;
 }
+
+#[tokio::test]
+async fn the_default_user_may_have_its_password_before_the_server_does() {
+    let server = RedisServer::start();
+    for protocol in [2, 3] {
+        let address = server.address();
+        let redsync = client_for([format!("redis://default:secret@{address}?protocol={protocol}")]);
+
+        let guard = redsync.mutex("name").held().await;
+
+        guard.unlock().await.unwrap();
+    }
+}

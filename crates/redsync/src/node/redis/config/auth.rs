@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::credentials::{Credentials, CredentialsFn, read_password_file};
 use super::lookups::Lookups;
-use crate::node::redis::wire::Command;
+use crate::node::redis::wire::{Command, Value};
 use crate::node::url::variables::{EXPAND, UNEXPANDED, has_variable};
 use crate::node::{NodeFault, Remedy};
 use crate::runtime::cold::Cold;
@@ -147,6 +147,19 @@ impl Credentials {
         let user = self.user.iter().filter(|user| *user != "default");
         let arguments = user.chain([self.password.as_ref()?]);
         Some(arguments.fold(Command::new("AUTH"), Command::arg))
+    }
+
+    /// Returns the login that names the user `default`, if `reply` to [`auth`](Self::auth) calls for
+    /// it. A server that has no password yet accepts any for that user, but refuses a password alone.
+    pub(crate) fn auth_as_default(&self, reply: &Value) -> Option<Command> {
+        let Value::Error(error) = reply else {
+            return None;
+        };
+        let has_no_password = error.details().contains("without any password configured");
+        if !has_no_password || self.user.as_deref() != Some("default") {
+            return None;
+        }
+        Some(Command::new("AUTH").arg("default").arg(self.password.as_ref()?))
     }
 }
 

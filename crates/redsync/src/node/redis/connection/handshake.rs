@@ -234,7 +234,11 @@ impl Handshake<'_> {
             .unwrap_or_else(|| send_commands(auth.as_ref()));
 
         for (index, reply) in login.into_iter().enumerate() {
-            if let Value::Error(error) = open.wait_for(reply).await.map_err(on_broken)? {
+            let mut reply = open.wait_for(reply).await.map_err(on_broken)?;
+            if let Some(auth) = credentials.auth_as_default(&reply) {
+                reply = open.request(&auth).await.map_err(on_broken)?;
+            }
+            if let Value::Error(error) = reply {
                 // A server without logins answers AUTH with a plain error.
                 let is_login =
                     self.login.is_optional && index < auth.iter().len() && error.code() == "ERR";
