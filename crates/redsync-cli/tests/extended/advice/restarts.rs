@@ -104,7 +104,7 @@ fn a_password_outlasts_a_restart_if_it_stands_where_the_topic_says() {
             enter("CONFIG REWRITE", &server);
         }
 
-        enter("CONFIG SET requirepass new", &server);
+        add_password("new", &server);
         let listed = server.command(&["ACL", "LIST"]);
         let line = match line_start {
             "requirepass" => "requirepass new",
@@ -117,6 +117,46 @@ fn a_password_outlasts_a_restart_if_it_stands_where_the_topic_says() {
         let needs_password = reply.unwrap().error().is_some();
         assert_eq!(needs_password, is_kept, "{is_rewritten} {line_start}");
     }
+}
+
+#[test]
+fn a_server_with_an_aclfile_gets_a_password_that_its_configuration_already_has() {
+    let directory = temporary_directory();
+    let users = directory.path().join("users.acl");
+    fs::write(&users, "").unwrap();
+    let server = RedisServer::builder().config("aclfile", users.to_string_lossy());
+    let server = server.config("requirepass", "new").start();
+    let is_open = || {
+        let reply = Client::connect(server.address()).unwrap().ask(&["PING"]);
+        reply.unwrap().error().is_none()
+    };
+    assert!(is_open());
+    let mut operator = Client::connect(server.address()).unwrap();
+
+    for command in password_commands("new") {
+        let words: Vec<&str> = command.split(' ').collect();
+        assert_eq!(operator.ask(&words).unwrap().error(), None);
+    }
+
+    assert!(!is_open());
+    assert_eq!(operator.ask(&["ACL", "SAVE"]).unwrap().error(), None);
+    assert_contains(&fs::read_to_string(&users).unwrap(), &["user default on", " #"]);
+}
+
+fn add_password(password: &str, server: &RedisServer) {
+    for command in password_commands(password) {
+        enter(&command, server);
+    }
+}
+
+/// Returns the commands that the topic gives for a new password on a running server.
+fn password_commands(password: &str) -> Vec<String> {
+    let text = settings_in_one_line();
+    let is_for_server = |it: &&str| it.starts_with("CONFIG SET ") || it.starts_with("ACL SETUSER ");
+    let commands = text.split('`').filter(is_for_server).filter(|it| it.ends_with("PASSWORD"));
+    let commands: Vec<_> = commands.map(|it| it.replace("PASSWORD", password)).collect();
+    assert_eq!(commands.len(), 2, "{text}");
+    commands
 }
 
 fn settings_in_one_line() -> String {
