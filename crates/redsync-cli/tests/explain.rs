@@ -39,6 +39,24 @@ fn only_one_topic_names_config_rewrite() {
 }
 
 #[test]
+fn the_backup_is_checked_for_failure() {
+    let outcome = Machine::new().redsync(["explain", "persistence"]);
+
+    outcome.stdout_has("rdb_last_bgsave_status:ok");
+}
+
+#[test]
+fn no_topic_refers_to_a_page_that_it_does_not_name() {
+    for topic in Topic::ALL.map(Topic::name) {
+        let text = Machine::new().redsync(["explain", topic]).stdout;
+
+        let mut words = text.split(|letter: char| !letter.is_alphabetic());
+        let reference = words.find(|word| ["page", "section", "table", "guide"].contains(word));
+        assert_eq!(reference, None, "{topic}");
+    }
+}
+
+#[test]
 fn a_wrong_topic_is_refused_with_the_right_ones() {
     let outcome = Machine::new().redsync(["explain", "aof"]);
 
