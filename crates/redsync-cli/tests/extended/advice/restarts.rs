@@ -4,11 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use redsync_testkit::{Client, RedisServer, install_command, temporary_directory};
+use redsync_testkit::{Client, RedisServer, install_command, temporary_directory, wait_until};
 
 use super::bystander::Bystander;
 use super::operator::{enter, explained, follow, replace_line};
 use super::{assert_contains, assert_lacks, fix_for, with_snapshots};
+use crate::support::SOON;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_with_a_module_or_included_users_starts_again_with_the_advised_settings() {
@@ -36,6 +37,22 @@ async fn a_server_with_a_module_or_included_users_starts_again_with_the_advised_
             assert_lacks(&server.url(), kind).await;
         }
     }
+}
+
+#[test]
+fn a_primary_without_persistence_keeps_no_snapshot_of_a_full_copy() {
+    let primary = RedisServer::builder().config("save", "").config("appendonly", "no");
+    let primary = primary.start();
+    follow("(redsync explain replicas)", [&primary]);
+
+    let _replica = RedisServer::builder().replica_of(&primary).start();
+
+    wait_until("the replica is online", SOON, || {
+        primary.info("replication").contains("state=online")
+    });
+    wait_until("the snapshot is removed", SOON, || {
+        !primary.dir().join("dump.rdb").exists()
+    });
 }
 
 #[test]
