@@ -36,7 +36,7 @@ fn status_shows_the_holder_its_request_time_and_whether_it_renews() {
         machine.lock("--owner web-2:7 --expiry 1h report");
         let text = machine.redsync(["status", "report"]);
         text.stdout_starts_with("report is held by web-2:7 for another 59 min ");
-        text.stdout_has(", not renewing, requested ");
+        text.stdout_has(", not renewed automatically, requested ");
         assert_eq!(
             machine.redsync(["status", "--json", "report"]).json()["renews"],
             false
@@ -119,7 +119,7 @@ fn status_does_not_claim_renewal_if_max_hold_is_one_expiry() {
         "echo in > longer; exec sleep 60",
     );
     for (name, said) in [
-        ("limited", ", not renewing, "),
+        ("limited", ", not renewed automatically, "),
         ("longer", ", renewing (free in "),
     ] {
         machine.wait_for_file(name);

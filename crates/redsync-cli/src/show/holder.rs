@@ -38,7 +38,7 @@ pub(crate) fn describe(holder: &Holder) -> String {
     };
 
     if holder.renews() == Some(false) {
-        text.push_str(", not renewing");
+        text.push_str(", not renewed automatically");
     }
     if let Some(since) = holder.since() {
         text.push_str(&format!(", requested {}", ago(since, now_in_millis())));
@@ -172,7 +172,7 @@ mod tests {
             "{renewed}"
         );
         let not_renewed = describe(&holder(Some(false), left));
-        let begin = "held by web-1:20 for another 7.3 s, not renewing, requested 3 min ";
+        let begin = "held by web-1:20 for another 7.3 s, not renewed automatically, requested 3 min ";
         assert!(not_renewed.starts_with(begin), "{not_renewed}");
         assert_eq!(
             describe(&holder(None, left)),
