@@ -4,7 +4,7 @@
 use redsync_testkit::{Cluster, Front, Proxy, Quirk, RedisServer, Sentinels, ms, servers};
 use rustix::process::Signal;
 
-use crate::support::{Machine, Outcome, locks_on};
+use crate::support::{Machine, Outcome, finish, locks_on};
 
 const TRY: [&str; 4] = ["run", "--try", "name", "true"];
 
@@ -345,4 +345,21 @@ fn a_job_on_a_distant_server_names_its_maximum_hold() {
 
     outcome.exits(74);
     outcome.stderr_has("reached its maximum hold");
+}
+
+#[test]
+fn a_variable_that_hides_the_systems_authorities_is_named() {
+    let server = RedisServer::builder().tls().start();
+    let machine = Machine::with_urls(&format!("rediss://127.0.0.1:{}", server.tls_port()));
+    let unrelated = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../redsync/tests/connection/certificates/self_signed.pem"
+    );
+
+    for file in [unrelated, "gone.pem", ""] {
+        let mut command = machine.command(TRY);
+        let outcome = finish(command.env("SSL_CERT_FILE", file).env_remove("SSL_CERT_DIR"));
+
+        outcome.stderr_has("SSL_CERT_FILE");
+    }
 }

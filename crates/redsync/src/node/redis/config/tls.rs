@@ -1,6 +1,7 @@
 //! Builds the rustls configuration: which servers the client trusts, and which certificate it
 //! presents. It also classifies failed handshakes, so that a fault can say what to change.
 
+use std::env;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -85,6 +86,18 @@ fn provider() -> Arc<CryptoProvider> {
 
 fn system_authorities() -> Result<Vec<CertificateDer<'static>>, Message> {
     let found = rustls_native_certs::load_native_certs();
+    if found.certs.is_empty()
+        && let Some(variables) = authority_variables()
+    {
+        let mut message = Message::new(format!("there is no certificate authority in {variables}"));
+        if let Some(error) = found.errors.first() {
+            message = message.followed_by(format!(": {error}"));
+        }
+        return Err(message.with_fix(format!(
+            "correct {variables}, unset it to use the system's authorities, or name one: ca=FILE"
+        )));
+    }
+
     match found.errors.first() {
         Some(error) if found.certs.is_empty() => {
             Err(format!("the system's certificate authorities cannot be read: {error}").into())
@@ -94,6 +107,24 @@ fn system_authorities() -> Result<Vec<CertificateDer<'static>>, Message> {
                 .with_fix("name one: ca=FILE"))
         }
         _ => Ok(found.certs),
+    }
+}
+
+/// Names the environment variables that replace the system's authorities, if any is set.
+fn authority_variables() -> Option<String> {
+    let mut names = vec!["SSL_CERT_FILE", "SSL_CERT_DIR"];
+    names.retain(|name| env::var_os(name).is_some());
+    (!names.is_empty()).then(|| names.join(" or "))
+}
+
+/// Says what to do about a certificate whose authority is not trusted.
+pub(crate) fn unknown_issuer_fix() -> String {
+    let fix = "if it is the right server, name the authority that signed its certificate: ca=FILE";
+    match authority_variables() {
+        Some(variables) => format!(
+            "if the URL has no ca=, unset {variables}, which hides the system's authorities; or, {fix}"
+        ),
+        None => fix.to_owned(),
     }
 }
 
@@ -302,7 +333,9 @@ fn is_authority_as_server(error: &Error) -> bool {
 
 /// Why TLS failed.
 pub(crate) enum Failure {
-    /// The client does not trust the server's certificate. The text says what to do.
+    /// No trusted authority has signed the server's certificate.
+    UnknownIssuer,
+    /// The client distrusts the server's certificate for another reason. The text says what to do.
     Distrusted(&'static str),
     /// The server does not accept the client. The text says what to do.
     Refused(&'static str),
@@ -331,10 +364,8 @@ impl Failure {
             {
                 Self::NothingInCommon
             }
+            Error::InvalidCertificate(CertificateError::UnknownIssuer) => Self::UnknownIssuer,
             Error::InvalidCertificate(why) => Self::Distrusted(match why {
-                CertificateError::UnknownIssuer => {
-                    "if it is the right server, name the authority that signed its certificate: ca=FILE"
-                }
                 CertificateError::NotValidForName
                 | CertificateError::NotValidForNameContext { .. } => {
                     "write the host as it appears in the certificate, or issue a certificate for \

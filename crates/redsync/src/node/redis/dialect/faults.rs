@@ -66,8 +66,13 @@ fn io_fault(what: &str, error: &io::Error, first: &[u8], account: &Account) -> N
 
     #[cfg(feature = "tls")]
     if let Some(failure) = crate::node::redis::config::tls::Failure::from_io_error(error, first) {
-        use crate::node::redis::config::tls::{Failure, SUPPORTED};
+        use crate::node::redis::config::tls::{Failure, SUPPORTED, unknown_issuer_fix};
         let (hint, remedy) = match failure {
+            Failure::UnknownIssuer => {
+                return NodeFault::unreachable(format!("{what}: {cause}"))
+                    .with_fix(unknown_issuer_fix())
+                    .with_remedy(Remedy::Node);
+            }
             Failure::Distrusted(hint) => (hint, Remedy::Node),
             Failure::Refused(hint) => (hint, Remedy::Access),
             Failure::Unsupported => {
