@@ -536,3 +536,20 @@ fn doctor_refuses_an_expiry_and_a_prefix_that_run_refuses() {
         assert_eq!(outcome.stderr.lines().last(), refusal.stderr.lines().last());
     }
 }
+
+#[test]
+fn dead_sentinels_get_a_note_and_a_warning_once_the_rest_are_no_majority() {
+    let watched = Sentinels::start();
+    let machine = Machine::with_urls(&watched.url("mymaster"));
+    let found = || {
+        let mut kinds = in_json(&machine).1.into_iter();
+        kinds.find(|kind| kind.ends_with("missing_sentinels"))
+    };
+    wait_until("all sentinels answer", SOON, || found().is_none());
+
+    watched.sentinels()[1].kill();
+    assert_eq!(found().as_deref(), Some("note missing_sentinels"));
+
+    watched.sentinels()[2].kill();
+    assert_eq!(found().as_deref(), Some("warning missing_sentinels"));
+}

@@ -115,7 +115,7 @@ impl SentinelPrimary {
         }
     }
 
-    pub(super) fn command(&self) -> Command {
+    pub(crate) fn command(&self) -> Command {
         Command::new("SENTINEL")
             .arg("GET-MASTER-ADDR-BY-NAME")
             .arg(&self.primary)

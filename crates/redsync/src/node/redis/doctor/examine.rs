@@ -19,6 +19,7 @@ use super::finding::{Finding, Severity};
 use super::markers::marker_notes;
 use super::members::{Member, refused_logins};
 use super::node_timeouts::NodeTimeouts;
+use super::sentinels::missing_sentinels;
 use crate::clock::node::TimerInstant;
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::config::address::Failover;
@@ -127,8 +128,12 @@ pub(crate) async fn examine(
             None => note_on_proxy(route, &name, &info),
         };
         // Each member needs a new connection, which takes up to three round trips with TLS.
-        let members = Member::ask_all(route, timeout.as_duration() * 2 + round_trip * 3);
-        let (obstacle, members) = tokio::join!(find_obstacle(route, &name, &info), members);
+        let limit = timeout.as_duration() * 2 + round_trip * 3;
+        let (obstacle, members, sentinels) = tokio::join!(
+            find_obstacle(route, &name, &info),
+            Member::ask_all(route, limit),
+            missing_sentinels(route, limit.max(LEAST_WAIT))
+        );
         let node_timeouts = if route.may_fail_over() {
             NodeTimeouts::of(&members)
         } else {
@@ -189,6 +194,7 @@ pub(crate) async fn examine(
         findings.extend(hidden_replicas(route, &info));
         findings.extend(node_timeouts.differences(route.failover()));
         findings.extend(refused_logins(&members));
+        findings.extend(sentinels);
     }
     findings.sort_by_key(|finding| Reverse(finding.severity));
 
@@ -654,6 +660,10 @@ fn restart_finding(withheld: Withheld, permit_info: Option<&str>) -> Finding {
         }
     }
 }
+
+/// How long another server has at least, before its silence is reported. A short expiry must not make
+/// it look down.
+const LEAST_WAIT: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests {

@@ -4,6 +4,7 @@
 //! failover would cost, and `confirmations` counts the replicas that `?replicas=N` needs. `markers`
 //! guides the resharding of a cluster, and `data_loss` finds what makes a server lose locks.
 //! `members` asks all members of a cluster, and `node_timeouts` compares them.
+//! `sentinels` asks each sentinel.
 
 mod confirmations;
 mod data_loss;
@@ -13,3 +14,4 @@ pub(crate) mod finding;
 mod markers;
 mod members;
 mod node_timeouts;
+mod sentinels;
