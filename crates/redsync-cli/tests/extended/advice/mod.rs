@@ -152,6 +152,27 @@ async fn each_finding_about_a_cut_off_primary_names_settings_that_stop_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn replicas_that_lack_the_settings_are_named_until_they_have_them() {
+    let servers = with_replicas(2);
+    let url = servers[0].url() + "?failover=on";
+    wait_until("both replicas are listed", SOON, || {
+        servers[0].info("replication").contains("slave1:")
+    });
+    follow("(redsync explain replicas)", &servers[..2]);
+
+    let findings = findings_of(&url).await;
+
+    let note = findings.iter().find(|it| it.kind == "replica_lacks_settings");
+    let note = note.unwrap();
+    assert_contains(&note.message, &[&format!("the replica {},", servers[2].address())]);
+    follow(note.fix.as_ref().unwrap(), &servers);
+    assert_lacks(&url, note.kind).await;
+
+    servers[2].pause();
+    assert_contains(&fix_for(&url, "replica_unchecked").await, &["min-replicas-max-lag 1"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_short_failover_time_gets_a_note_if_either_setting_is_missing() {
     for setting in ["min-replicas-to-write", "min-replicas-max-lag"] {
         let servers = with_replicas(1);

@@ -20,6 +20,7 @@ use super::markers::marker_notes;
 use super::members::{Member, refused_logins};
 use super::node_timeouts::NodeTimeouts;
 use super::sentinels::missing_sentinels;
+use super::successors::check_successors;
 use crate::clock::node::TimerInstant;
 use crate::clock::{Clock, SystemClock};
 use crate::node::redis::config::address::Failover;
@@ -129,10 +130,11 @@ pub(crate) async fn examine(
         };
         // Each member needs a new connection, which takes up to three round trips with TLS.
         let limit = timeout.as_duration() * 2 + round_trip * 3;
-        let (obstacle, members, sentinels) = tokio::join!(
+        let (obstacle, members, sentinels, successors) = tokio::join!(
             find_obstacle(route, &name, &info),
             Member::ask_all(route, limit),
-            missing_sentinels(route, limit.max(LEAST_WAIT))
+            missing_sentinels(route, limit.max(LEAST_WAIT)),
+            check_successors(route, &info, limit.max(LEAST_WAIT))
         );
         let node_timeouts = if route.may_fail_over() {
             NodeTimeouts::of(&members)
@@ -195,6 +197,7 @@ pub(crate) async fn examine(
         findings.extend(node_timeouts.differences(route.failover()));
         findings.extend(refused_logins(&members));
         findings.extend(sentinels);
+        findings.extend(successors);
     }
     findings.sort_by_key(|finding| Reverse(finding.severity));
 

@@ -4,7 +4,7 @@
 //! failover would cost, and `confirmations` counts the replicas that `?replicas=N` needs. `markers`
 //! guides the resharding of a cluster, and `data_loss` finds what makes a server lose locks.
 //! `members` asks all members of a cluster, and `node_timeouts` compares them.
-//! `sentinels` asks each sentinel.
+//! `sentinels` asks each sentinel, and `successors` each replica that may take over.
 
 mod confirmations;
 mod data_loss;
@@ -15,3 +15,4 @@ mod markers;
 mod members;
 mod node_timeouts;
 mod sentinels;
+mod successors;
