@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use redsync_testkit::RedisServer;
+use redsync_testkit::{RedisServer, wait_until};
 use serde_json::{Value, json};
 
-use crate::support::{Machine, Outcome, finish};
+use crate::support::{Machine, Outcome, SOON, finish, kill_outright};
 
 /// No test runs across a time of this schedule.
 const RARELY: &str = "TZ=UTC 0 0 29 2 */7";
@@ -315,4 +315,33 @@ fn a_scheduled_call_that_gives_up_during_an_outage_names_wait() {
 
     outcome.exits(69);
     outcome.stderr_has("--wait");
+}
+
+#[test]
+fn a_long_name_does_not_widen_the_other_rows() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let long = "x".repeat(80);
+    once(&machine, "", "bill", "true").exits(0);
+    once(&machine, "", &long, "true").exits(0);
+
+    let table = machine.redsync(["jobs"]);
+
+    table.stdout_has("\nbill  ok ");
+    table.stdout_has(&format!("\n{long}  ok "));
+}
+
+#[test]
+fn a_killed_run_is_shown_as_a_crash_or_a_kill() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let script = "echo in > started; exec sleep 60";
+    let running = machine.start(["once", "--schedule", RARELY, "--expiry", "2s", "bill", "-c", script]);
+    machine.wait_for_file("started");
+
+    kill_outright(running);
+
+    wait_until("the lock has expired, and the crash shows", SOON, || {
+        machine.redsync(["jobs"]).stdout.contains("crashed or was killed")
+    });
 }

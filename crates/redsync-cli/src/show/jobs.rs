@@ -29,8 +29,12 @@ pub(crate) fn table(jobs: &[Job], grace: Duration) -> String {
 
     let mut widths = HEADINGS.map(str::len).to_vec();
     for row in &rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = cell.chars().count().max(*width);
+        for (column, (width, cell)) in widths.iter_mut().zip(row).enumerate() {
+            let length = cell.chars().count();
+            let is_long_name = column == 0 && length > MAX_NAME_WIDTH;
+            if !is_long_name {
+                *width = length.max(*width);
+            }
         }
     }
     while widths.len() > FIXED_COLUMNS
@@ -162,6 +166,9 @@ fn attempt_to_text(attempt: &JobAttempt, now: Duration) -> String {
     let text = format!("{} on {}", relative(began, now), owner(&attempt.holder));
 
     match &attempt.reason {
+        _ if attempt.outcome == JobOutcome::Crashed => {
+            format!("{text}: it probably crashed or was killed")
+        }
         Some(reason) => format!("{text}: {}", clean(reason, usize::MAX)),
         None if attempt.outcome == JobOutcome::Unknown => format!("{text} (outcome unknown)"),
         None => text,
@@ -216,6 +223,9 @@ const HEADINGS: [&str; 6] = [
 const FIXED_COLUMNS: usize = 4;
 
 const MAX_WIDTH: usize = 120;
+
+/// A longer name shifts the cells of its own row, and does not widen the others.
+const MAX_NAME_WIDTH: usize = 32;
 
 /// An empty cell.
 const NOTHING: &str = "-";
