@@ -336,12 +336,24 @@ fn a_killed_run_is_shown_as_a_crash_or_a_kill() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let script = "echo in > started; exec sleep 60";
-    let running = machine.start(["once", "--schedule", RARELY, "--expiry", "2s", "bill", "-c", script]);
+    let running = machine.start([
+        "once",
+        "--schedule",
+        RARELY,
+        "--expiry",
+        "2s",
+        "bill",
+        "-c",
+        script,
+    ]);
     machine.wait_for_file("started");
 
     kill_outright(running);
 
     wait_until("the lock has expired, and the crash shows", SOON, || {
-        machine.redsync(["jobs"]).stdout.contains("crashed or was killed")
+        machine
+            .redsync(["jobs"])
+            .stdout
+            .contains("crashed or was killed")
     });
 }

@@ -172,7 +172,8 @@ mod tests {
             "{renewed}"
         );
         let not_renewed = describe(&holder(Some(false), left));
-        let begin = "held by web-1:20 for another 7.3 s, not renewed automatically, requested 3 min ";
+        let begin =
+            "held by web-1:20 for another 7.3 s, not renewed automatically, requested 3 min ";
         assert!(not_renewed.starts_with(begin), "{not_renewed}");
         assert_eq!(
             describe(&holder(None, left)),

@@ -358,7 +358,11 @@ fn a_variable_that_hides_the_systems_authorities_is_named() {
 
     for file in [unrelated, "gone.pem", ""] {
         let mut command = machine.command(TRY);
-        let outcome = finish(command.env("SSL_CERT_FILE", file).env_remove("SSL_CERT_DIR"));
+        let outcome = finish(
+            command
+                .env("SSL_CERT_FILE", file)
+                .env_remove("SSL_CERT_DIR"),
+        );
 
         outcome.stderr_has("SSL_CERT_FILE");
     }

@@ -229,7 +229,9 @@ async fn the_default_user_may_have_its_password_before_the_server_does() {
     let server = RedisServer::start();
     for protocol in [2, 3] {
         let address = server.address();
-        let redsync = client_for([format!("redis://default:secret@{address}?protocol={protocol}")]);
+        let redsync = client_for([format!(
+            "redis://default:secret@{address}?protocol={protocol}"
+        )]);
 
         let guard = redsync.mutex("name").held().await;
 

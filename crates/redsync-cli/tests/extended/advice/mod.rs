@@ -162,14 +162,22 @@ async fn replicas_that_lack_the_settings_are_named_until_they_have_them() {
 
     let findings = findings_of(&url).await;
 
-    let note = findings.iter().find(|it| it.kind == "replica_lacks_settings");
+    let note = findings
+        .iter()
+        .find(|it| it.kind == "replica_lacks_settings");
     let note = note.unwrap();
-    assert_contains(&note.message, &[&format!("the replica {},", servers[2].address())]);
+    assert_contains(
+        &note.message,
+        &[&format!("the replica {},", servers[2].address())],
+    );
     follow(note.fix.as_ref().unwrap(), &servers);
     assert_lacks(&url, note.kind).await;
 
     servers[2].pause();
-    assert_contains(&fix_for(&url, "replica_unchecked").await, &["min-replicas-max-lag 1"]);
+    assert_contains(
+        &fix_for(&url, "replica_unchecked").await,
+        &["min-replicas-max-lag 1"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

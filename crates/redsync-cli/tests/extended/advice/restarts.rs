@@ -41,7 +41,9 @@ async fn a_server_with_a_module_or_included_users_starts_again_with_the_advised_
 
 #[test]
 fn a_primary_without_persistence_keeps_no_snapshot_of_a_full_copy() {
-    let primary = RedisServer::builder().config("save", "").config("appendonly", "no");
+    let primary = RedisServer::builder()
+        .config("save", "")
+        .config("appendonly", "no");
     let primary = primary.start();
     follow("(redsync explain replicas)", [&primary]);
 
@@ -157,7 +159,10 @@ fn a_server_with_an_aclfile_gets_a_password_that_its_configuration_already_has()
 
     assert!(!is_open());
     assert_eq!(operator.ask(&["ACL", "SAVE"]).unwrap().error(), None);
-    assert_contains(&fs::read_to_string(&users).unwrap(), &["user default on", " #"]);
+    assert_contains(
+        &fs::read_to_string(&users).unwrap(),
+        &["user default on", " #"],
+    );
 }
 
 fn add_password(password: &str, server: &RedisServer) {
@@ -170,8 +175,13 @@ fn add_password(password: &str, server: &RedisServer) {
 fn password_commands(password: &str) -> Vec<String> {
     let text = settings_in_one_line();
     let is_for_server = |it: &&str| it.starts_with("CONFIG SET ") || it.starts_with("ACL SETUSER ");
-    let commands = text.split('`').filter(is_for_server).filter(|it| it.ends_with("PASSWORD"));
-    let commands: Vec<_> = commands.map(|it| it.replace("PASSWORD", password)).collect();
+    let commands = text
+        .split('`')
+        .filter(is_for_server)
+        .filter(|it| it.ends_with("PASSWORD"));
+    let commands: Vec<_> = commands
+        .map(|it| it.replace("PASSWORD", password))
+        .collect();
     assert_eq!(commands.len(), 2, "{text}");
     commands
 }

@@ -159,7 +159,11 @@ impl Credentials {
         if !has_no_password || self.user.as_deref() != Some("default") {
             return None;
         }
-        Some(Command::new("AUTH").arg("default").arg(self.password.as_ref()?))
+        Some(
+            Command::new("AUTH")
+                .arg("default")
+                .arg(self.password.as_ref()?),
+        )
     }
 }
 

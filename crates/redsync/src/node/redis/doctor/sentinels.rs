@@ -39,7 +39,10 @@ pub(super) async fn missing_sentinels(route: &Route, limit: Duration) -> Option<
     let total = watched.sentinels.len();
     let answering = total - missing.len();
     let (severity, effect) = if answering < Quorum::majority_of(total) {
-        (Severity::Warning, "that is no majority, so a failover may be impossible or go unnoticed")
+        (
+            Severity::Warning,
+            "that is no majority, so a failover may be impossible or go unnoticed",
+        )
     } else {
         (Severity::Note, "that is still a majority")
     };

@@ -23,15 +23,18 @@ pub(super) async fn check_successors(route: &Route, info: &str, limit: Duration)
     if !route.may_fail_over() || route.has_shards() || is_cluster_member(info) {
         return Vec::new();
     }
-    let (Some(address), Some(wanted)) = (route.address(), Requirement::of_primary(route).await) else {
+    let (Some(address), Some(wanted)) = (route.address(), Requirement::of_primary(route).await)
+    else {
         return Vec::new();
     };
 
-    let queries = replica_addresses(info).into_iter().map(|(host, port)| async move {
-        let name = format!("{host}:{port}");
-        let found = timeout(limit, Requirement::of_replica(address, host, port)).await;
-        (name, found.ok().flatten())
-    });
+    let queries = replica_addresses(info)
+        .into_iter()
+        .map(|(host, port)| async move {
+            let name = format!("{host}:{port}");
+            let found = timeout(limit, Requirement::of_replica(address, host, port)).await;
+            (name, found.ok().flatten())
+        });
     let (mut lacking, mut unknown) = (Vec::new(), Vec::new());
     for (name, found) in join_all(queries).await {
         match found {
@@ -54,7 +57,8 @@ pub(super) async fn check_successors(route: &Route, info: &str, limit: Duration)
             "set {settings} on every replica, which stops all writes after a failover until enough \
              replicas follow"
         ));
-        findings.push(Finding::new(Severity::Note, "replica_lacks_settings", message).with_fix(fix));
+        findings
+            .push(Finding::new(Severity::Note, "replica_lacks_settings", message).with_fix(fix));
     }
     if !unknown.is_empty() {
         let message = format!("redsync cannot read the settings of {}", in_words(&unknown));
