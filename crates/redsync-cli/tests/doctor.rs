@@ -473,7 +473,7 @@ fn a_lag_in_writes_is_no_warning_and_a_guard_that_cannot_work_is_not_advised() {
 }
 
 #[test]
-fn a_command_calls_a_node_unfit_only_for_what_is_a_warning_here() {
+fn a_command_warns_of_a_node_only_for_what_is_a_warning_here() {
     let sentinels = Sentinels::start();
     let primary = sentinels.server(0);
     let writable = sound()
@@ -492,7 +492,7 @@ fn a_command_calls_a_node_unfit_only_for_what_is_a_warning_here() {
         let (kinds, status) = (in_json(&machine).1, machine.redsync(["status", "job"]));
         assert!(kinds.iter().any(|kind| kind == finding), "{url}: {kinds:?}");
         assert_eq!(
-            status.stderr.contains("unfit to hold locks"),
+            status.stderr.contains("puts locks at risk"),
             finding.starts_with("warning"),
             "{status}"
         );

@@ -65,6 +65,15 @@ fn a_wrong_topic_is_refused_with_the_right_ones() {
 }
 
 #[test]
+fn a_wrong_topic_cannot_reorder_the_line() {
+    let outcome = Machine::new().redsync(["explain", "a\u{202e}b"]);
+
+    outcome.exits(64);
+    outcome.stderr_has(r"a\u{202e}b");
+    outcome.stderr_lacks("\u{202e}");
+}
+
+#[test]
 fn the_help_the_manual_and_the_completions_know_the_topics() {
     let troubleshooting =
         fs::read_to_string(Path::new(ROOT).join("docs/troubleshooting.md")).unwrap();

@@ -203,7 +203,7 @@ fn run_reports_that_a_node_is_a_replica() {
     let replica = RedisServer::builder().replica_of(&primary).start();
     let outcome = Machine::with_nodes([&replica]).run_sh("--try backup", "true");
     outcome.exits(69);
-    outcome.stderr_has("is unfit to hold locks: it is a replica of ");
+    outcome.stderr_has("puts locks at risk: it is a replica of ");
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn a_hung_node_does_not_hide_warnings_about_others() {
     let go = machine.fifo("go");
     let running = machine.start_sh("--expiry 1m backup", "read line < go");
     redsync_testkit::wait_until("redsync warns", SOON, || {
-        running.stderr().contains("unfit to hold locks")
+        running.stderr().contains("puts locks at risk")
     });
     std::fs::write(go, "go\n").unwrap();
     let outcome = running.outcome();
@@ -275,7 +275,7 @@ fn evicting() -> RedisServer {
 /// True if redsync warns that this server drops keys.
 fn names(outcome: &Outcome, evicting: &RedisServer) -> bool {
     let line = format!(
-        "redsync: {} is unfit to hold locks: it evicts keys",
+        "redsync: {} puts locks at risk: it evicts keys",
         evicting.url()
     );
     outcome.stderr.contains(&line) && outcome.stderr.contains("maxmemory-policy allkeys-lru")

@@ -223,7 +223,7 @@ pub struct HealthWarning {
 
 impl fmt::Display for HealthWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is unfit to hold locks: {}", self.node, self.warning)
+        write!(f, "{} puts locks at risk: {}", self.node, self.warning)
     }
 }
 
