@@ -463,10 +463,7 @@ const DOCTOR: Topic = Topic {
     reads: &[NODE_VARIABLES],
     sets: &[],
     exit_codes: &[
-        (
-            "0",
-            "There are no errors or warnings. Nodes file warnings do not count.",
-        ),
+        ("0", "There are no errors or warnings."),
         (
             "1",
             "Nodes have errors or warnings, but a majority can store locks.",

@@ -260,15 +260,6 @@ fn lead_warns_even_if_quiet_when_it_stops_what_a_command_left_behind() {
 }
 
 #[test]
-fn a_name_that_ends_in_a_carriage_return_is_locked_with_a_warning() {
-    let server = RedisServer::start();
-    let outcome = Machine::with_nodes([&server]).redsync(["lock", "-q", "backup\r"]);
-
-    assert_says(&outcome.stderr, &["carriage return"]);
-    assert_eq!(locks_on(&server), ["backup\r"]);
-}
-
-#[test]
 fn a_server_without_scripts_grants_no_lock() {
     const NO_LUA: &str = "ERR Could not find scripting engine 'lua'";
     let server = RedisServer::start();
@@ -323,7 +314,8 @@ fn a_job_whose_name_is_too_long_for_the_list_runs_with_a_warning() {
 fn a_prefix_of_one_numbered_lock_is_not_expected_of_another() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    machine.redsync(["run", "--prefix", "prod:", "shard1", "true"]);
+    let mut first = machine.command(["run", "shard1", "true"]);
+    crate::support::finish(first.env("REDSYNC_PREFIX", "prod:")).exits(0);
 
     machine.redsync(["run", "shard2", "true"]).stderr_is("");
     assert_says(

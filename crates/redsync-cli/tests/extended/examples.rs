@@ -350,7 +350,8 @@ fn of_crontab() -> Example {
             .splitn(6, ' ')
             .last()
             .unwrap()
-            .replace("REDSYNC_NODES_FILE=/etc/redsync/nodes /usr/local/bin/", ""),
+            .replace("REDSYNC_NODES_FILE=/etc/redsync/nodes ", "")
+            .replace("/usr/local/bin/", ""),
     }
 }
 
