@@ -13,6 +13,7 @@ use crate::cli::Cli;
 use crate::store::node_list::{MACHINE, NODES};
 use crate::store::nodes::Nodes;
 use crate::store::{inherited, mistakes, nodes_file, settings};
+use crate::text::names::is_near;
 use crate::text::variables;
 
 /// Returns an error for each variable that `subcommand` would ignore against the user's intention.
