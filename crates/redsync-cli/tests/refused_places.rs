@@ -40,7 +40,7 @@ fn run_needs_no_nodes_and_once_can_choose_the_user_s_store() {
 
     sh(&machine, "$redsync run hello -- echo held").stdout_is("held\n");
     sh(&machine, &format!("{once}; {once}")).stdout_is("ran\n");
-    sh(&machine, "$redsync jobs").stdout_has("job");
+    sh(&machine, "$redsync status job").stdout_has("job");
     machine.redsync(["doctor"]).stdout_lacks("need them");
 }
 

@@ -77,7 +77,13 @@ fn install(machine: &CronMachine, user: usize, crontab: &str, url: Option<&Strin
         machine.write(user, "nodes", url);
     }
     let with_paths = |text: &str| {
-        let text = text.replace("/etc/redsync/nodes", &format!("{home}/nodes"));
+        let mut text = text.replace("/etc/redsync/nodes", &format!("{home}/nodes"));
+        if url.is_some() {
+            // Users would share the default file, and the test cannot wait for the last day of a month.
+            let once = "/usr/local/bin/redsync once";
+            let with_nodes = format!("REDSYNC_NODES_FILE={home}/nodes {once} --unknown run");
+            text = text.replace(once, &with_nodes);
+        }
         text.replace("/var/lib/prometheus/node-exporter", &home)
     };
 
