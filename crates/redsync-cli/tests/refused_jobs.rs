@@ -137,6 +137,22 @@ fn a_job_that_exits_with_0_on_sigterm_runs_again() {
 }
 
 #[test]
+fn a_job_that_is_asked_to_stop_by_sigterm_runs_again() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let script = "trap 'exit 0' TERM; echo yes > began; while :; do sleep 0.05; done";
+    let call = ["once", "--ask-signal=TERM", "--every=240000h", "job", "-c"];
+
+    let running = machine.start(call.into_iter().chain([script]));
+    machine.wait_for_file("began");
+    machine.redsync(["ask", "job"]).exits(0);
+    running.outcome().exits(143);
+
+    let next = machine.redsync(call.into_iter().chain(["echo ran"]));
+    next.stdout_is("ran\n");
+}
+
+#[test]
 fn a_job_stays_done_after_another_signal_or_with_at_most_once() {
     for (option, signal) in [("-q", Signal::USR1), ("--at-most-once", Signal::TERM)] {
         let (outcome, runs_again) = interrupt(option, signal);

@@ -80,6 +80,7 @@ fn an_option_or_an_enclosing_call_leads_to_no_refusal() {
         "$redsync run --prefix test: job true && $redsync run job true",
         "$redsync run --node $file --prefix a: outer $redsync run job true && $redsync run job true",
         "REDSYNC_NODES=$file $redsync run job true && $redsync run outer $redsync run job true",
+        "REDSYNC_PREFIX='a # b' $redsync run --prefix 'a # b' outer $redsync run job true",
         "REDSYNC_NODES=$file $redsync run job true && $redsync run other true && $redsync ls",
     ] {
         sh(&Machine::new(), script).exits(0);
@@ -113,6 +114,9 @@ fn a_variable_that_is_passed_on_or_belongs_to_others_is_accepted() {
     for script in [
         "REDSYNC_WAIT= $redsync run job true",
         "REDSYNC_EXPIRY=5 $redsync run --expiry 5s job true",
+        "REDSYNC_QUIET=1 $redsync run -nq job true",
+        "REDSYNC_WAIT=5 $redsync run --timeout 5s job true",
+        "REDSYNC_VERBOSE=0 $redsync run job true",
         "REDSYNC_NODE1=other REDSYNC_NODES=$file $redsync run job true",
         "REDSYNC_PORT=1 REDSYNC_NODE_SERVICE_HOST=a REDSYNC_VERSION=1 $redsync run job true",
         "$redsync run outer env REDSYNC_WAIT=5s $redsync run job true",

@@ -31,6 +31,8 @@ pub(crate) struct Signals {
     on_reload: OnReload,
     /// The first INT, TERM or QUIT.
     exit_request: Option<Signal>,
+    /// The first of those that `--ask-signal` or `--warn-signal` has sent to the command.
+    sent_stop: Option<Signal>,
     has_seen_ctrl_c: bool,
 }
 
@@ -54,6 +56,8 @@ impl Signals {
         Signal::USR1,
         Signal::USR2,
     ];
+
+    const STOPS: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::QUIT];
 
     /// Installs the handlers.
     ///
@@ -79,6 +83,7 @@ impl Signals {
             interrupts,
             on_reload,
             exit_request: None,
+            sent_stop: None,
             has_seen_ctrl_c: false,
         })
     }
@@ -102,8 +107,15 @@ impl Signals {
     /// Records a signal that was meant for the whole job, even if only the command got it.
     pub(crate) fn record(&mut self, signal: Signal, is_ctrl_c: bool) {
         self.has_seen_ctrl_c |= is_ctrl_c;
-        if [Signal::INT, Signal::TERM, Signal::QUIT].contains(&signal) {
+        if Self::STOPS.contains(&signal) {
             self.exit_request.get_or_insert(signal);
+        }
+    }
+
+    /// Records a signal that redsync has sent to the command of its own accord.
+    pub(crate) fn record_sent(&mut self, signal: Signal) {
+        if Self::STOPS.contains(&signal) {
+            self.sent_stop.get_or_insert(signal);
         }
     }
 
@@ -113,11 +125,12 @@ impl Signals {
         self.exit_request.is_some()
     }
 
-    /// Returns the first INT, TERM or QUIT. Also reads the pending signals, because one that was
-    /// sent to all processes may have ended the command before redsync has handled it.
-    pub(crate) fn exit_request(&mut self) -> Option<Signal> {
+    /// Returns the INT, TERM or QUIT that told the command to stop. Also reads the pending signals,
+    /// because one that was sent to all processes may have ended the command before redsync has
+    /// handled it.
+    pub(crate) fn stop_of_command(&mut self) -> Option<Signal> {
         while self.next().now_or_never().is_some() {}
-        self.exit_request
+        self.exit_request.or(self.sent_stop)
     }
 
     /// Returns true if `signal`, which [`next`](Self::next) has just returned, may be from Ctrl-C,

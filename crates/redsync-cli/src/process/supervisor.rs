@@ -144,6 +144,7 @@ impl Supervisor<'_> {
                 () = until_left(held.guards, held.margins.terminate), if held.ends_command => return None,
                 Some(signal) = self.side_tasks.next() => {
                     if let Some(signal) = signal {
+                        self.signals.record_sent(signal);
                         self.job.notify(signal);
                     }
                 }

@@ -56,12 +56,15 @@ fn replacement(name: &str, value: &str, subcommand: &str, nodes: &Nodes) -> Opti
     match meant {
         Some(NODES | MACHINE | nodes_file::VARIABLE) if !matches!(nodes, Nodes::User) => None,
         Some(meant) => Some(format!("rename it to {meant} {}", mistakes::WHEN_TO_MOVE)),
-        None => missing_option(word, subcommand).map(|long| format!("pass --{long} instead")),
+        None => {
+            missing_option(word, value, subcommand).map(|long| format!("pass --{long} instead"))
+        }
     }
 }
 
-/// Returns the option of `subcommand` that `word` names, unless this call has that option.
-fn missing_option(word: &str, subcommand: &str) -> Option<String> {
+/// Returns the option of `subcommand` that `word` names, unless this call has that option, or
+/// `value` turns it off.
+fn missing_option(word: &str, value: &str, subcommand: &str) -> Option<String> {
     let word = word.to_ascii_lowercase().replace('_', "-");
     // REDSYNC_COMMAND and REDSYNC_VERSION describe the program itself.
     if ["command", "version"].contains(&word.as_str()) {
@@ -74,19 +77,24 @@ fn missing_option(word: &str, subcommand: &str) -> Option<String> {
     let own = cli.find_subcommand(subcommand)?.get_arguments();
     let mut options = own.chain(cli.get_arguments());
     let option = options.find(|option| option.get_long().is_some_and(is_meant))?;
+    let is_off =
+        !option.get_action().takes_values() && ["0", "false", "no", "off"].contains(&value);
     option
         .get_long()
-        .filter(|_| !is_given(option))
+        .filter(|_| !is_off && !is_given(option))
         .map(str::to_owned)
 }
 
 fn is_given(option: &Arg) -> bool {
+    let mut longs = option.get_all_aliases().unwrap_or_default();
+    longs.extend(option.get_long());
+    let mut shorts = option.get_all_short_aliases().unwrap_or_default();
+    shorts.extend(option.get_short());
+
     let mut before_command = arguments().take_while(|word| word != "--");
     before_command.any(|word| match word.strip_prefix("--") {
-        Some(long) => long.split('=').next() == option.get_long(),
-        None => option
-            .get_short()
-            .is_some_and(|short| word.starts_with(&format!("-{short}"))),
+        Some(long) => longs.iter().any(|it| long.split('=').next() == Some(it)),
+        None => word.starts_with('-') && word.contains(shorts.as_slice()),
     })
 }
 

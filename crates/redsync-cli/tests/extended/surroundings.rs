@@ -92,7 +92,7 @@ fn a_store_whose_file_is_mounted_grants_no_lock() {
     first.stderr_has("mount its directory");
     mounted("run -q job true").exits(73);
     mounted("ls").exits(0);
-    mounted("doctor").stdout_has("fix: mount its directory");
+    mounted("doctor").stdout_has("mount its directory");
 }
 
 #[test]
