@@ -141,7 +141,15 @@ fn a_job_that_is_asked_to_stop_by_sigterm_runs_again() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
     let script = "trap 'exit 0' TERM; echo yes > began; while :; do sleep 0.05; done";
-    let call = ["once", "--ask-signal=TERM", "--every=240000h", "job", "-c"];
+    let schedule = "--schedule=TZ=UTC 0 0 29 2 */7";
+    let call = [
+        "once",
+        "--ask-signal=TERM",
+        schedule,
+        "--unknown=run",
+        "job",
+        "-c",
+    ];
 
     let running = machine.start(call.into_iter().chain([script]));
     machine.wait_for_file("began");

@@ -82,7 +82,7 @@ async fn hold(kind: &str, url: &str, holders: &Holders) {
                 .await
                 .unwrap()
                 .run(work)
-                .await
+                .await;
         }
         _ => {
             let options = [go::set_expiry(EXPIRY), go::set_tries(1_000)];
