@@ -22,8 +22,8 @@ impl Store {
         claim: &Claim,
         timeout: Duration,
     ) -> Result<Acquired, NodeFault> {
-        // Forgetting a job writes a note.
-        if !crate::inspect::is_job_note(&claim.name) {
+        // Forgetting a job writes a note, which is named like a record.
+        if !is_record(&claim.name) {
             self.check_mount()?;
         }
 
