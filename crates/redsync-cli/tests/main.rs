@@ -16,6 +16,7 @@ mod force_unlock;
 mod getting_started;
 mod hold;
 mod jobs;
+mod json_members;
 mod lead;
 mod leases;
 mod limits;
