@@ -5,13 +5,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use redsync::Redsync;
+use redsync::{Redsync, blocking, go};
 use redsync_testkit::RedisServer;
 use rslock::LockManager;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
 
 use crate::bare::{Bare, BareCluster};
 use crate::driver::Driver;
 use crate::load::{Load, Round, cpu_time};
+use crate::rounds::{RatioColumns, TO_GO, TO_RSLOCK};
 
 /// A client that locks and unlocks, with a name for the table.
 pub(crate) struct Contestant {
@@ -26,6 +29,8 @@ enum Client {
     Dropped(Redsync),
     Fenced(Redsync),
     NewNames(Redsync),
+    Go(go::Redsync),
+    Blocking(blocking::Redsync),
     Rslock(LockManager),
     Bare(Bare),
     BareCluster(BareCluster),
@@ -72,6 +77,22 @@ impl Contestant {
         }
     }
 
+    /// redsync by the interface of Go's package.
+    pub(crate) fn go(urls: &[String]) -> Result<Self, go::Error> {
+        Ok(Self {
+            name: "redsync::go".into(),
+            client: Client::Go(go::Redsync::new(urls)?),
+        })
+    }
+
+    /// redsync by the blocking `Mutex::run`, with a thread for each task.
+    pub(crate) fn blocking(urls: &[String]) -> Result<Self, redsync::Error> {
+        Ok(Self {
+            name: "blocking".into(),
+            client: Client::Blocking(blocking::Redsync::connect(urls)?),
+        })
+    }
+
     /// The crate rslock.
     pub(crate) fn rslock(urls: &[String]) -> Self {
         Self {
@@ -113,8 +134,13 @@ impl Contestant {
         &self.name
     }
 
-    pub(crate) fn is_rslock(&self) -> bool {
-        matches!(self.client, Client::Rslock(_))
+    /// Returns the columns for ratios to this contestant, if it is a library that redsync replaces.
+    pub(crate) fn rival_columns(&self) -> Option<RatioColumns> {
+        match self.name.as_str() {
+            "rslock" => Some(TO_RSLOCK),
+            "go:redsync" => Some(TO_GO),
+            _ => None,
+        }
     }
 
     pub(crate) async fn round(&self, load: Load) -> Result<Round, Box<dyn Error>> {
@@ -127,7 +153,7 @@ impl Contestant {
             let names = load
                 .names_of(task)
                 .map(move |number| format!("{prefix}:{number}"));
-            tokio::spawn(self.client.clone().repeat(names, begun + load.length))
+            self.client.clone().spawn(names, begun + load.length)
         });
         let tasks = join_all(running).await;
         // Releases and late replies in the background count for this round, and must not slow down
@@ -166,6 +192,20 @@ impl Contestant {
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 impl Client {
+    /// Starts a task that [repeats](Self::repeat) pairs. A blocking client gets a thread.
+    fn spawn(
+        self,
+        names: impl Iterator<Item = String> + Send + 'static,
+        end: Instant,
+    ) -> JoinHandle<Vec<Outcome<Duration>>> {
+        let blocks = matches!(self, Self::Blocking(_));
+        let pairs = self.repeat(names, end);
+        match blocks {
+            true => tokio::task::spawn_blocking(|| Handle::current().block_on(pairs)),
+            false => tokio::spawn(pairs),
+        }
+    }
+
     /// Locks and unlocks the names, one after the other, until `end`. Returns the time of each
     /// pair.
     async fn repeat(
@@ -197,6 +237,12 @@ impl Client {
                 let name = format!("user:{}:cart", NEXT.fetch_add(1, Ordering::Relaxed));
                 redsync.mutex(name).lock().await?.unlock().await?;
             }
+            Self::Go(redsync) => {
+                let mut mutex = redsync.new_mutex(name, []);
+                mutex.lock().await?;
+                mutex.unlock().await?;
+            }
+            Self::Blocking(redsync) => redsync.mutex(name).run(|_| ())?,
             Self::Rslock(manager) => {
                 let lock = manager.acquire_no_guard(name.as_bytes(), EXPIRY).await?;
                 manager.unlock(&lock).await;

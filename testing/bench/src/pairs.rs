@@ -45,8 +45,7 @@ pub(crate) struct Options {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Baseline {
-    /// `Mutex::run` and dropped guards beside rslock, and the same commands through the bare redis
-    /// crate
+    /// Each interface of the library beside rslock, and the same commands through the bare redis crate
     Floor,
     /// Fenced locks beside unfenced locks
     Unfenced,
@@ -135,6 +134,8 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
             Baseline::Floor => vec![
                 Contestant::run(&plain),
                 Contestant::dropped(&plain),
+                Contestant::go(urls)?,
+                Contestant::blocking(urls)?,
                 Contestant::rslock(urls),
                 Contestant::floor(urls).await?,
             ],
@@ -196,7 +197,13 @@ async fn measure_guarded(options: &Options, report: &mut Report) -> Result<(), B
         let guarded = Guarded::start(guard).await?;
         let plain = [guarded.primaries()[0].url()];
         let locks = Redsync::connect(&guarded.url).await?;
-        let mut contestants = vec![Contestant::run(&locks), Contestant::dropped(&locks)];
+        let urls = std::slice::from_ref(&guarded.url);
+        let mut contestants = vec![
+            Contestant::run(&locks),
+            Contestant::dropped(&locks),
+            Contestant::go(urls)?,
+            Contestant::blocking(urls)?,
+        ];
         if guard == Guard::Cluster {
             contestants.extend(Contestant::on_cluster(&plain).await?);
         } else {

@@ -37,7 +37,7 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         let servers = servers(nodes);
         let urls: Vec<_> = servers.iter().map(RedisServer::url).collect();
         let redsync = Redsync::connect(&urls).await?;
-        let mut contestants = vec![Contestant::run(&redsync)];
+        let mut contestants = vec![Contestant::run(&redsync), Contestant::go(&urls)?];
         for line in programs.lines() {
             let words: Vec<_> = line.split_whitespace().collect();
             let [name, reach, program @ ..] = &words[..] else {

@@ -32,10 +32,30 @@ pub(crate) struct Contest<'a> {
     pub(crate) contestants: &'a [&'a Contestant],
 }
 
+/// The names of the columns for a ratio of speed and one of CPU time, each with its quartiles.
+pub(crate) type RatioColumns = [[&'static str; 3]; 2];
+
+const TO_BASELINE: RatioColumns = [
+    ["speed_ratio", "speed_ratio_q1", "speed_ratio_q3"],
+    ["cpu_ratio", "cpu_ratio_q1", "cpu_ratio_q3"],
+];
+pub(crate) const TO_RSLOCK: RatioColumns = [
+    [
+        "speed_to_rslock",
+        "speed_to_rslock_q1",
+        "speed_to_rslock_q3",
+    ],
+    ["cpu_to_rslock", "cpu_to_rslock_q1", "cpu_to_rslock_q3"],
+];
+pub(crate) const TO_GO: RatioColumns = [
+    ["speed_to_go", "speed_to_go_q1", "speed_to_go_q3"],
+    ["cpu_to_go", "cpu_to_go_q1", "cpu_to_go_q3"],
+];
+
 impl Rounds {
     /// Runs all contestants in turns. Reports the medians of each after `cells`, with its ratio to
-    /// the last contestant, which is the baseline. If rslock takes part, each row also has the
-    /// ratio to rslock. Each ratio is followed by its quartiles.
+    /// the last contestant, which is the baseline. If rslock or Go's redsync takes part, each row
+    /// also has the ratio to it. Each ratio is followed by its quartiles.
     pub(crate) async fn compare(
         self,
         report: &mut Report,
@@ -75,48 +95,39 @@ impl Rounds {
         let Some(baseline) = figures.last() else {
             return Ok(());
         };
-        let rslock = contestants
+        let rival = contestants
             .iter()
-            .position(|contestant| contestant.is_rslock())
-            .map(|at| &figures[at]);
+            .zip(&figures)
+            .find_map(|(contestant, figures)| Some((figures, contestant.rival_columns()?)));
         for ((contestant, figures), server_us) in contestants.iter().zip(&figures).zip(&server_us) {
             let of = |figure: fn(&Round) -> f64| median(figures.iter().map(figure));
             // The ratios within each round. A round's contestants run back to back, so a temporary
             // slowdown of the machine tends to affect both sides of a ratio.
-            let ratios = |other: &[Round], figure: fn(&Round) -> f64| {
-                let rounds = figures.iter().zip(other);
-                Quartiles::of(rounds.map(|(ours, theirs)| figure(ours) / figure(theirs)))
+            let ratios = |other: &[Round], [speed, cpu]: RatioColumns| {
+                let of = |figure: fn(&Round) -> f64| {
+                    let rounds = figures.iter().zip(other);
+                    Quartiles::of(rounds.map(|(ours, theirs)| figure(ours) / figure(theirs)))
+                };
+                let speed = of(|round| round.pairs_per_second).cells(speed);
+                speed.into_iter().chain(of(|round| round.cpu_us).cells(cpu))
             };
-            let speed = |round: &Round| round.pairs_per_second;
-            let cpu = |round: &Round| round.cpu_us;
             let mut row = cells.to_vec();
             row.extend([
                 ("contestant", json!(contestant.name())),
-                ("pairs_per_second", json!(of(speed))),
+                (
+                    "pairs_per_second",
+                    json!(of(|round| round.pairs_per_second)),
+                ),
                 ("p50_us", json!(of(|round| round.p50_us))),
                 ("p99_us", json!(of(|round| round.p99_us))),
-                ("cpu_us", json!(of(cpu))),
+                ("cpu_us", json!(of(|round| round.cpu_us))),
                 ("server_us", json!(median(server_us.iter().copied()))),
             ]);
-            row.extend(ratios(baseline, speed).cells([
-                "speed_ratio",
-                "speed_ratio_q1",
-                "speed_ratio_q3",
-            ]));
-            row.extend(ratios(baseline, cpu).cells(["cpu_ratio", "cpu_ratio_q1", "cpu_ratio_q3"]));
+            row.extend(ratios(baseline, TO_BASELINE));
             let failed: usize = figures.iter().map(|round| round.failed).sum();
             row.push(("failed", json!(failed)));
-            if let Some(rslock) = rslock {
-                row.extend(ratios(rslock, speed).cells([
-                    "speed_to_rslock",
-                    "speed_to_rslock_q1",
-                    "speed_to_rslock_q3",
-                ]));
-                row.extend(ratios(rslock, cpu).cells([
-                    "cpu_to_rslock",
-                    "cpu_to_rslock_q1",
-                    "cpu_to_rslock_q3",
-                ]));
+            if let Some((rival, columns)) = rival {
+                row.extend(ratios(rival, columns));
             }
             report.row(&row)?;
         }
