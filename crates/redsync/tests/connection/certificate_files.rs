@@ -64,6 +64,10 @@ fn saved_forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
             text.replace("\n-----BEGIN", "-----BEGIN"),
         ),
         (
+            "joined by a blank",
+            text.replace("\n-----BEGIN", " -----BEGIN"),
+        ),
+        (
             "appended files with byte order marks",
             text.replace("-----BEGIN", "\u{feff}-----BEGIN"),
         ),

@@ -147,10 +147,11 @@ impl Pem {
     }
 
     /// Decodes the file, and puts each `BEGIN` at the start of a line. rustls would silently skip a
-    /// section that is indented, or that was appended to a file without a last line end.
+    /// section that is indented, or that begins on the line where another ends.
     fn text(&self) -> String {
         let (text, ..) = UTF_8.decode(&self.content);
         let text = text.replace('\u{feff}', "");
+        let text = text.replace("----- -----BEGIN", "----------BEGIN");
         let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
         let lines: Vec<&str> = text
             .lines()
