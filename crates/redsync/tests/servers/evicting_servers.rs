@@ -178,10 +178,16 @@ async fn the_lease_of_a_client_without_the_ledger_does_not_come_back() {
     writer.unlock().await.unwrap();
     assert_free(&mutex).await;
 
-    let reader = old.shared().held().await;
-    assert_free(&mutex.clone().shared()).await;
-    reader.unlock().await.unwrap();
-    assert_free(&mutex).await;
+    // An entry names at most 32 readers.
+    for count in [1, 32, 40] {
+        let reader = old.clone().shared();
+        let readers = join_all((0..count).map(|_| reader.held())).await;
+        assert_free(&mutex.clone().shared()).await;
+        for reader in readers {
+            reader.unlock().await.unwrap();
+        }
+        assert_free(&mutex).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

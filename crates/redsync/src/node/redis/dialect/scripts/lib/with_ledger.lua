@@ -87,15 +87,17 @@ local function list_readers(key)
   local last, parts, deadline = try('ZRANGE', key, digits(-MAX_READERS - 1), '-1', 'WITHSCORES'), {}, nil
   for i = 1, #last, 2 do
     local reader, ends_at = last[i], last[i + 1]
-    if i == 1 and #last > 2 * MAX_READERS then
-      reader = STAND_IN
-    end
 
     -- The score 0 belongs to COUNTED in readers.lua. Any reader may have been behind a stand-in.
-    if ends_at == '0' or reader == STAND_IN or keeps_ledger(reader) or keepers[STAND_IN] then
+    if ends_at == '0' or keeps_ledger(reader) or keepers[STAND_IN] then
       parts[#parts + 1] = MARK .. ends_at .. MARK .. reader
       deadline = ends_at ~= '0' and math.ceil(ends_at / 1000) or nil
     end
+  end
+
+  -- Beside readers without the ledger, a stand-in would outlast their release.
+  if #parts > MAX_READERS then
+    parts[1] = MARK .. last[2] .. MARK .. STAND_IN
   end
   return deadline and table.concat(parts), deadline
 end
