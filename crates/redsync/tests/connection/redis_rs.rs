@@ -191,3 +191,25 @@ async fn a_waiter_polls_as_a_backup_if_publish_does_not_count_its_connection() {
     let locked = soon(waiter).await;
     locked.unwrap().unwrap().unlock().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_that_info_breaks_still_locks() {
+    for count in [1, 3] {
+        let servers = servers(count);
+        let closes = |server| Front::before(server, &[Quirk::ClosesAt("INFO")]);
+        let fronts = Vec::from_iter(servers.iter().map(closes));
+        let mut builder = patient_builder().restart_guard(false);
+        for front in &fronts {
+            let client = redis::Client::open(front.url()).unwrap();
+            let connection = client.get_connection_manager().await.unwrap();
+            let client = RedisRs::new(front.url(), connection);
+            builder = builder.nodes(RedisNode::with_client(client));
+        }
+        let mutex = builder.build().unwrap().mutex("name").expiry(LONG);
+
+        let guard = soon(mutex.lock()).await.unwrap();
+
+        assert_taken(&mutex).await;
+        guard.unlock().await.unwrap();
+    }
+}

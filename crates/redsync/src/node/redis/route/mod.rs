@@ -16,6 +16,7 @@ mod subscriptions;
 
 use std::fmt;
 use std::pin::pin;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
@@ -62,6 +63,8 @@ enum Server {
         readings: UptimeReadings,
         /// Chosen by the first INFO.
         ledger: OnceLock<Ledger>,
+        /// True if INFO has broken the connection, as behind twemproxy.
+        closes_at_info: AtomicBool,
         /// The client's subscriptions.
         channels: Arc<Channels>,
         /// As in `Capabilities::counts_receivers`.
@@ -107,6 +110,7 @@ impl Route {
             history: ServerHistory::default(),
             readings: UptimeReadings::default(),
             ledger: OnceLock::new(),
+            closes_at_info: AtomicBool::new(false),
             channels: Arc::default(),
             counts_receivers: ProbedCapability::untested_if(true),
             shares_database: ProbedCapability::untested_if(true),
