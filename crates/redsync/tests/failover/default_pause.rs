@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use redsync::clock::{Clock, SystemClock};
 use redsync::{Error, Guess, Mutex, NodeError, Redsync, go};
 use redsync_testkit::{Front, Proxy, Quirk, RedisServer, secs, servers, wait_until};
 use tokio::time::{Instant, sleep};
@@ -316,6 +317,22 @@ fn a_job_that_runs_at_most_once_is_refused_by_a_young_remote_server_without_a_re
         turn.unwrap().unwrap().finish().await.unwrap();
         assert!(job.begin().await.unwrap().is_none());
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_puts_a_scheduled_time_in_doubt_unless_the_first_call_is_on_time() {
+    let is_done = async |server: RedisServer, seconds_ago: u64| {
+        let at = SystemClock.wall_micros() / 1_000_000 - seconds_ago;
+        let (second, minute, hour) = (at % 60, at / 60 % 60, at / 3_600 % 24);
+        let front = Front::before(&server, &[Quirk::InfoShows("uptime_in_seconds", "900000")]);
+        let redsync = connect_urls(front.url()).await.unwrap();
+        let job = redsync.once_at("job", &format!("TZ=UTC {second} {minute} {hour} * * *"));
+        job.at_most_once().is_done().await.ok()
+    };
+
+    assert_eq!(is_done(RedisServer::start(), 3_600).await, Some(false));
+    assert_eq!(is_done(promoted(), 3_600).await, None);
+    assert_eq!(is_done(promoted(), 1).await, Some(false));
 }
 
 fn remote(network: &Network, server: &RedisServer) -> Redsync {

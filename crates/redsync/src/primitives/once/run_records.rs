@@ -78,8 +78,8 @@ pub enum Guess {
     /// The job has a schedule, and the nodes started after its time or less than five minutes
     /// before it.
     Restarted,
-    /// The job has a period, and its only server is too young to know the last run. The
-    /// [restart guard](crate::Mutex::restart_guard) is not set.
+    /// The only server is too young to know the last run, or may have just been promoted. That looks
+    /// like a first start, so it causes no refusal.
     YoungServer,
 }
 

@@ -40,7 +40,9 @@ impl RunRecords {
                     tokio::try_join!(node.uptime(&stored.names[0]), node.uptime(&stored.names[1]))?;
 
                 let took = clock.now().saturating_since(began);
-                Ok((stored, shortest_uptime([one, other], took, is_guarded)))
+                let promoted = node.server_run().and_then(|run| run.since_promotion);
+                let uptime = shortest_uptime([one, other], took, is_guarded);
+                Ok((stored, uptime, promoted))
             }
         });
         let mut answers = answers.with_patience(self.patience());
@@ -55,7 +57,7 @@ impl RunRecords {
         let mut is_uptime_hidden = false;
 
         while let Some((index, result)) = answers.next().await {
-            let (stored, uptime) = match result {
+            let (stored, mut uptime, promoted) = match result {
                 Ok(reply) => reply,
                 Err(error) => {
                     errors.push(error);
@@ -67,6 +69,18 @@ impl RunRecords {
             if let Some(source) = stored.future_record_fault(time) {
                 errors.push(NodeError::Failed { node, source });
                 continue;
+            }
+
+            // A plain server's promotion is dated by the first client that has seen it, so it may be
+            // far older. If that was about when the job was due, it only causes a warning.
+            if let (Uptime::AtLeast(started), Some(promoted)) = (uptime, promoted) {
+                let since = Uptime::AtLeast(started.min(promoted));
+                let vote = time.vote(stored.runs, stored.clock, since, self.at_most_once);
+                if stored.clock.saturating_sub(promoted) > due.time + ON_TIME {
+                    uptime = since;
+                } else if let Some(JobVote::Unknown { .. }) = vote {
+                    due.guess = Some(Guess::YoungServer);
+                }
             }
 
             let Some(vote) = time.vote(stored.runs, stored.clock, uptime, self.at_most_once) else {
@@ -168,6 +182,9 @@ impl RunRecords {
         })
     }
 }
+
+/// A scheduler's call comes within this time after the scheduled one.
+const ON_TIME: Duration = Duration::from_secs(60);
 
 /// One node's records of a job.
 struct NodeRecords {
