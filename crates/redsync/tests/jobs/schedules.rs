@@ -418,3 +418,20 @@ async fn a_new_job_for_one_day_of_the_month_runs_on_another_day_only_if_told_to(
     let job = job.run_if_unknown(true);
     assert_eq!(job.run(ready(Ok::<_, ()>(2))).await.unwrap(), Some(Ok(2)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_job_for_one_day_of_the_month_makes_up_only_the_times_after_its_first_call() {
+    let calendar = Calendar::new();
+    let client = calendar.client(&calendar.nodes(1));
+    let job = client.once_at("job", "TZ=UTC 0 0 L * *");
+
+    // Each night at 23:30, from 4 January to 2 February.
+    let mut hours = Vec::new();
+    for day in 0..30 {
+        calendar.at((f64::from(day) * 24.0 + 23.5) * HOUR).await;
+        hours.extend(runs(&job).await);
+        assert!(client.job("job").await.unwrap().is_some());
+    }
+
+    assert_eq!(hours, [27.0 * 24.0]);
+}
