@@ -648,6 +648,10 @@ impl RuntimeThread {
         let (reply, answer) = mpsc::sync_channel(1);
         self.handle
             .spawn(Caller::this_thread().blocked_on(async move {
+                // The runtime takes calls from other threads one by one, and would write each request at once.
+                // After a yield, calls that have arrived together share a write. With 64 threads, that gains a
+                // quarter in throughput, and halves the server's time (`redsync-bench pairs`).
+                tokio::task::yield_now().await;
                 let _ = reply.send(future.await);
             }));
         let ended = || Error::runtime("redsync's thread ended");
