@@ -65,11 +65,7 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-semver-checks
-      # Each release keeps the whole API, whatever its number says. Additions are allowed.
-      - run: |
-          previous=$(grep -m1 -oE '\b[0-9a-f]{12}\b' docs/internals/releasing.md)
-          cargo semver-checks -p redsync-lock -p redsync-conformance \
-            --release-type minor --baseline-rev "$previous"
+      - run: scripts/compare-api
 
   interop:
     name: the manual's code, mixed fleets and other servers
