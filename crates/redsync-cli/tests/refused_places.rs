@@ -151,6 +151,38 @@ fn a_misread_line_of_the_nodes_file_is_refused_until_it_is_quoted() {
 }
 
 #[test]
+fn the_option_that_a_refused_prefix_names_keeps_the_keys() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    for (variable, prefix) in [
+        ("\"a:\" # live", "a:\" # live"),
+        ("b:  # live\r", "b:  # live"),
+        ("$c: # don't 'touch' ", "$c: # don't 'touch"),
+    ] {
+        let lock = |option: &str| {
+            let script = format!("$redsync lock --expiry 1h {option} job");
+            finish(machine.shell(&script).env("REDSYNC_PREFIX", variable))
+        };
+
+        let refused = lock("");
+        refused.stderr_has("pass `--prefix ");
+        let (_, advice) = refused.stderr.split_once("pass `").unwrap();
+        let (option, _) = advice.split_once("` to keep").unwrap();
+
+        lock(option).exits(0);
+        assert!(server.get(&format!("{prefix}job")).is_some(), "{option}");
+    }
+}
+
+#[test]
+fn a_refused_prefix_is_not_shown_if_it_may_contain_a_password() {
+    let script = "REDSYNC_PREFIX='a: REDSYNC_NODES=redis://:hunter2@127.0.0.1' $redsync lock job";
+    let outcome = sh(&Machine::new(), script);
+    assert_refused(&outcome, "without quotes, blanks and line ends");
+    outcome.stderr_lacks("hunter2");
+}
+
+#[test]
 fn a_nested_call_accepts_any_prefix_from_an_option() {
     let script = "$redsync run --prefix '$a: # b' outer $redsync run job true";
     sh(&Machine::new(), script).exits(0);
