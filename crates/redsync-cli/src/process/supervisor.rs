@@ -59,9 +59,12 @@ pub(crate) async fn supervise(
         held,
         signals,
         side_tasks: side_tasks(held, &has_warned),
+        warning: None,
     };
 
-    let Some(status) = supervisor.while_held(child.ended()).await else {
+    let status = supervisor.while_held(child.ended()).await;
+    supervisor.record_warning();
+    let Some(status) = status else {
         // The command may have ended by itself while redsync stalled. Death by SIGKILL does not
         // count, because the watchdog may have sent it.
         let status = child
@@ -117,10 +120,18 @@ struct Supervisor<'a> {
     held: &'a RunLock<'a>,
     signals: &'a mut Signals,
     side_tasks: FuturesUnordered<SideTask<'a>>,
+    /// The signal of `--warn-signal`, once it is sent.
+    warning: Option<Signal>,
 }
 
 /// A task that runs beside the command. It may return a signal to send to the command.
-type SideTask<'a> = LocalBoxFuture<'a, Option<Signal>>;
+type SideTask<'a> = LocalBoxFuture<'a, Option<Notice>>;
+
+/// A signal that redsync sends to the command of its own accord.
+enum Notice {
+    AtRisk(Signal),
+    Asked(Signal),
+}
 
 impl Supervisor<'_> {
     /// Waits for `event`. Returns `None` if the command has to end first, because its lock does.
@@ -142,13 +153,28 @@ impl Supervisor<'_> {
                 }
                 action = self.job.next() => self.stop_or_continue(action).await?,
                 () = until_left(held.guards, held.margins.terminate), if held.ends_command => return None,
-                Some(signal) = self.side_tasks.next() => {
-                    if let Some(signal) = signal {
+                Some(notice) = self.side_tasks.next() => match notice {
+                    Some(Notice::AtRisk(signal)) => {
+                        self.warning = Some(signal);
+                        self.job.notify(signal);
+                    }
+                    Some(Notice::Asked(signal)) => {
                         self.signals.record_sent(signal);
                         self.job.notify(signal);
                     }
-                }
+                    None => {}
+                },
             }
+        }
+    }
+
+    /// Records the warning if it may be why the command has just ended. A command that has outlasted
+    /// the risk has only saved its state, unless the signal was TERM.
+    fn record_warning(&mut self) {
+        let Some(signal) = self.warning else { return };
+        let is_at_risk = self.held.guards.at_risk().now_or_never().is_some();
+        if signal == Signal::TERM || is_at_risk {
+            self.signals.record_sent(signal);
         }
     }
 
@@ -226,12 +252,14 @@ fn side_tasks<'a>(
 
     side_tasks.push(Box::pin(held.update_watchdog().map(|never| match never {})));
     if let Some(signal) = held.warn_signal {
-        side_tasks.push(Box::pin(guards.at_risk().map(move |()| Some(signal))));
+        side_tasks.push(Box::pin(
+            guards.at_risk().map(move |()| Some(Notice::AtRisk(signal))),
+        ));
     }
     if let Some(signal) = held.ask_signal {
         side_tasks.push(Box::pin(async move {
             report.note("asked", &guards.release_requested().await.to_string());
-            Some(signal)
+            Some(Notice::Asked(signal))
         }));
     }
 
