@@ -90,11 +90,14 @@ fn an_option_or_an_enclosing_call_leads_to_no_refusal() {
 #[test]
 fn a_variable_that_would_be_ignored_is_refused() {
     let machine = Machine::new();
-    for (name, value, instead) in [
-        ("REDSYNC_NODE", "$file", "REDSYNC_NODES"),
-        ("REDSYNC_URL", "$file", "REDSYNC_NODES"),
-        ("REDSYNC_PERFIX", "prod:", "REDSYNC_PREFIX"),
-        ("REDSYNC_EXPIRY", "10m", "--expiry"),
+    // `doctor` cannot know whether the calls pass a variable on as an option.
+    for (name, value, instead, doctor_code) in [
+        ("REDSYNC_NODE", "$file", "REDSYNC_NODES", 64),
+        ("REDSYNC_URL", "$file", "REDSYNC_NODES", 64),
+        ("REDSYNC_PERFIX", "prod:", "REDSYNC_PREFIX", 64),
+        ("REDSYNC_EXPIRY", "10m", "--expiry", 0),
+        ("REDSYNC_WAIT", "10m", "--wait", 0),
+        ("REDSYNC_OWNER", "web-1", "--owner", 0),
     ] {
         let with = |words: &str| sh(&machine, &format!("{name}={value} $redsync {words}"));
 
@@ -103,7 +106,7 @@ fn a_variable_that_would_be_ignored_is_refused() {
         refused.stderr_has(instead);
 
         let checked = with("doctor");
-        checked.exits(64);
+        checked.exits(doctor_code);
         checked.stdout_has(name);
         with("status job").exits(0);
     }

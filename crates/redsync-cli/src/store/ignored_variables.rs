@@ -16,49 +16,68 @@ use crate::store::{inherited, mistakes, nodes_file, settings};
 use crate::text::names::is_near;
 use crate::text::variables;
 
-/// Returns an error for each variable that `subcommand` would ignore against the user's intention.
-pub(crate) fn find(subcommand: &str, nodes: &Nodes) -> Vec<Finding> {
+/// Returns an error for each variable that seems to be a misspelling of one that redsync reads.
+pub(crate) fn misspelt(nodes: &Nodes) -> Vec<Finding> {
+    let finding = |(name, value): (String, String)| {
+        let meant = meant_variable(&name, &value)?;
+        let names_nodes = [NODES, MACHINE, nodes_file::VARIABLE].contains(&meant);
+        if names_nodes && !matches!(nodes, Nodes::User) {
+            return None;
+        }
+
+        let when = mistakes::WHEN_TO_MOVE;
+        let fix = format!("unset it to go on as before, or rename it to {meant} {when}");
+        Some(ignored(&name).with_fix(fix))
+    };
+    if inherited::is_nested() {
+        return Vec::new();
+    }
+    unread().filter_map(finding).collect()
+}
+
+/// Returns an error for each variable that is named after an option of `subcommand` that this call
+/// lacks.
+pub(crate) fn named_after_options(subcommand: &str) -> Vec<Finding> {
     // The enclosing call has accepted them, and may have passed them on.
     if inherited::is_nested() {
         return Vec::new();
     }
 
-    let mut findings = Vec::new();
-    for name in env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
-        let is_known = read_by_redsync().chain(SET_BY_REDSYNC).any(|it| it == name);
-        if !name.starts_with(START) || is_known {
-            continue;
-        }
-
-        if let Some(value) = variables::read(&name)
-            && !is_passed_on(&value)
-            && let Some(instead) = replacement(&name, &value, subcommand, nodes)
-        {
-            let cause = format!("{name} is set, but redsync does not read it");
-            let fix = format!("unset it to go on as before, or {instead}");
-            findings.push(Finding::new(Severity::Error, "ignored_variable", cause).with_fix(fix));
-        }
-    }
-    findings
+    let finding = |(name, value): (String, String)| {
+        let long = missing_option(name.strip_prefix(START)?, &value, subcommand)?;
+        let fix = format!("unset it to go on as before, or pass --{long} when you take a lock");
+        Some(ignored(&name).with_fix(fix))
+    };
+    unread()
+        .filter(|(name, value)| meant_variable(name, value).is_none())
+        .filter_map(finding)
+        .collect()
 }
 
-/// Returns what to do in place of setting `name`, or `None` if it does not seem meant for this call.
-fn replacement(name: &str, value: &str, subcommand: &str, nodes: &Nodes) -> Option<String> {
+fn ignored(name: &str) -> Finding {
+    let cause = format!("{name} is set, but redsync does not read it");
+    Finding::new(Severity::Error, "ignored_variable", cause)
+}
+
+/// Returns the name and the value of each `REDSYNC_` variable whose value does not reach redsync.
+fn unread() -> impl Iterator<Item = (String, String)> {
+    let is_known = |name: &str| read_by_redsync().chain(SET_BY_REDSYNC).any(|it| it == name);
+    env::vars_os()
+        .filter_map(|(name, _)| name.into_string().ok())
+        .filter(move |name| name.starts_with(START) && !is_known(name))
+        .filter_map(|name| variables::read(&name).map(|value| (name, value)))
+        .filter(|(_, value)| !is_passed_on(value))
+}
+
+/// Returns the variable that the user seems to have meant by `name`.
+fn meant_variable(name: &str, value: &str) -> Option<&'static str> {
     let word = name.strip_prefix(START)?;
     let unnumbered = word.trim_end_matches(|c: char| c.is_ascii_digit() || c == '_');
     // REDSYNC_URL may also say where to download redsync.
-    let meant = if LIKE_NODES.contains(&unnumbered) && !value.starts_with("http") {
+    if LIKE_NODES.contains(&unnumbered) && !value.starts_with("http") {
         Some(NODES)
     } else {
         read_by_redsync().find(|known| is_near(known, name))
-    };
-
-    match meant {
-        Some(NODES | MACHINE | nodes_file::VARIABLE) if !matches!(nodes, Nodes::User) => None,
-        Some(meant) => Some(format!("rename it to {meant} {}", mistakes::WHEN_TO_MOVE)),
-        None => {
-            missing_option(word, value, subcommand).map(|long| format!("pass --{long} instead"))
-        }
     }
 }
 
