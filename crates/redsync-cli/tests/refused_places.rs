@@ -113,6 +113,25 @@ fn a_variable_that_would_be_ignored_is_refused() {
 }
 
 #[test]
+fn a_nested_call_and_a_call_that_takes_no_lock_warn_of_a_mistaken_variable() {
+    for (variable, warning) in [
+        ("REDSYNC_NODE=$file", "REDSYNC_NODE is set"),
+        ("REDSYNC_PREFIX='${S}:'", "REDSYNC_PREFIX seems to contain"),
+    ] {
+        for (before, call, code) in [
+            ("", "status job", 0),
+            ("", "leader job", 1),
+            ("$redsync run -q outer env", "run -q job true", 0),
+        ] {
+            let script = format!("{before} {variable} $redsync {call}");
+            let outcome = sh(&Machine::new(), &script);
+            outcome.exits(code);
+            outcome.stderr_has(warning);
+        }
+    }
+}
+
+#[test]
 fn a_variable_that_is_passed_on_or_belongs_to_others_is_accepted() {
     for script in [
         "REDSYNC_WAIT= $redsync run job true",
@@ -149,7 +168,9 @@ fn a_misread_line_of_the_nodes_file_is_refused_until_it_is_quoted() {
 
     with("'${A}:'", "lock --expiry 1h job").exits(0);
     assert!(server.get("${A}:job").is_some());
-    with("${A}:", "ls").stdout_has("job");
+    let listed = with("${A}:", "ls");
+    listed.stdout_has("job");
+    listed.stderr_has("nodes: line 2: a variable");
     with("${A}:", "unlock --force --yes job").exits(0);
 }
 

@@ -29,9 +29,6 @@ pub(crate) fn misspelt(nodes: &Nodes) -> Vec<Finding> {
         let fix = format!("unset it to go on as before, or rename it to {meant} {when}");
         Some(ignored(&name).with_fix(fix))
     };
-    if inherited::is_nested() {
-        return Vec::new();
-    }
     unread().filter_map(finding).collect()
 }
 
