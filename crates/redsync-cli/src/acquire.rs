@@ -438,7 +438,10 @@ impl<'a> Waiting<'a> {
             };
 
             match &mut outcome {
-                Ok(_) => self.forget_foreign_keys(report),
+                Ok(_) => {
+                    self.client.places.record();
+                    self.forget_foreign_keys(report);
+                }
                 Err(error) => {
                     self.look_up_time_left(error, report).await;
                     self.warn_if_refused_by_foreign_key(error, report);

@@ -74,6 +74,27 @@ fn a_lock_that_has_lost_its_prefix_is_refused_each_time() {
 }
 
 #[test]
+fn a_trial_that_got_no_lock_blocks_no_later_call() {
+    let (server, machine) = (RedisServer::start(), Machine::new());
+    server.kill();
+    let trial = format!("REDSYNC_NODES={} $redsync run --try job true", server.url());
+    sh(&machine, &trial).exits(69);
+
+    sh(&machine, "$redsync run job echo ran").stdout_is("ran\n");
+}
+
+#[test]
+fn a_job_that_was_found_done_under_a_prefix_is_refused_without_it() {
+    let machine = Machine::new();
+    let once = "REDSYNC_NODES=$file $redsync once -q --every 1d job echo ran";
+    let elsewhere = format!("XDG_STATE_HOME=$PWD/other REDSYNC_PREFIX=a: {once}");
+    sh(&machine, &elsewhere).stdout_is("ran\n");
+    sh(&machine, &format!("REDSYNC_PREFIX=a: {once}")).stdout_is("");
+
+    assert_refused(&sh(&machine, once), "is REDSYNC_PREFIX missing?");
+}
+
+#[test]
 fn an_option_or_an_enclosing_call_leads_to_no_refusal() {
     for script in [
         "$redsync run --node $file job true && $redsync run job true",
