@@ -74,6 +74,40 @@ fn a_lock_that_has_lost_its_prefix_is_refused_each_time() {
 }
 
 #[test]
+fn the_nodes_file_is_a_way_to_drop_the_prefix_only_if_the_nodes_are_from_it() {
+    let machine = Machine::new();
+    let from_file = "REDSYNC_NODES_FILE=nodes $redsync run job true";
+    let trial = format!("echo $file > nodes; REDSYNC_PREFIX=t: {from_file}");
+    sh(&machine, &trial).exits(0);
+
+    let from_variable = sh(&machine, "REDSYNC_NODES=$file $redsync run job true");
+    from_variable.exits(64);
+    from_variable.stderr_lacks("nodes file");
+
+    assert_refused(&sh(&machine, from_file), "write `REDSYNC_PREFIX=`");
+    sh(
+        &machine,
+        &format!("echo REDSYNC_PREFIX= >> nodes; {from_file}"),
+    )
+    .exits(0);
+}
+
+#[test]
+fn the_command_that_a_refusal_names_forgets_a_trial() {
+    for variable in ["REDSYNC_PREFIX=t:", "REDSYNC_NODES=$file"] {
+        let machine = Machine::new();
+        let run = "$redsync run job true";
+        sh(&machine, &format!("{variable} {run}")).exits(0);
+
+        let refused = sh(&machine, run);
+        assert_refused(&refused, "only a trial");
+        let forget = refused.stderr.rsplit('`').nth(1).unwrap();
+
+        sh(&machine, &format!("{forget} && {run}")).exits(0);
+    }
+}
+
+#[test]
 fn a_trial_that_got_no_lock_blocks_no_later_call() {
     let (server, machine) = (RedisServer::start(), Machine::new());
     server.kill();

@@ -19,7 +19,7 @@ pub(crate) const FILES: Table = &[
     (
         "$XDG_STATE_HOME/redsync/last-places",
         "Hashes of lock names and of where they were stored. redsync uses them to refuse a \
-         call that has lost its REDSYNC_NODES or REDSYNC_PREFIX.",
+         call that has lost its REDSYNC_NODES or REDSYNC_PREFIX. Delete it to forget a trial.",
     ),
     (
         "$XDG_STATE_HOME/redsync/risks/",
