@@ -62,6 +62,22 @@ fn a_lock_that_has_lost_its_nodes_is_refused_until_it_names_its_place() {
 }
 
 #[test]
+fn a_name_whose_number_may_be_a_date_gets_a_warning_when_it_loses_its_place() {
+    for (variable, value) in [("REDSYNC_NODES", "$file"), ("REDSYNC_PREFIX", "a:")] {
+        let machine = Machine::new();
+        let first = format!("{variable}={value} $redsync run dump-0105 true");
+        sh(&machine, &first).exits(0);
+
+        let next = sh(&machine, "$redsync run -q dump-0106 true");
+        next.exits(0);
+        next.stderr_has(&format!("is {variable} missing?"));
+
+        sh(&machine, "$redsync run -q dump-0106 true").stderr_is("");
+        sh(&machine, "$redsync run -q dump-0105 true").exits(64);
+    }
+}
+
+#[test]
 fn a_lock_that_has_lost_its_prefix_is_refused_each_time() {
     let machine = Machine::new();
     sh(&machine, "REDSYNC_PREFIX=prod: $redsync run job true").exits(0);
