@@ -124,6 +124,17 @@ fn the_command_that_a_refusal_names_forgets_a_trial() {
 }
 
 #[test]
+fn the_guide_s_trial_uses_no_name_from_the_examples_of_the_help() {
+    let guide = include_str!("../../../docs/guides/command.md");
+    let (_, call) = guide.split_once("$ redsync run ").unwrap();
+    let (name, _) = call.split_once(" -- ").unwrap();
+
+    let help = Machine::new().redsync(["run", "--help"]);
+
+    help.stdout_lacks(&format!(" {name} -"));
+}
+
+#[test]
 fn a_trial_that_got_no_lock_blocks_no_later_call() {
     let (server, machine) = (RedisServer::start(), Machine::new());
     server.kill();
