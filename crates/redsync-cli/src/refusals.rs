@@ -99,11 +99,11 @@ fn check_cron_zone(schedule: &str) -> Result<(), Failure> {
     let in_zone = format!("TZ={zone} {schedule}");
     if has_time_now(&in_zone) && !has_time_now(schedule) {
         let cause = format!(
-            "this call follows CRON_TZ={zone}, but --schedule is read in another time zone, so runs can be skipped"
+            "this call seems to follow CRON_TZ={zone}, but --schedule is read in another time zone, so runs can be skipped"
         );
         let fix = format!(
-            "write --schedule {} on all machines just before the next scheduled time, or the last run \
-             may be repeated",
+            "if your cron ignores CRON_TZ, as Debian's does, unset it; otherwise write --schedule {} on \
+             all machines just before the next scheduled time, or the last run may be repeated",
             names::for_shell(&in_zone)
         );
         return Err(Failure::usage(cause).with_fix(fix));

@@ -248,6 +248,7 @@ fn a_call_at_a_time_that_only_cron_tz_has_is_refused() {
     let outcome = call_in_zones("", "Asia/Tokyo", "UTC");
     outcome.exits(64);
     outcome.stderr_has("write --schedule 'TZ=UTC * ");
+    outcome.stderr_has("if your cron ignores CRON_TZ, as Debian's does, unset it");
 }
 
 #[test]
