@@ -257,6 +257,32 @@ fn a_misread_line_of_the_nodes_file_is_refused_until_it_is_quoted() {
 }
 
 #[test]
+fn single_quotes_also_keep_a_value_that_has_quotes_of_its_own() {
+    let server = RedisServer::start();
+    let machine = Machine::new();
+    let lock = |value: &str| {
+        let text = format!("{}\nREDSYNC_PREFIX={value}\n", server.url());
+        fs::write(machine.path("nodes"), text).unwrap();
+        sh(
+            &machine,
+            "REDSYNC_NODES_FILE=nodes $redsync lock --expiry 1h job",
+        )
+    };
+
+    for value in [
+        "'a:' REDSYNC_MAX_EXPIRY='30s'",
+        "\"b:\" REDSYNC_MAX_EXPIRY='30s'",
+        "'' REDSYNC_MAX_EXPIRY=''",
+    ] {
+        assert_refused(&lock(value), "put the value in single quotes");
+
+        lock(&format!("'{value}'")).exits(0);
+        let prefix = value.trim_matches(['\'', '"', ' ']);
+        assert!(server.get(&format!("{prefix}job")).is_some(), "{value}");
+    }
+}
+
+#[test]
 fn the_option_that_a_refused_prefix_names_keeps_the_keys() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
