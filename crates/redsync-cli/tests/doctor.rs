@@ -553,3 +553,26 @@ fn dead_sentinels_get_a_note_and_a_warning_once_the_rest_are_no_majority() {
     watched.sentinels()[2].kill();
     assert_eq!(found().as_deref(), Some("warning missing_sentinels"));
 }
+
+#[test]
+fn sentinels_that_the_url_omits_count_towards_the_majority() {
+    let watched = Sentinels::start();
+    let found = |count: usize| {
+        let named = watched.sentinels()[..count].iter();
+        let hosts: Vec<String> = named.map(|it| format!("127.0.0.1:{}", it.port())).collect();
+        let url = format!("redis+sentinel://{}/mymaster", hosts.join(","));
+        let mut kinds = in_json(&Machine::with_urls(&url)).1.into_iter();
+        kinds.find(|kind| kind.ends_with("missing_sentinels"))
+    };
+    wait_until("all sentinels work", SOON, || found(2).is_none());
+
+    watched.sentinels()[1].kill();
+    wait_until("two of three are a majority", SOON, || {
+        found(2).as_deref() == Some("note missing_sentinels")
+    });
+
+    watched.sentinels()[2].kill();
+    wait_until("the last one reports the others", SOON, || {
+        found(1).as_deref() == Some("warning missing_sentinels")
+    });
+}

@@ -1,5 +1,5 @@
 //! Asks each sentinel in the URL for the primary. A connection needs only one answer, so nothing
-//! else shows that the others are down.
+//! else shows that the others are down. The sentinels also report on those that the URL omits.
 
 use std::slice;
 use std::time::Duration;
@@ -11,34 +11,45 @@ use crate::node::redis::config::address::{SentinelPrimary, Target};
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::connection::discovery::{IfSilent, query_all};
 use crate::node::redis::route::Route;
-use crate::node::redis::wire::Value;
+use crate::node::redis::wire::{Command, Value};
 use crate::protocol::Quorum;
 use crate::sync::join_all;
 
-/// Returns a finding if some sentinels do not name a primary within `limit`. It is a warning if the
-/// others are no majority.
+/// Returns a finding if some sentinels do not name a primary within `limit`, or are reported as
+/// down. It is a warning if the others are no majority.
 pub(super) async fn missing_sentinels(route: &Route, limit: Duration) -> Option<Finding> {
     let Target::SentinelPrimary(watched) = &route.address()?.target else {
         return None;
     };
 
     let queries = watched.sentinels.iter().map(|sentinel| async move {
-        match timeout(limit, names_primary(watched, sentinel)).await {
-            Ok(true) => None,
-            Ok(false) | Err(_) => Some(match sentinel.host_and_port() {
+        match timeout(limit, ask(watched, sentinel, &watched.command())).await {
+            Ok(Some(_)) => None,
+            Ok(None) | Err(_) => Some(match sentinel.host_and_port() {
                 Some((host, port)) => format!("{host}:{port}"),
                 None => "a Unix socket".to_owned(),
             }),
         }
     });
-    let missing: Vec<String> = join_all(queries).await.into_iter().flatten().collect();
-    if missing.is_empty() {
+    let censuses = watched
+        .sentinels
+        .iter()
+        .map(|sentinel| async move { timeout(limit, census(watched, sentinel)).await.ok()? });
+    let (missing, censuses) = tokio::join!(join_all(queries), join_all(censuses));
+    let missing: Vec<String> = missing.into_iter().flatten().collect();
+    let census = censuses.into_iter().flatten().max().unwrap_or_default();
+
+    let in_url = watched.sentinels.len();
+    let total = census.total.max(in_url);
+    // For those in the URL, their own answers count. A report on them lags behind.
+    let most_down = missing.len() + (total - in_url);
+    let down = census.down.clamp(missing.len(), most_down);
+    if down == 0 {
         return None;
     }
 
-    let total = watched.sentinels.len();
-    let answering = total - missing.len();
-    let (severity, effect) = if answering < Quorum::majority_of(total) {
+    let working = total - down;
+    let (severity, effect) = if working < Quorum::majority_of(total) {
         (
             Severity::Warning,
             "that is no majority, so a failover may be impossible or go unnoticed",
@@ -46,23 +57,64 @@ pub(super) async fn missing_sentinels(route: &Route, limit: Duration) -> Option<
     } else {
         (Severity::Note, "that is still a majority")
     };
-    let message = format!(
-        "only {answering} of {total} sentinels named the primary, and {} did not; {effect}",
-        missing.join(", ")
-    );
+    let silent = if missing.is_empty() {
+        String::new()
+    } else {
+        format!(", and {} did not name the primary", missing.join(", "))
+    };
+    let message = format!("only {working} of {total} sentinels seem to work{silent}; {effect}");
     let fix = "check that each sentinel runs, accepts the login and monitors this primary, and that \
                its address in the URL is right";
     Some(Finding::new(severity, "missing_sentinels", message).with_fix(fix))
 }
 
-async fn names_primary(watched: &SentinelPrimary, sentinel: &Endpoint) -> bool {
+/// What one sentinel knows of all that monitor the primary, including itself.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Census {
+    total: usize,
+    down: usize,
+}
+
+/// Returns `None` if `sentinel` does not tell, as when the user lacks the permission.
+async fn census(watched: &SentinelPrimary, sentinel: &Endpoint) -> Option<Census> {
+    let command = Command::new("SENTINEL")
+        .arg("SENTINELS")
+        .arg(&watched.primary);
+    let others = ask(watched, sentinel, &command).await?;
+    Some(Census {
+        total: others.len() + 1,
+        down: others.iter().filter(|other| is_down(other)).count(),
+    })
+}
+
+fn is_down(sentinel: &Value) -> bool {
+    let Value::Array(fields) = sentinel else {
+        return false;
+    };
+    fields.chunks(2).any(|field| match field {
+        [Value::Text(name), Value::Text(flags)] if name == b"flags" => flags
+            .split(|byte| *byte == b',')
+            .any(|flag| flag == b"s_down"),
+        _ => false,
+    })
+}
+
+/// Returns the reply of `sentinel` to `command`, if it is an array.
+async fn ask(
+    watched: &SentinelPrimary,
+    sentinel: &Endpoint,
+    command: &Command,
+) -> Option<Vec<Value>> {
     let replies = query_all(
         slice::from_ref(sentinel),
         (&watched.login, &watched.account),
-        &watched.command(),
+        command,
         IfSilent::AskOtherAddresses,
         |replies| !replies.is_empty(),
     )
     .await;
-    matches!(replies.first(), Some((_, Ok(Value::Array(_)))))
+    match replies.into_iter().next()? {
+        (_, Ok(Value::Array(values))) => Some(values),
+        _ => None,
+    }
 }
