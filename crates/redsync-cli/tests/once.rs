@@ -259,3 +259,10 @@ fn a_long_wait_does_not_sit_out_the_doubt_of_new_servers() {
     outcome.stdout_is("ran\n");
     outcome.stderr_has("may have run already");
 }
+
+#[test]
+fn the_short_help_says_that_an_outage_ends_the_default_wait_early() {
+    let help = Machine::new().redsync(["once", "-h"]);
+    help.stdout_has("[default: until next due, 8s in an outage]");
+    help.stdout_has("unless renewed [default: 8s]");
+}

@@ -319,7 +319,7 @@ fn hide_run_only(option: Arg) -> Arg {
 
 /// Describes `--wait` for `once`, where it has a different default.
 fn describe_once_wait(wait: Arg) -> Arg {
-    wait.help("Wait at most this long [default: until next due]")
+    wait.help("Wait limit [default: until next due, 8s in an outage]")
         .long_help(
             "Wait at most this long [default: until the next scheduled time, or one period with \
              --every]\n\n\
