@@ -348,6 +348,12 @@ fn a_killed_run_is_shown_as_a_crash_or_a_kill() {
     ]);
     machine.wait_for_file("started");
 
+    // redsync writes the note while the command starts.
+    wait_until("the start is noted", SOON, || {
+        let note = "bill:redsync-started:done:at:0";
+        machine.redsync(["status", "--json", note]).json()["state"] == "held"
+    });
+
     kill_outright(running);
 
     wait_until("the lock has expired, and the crash shows", SOON, || {

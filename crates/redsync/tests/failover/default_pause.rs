@@ -248,6 +248,8 @@ async fn a_holder_renews_during_the_pause() {
     replica.command(&["REPLICAOF", "NO", "ONE"]);
     address.lead_to(&replica);
     primary.kill();
+    // After this, the client knows that its connection has broken.
+    _ = redsync.inspect("name").await;
 
     holder.extend().await.unwrap();
     assert!(
