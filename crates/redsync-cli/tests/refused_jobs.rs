@@ -290,3 +290,30 @@ fn force_with_yes_removes_a_value_from_the_go_module() {
 
     assert_eq!(server.get("job"), None);
 }
+
+#[test]
+fn force_with_yes_removes_any_value_that_is_in_the_ledger() {
+    let server = RedisServer::builder()
+        .config("maxmemory", "100mb")
+        .config("maxmemory-policy", "volatile-lru")
+        .start();
+    let machine = Machine::with_nodes([&server]);
+    let client = redsync::Redsync::builder().urls(server.url()).build();
+    let mutex = client
+        .unwrap()
+        .mutex("job")
+        .expiry(redsync_testkit::secs(600));
+    let mutex = mutex.token_fn(|| "worker-7".to_owned());
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let _ = runtime.block_on(async { mutex.lock().await.unwrap().into_lease() });
+    server.set("order", "worker-7", Some(600_000));
+
+    let force = |name| machine.redsync(["unlock", "--force", "--yes", name]);
+
+    force("job").exits(0);
+    force("order").exits(64);
+    assert_eq!(server.keys(), ["order"]);
+}

@@ -58,6 +58,7 @@ impl Redsync {
                 waiting,
                 fence,
                 micros: _,
+                is_in_ledger,
             } = snapshot;
             // A holder that queues to regain its lease is no waiter.
             let holders = queue
@@ -73,6 +74,7 @@ impl Redsync {
                 waiting,
                 fence,
                 uptime,
+                is_in_ledger,
                 run: node.server_run(),
                 has_default_pause: self.has_default_pause(),
                 max_expiry: self.engine.defaults.max_expiry,
@@ -180,6 +182,10 @@ pub struct NodeReport {
     pub fence: Option<Fence>,
     /// For how long the node has certainly not lost any lease that it granted.
     pub uptime: Uptime,
+    /// True if the server's ledger has the lease, so that it is certainly a lock. Only the `redsync`
+    /// command uses this.
+    #[doc(hidden)]
+    pub is_in_ledger: bool,
     run: Option<ServerRun>,
     has_default_pause: bool,
     /// The longest expiry of any client, if there is such a limit.
@@ -429,6 +435,7 @@ mod tests {
                 waiting: 0,
                 fence: None,
                 uptime: Uptime::Unbroken,
+                is_in_ledger: false,
                 run: None,
                 has_default_pause: false,
                 max_expiry: None,

@@ -375,6 +375,8 @@ pub struct Look {
     /// The node's own clock: microseconds since 1970. `None` if the node does not report it. For
     /// [`Once`](crate::Once), the node then counts as one that did not answer.
     pub micros: Option<u64>,
+    /// True if the server's ledger has the holder's lease.
+    pub(crate) is_in_ledger: bool,
 }
 
 impl Look {
@@ -391,6 +393,7 @@ impl Look {
             waiting,
             fence: None,
             micros: None,
+            is_in_ledger: false,
         }
     }
 

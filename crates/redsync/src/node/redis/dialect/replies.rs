@@ -71,11 +71,16 @@ pub(crate) fn parse_inspection(reply: &Reply) -> Option<Look> {
         }
         _ => None,
     };
+    let (queue, is_in_ledger) = match queue {
+        [queue @ .., Reply::Int(1)] => (queue, true),
+        queue => (queue, false),
+    };
     let queue = queue.chunks(2).map(parse_entry).collect::<Option<_>>()?;
 
-    let look = Look::new(holder, queue, u64::try_from(*waiting).ok()?)
+    let mut look = Look::new(holder, queue, u64::try_from(*waiting).ok()?)
         .read_by(readers)
         .fenced(parse_fence(*counter));
+    look.is_in_ledger = is_in_ledger;
     Some(match u64::try_from(*micros).ok()? {
         0 => look,
         micros => look.at(micros),

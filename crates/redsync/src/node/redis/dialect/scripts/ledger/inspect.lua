@@ -1,8 +1,13 @@
--- inspect.lua with the ledger.
+-- inspect.lua with the ledger. If that has the lease, a 1 ends the reply.
 
 --#include lib/ledger.lua
 --#include lib/with_ledger.lua: read_with_ledger
 
-return read_with_ledger({{lease = KEYS[1], fence = KEYS[3], readers = KEYS[4]}}, function()
+local lock = {lease = KEYS[1], fence = KEYS[3], readers = KEYS[4]}
+local look = read_with_ledger({lock}, function()
   --#include inspect.lua
 end)
+if look[1] == lock.value then
+  look[#look + 1] = 1
+end
+return look
