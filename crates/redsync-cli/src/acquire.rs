@@ -437,11 +437,11 @@ impl<'a> Waiting<'a> {
                 never = self.show_progress(report) => match never {},
             };
 
+            if !matches!(&outcome, Err(error) if error.kind() != ErrorKind::Taken) {
+                self.client.places.record();
+            }
             match &mut outcome {
-                Ok(_) => {
-                    self.client.places.record();
-                    self.forget_foreign_keys(report);
-                }
+                Ok(_) => self.forget_foreign_keys(report),
                 Err(error) => {
                     self.look_up_time_left(error, report).await;
                     self.warn_if_refused_by_foreign_key(error, report);
@@ -459,6 +459,10 @@ impl<'a> Waiting<'a> {
         loop {
             let inspection = self.client.redsync.inspect(name).await;
             let holder = inspection.as_ref().ok().and_then(Inspection::holder);
+            if holder.is_some() {
+                // A standby may wait for days.
+                self.client.places.record();
+            }
             let is_own = holder.is_some_and(|holder| self.tokens.contains(holder.token()));
             match names.next() {
                 Some(next) if is_own => name = next,

@@ -145,6 +145,18 @@ fn a_trial_that_got_no_lock_blocks_no_later_call() {
 }
 
 #[test]
+fn a_call_that_found_the_lock_held_is_refused_without_its_nodes() {
+    let (server, machine) = (RedisServer::start(), Machine::new());
+    server.set("job", "q1Zx+/b4u0r3o0B3m9nD3A==", Some(600_000));
+    let call = format!("REDSYNC_NODES={} $redsync run --try job true", server.url());
+    sh(&machine, &call).exits(75);
+
+    let outcome = sh(&machine, "$redsync run job echo ran");
+
+    assert_refused(&outcome, "is REDSYNC_NODES missing?");
+}
+
+#[test]
 fn a_job_that_was_found_done_under_a_prefix_is_refused_without_it() {
     let machine = Machine::new();
     let once = "REDSYNC_NODES=$file $redsync once -q --every 1d job echo ran";
