@@ -191,6 +191,33 @@ async fn the_lease_of_a_client_without_the_ledger_does_not_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reader_without_the_ledger_neither_exposes_many_others_nor_comes_back_after_them() {
+    let server = cache().user("old", "secret", WITHOUT_LEDGER).start();
+    let mutex = connect_to(&server).await.mutex("name").expiry(LONG);
+    let old = old_client(&server).mutex("name").expiry(LONG).shared();
+    let many = async || {
+        let mut readers = Vec::new();
+        for _ in 0..40 {
+            readers.push(mutex.clone().shared().held().await);
+        }
+        readers
+    };
+
+    let (readers, last) = (many().await, old.held().await);
+    for reader in readers.into_iter().chain([last]) {
+        reader.unlock().await.unwrap();
+    }
+    assert_free(&mutex).await;
+
+    let (first, mut readers) = (old.held().await, many().await);
+    for reader in readers.drain(8..).chain([first]) {
+        reader.unlock().await.unwrap();
+    }
+    evict(&server);
+    assert_taken(&mutex).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_evicted_run_record_still_counts_after_a_switch_to_noeviction() {
     for (server, url) in each_deployment() {
         let job = || client_for([url.clone()]).once("job", secs(1_000 * 24 * 3_600));

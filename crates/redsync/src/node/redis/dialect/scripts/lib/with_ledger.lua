@@ -83,21 +83,22 @@ local function record_waiter(token, expiry)
 end
 
 -- Returns the readers' part of an entry, and the last of their ends. nil if none keeps the ledger.
-local function list_readers(key)
-  local last, parts, deadline = try('ZRANGE', key, digits(-MAX_READERS - 1), '-1', 'WITHSCORES'), {}, nil
+local function list_readers(lock)
+  local last, parts, deadline = try('ZRANGE', lock.readers, digits(-MAX_READERS - 1), '-1', 'WITHSCORES'), {}, nil
+  local stand_in_end = tonumber(string.match(lock.ends or '', '\255([^\255]*)\255' .. STAND_IN) or '')
   for i = 1, #last, 2 do
     local reader, ends_at = last[i], last[i + 1]
+    -- The score 0 belongs to COUNTED in readers.lua. A reader may have been behind the stand-in.
+    local is_listed = keeps_ledger(reader) or tonumber(ends_at) <= (stand_in_end or 0)
 
-    -- The score 0 belongs to COUNTED in readers.lua. Any reader may have been behind a stand-in.
-    if ends_at == '0' or keeps_ledger(reader) or keepers[STAND_IN] then
+    -- Readers without the ledger start no stand-in, because it would outlast their release.
+    if i == 1 and #last > 2 * MAX_READERS and (is_listed or stand_in_end) then
+      reader, is_listed = STAND_IN, true
+    end
+    if is_listed then
       parts[#parts + 1] = MARK .. ends_at .. MARK .. reader
       deadline = ends_at ~= '0' and math.ceil(ends_at / 1000) or nil
     end
-  end
-
-  -- Beside readers without the ledger, a stand-in would outlast their release.
-  if #parts > MAX_READERS then
-    parts[1] = MARK .. last[2] .. MARK .. STAND_IN
   end
   return deadline and table.concat(parts), deadline
 end
@@ -114,7 +115,7 @@ local function copy(lock)
   local mark, value = lock.lease .. MARK, try('GET', lock.lease)
   local is_same, ends, deadline = value == lock.value, nil, nil
   if value == SHARED and lock.readers then
-    ends, deadline = list_readers(lock.readers)
+    ends, deadline = list_readers(lock)
   elseif value == SHARED then
     ends, deadline = is_same and lock.ends, lock.deadline
   elseif type(value) == 'string' and #value <= 512 and keeps_ledger(value) then
