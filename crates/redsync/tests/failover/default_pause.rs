@@ -322,19 +322,22 @@ fn a_job_that_runs_at_most_once_is_refused_by_a_young_remote_server_without_a_re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_promotion_puts_a_scheduled_time_in_doubt_unless_the_first_call_is_on_time() {
-    let is_done = async |server: RedisServer, seconds_ago: u64| {
-        let at = SystemClock.wall_micros() / 1_000_000 - seconds_ago;
-        let (second, minute, hour) = (at % 60, at / 60 % 60, at / 3_600 % 24);
+async fn a_scheduled_time_from_before_a_promotion_is_a_guess() {
+    let hour = (SystemClock.wall_micros() / 3_600_000_000 + 12) % 24;
+    let schedule = format!("TZ=UTC 0 {hour} * * *");
+    let promoted = promoted();
+    local(&promoted).await;
+    promoted.age_markers();
+
+    for (server, guess) in [
+        (RedisServer::start(), None),
+        (promoted, Some(Guess::YoungServer)),
+    ] {
         let front = Front::before(&server, &[Quirk::InfoShows("uptime_in_seconds", "900000")]);
         let redsync = connect_urls(front.url()).await.unwrap();
-        let job = redsync.once_at("job", &format!("TZ=UTC {second} {minute} {hour} * * *"));
-        job.at_most_once().is_done().await.ok()
-    };
-
-    assert_eq!(is_done(RedisServer::start(), 3_600).await, Some(false));
-    assert_eq!(is_done(promoted(), 3_600).await, None);
-    assert_eq!(is_done(promoted(), 1).await, Some(false));
+        let job = redsync.once_at("job", &schedule).at_most_once();
+        assert_eq!(job.begin().await.unwrap().unwrap().guess(), guess);
+    }
 }
 
 fn remote(network: &Network, server: &RedisServer) -> Redsync {

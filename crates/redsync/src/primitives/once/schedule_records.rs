@@ -57,7 +57,7 @@ impl RunRecords {
         let mut is_uptime_hidden = false;
 
         while let Some((index, result)) = answers.next().await {
-            let (stored, mut uptime, promoted) = match result {
+            let (stored, uptime, promoted) = match result {
                 Ok(reply) => reply,
                 Err(error) => {
                     errors.push(error);
@@ -71,16 +71,12 @@ impl RunRecords {
                 continue;
             }
 
-            // A plain server's promotion is dated by the first client that has seen it, so it may be
-            // far older. If that was about when the job was due, it only causes a warning.
-            if let (Uptime::AtLeast(started), Some(promoted)) = (uptime, promoted) {
-                let since = Uptime::AtLeast(started.min(promoted));
-                let vote = time.vote(stored.runs, stored.clock, since, self.at_most_once);
-                if stored.clock.saturating_sub(promoted) > due.time + ON_TIME {
-                    uptime = since;
-                } else if let Some(JobVote::Unknown { .. }) = vote {
-                    due.guess = Some(Guess::YoungServer);
-                }
+            // A promotion's date only causes a warning, because it may be far too late.
+            if let Some(uptime) = promoted.map(Uptime::AtLeast)
+                && let Some(JobVote::Unknown { .. }) =
+                    time.vote(stored.runs, stored.clock, uptime, self.at_most_once)
+            {
+                due.guess = Some(Guess::YoungServer);
             }
 
             let Some(vote) = time.vote(stored.runs, stored.clock, uptime, self.at_most_once) else {
@@ -182,9 +178,6 @@ impl RunRecords {
         })
     }
 }
-
-/// A scheduler's call comes within this time after the scheduled one.
-const ON_TIME: Duration = Duration::from_secs(60);
 
 /// One node's records of a job.
 struct NodeRecords {
