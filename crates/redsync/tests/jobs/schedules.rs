@@ -424,6 +424,10 @@ async fn a_new_job_for_one_day_of_the_month_makes_up_only_the_times_after_its_fi
     let calendar = Calendar::new();
     let client = calendar.client(&calendar.nodes(1));
     let job = client.once_at("job", "TZ=UTC 0 0 L * *");
+    assert_eq!(
+        runs(&client.once_at("job", "TZ=UTC 0 0 * * mon#4")).await,
+        None
+    );
 
     // Each night at 23:30, from 4 January to 2 February.
     let mut hours = Vec::new();
