@@ -313,6 +313,14 @@ fn force_with_yes_removes_any_value_that_is_in_the_ledger() {
 
     let force = |name| machine.redsync(["unlock", "--force", "--yes", name]);
 
+    // On a majority, the name is data.
+    let others = redsync_testkit::servers(2);
+    for other in &others {
+        other.set("job", "41", None);
+    }
+    Machine::with_nodes([&server, &others[0], &others[1]])
+        .redsync(["unlock", "--force", "--yes", "job"])
+        .exits(64);
     force("job").exits(0);
     force("order").exits(64);
     assert_eq!(server.keys(), ["order"]);
