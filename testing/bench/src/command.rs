@@ -91,7 +91,9 @@ impl RedsyncCommand {
         }
         let mut command = Command::new(path);
         match nodes {
-            [] => command.env_remove("REDSYNC_NODES"),
+            [] => command
+                .env_remove("REDSYNC_NODES")
+                .env("REDSYNC_NODES_FILE", "none"),
             // Without the restart guard, because the servers have just started.
             _ => command
                 .env("REDSYNC_NODES", nodes.join(","))
