@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::directory::ServerDirectory;
+use crate::suite::require_extended_suite;
 
 /// Makes `command` read the time from the file that [`write`] writes.
 pub(crate) fn drive(command: &mut Command, directory: &ServerDirectory) {
@@ -46,8 +47,9 @@ fn file(directory: &ServerDirectory) -> PathBuf {
 ///
 /// # Panics
 ///
-/// If it is not installed.
+/// If it is not installed, or the test is in the core suite.
 pub fn faketime_library() -> PathBuf {
+    require_extended_suite("libfaketime");
     const NAME: &str = "faketime/libfaketime.so.1";
     let parents = ["/usr/lib", "/usr/lib64", "/usr/local/lib"].map(Path::new);
     let below = |parent: &Path| {

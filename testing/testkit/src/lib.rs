@@ -57,6 +57,7 @@
 //! | `renewal` | new certificates for a server that runs |
 //! | `fuzz` | [`fuzz()`]: mutations of a small corpus, for parsers |
 //! | `secrets` | [`addresses_with_secrets`]: addresses that must not show a password |
+//! | `suite` | refuses a core test the programs of the extended suite |
 //! | `soak` | [`repetitions`] |
 //! | `system` | where Linux and macOS differ: [`process_state`], [`children_of`], [`resident_bytes`], [`install_command`] |
 //! | `child_test` | starts another test of the same program as a child process |
@@ -94,6 +95,7 @@ mod sentinel;
 mod server;
 mod soak;
 mod stopwatch;
+mod suite;
 mod system;
 mod wait;
 mod watchdog;

@@ -12,6 +12,7 @@ use rustix::process::{Signal, geteuid};
 
 use crate::directory::ServerDirectory;
 use crate::process::ServerProcess;
+use crate::suite::require_extended_suite;
 use crate::system::install_command;
 use crate::watchdog::{Notice, notify};
 
@@ -35,6 +36,7 @@ impl PostgresServer {
     /// If PostgreSQL is not installed. Also if the server ends or does not answer; the message then
     /// contains the end of its log.
     pub fn start() -> Self {
+        require_extended_suite("PostgreSQL");
         let directory = ServerDirectory::create();
         if geteuid().is_root() {
             let id = |option| number(&run(Command::new("id").args([option, USER])));

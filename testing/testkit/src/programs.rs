@@ -12,6 +12,7 @@ use crate::directory::ServerDirectory;
 use crate::port::ReservedPort;
 use crate::process::ServerProcess;
 use crate::server::{RedisServer, servers};
+use crate::suite::require_extended_suite;
 use crate::wait::wait_until;
 
 /// Returns a builder for Valkey servers.
@@ -148,6 +149,7 @@ impl Program {
 }
 
 fn find(program: &str) -> PathBuf {
+    require_extended_suite(program);
     let path = env::var_os("PATH").unwrap_or_default();
     env::split_paths(&path)
         .map(|directory| directory.join(program))

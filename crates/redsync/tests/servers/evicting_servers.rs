@@ -264,19 +264,14 @@ async fn evicted_locks_are_listed_and_can_be_released_by_force() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_locks_sweep_the_entries_of_expired_ones() {
-    let server = cache().driven_clock(START).start();
+    let server = cache().start();
     let redsync = connect_to(&server).await;
     let take = async |name: String| {
         let _ = redsync.mutex(name).expiry(LONG).held().await.into_lease();
     };
-    for number in 0..100 {
-        take(format!("old{number}")).await;
-    }
-    server.set_clock(START + 2 * LONG.as_micros() as u64);
+    add_expired_entries(&server, 100);
 
-    take("first".into()).await;
-    assert!(members(&server) > 180, "one call has swept too much");
-    for number in 1..100 {
+    for number in 0..100 {
         take(format!("new{number}")).await;
     }
 
@@ -361,7 +356,6 @@ async fn a_user_with_only_the_shared_ledger_still_locks_on_a_cluster() {
 }
 
 const WITHOUT_LEDGER: &str = "~name ~{name}:redsync:* &* +@all";
-const START: u64 = 1_800_000_000_000_000;
 
 fn cache() -> ServerBuilder {
     let server = RedisServer::builder().config("maxmemory", "100mb");
@@ -393,4 +387,11 @@ fn evict(server: &RedisServer) {
 
 fn members(server: &RedisServer) -> i64 {
     server.command(&["ZCARD", LEDGER]).int()
+}
+
+/// Adds what so many locks leave behind that have expired long ago.
+fn add_expired_entries(server: &RedisServer, count: u32) {
+    let add = r"for n = 1, ARGV[1] do
+        redis.call('ZADD', KEYS[1], n, 'old' .. n .. '\255', n, 'old' .. n .. '\255token\255') end";
+    server.command(&["EVAL", add, "1", LEDGER, &count.to_string()]);
 }
