@@ -43,10 +43,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) fn request_name(name: &LockName, token: &str) -> Result<LockName, InvalidOption> {
     // A token may contain any text, and be too long for a name. FNV-1a is the same in all versions
     // of redsync.
-    let hash = token.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
-    });
-    name.release_request(hash)
+    name.release_request(const_fnv1a_hash::fnv1a_hash_str_64(token))
 }
 
 /// Polls for a request once a second, and returns the first that any node has. Never completes once
