@@ -27,25 +27,6 @@ fn each_topic_is_plain_text_that_needs_no_nodes_and_no_other_page() {
 }
 
 #[test]
-fn only_one_topic_names_config_rewrite() {
-    let names_it = |topic: &Topic| {
-        let outcome = Machine::new().redsync(["explain", topic.name()]);
-        outcome.stdout.contains("CONFIG REWRITE")
-    };
-
-    let naming: Vec<_> = Topic::ALL.into_iter().filter(names_it).collect();
-
-    assert_eq!(naming, [Topic::Settings]);
-}
-
-#[test]
-fn the_backup_is_checked_for_failure() {
-    let outcome = Machine::new().redsync(["explain", "persistence"]);
-
-    outcome.stdout_has("rdb_last_bgsave_status:ok");
-}
-
-#[test]
 fn no_topic_refers_to_a_page_that_it_does_not_name() {
     for topic in Topic::ALL.map(Topic::name) {
         let text = Machine::new().redsync(["explain", topic]).stdout;

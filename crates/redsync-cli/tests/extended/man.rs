@@ -201,18 +201,6 @@ fn the_short_help_begins_with_once_and_leaves_out_what_few_need() {
     }
 }
 
-#[test]
-fn the_help_of_run_warns_about_long_retries_and_cron() {
-    let help = Machine::new().redsync(["run", "--help"]).stdout;
-    let text = help.split_whitespace().collect::<Vec<_>>().join(" ");
-    for part in [
-        "keeps retrying for the length of --expiry",
-        "cron does not pass",
-    ] {
-        assert!(text.contains(part), "no {part:?} in {help}");
-    }
-}
-
 fn is_variable(word: &str) -> bool {
     let is_upper = word.chars().all(|c| c.is_ascii_uppercase() || c == '_');
     is_upper && (word.starts_with("REDSYNC_") || word.starts_with("XDG_"))

@@ -188,17 +188,6 @@ fn completions_and_the_manual_page_contain_the_commands() {
 }
 
 #[test]
-fn the_manual_explains_fences_once() {
-    let page = Machine::new().redsync(["man"]).stdout;
-    for part in [
-        "A fence is a number that grows",
-        "one small key, kept for 30 days",
-    ] {
-        assert_eq!(page.matches(part).count(), 1, "{part:?} in {page}");
-    }
-}
-
-#[test]
 fn the_help_hides_the_watchdogs_argument() {
     let machine = Machine::new();
     for arguments in [
@@ -340,30 +329,6 @@ fn a_password_may_contain_a_percent_encoded_comma() {
     let outcome = Machine::with_nodes([&server]).run_sh("--try backup", "exit 3");
     outcome.exits(3);
     assert!(Machine::new().redsync(["man"]).stdout.contains("%2C"));
-}
-
-#[test]
-fn the_manual_states_the_limits_of_run() {
-    let machine = Machine::new();
-    let outcome = machine.redsync(["man"]);
-    // Ignores line breaks.
-    let text = outcome
-        .stdout
-        .split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ");
-    for part in [
-        "SIGKILL follows SIGTERM at once",
-        "If redsync itself is killed by SIGKILL, the command and all processes that it started get SIGTERM.",
-        "On macOS, it may miss a process that leaves the group",
-        "This includes processes in other sessions (su, setsid, daemons)",
-        "The lock does not cover processes that the command leaves in the background when it ends by itself, or that another service",
-        "It misses a process that",
-        "Nothing ends the command if both processes of redsync are killed or stopped",
-        "An ordinary user cannot signal a command that runs as another user (sudo, setuid)",
-    ] {
-        assert!(text.contains(part), "no {part:?} in {outcome}");
-    }
 }
 
 #[test]

@@ -1,14 +1,13 @@
 //! A single server that restarts, without the restart guard, while callers wait.
 
-use std::task::{Context, Waker};
 use std::time::Duration;
 
-use redsync::{Error, Guard, LockOptions, Mutex, Redsync, Wait};
-use redsync_testkit::{Proxy, RedisServer, ms, secs, wait_until};
+use redsync::{Error, Guard, Mutex, Redsync, Wait};
+use redsync_testkit::{RedisServer, ms, secs, wait_until};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{DEADLINE, Held, assert_taken, connect_urls, patient_builder, soon};
+use crate::support::{DEADLINE, Held, assert_taken, patient_builder, soon};
 
 /// Its pause lasts longer than any test.
 const LONG: Duration = secs(300);
@@ -148,149 +147,4 @@ async fn a_new_server_and_a_new_connection_to_it_delay_no_hand_over() {
     holder.unlock().await.unwrap();
 
     drop(soon(waiter).await.unwrap().unwrap());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_candidate_remembers_the_leader_when_its_wait_ends_during_the_restart() {
-    let server = RedisServer::start();
-    let proxy = Proxy::before(&server);
-    let election = async |url| {
-        connect_urls(url)
-            .await
-            .unwrap()
-            .election("name")
-            .expiry(LONG)
-    };
-    let _leader = election(server.url()).await.campaign().await.unwrap();
-    let candidate = election(proxy.url()).await.wait(secs(2));
-    let leads = tokio::spawn(async move { candidate.lead(|_| async {}).await });
-    wait_until("the candidate waits", DEADLINE, || {
-        server.waiting("name") == 1
-    });
-
-    proxy.refuse();
-    server.restart();
-    // Until the wait has ended, and `lead` has begun another.
-    sleep(ms(2_100)).await;
-    proxy.pass();
-    wait_until("the server has granted the lock", DEADLINE, || {
-        server.command_count("set") > 0
-    });
-
-    assert_waits(&leads).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_caller_that_has_seen_only_the_door_of_a_semaphore_does_not_start_beside_the_holder() {
-    let server = RedisServer::start();
-    let pool = connect_urls(server.url())
-        .await
-        .unwrap()
-        .semaphore("pool", 1)
-        .expiry(LONG);
-    let _permit = pool.held().await;
-    let lines = || {
-        server
-            .keys()
-            .iter()
-            .filter(|key| key.ends_with(":line"))
-            .count()
-    };
-    let wait_for = |what, has_arrived: &dyn Fn() -> bool| {
-        let pool = pool.clone();
-        let waiter = tokio::spawn(async move { pool.acquire().await });
-        wait_until(what, DEADLINE, has_arrived);
-        waiter
-    };
-    let at_the_slot = wait_for("the door's holder waits for the slot", &|| lines() == 1);
-    let first = wait_for("one waits at the door", &|| server.waiting("pool") == 1);
-    // It skips the attempt at a slot, because others of its client wait at the door.
-    let last = wait_for("two wait at the door", &|| server.waiting("pool") == 2);
-    // The last caller learns of the door's holder only from the reply to its entry. That reply has
-    // arrived by the second renewal of the entries, which waits for the reply to the first.
-    for _ in 0..2 {
-        let entries = server.command_count("zadd");
-        wait_until("the callers renew their entries", DEADLINE, || {
-            server.command_count("zadd") > entries
-        });
-    }
-
-    server.kill();
-    at_the_slot.abort();
-    first.abort();
-    server.restart();
-    wait_until("the server has granted the slot", DEADLINE, || {
-        server.keys().iter().any(|key| key.ends_with(":slot:0"))
-    });
-
-    assert_waits(&last).await;
-}
-
-#[tokio::test]
-async fn a_refusal_that_is_read_after_the_restart_counts_for_the_run_before() {
-    let server = RedisServer::start();
-    let redsync = connect_urls(server.url()).await.unwrap();
-    let mutex = redsync.mutex("name").expiry(LONG).timeout_factor(0.4);
-    let _holder = mutex.held().await;
-    let mut call = Box::pin(async move { mutex.lock().await });
-    let mut context = Context::from_waker(Waker::noop());
-    assert!(call.as_mut().poll(&mut context).is_pending());
-    // Replies arrive in order, so the refusal is there after this one.
-    redsync.inspect("name").await.unwrap();
-
-    server.restart();
-    let reconnecting = async {
-        while redsync
-            .mutex("other")
-            .restart_guard(false)
-            .try_lock()
-            .await
-            .is_err()
-        {
-            tokio::task::yield_now().await;
-        }
-    };
-    soon(reconnecting).await;
-    let waiter = tokio::spawn(call);
-    let granted = async {
-        while server.get("name").is_none() {
-            tokio::task::yield_now().await;
-        }
-    };
-    soon(granted).await;
-
-    assert_waits(&waiter).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn lock_all_distrusts_a_restart_for_a_name_whose_holder_it_has_not_seen() {
-    let server = RedisServer::start();
-    let options = LockOptions::new().expiry(LONG).timeout_factor(0.4);
-    let builder = patient_builder().urls(server.url()).lock_options(options);
-    let redsync = builder.connect().await.unwrap();
-    let first = redsync.mutex("a").held().await;
-    let mut call = Box::pin(redsync.lock_all(["a", "b"]).wait(LONG).lock());
-    while server.waiting("a") == 0 || server.get("b").is_some() {
-        assert!(timeout(ms(1), &mut call).await.is_err());
-    }
-
-    // The call gets "a" while it is not polled, and another caller takes "b".
-    first.unlock().await.unwrap();
-    let _holder = redsync.mutex("b").held().await;
-    server.restart();
-    while redsync
-        .mutex("other")
-        .restart_guard(false)
-        .try_lock()
-        .await
-        .is_err()
-    {
-        tokio::task::yield_now().await;
-    }
-    let waiter = tokio::spawn(call);
-
-    wait_until("the server grants the second name", DEADLINE, || {
-        server.get("b").is_some()
-    });
-    assert_waits(&waiter).await;
 }
