@@ -28,10 +28,14 @@ pub(super) async fn check_successors(route: &Route, info: &str, limit: Duration)
         return Vec::new();
     };
 
+    let may_log_in = may_log_in_elsewhere(address);
     let queries = replica_addresses(info)
         .into_iter()
         .map(|(host, port)| async move {
             let name = format!("{host}:{port}");
+            if !may_log_in {
+                return (name, None);
+            }
             let found = timeout(limit, Requirement::of_replica(address, host, port)).await;
             (name, found.ok().flatten())
         });
@@ -62,10 +66,26 @@ pub(super) async fn check_successors(route: &Route, info: &str, limit: Duration)
     }
     if !unknown.is_empty() {
         let message = format!("redsync cannot read the settings of {}", in_words(&unknown));
-        let fix = format!("check that every replica accepts the login, and has {settings}");
+        let fix = if may_log_in {
+            format!("check that every replica accepts the login, and has {settings}")
+        } else {
+            format!(
+                "without verified TLS, it sends the password only to the URL's address; check that every replica has {settings}"
+            )
+        };
         findings.push(Finding::new(Severity::Note, "replica_unchecked", message).with_fix(fix));
     }
     findings
+}
+
+/// Returns false if a login at a replica could expose the password. A plain URL may lead into a tunnel, which
+/// the replica's own address would bypass. Under Sentinel, every client logs in at such addresses.
+fn may_log_in_elsewhere(address: &Address) -> bool {
+    let Target::Server(endpoint) = &address.target else {
+        return true;
+    };
+    let has_password = address.login.password.is_some() || address.login.may_change();
+    !has_password || (endpoint.has_tls() && endpoint.is_verified())
 }
 
 /// How many replicas a server needs for a write, and how many seconds they may lag.
